@@ -95,6 +95,7 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--etcd", type=Path, metavar="FILE", help="default: from the PATH")
     add("--libraries-python", type=Path, metavar="FILE", help="a Python with the soak's client libraries (default: that of scripts/check-libraries)")
+    add("--vectors-python", type=Path, metavar="FILE", help="a Python with faiss-cpu, onnxruntime, tokenizers<1, huggingface_hub and psycopg")
     add("--package-python", type=Path, metavar="FILE", help="a Python with the measured build's wheel, scikit-learn, matplotlib and byzfl")
 
 
@@ -162,7 +163,7 @@ def _save(file: Path, results: dict[str, Result]) -> None:
 def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tuple[Section, Result]]:
     quorate = tools.executable(Path(shutil.which(args.program) or args.program), "run `cargo build --release`, or set QUORATE")
     named = {"old": args.old_binary, "byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
-    named |= {"previous": args.previous_binary, "libraries": args.libraries_python, "package": args.package_python}
+    named |= {"previous": args.previous_binary, "libraries": args.libraries_python, "package": args.package_python, "vectors": args.vectors_python}
     setup = Setup(quorate, tools.find(quorate, named), _data_dir(args.dir), args.smoke, args.soak_minutes)
     for name, tool in tools.TOOLS.items():
         users = [section.name for section in sections if any(name in case.needs for case in section.cases)]

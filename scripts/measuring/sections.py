@@ -10,6 +10,7 @@ from . import (
     memory,
     peers,
     scaling,
+    search,
     soak,
     store,
     tables,
@@ -382,7 +383,6 @@ LARGE = Section(
         Case("mset-pbft", "The same, 4 PBFT nodes", "pbft", run=store.many_pairs, once=True),
         Case("round", "A model's round of 20 vectors of a million values, 4 PBFT nodes", "pbft", run=store.model_round),
         Case("round-bytes", "`SET` of the same 80 MB", "pbft", run=store.model_bytes),
-        Case("knn", "Exact search among 100,000 vectors of 384 dimensions, 1 node", "single", run=store.exact_search, once=True),
     ],
     by_case("Operation", {"Time": own(TIME), "Longest write of another client": own(Figure(field("other_seconds_max", 1e3), "ms"))}),
 )
@@ -425,13 +425,16 @@ SPARE = Section(
 
 CAPACITY = Section("capacity", [Case("capacity", "", run=capacity.run, once=True)], capacity.table)
 
+MEMORIES = Section("memories", [Case("memories", "", "million", run=search.run, needs=("vectors",), once=True)], search.table)
+EMBEDDINGS = Section("embeddings", [Case("embeddings", "", "real", run=search.run, needs=("vectors", "initdb"), once=True)], search.table)
+
 SOAK = Section("soak", [Case("soak", "", run=soak.run, once=True)], tables.soak)
 
 SECTIONS = {
     section.name: section
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
-        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MAINTENANCE, HEALING, SPARE),
+        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MEMORIES, EMBEDDINGS, MAINTENANCE, HEALING, SPARE),
         *(SECURITY, QUOTAS, GROUPS, THREADS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

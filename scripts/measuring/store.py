@@ -1,7 +1,6 @@
-"""Commands other than small `GET` and `SET`: collections, large values, models and vector search."""
+"""Commands other than small `GET` and `SET`: collections, large values and models."""
 
 import random
-import statistics
 import time
 from array import array
 from collections.abc import Callable, Iterator, Sequence
@@ -18,7 +17,6 @@ from .tools import output_of
 
 TIMEOUT_SECONDS = 120
 WORKERS, FAULTY = 20, 4
-VECTOR_DIMENSIONS, QUERIES = 384, 50
 # The flags of `quorate init`, and the number of nodes.
 CLUSTERS = {"single": ("", 1), "raft": ("", 3), "pbft": ("--protocol pbft", 4)}
 
@@ -104,18 +102,3 @@ def model_bytes(setup: Setup, kind: str) -> Report:
     vectors = _vectors(WORKERS, _scaled(setup, 1_000_000))
     with _two_clients(setup, kind) as (client, other):
         return _timed(client, other, [("SET", f"vector:{worker}", vector) for worker, vector in enumerate(vectors)])
-
-
-def exact_search(setup: Setup, kind: str) -> Report:
-    vectors = _vectors(_scaled(setup, 100_000), VECTOR_DIMENSIONS)
-    schema = f"SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM {VECTOR_DIMENSIONS} DISTANCE_METRIC L2"
-    with _two_clients(setup, kind) as (client, _):
-        client.call("FT.CREATE", "index", "ON", "HASH", "PREFIX", 1, "doc:", *schema.split())
-        for first in range(0, len(vectors), 500):
-            writes = [("HSET", f"doc:{number}", "v", vector) for number, vector in enumerate(vectors[first : first + 500], first)]
-            client.call_encoded(Resp.encode(writes), len(writes))
-
-        def search() -> None:
-            client.call("FT.SEARCH", "index", "*=>[KNN 10 @v $q]", "NOCONTENT", "PARAMS", 2, "q", random.choice(vectors), "DIALECT", 2)
-
-        return {"seconds": statistics.median(_seconds(search) for _ in range(QUERIES))}

@@ -28,9 +28,11 @@ TOOLS = {
     "mvn": Tool("Maven", "install it (Debian: maven)"),
     "libraries": Tool("the client libraries", "run `scripts/check-libraries prepare`, or pass --libraries-python"),
     "package": Tool("the Python package", "install the wheel, scikit-learn, matplotlib and byzfl, and pass that Python as --package-python"),
+    "vectors": Tool("a Python for vectors", "install faiss-cpu, onnxruntime, tokenizers<1, huggingface_hub and psycopg, and pass --vectors-python"),
+    "initdb": Tool("PostgreSQL with pgvector", "install them (conda-forge: pgvector), and put `initdb` on the PATH"),
     "cargo": Tool("Cargo", "install Rust"),
 }
-NOT_ON_PATH = ("old", "previous", "byzantine", "libraries", "package")
+NOT_ON_PATH = ("old", "previous", "byzantine", "libraries", "package", "vectors")
 LIBRARIES_PYTHON = ROOT / "target/libraries/full/bin/python"
 
 

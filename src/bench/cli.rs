@@ -111,7 +111,7 @@ pub struct BenchArgs {
     /// How commands are spread over time [default: even; bursty for --workload context]
     #[arg(long, value_enum, value_name = "HOW")]
     arrivals: Option<Arrivals>,
-    /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); archive (ten times the cache); vector-search (with its recall); or a TOML file. In place of --reads
+    /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); archive (ten times the cache); memories (seven kinds of search); vector-search (with its recall); or a TOML file. In place of --reads
     #[arg(long, value_parser = parse_workload, value_name = "NAME|FILE", conflicts_with = "reads")]
     workload: Option<Chosen>,
     /// Raise the rate until --slo is missed, and report the highest rate that meets it

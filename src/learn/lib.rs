@@ -6,6 +6,8 @@ pub mod descent;
 pub mod detect;
 pub mod distance;
 pub mod encoding;
+#[doc(hidden)]
+pub mod nearest;
 
 const _: () =
     assert!(cfg!(target_endian = "little"), "values in memory are read as their little-endian bytes");

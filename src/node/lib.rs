@@ -15,6 +15,7 @@ pub mod event_loop;
 pub mod events;
 pub mod groups;
 pub mod identity;
+mod index_files;
 pub mod native_client;
 pub mod observations;
 pub mod probe;

@@ -55,6 +55,7 @@ static DIFFERENT: &[(&str, &str)] = &[
         "ft.aggregate ft.alter ft.create ft.cursor ft.hybrid ft.search",
     ),
     ("Only queries and `FT.INFO` take an alias.", "ft.aliasadd ft.aliasupdate"),
+    ("Has [other fields and plans](../using/search.md#plans).", "ft.explain ft.profile"),
     ("Has fewer fields.", "ft.info"),
     ("Is in the ACL category `@read`.", "ft._list ft.info"),
     ("Returns an array, which is empty for an unknown index.", "ft.aliaslist"),

@@ -22,7 +22,11 @@ pub mod values;
 
 #[doc(hidden)]
 pub use commands::resize::source::{CopyOrder, CopyStep};
+#[doc(hidden)]
+pub use commands::search::background::{GraphWork, IndexHold};
 pub use commands::search::containment::is_panic_contained;
+#[doc(hidden)]
+pub use commands::search::saved::{IndexId, IndexImage, SavedIndex};
 pub use commands::search::{BatchKind, Prepared, scatter};
 pub use error::CommandError;
 pub use error::Damage;

@@ -199,7 +199,7 @@ impl Store {
     pub fn replace(&mut self, loading: Loading) -> Result<bool, Damage> {
         let is_newer = self.0.finish_restore(loading.0)?;
         let state = &mut self.0.machine_mut().state;
-        state.local.search.complete_accounts(&mut state.table);
+        state.local.search.open_accounts(&mut state.table);
         Ok(is_newer)
     }
     /// Adds all writes of another replica of the same eventual group, outside any log. The time is proportional to both states.

@@ -1,6 +1,6 @@
 //! Search indexes in clusters with several groups, through the loss of a leader and restarts from snapshots.
 
-use super::harness::{Client, Cluster, Reply};
+use super::harness::{Client, Cluster, Reply, await_true};
 
 const SCHEMA: &str = "SCHEMA parity TAG v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
@@ -72,4 +72,91 @@ fn an_index_survives_the_raft_leader_and_is_rebuilt_from_a_snapshot() {
 fn an_index_survives_the_pbft_primary() {
     let flags = ["--protocol", "pbft", "--partitions", "2"];
     survive_the_leader(Cluster::init_flags("search-pbft", 4, &flags).patient().serving());
+}
+
+const MEMORIES: usize = 3000;
+
+/// Its 16 values are letters.
+fn vector(number: usize) -> String {
+    blake3::hash(&number.to_le_bytes()).as_bytes()[..16]
+        .iter()
+        .map(|byte| char::from(b'A' + byte % 26))
+        .collect()
+}
+
+fn files(cluster: &Cluster, node: usize) -> Vec<std::path::PathBuf> {
+    let paths = std::fs::read_dir(cluster.data_dir(node).join("indexes"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "index")).collect()
+}
+
+fn assert_found(client: &mut Client, number: usize) {
+    let reply =
+        client.served(format!("FT.SEARCH i *=>[KNN\t1\t@v\t$q] RETURN 1 n PARAMS 2 q {}", vector(number)));
+    let expected =
+        [Reply::Integer(1), Reply::bulk(&format!("m:{number}")), Reply::bulks(&["n", &number.to_string()])];
+    assert_eq!(reply, Reply::Array(expected.into()));
+}
+
+fn graphs(client: &mut Client) -> usize {
+    let plan = client.served(format!("FT.EXPLAIN i *=>[KNN\t1\t@v\t$q] PARAMS 2 q {}", vector(0))).text();
+    assert!(plan.starts_with("KNN 1 @v {\n  <WILDCARD>\n}\nPlan of group 1: "), "{plan}");
+    plan.matches(": graph (").count()
+}
+
+#[test]
+fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
+    let cluster = Cluster::init_flags("search-saved", 3, &["--tls", "--partitions", "2"]);
+    let mut cluster = cluster.with("store", "cache_bytes", 64 << 10).patient().serving().with_user("~*");
+    let client = &mut cluster.client(1);
+    let text = |number: usize| format!("w{number}x,{}", "filler,".repeat(40));
+    let writes = (0..MEMORIES)
+        .map(|number| format!("HSET m:{number} n {number} t {} v {}", text(number), vector(number)));
+    super::storage::pipeline(client, writes);
+    let schema = "n NUMERIC t TEXT v VECTOR HNSW 6 TYPE UINT8 DIM 16 DISTANCE_METRIC L2";
+    client.served(format!("FT.CREATE i PREFIX 1 m: SCHEMA {schema}"));
+    assert_found(client, 7);
+    await_true(|| graphs(client) == 2, || "both graphs are built".into());
+    let profile =
+        format!("{:?}", client.served("FT.PROFILE i SEARCH QUERY * SORTBY n DESC NOCONTENT LIMIT 0 1"));
+    assert!(profile.contains(&format!("{:?}", Reply::bulk("m:2999"))), "{profile}");
+    assert_eq!(profile.matches(&format!("{:?}", Reply::bulk("ordered index"))).count(), 2, "{profile}");
+    let has = |cluster: &Cluster, node, word: &[u8]| {
+        let has_word =
+            |path| std::fs::read(path).is_ok_and(|bytes| bytes.windows(word.len()).any(|it| it == word));
+        files(cluster, node).into_iter().any(has_word)
+    };
+    for node in 1..=3 {
+        await_true(|| files(&cluster, node).len() == 2, || format!("node {node} saves its indexes"));
+    }
+
+    cluster.kill(2);
+    client.served("DEL m:7");
+    client.served(format!("HSET m:5000 n 5000 v {}", vector(5000)));
+    std::fs::write(&files(&cluster, 2)[0], "damaged").expect("it is ours");
+    cluster.start_node(2);
+    cluster.restart(3);
+    cluster.await_all();
+    for node in [2, 3] {
+        let client = &mut cluster.client(node);
+        [8, 5000].into_iter().for_each(|number| assert_found(client, number));
+        assert_eq!(
+            client.served("FT.SEARCH i w7x|w8x NOCONTENT"),
+            Reply::Array(vec![Reply::Integer(1), Reply::bulk("m:8")])
+        );
+        await_true(|| graphs(client) == 2, || format!("node {node} has both graphs"));
+    }
+    assert_eq!([2, 3].map(|node| cluster.stderr(node).matches("it is built again").count()), [1, 0]);
+
+    assert!(has(&cluster, 1, b"w7x"));
+    cluster.ctl_ok("compact --wait 90");
+    for node in 1..=3 {
+        assert!(!has(&cluster, node, b"w7x"));
+        await_true(|| has(&cluster, node, b"w8x"), || format!("node {node} saves its indexes again"));
+    }
+    client.served("FT.DROPINDEX i");
+    await_true(|| (1..=3).all(|node| files(&cluster, node).is_empty()), || "the files are removed".into());
 }

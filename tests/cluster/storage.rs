@@ -13,7 +13,7 @@ fn value(key: usize, round: usize) -> String {
     format!("{key:05}-{round:04}").repeat(len / 10)
 }
 
-fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Reply> {
+pub fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Reply> {
     let commands = Vec::from_iter(commands);
     let ask = |commands: &[String]| {
         commands.iter().for_each(|it| client.send(&Vec::from_iter(it.split(' '))).expect("it is open"));

@@ -206,19 +206,16 @@ fn control_code_reaches_the_outside_only_through_its_environment() {
 }
 
 fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
-    let allowed =
-        ["src/core/base/ring.rs", "src/runtime/io/", "src/lua/", "src/store/commands/search/graph.rs"];
+    let allowed = ["src/core/base/ring.rs", "src/runtime/io/", "src/lua/"];
     if allowed.iter().any(|path| file.path.starts_with(path)) || !file.path.starts_with("src/") {
         return Vec::new();
     }
     let found = ["unsafe {", "unsafe fn", "unsafe impl"].iter().filter_map(|word| file.line_of(word));
-    found
-        .map(|line| format!("{}:{line}: unsafe; only base/ring, io, lua and the vector graph may", file.path))
-        .collect()
+    found.map(|line| format!("{}:{line}: unsafe; only base/ring, io and lua may", file.path)).collect()
 }
 
 #[test]
-fn rule_8_unsafe_stays_in_four_places() {
+fn rule_8_unsafe_stays_in_three_places() {
     tells_apart(
         unsafe_has_its_rooms,
         "src/core/wire/x.rs",

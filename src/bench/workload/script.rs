@@ -6,15 +6,18 @@ use quorate_runtime::config::{text_file, units};
 use std::io::Write;
 use toml::{Table, Value};
 
-const BUILT_IN: [(&str, &str); 3] = [
+const BUILT_IN: [(&str, &str); 4] = [
     ("agent-memory", include_str!("agent-memory.toml")),
     ("archive", include_str!("archive.toml")),
+    ("memories", include_str!("memories.toml")),
     ("vector-search", include_str!("vector-search.toml")),
 ];
 const OPERATIONS_MAX: usize = 64;
 const DIMENSIONS_MAX: u64 = 4096;
 /// Embeddings lie in a space of few dimensions. Among uniform vectors, all would be about equally near.
 const LATENT: usize = 16;
+const TEXT_WORDS: usize = 40;
+const VOCABULARY: f64 = 30_000.0;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Script {
@@ -51,6 +54,10 @@ pub(crate) enum Piece {
     Number,
     Vector,
     Query,
+    /// The key's number, modulo the first and plus the second.
+    Id(u64, u64),
+    /// So many random words.
+    Words(usize),
 }
 
 /// What the placeholders of one command stand for.
@@ -102,7 +109,7 @@ impl Script {
         if let Some((_, text)) = BUILT_IN.iter().find(|it| it.0.eq_ignore_ascii_case(name)) {
             return Script::parse(text);
         }
-        let cure = "use ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, context, agent-memory, archive, vector-search or a TOML file";
+        let cure = "use ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, context, agent-memory, archive, memories, vector-search or a TOML file";
         Script::parse(
             &text_file::read(name.as_ref(), text_file::CONFIG_BYTES_MAX)
                 .map_err(|error| format!("{error}; {cure}"))?,
@@ -186,11 +193,16 @@ impl Script {
                 "number" => Piece::Number,
                 "vector" => Piece::Vector,
                 "query" => Piece::Query,
+                "id" => Piece::Id(u64::MAX, 0),
+                "word" => Piece::Words(1),
+                "text" => Piece::Words(TEXT_WORDS),
+                _ if name.starts_with("id%") => Piece::Id(operand(name)?, 0),
+                _ if name.starts_with("id+") => Piece::Id(u64::MAX, operand(name)?),
                 _ => match self.lua.iter().find(|it| name.strip_prefix("script:") == Some(&it.0)) {
                     Some((_, text)) => Piece::Text(sha1_smol::Sha1::from(text).digest().to_string()),
                     None => {
                         return Err(format!(
-                            "${{{name}}} is unknown; use key, prefix, value, number, vector, query, or script:NAME of [scripts]"
+                            "${{{name}}} is unknown; use key, id, prefix, value, number, word, text, vector, query, or script:NAME of [scripts]"
                         ));
                     }
                 },
@@ -235,6 +247,19 @@ impl Script {
                     Piece::Key => _ = write!(out, "{prefix}{key:012}"),
                     Piece::Value => out.extend_from_slice(value),
                     Piece::Number => _ = write!(out, "{}", random % 1000),
+                    Piece::Id(modulus, offset) => _ = write!(out, "{}", key % modulus + offset),
+                    Piece::Words(count) => {
+                        let random = &mut Prng::from_seed(random);
+                        for at in 0..*count {
+                            // A word's frequency is inverse to its rank, as in prose.
+                            _ = write!(
+                                out,
+                                "{}w{}",
+                                if at == 0 { "" } else { " " },
+                                VOCABULARY.powf(fraction(random)) as u32
+                            );
+                        }
+                    }
                     Piece::Vector | Piece::Query => self
                         .vector(if *piece == Piece::Query { random } else { key })
                         .for_each(|it| out.extend(it.to_le_bytes())),
@@ -246,6 +271,14 @@ impl Script {
             out.extend_from_slice(b"\r\n");
         }
     }
+}
+
+/// The number in `id%N` or `id+N`.
+fn operand(name: &str) -> Result<u64, String> {
+    let number = name[3..].parse::<u32>().ok().filter(|number| 0 < *number).map(u64::from);
+    number.ok_or_else(|| {
+        format!("${{{name}}} is invalid; after the sign, write a whole number from 1 to {}", u32::MAX)
+    })
 }
 
 fn latent(seed: u64) -> [f32; LATENT] {
@@ -278,6 +311,7 @@ mod tests {
             ("command = ''", "is invalid"),
             ("command = 'SET k \"a b\"'", "without quotes"),
             ("command = 'GET ${kye}'", "${kye} is unknown"),
+            ("command = 'GET ${id%0}'", "${id%0} is invalid"),
             ("command = 'PING'\nweight = -1", "weight is -1"),
             ("command = 'PING'\nrecall = 1", "needs ${query}"),
         ] {

@@ -51,8 +51,8 @@ pub(crate) fn reply_bytes<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>, reco
             let mut limit = args.skip(2).skip_while(|arg| !arg.eq_ignore_ascii_case(b"LIMIT"));
             count(limit.nth(2)).unwrap_or(10) as u64
         }
-        Op::FtAggregate | Op::FtHybrid | Op::FtCursor => 100,
-        Op::FtInfo | Op::FtList | Op::FtAliaslist => 4,
+        Op::FtAggregate | Op::FtHybrid | Op::FtCursor | Op::FtProfile => 100,
+        Op::FtInfo | Op::FtList | Op::FtAliaslist | Op::FtExplain => 4,
         _ => 0,
     };
     ROW_BYTES + rows.saturating_mul(record + ROW_BYTES).min(4 * memory).min(RESERVED_BYTES_MAX)

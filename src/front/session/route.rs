@@ -58,7 +58,11 @@ impl Session {
     /// Routes a command for the store whose number of arguments is valid.
     #[inline(always)]
     pub(crate) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
-        if desk.groups.is_single() && !matches!(op, Op::Scan | Op::FtAggregate | Op::FtHybrid | Op::FtCursor)
+        if desk.groups.is_single()
+            && !matches!(
+                op,
+                Op::Scan | Op::FtAggregate | Op::FtHybrid | Op::FtCursor | Op::FtExplain | Op::FtProfile
+            )
         {
             return Target::Group(FIRST);
         }

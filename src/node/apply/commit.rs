@@ -31,6 +31,10 @@ pub(super) struct Committed {
     pub is_answered: bool,
 }
 
+fn has_search(batch: &[u8]) -> bool {
+    Frames::new(batch).filter_map(|frame| frame.command()).any(|command| command.op.group() == Group::Search)
+}
+
 /// The reply sender, updated to the applier's epoch.
 fn sender<'a, M: Observable>(
     sender: &'a mut Option<GroupReplies>,
@@ -74,6 +78,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 shared.spent.decided += 1;
                 shared.tracking(self.id, held.entry.slot, |shared| self.apply_held(shared, held, clock));
                 if self.held.is_some() {
+                    shared.spent.decided -= usize::from(self.searching.wait.is_some());
                     break;
                 }
                 continue;
@@ -112,7 +117,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[inline]
     fn take_read(&mut self, shared: &mut Shared, slot: Slot, id: u64, body: Bytes) {
         let is_next = slot <= self.applier().applied() && self.waiting.is_empty();
-        if is_next && self.prefetch_read(shared, id, &body) && self.prepare(shared, &body, BatchKind::Read) {
+        if is_next && self.prefetch_read(shared, id, &body) && self.prepare_read(shared, id, &body) {
             self.read(shared, id, &body);
         } else {
             self.waiting.push_back((slot, id, body));
@@ -271,12 +276,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             }
             count += 1;
             let before = shared.spent.reply_bytes;
-            if !self.prepare(shared, &body, BatchKind::Read) {
+            if !self.prepare_read(shared, id, &body) {
                 self.waiting.push_front((slot, id, body));
+                let waiting = self.waiting.len();
                 // A step of a search takes the whole budget of a turn.
                 let step = std::mem::replace(&mut shared.spent.reply_bytes, before) - before;
                 self.overtake_searches(shared);
                 shared.spent.reply_bytes += step;
+                count -= usize::from(self.searching.wait.is_some() && self.waiting.len() == waiting);
                 break;
             }
             self.read(shared, id, &body);
@@ -298,6 +305,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             if slot <= self.applier().applied()
                 && !self.prefetches.is_waiting(id)
                 && may_overtake()
+                && !has_search(&body)
                 && self.prefetch_read(shared, id, &body)
             {
                 self.waiting.remove(at);
@@ -319,10 +327,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             && let Some((_, _, body)) =
                 self.waiting.get(at).filter(|(slot, ..)| *slot <= self.applier().applied())
         {
-            if Frames::new(body)
-                .filter_map(|frame| frame.command())
-                .any(|command| command.op.group() == Group::Search)
-            {
+            if has_search(body) {
                 if let Some(search) = searches.get_mut(count) {
                     (*search, count) = (at, count + 1);
                 }
@@ -340,7 +345,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.searching.turn = (self.searching.turn + 1) % count;
             let at = searches[self.searching.turn];
             let (_, id, body) = self.waiting[at].clone();
-            if self.prepare(shared, &body, BatchKind::Read) {
+            if self.prepare_read(shared, id, &body) {
                 self.waiting.remove(at);
                 self.read(shared, id, &body);
             }

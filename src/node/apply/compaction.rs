@@ -27,6 +27,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return;
         }
         self.retire_values(false);
+        if !self.erase_indexes(number) {
+            return;
+        }
         if let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() {
             self.remains.take_if(|remains| remains.0 != number);
             let (_, remains) = &**self

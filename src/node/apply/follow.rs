@@ -4,12 +4,14 @@ use super::catalog::CatalogOffers;
 use super::era::Eras;
 use super::events::Forwarder;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
+use super::indexes::survey;
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
 use super::{ApplyAgent, Observable, Ports};
 use crate::groups::status::StoreStatus;
 use crate::groups::{Directory, Group, Groups};
+use crate::index_files::IndexFiles;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
@@ -116,6 +118,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 agent.host(group);
             }
         }
+        let config = follower.directory.config();
+        agent.shared.index_files =
+            agent.shared.cache.as_ref().map(|_| IndexFiles::of(&config.node.dir, shard));
+        for id in agent
+            .shared
+            .index_files
+            .iter()
+            .flat_map(|files| survey(files, |id| agent.groups.contains_key(&id)))
+            .collect::<Vec<_>>()
+        {
+            agent.groups.get_mut(&id).into_iter().for_each(|group| group.load_indexes(&agent.shared));
+        }
         agent.follower = Some(follower);
         agent.reconcile();
         agent.start_if_new(GROUP_ONE);
@@ -212,6 +226,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             group.keyspace().into_iter().for_each(|keyspace| keyspace.retire_values(slot));
             if RECLAIMED_PER_TURN <= reclaimed {
                 return count + 1;
+            }
+            if !group.drop_indexes(&mut self.shared) {
+                return count;
             }
             self.dropped.pop_front();
         }

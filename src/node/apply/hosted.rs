@@ -56,6 +56,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub eras: Option<Box<super::era::Eras>>,
     pub idle: Idle,
     pub searching: super::search::Searching,
+    pub indexing: Option<Box<super::indexes::Indexing>>,
     pub prefetches: super::prefetch::Prefetches,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
     pub is_blocked: bool,
@@ -95,6 +96,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             eras: None,
             idle: Idle::default(),
             searching: Default::default(),
+            indexing: None,
             prefetches: Default::default(),
             is_blocked: false,
             is_disposed: false,
@@ -133,7 +135,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared.spent.background_steps += usize::from(0 < background);
         done += background;
         let done = if done == 0 { self.step_idle(shared) } else { done };
-        done + self.step_indexes(shared, 0 < done)
+        done + self.step_indexes(shared, 0 < done) + self.tend_indexes(shared)
     }
 
     pub fn note_change(&mut self, shared: &mut Shared) {
@@ -149,6 +151,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub fn deadline(&self, shared: &Shared) -> Option<Instant> {
         let retry = self.is_blocked.then(|| shared.now.after(FULL_PAUSE));
         let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
+        let paced = paced.chain(self.indexing.as_ref().and_then(|indexing| indexing.deadline()));
         paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
     }
 

@@ -11,7 +11,7 @@
 //!   messages and changes of keys to the front ends.
 //! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others.
 //! - `era` takes a group's state from one protocol to the next.
-//! - `search` gives searches and indexes their steps.
+//! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
 //! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
 //!   `merging` has the metrics of eventual groups.
@@ -30,6 +30,7 @@ mod follow;
 pub(crate) mod group_tests;
 mod hosted;
 mod idle;
+mod indexes;
 mod intake;
 mod keyspace;
 mod merging;
@@ -46,6 +47,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod work;
+mod workers;
 
 use crate::groups::triggers::Triggers;
 pub use keyspace::StoreAgent;

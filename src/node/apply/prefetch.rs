@@ -32,15 +32,25 @@ pub(super) struct Prefetches {
     pub restored: Slot,
     /// The most bytes of long values since the last checkpoint.
     pub long_bytes_max: u64,
+    /// A read whose search needs a value that cannot be read.
+    pub failed_search: Option<u64>,
 }
 
 impl Prefetches {
     /// Whether a read cannot be answered. It is then forgotten.
     #[inline]
     pub fn has_failed(&mut self, id: u64) -> bool {
-        let reads = self.reads.get_mut(&Batch::Read(id));
-        reads.is_some_and(|reads| matches!(reads.readiness(), Readiness::Failed(_)))
-            && self.reads.remove(&Batch::Read(id)).is_some()
+        let has_failed = self.failed_search.take_if(|failed| *failed == id).is_some() || self.is_failed(id);
+        if has_failed {
+            self.end_read(id);
+        }
+        has_failed
+    }
+    #[inline]
+    pub fn is_failed(&mut self, id: u64) -> bool {
+        self.reads
+            .get_mut(&Batch::Read(id))
+            .is_some_and(|reads| matches!(reads.readiness(), Readiness::Failed(_)))
     }
     pub fn is_waiting(&mut self, id: u64) -> bool {
         self.reads.get_mut(&Batch::Read(id)).is_some_and(|reads| reads.readiness() == Readiness::Waiting)

@@ -7,14 +7,16 @@ use super::shared::Shared;
 use quorate_core::base::{Instant, Origin};
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
+use quorate_core::machine::quota::Eviction;
 use quorate_core::machine::reply_cache::is_cached;
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::Decided;
 use quorate_store::BatchKind;
+use quorate_store::values::Readiness;
 use std::borrow::BorrowMut;
 use std::time::Duration;
 
-/// Adding a vector to a graph takes about a millisecond, so a group that has other work does it only this often.
+/// Adding a vector to a graph can take a millisecond, so without workers a group that has other work does it only this often.
 const GRAPH_PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
@@ -25,6 +27,8 @@ pub(super) struct Searching {
     pub fast_read: Option<Decided>,
     /// Which of the searches behind the oldest had the last step.
     pub turn: usize,
+    /// What the last step of a search has stopped for.
+    pub wait: Option<Readiness>,
     graph_step_at: Instant,
 }
 
@@ -37,7 +41,41 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if kind != BatchKind::Read {
             self.searching.blocks_entries = !prepared.is_ready;
         }
+        if !prepared.is_ready {
+            self.searching.wait = self.await_index(shared);
+        }
         prepared.is_ready
+    }
+
+    /// Like `prepare` for a read. One whose documents cannot be read is ready to fail.
+    #[inline]
+    pub(super) fn prepare_read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) -> bool {
+        self.prefetches.is_failed(id)
+            || self.prepare(shared, batch, BatchKind::Read)
+            || self.gives_up_on_read(id)
+    }
+
+    fn gives_up_on_read(&mut self, id: u64) -> bool {
+        let has_failed = matches!(self.searching.wait, Some(Readiness::Failed(_)));
+        if has_failed {
+            self.keyspace().into_iter().for_each(|keyspace| keyspace.abandon_read());
+            self.prefetches.failed_search = Some(id);
+        }
+        has_failed
+    }
+
+    /// Starts the reads that the last step has asked for, and returns what it has stopped for.
+    fn await_index(&mut self, shared: &mut Shared) -> Option<Readiness> {
+        let keyspace = self.keyspace()?;
+        let (wait, has_cold_values) = (keyspace.take_index_wait(), keyspace.has_cold_values());
+        if has_cold_values {
+            shared.await_reads(self.id);
+        }
+        self.is_blocked |= wait == Some(Readiness::Waiting);
+        if let Some(Readiness::Failed(why)) = wait.as_ref().filter(|_| shared.warnings.is_empty()) {
+            shared.warnings.push(why.clone());
+        }
+        wait
     }
 
     #[inline]
@@ -48,7 +86,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return true;
         }
         let has_replies = self.has_replies(shared, entry.origin, committed.is_answered);
-        self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
+        let (quota, is_full) = (self.applier().quota(), self.applier().is_full() == Some(true));
+        if let Some(keyspace) = self.keyspace() {
+            let bytes = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
+            keyspace
+                .expect_limit(bytes, is_full || quota.is_some_and(|quota| quota.eviction != Eviction::Never));
+        }
+        let is_ready = self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies });
+        if let (false, Some(Readiness::Failed(why))) = (is_ready, &self.searching.wait) {
+            shared.cache.iter_mut().for_each(|cache| cache.failure = Some(why.clone()));
+        }
+        is_ready
     }
 
     /// Whether this replica makes the replies to a batch, and so runs its reads.
@@ -62,10 +110,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// `is_busy` says whether the group has done other work in this turn.
     #[inline]
     pub(super) fn step_indexes(&mut self, shared: &mut Shared, is_busy: bool) -> usize {
-        let may_grow_graph = !is_busy || self.searching.graph_step_at <= shared.now;
+        let may_grow_graph =
+            shared.index_files.is_none() && (!is_busy || self.searching.graph_step_at <= shared.now);
         let has_worked = self.applier_mut().machine_mut().index_step(may_grow_graph);
         if has_worked && may_grow_graph {
             self.searching.graph_step_at = shared.now.after(GRAPH_PAUSE);
+        }
+        if self.indexing.is_some() {
+            self.await_index(shared);
+        }
+        if has_worked {
+            self.publish_usage(shared.own.node);
         }
         // After a restore, these steps also add up the memory of the indexes.
         if has_worked && self.progress.memory.get() != self.applier().machine().size_bytes() {

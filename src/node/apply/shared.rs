@@ -73,6 +73,8 @@ pub(super) struct Shared {
     /// How long after its last input a group keeps replies for retries.
     pub replies_kept_for: Duration,
     pub cache: Option<Cache>,
+    /// Without it, indexes are not saved, and the agent builds their graphs itself.
+    pub index_files: Option<crate::index_files::IndexFiles>,
     pub catalogs: Option<CatalogOffers>,
     pub forwarder: Option<Forwarder>,
     pub tracker: Option<ShardTracker>,
@@ -117,6 +119,7 @@ impl Shared {
             idle_spacing: Spacing::default(),
             replies_kept_for: Duration::ZERO,
             cache: None,
+            index_files: None,
             catalogs: None,
             forwarder: None,
             tracker: None,

@@ -217,6 +217,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
         self.prefetches.long_bytes_max = 0;
+        self.indexing.iter_mut().for_each(|indexing| indexing.has_checkpoint = true);
         self.begin_snapshot_for(SnapshotPurpose::Checkpoint, now, is_urgent);
     }
 

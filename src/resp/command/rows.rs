@@ -265,6 +265,8 @@ commands! {
         FtAliasdel = 92 "FT.ALIASDEL" 2 [WRITE NOSCRIPT] ONE "" "1.0.0" "Deletes an alias.";
         FtCursor = 93 "FT.CURSOR" -4 [READONLY NOSCRIPT] ONE "" "1.1.0" "Returns further rows of an aggregation, or ends it.";
         FtHybrid = 94 "FT.HYBRID" -7 [READONLY NOSCRIPT] ONE "" "8.4.0" "Combines a text search with a vector search.";
+        FtExplain = 63 "FT.EXPLAIN" -3 [READONLY NOSCRIPT] ONE "" "1.0.0" "Shows how a query is read, and how it would be searched.";
+        FtProfile = 97 "FT.PROFILE" -5 [READONLY NOSCRIPT] ONE "" "2.2.0" "Runs a query, and counts its work.";
         FtAliaslist = 95 "FT.ALIASLIST" 2 [READONLY NOSCRIPT] EVERY "" "8.10.0" "Returns the aliases of an index.";
     }
     internal {

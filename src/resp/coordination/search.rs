@@ -59,7 +59,7 @@ pub fn names_index(op: Op) -> bool {
 
 /// Whether the command needs a coordinator even in a class of one partition. `args` follow its name.
 pub fn needs_coordinator<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
-    matches!(op, Op::FtHybrid | Op::FtCursor)
+    matches!(op, Op::FtHybrid | Op::FtCursor | Op::FtExplain | Op::FtProfile)
         || op == Op::FtAggregate && args.skip(2).any(|arg| arg.eq_ignore_ascii_case(b"WITHCURSOR"))
 }
 

@@ -3,6 +3,14 @@
 //! Only when every thread of the machine's Quorate processes can have a core of its own: two pinned threads on one core, with
 //! another idle, are worse than none pinned. The caller knows how many there are and says so.
 
+use quorate_core::base::lock;
+use std::sync::Mutex;
+
+/// Such a thread gets about a tenth of a core that another wants too.
+const BACKGROUND_NICENESS: i32 = 10;
+
+static PINNED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
+
 /// The cores that this process may run on, in the kernel's order.
 pub fn cores() -> Vec<usize> {
     core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
@@ -16,7 +24,36 @@ pub fn plan(allowed: &[usize], first: usize, threads: usize) -> Option<Vec<usize
 
 /// Pins the calling thread. False when the kernel refuses.
 pub fn pin(core: usize) -> bool {
+    lock(&PINNED).push(core);
     core_affinity::set_for_current(core_affinity::CoreId { id: core })
+}
+
+/// The cores of the process to which no thread is pinned, or all if there are none. The calling thread may be pinned.
+#[doc(hidden)]
+pub fn spare_cores() -> Vec<usize> {
+    // SAFETY: all zeros are an empty set. The call writes at most the size that it is given, and every tested core is within that.
+    let all = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::sched_getaffinity(libc::getpid(), size_of_val(&set), &mut set);
+        Vec::from_iter((0..libc::CPU_SETSIZE as usize).filter(|core| libc::CPU_ISSET(*core, &set)))
+    };
+    let spare = Vec::from_iter(all.iter().copied().filter(|core| !lock(&PINNED).contains(core)));
+    if spare.is_empty() { all } else { spare }
+}
+
+/// Gives the calling thread a low priority, and these cores.
+#[doc(hidden)]
+pub fn run_in_background(cores: &[usize]) {
+    // SAFETY: as above. If a call fails, the thread stays as it was.
+    unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        cores
+            .iter()
+            .filter(|core| **core < libc::CPU_SETSIZE as usize)
+            .for_each(|core| libc::CPU_SET(*core, &mut set));
+        libc::sched_setaffinity(0, size_of_val(&set), &set);
+        libc::setpriority(libc::PRIO_PROCESS, libc::gettid() as libc::id_t, BACKGROUND_NICENESS);
+    }
 }
 
 #[cfg(test)]

@@ -287,7 +287,7 @@ pub(crate) fn flush(
         return Ok(());
     }
     // Once a record is not small, the size bounds of all buckets are reset.
-    if SMALL_MAX < state.table.used_memory() {
+    if SMALL_MAX < state.table.used_memory() - state.local.search.bounds || SMALL_MAX < state.exact_memory() {
         state.measure(state.table.bucket_count() as u64 / 4);
     }
     flush_others(state);

@@ -213,7 +213,10 @@ impl State {
     pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
         let limit = Limit { bytes: self.entry.memory_max, used, reserved };
-        if refuses(limit) {
+        if refuses(limit)
+            && let limit = (Limit { used: self.exact_memory(), ..limit })
+            && refuses(limit)
+        {
             return Some(limit);
         }
         if self.entry.is_full
@@ -229,6 +232,12 @@ impl State {
             return Some(limit);
         }
         self.entry.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
+    }
+    /// Like `Table::used_memory`, which may count bounds on the charges of indexes.
+    #[inline]
+    pub fn exact_memory(&self) -> u64 {
+        let search = &self.local.search;
+        self.table.used_memory() - if search.bounds == 0 { 0 } else { search.excess(&self.table) }
     }
     /// Logical bytes of the record that the command's first argument names.
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {

@@ -2,9 +2,6 @@
 
 use super::Keyspace;
 use crate::commands::resize::source::{self, CopyOrder, CopyStep};
-use crate::commands::search::Budget;
-use crate::commands::search::prepare::{BYTES_PER_NANOSECOND, BatchKind, Prepared, prepare};
-use crate::commands::state::{LocalCaches, State};
 use crate::commands::system::acl::publish;
 use crate::commands::types::crdt::Statistics;
 use crate::snapshot::export::{ExportStep, begin, step};
@@ -40,56 +37,6 @@ impl Keyspace {
     /// From now on, gives the workers' distances in each aggregated round to fault detection.
     pub fn publish_rounds(&mut self, to: Queue<detect::Round>) {
         self.state.local.models.rounds = Some(to);
-    }
-}
-
-impl Keyspace {
-    /// Does a bounded step of bringing the indexes up to date. Returns false if there was nothing to do.
-    #[inline]
-    pub fn index_step(&mut self) -> bool {
-        let State { local: LocalCaches { search, .. }, table, now, .. } = &mut self.state;
-        if !search.is_building && search.is_current(table) {
-            return false;
-        }
-        let budget = &mut Budget::step();
-        if search.scan_accounts(table, budget) && search.refresh(table, *now, budget) && search.is_building {
-            search.is_building = !search.indexes.values_mut().all(|index| index.build(table, *now, budget));
-            search.limit_growth(table, budget.spent);
-        }
-        table.drop_loaded();
-        true
-    }
-
-    /// Adds one vector to an HNSW graph, which takes about a millisecond. Returns false if there was nothing to do.
-    #[inline]
-    pub fn graph_step(&mut self) -> bool {
-        let search = &mut self.state.local.search;
-        search.is_graph_behind && !search.is_compared && search.grow_graph()
-    }
-
-    /// Takes the contents of dropped indexes. They can take long to free, so free them on another thread.
-    #[inline]
-    pub fn take_garbage(&mut self) -> Vec<Box<dyn Send>> {
-        std::mem::take(&mut self.state.local.search.garbage)
-    }
-}
-
-impl Keyspace {
-    /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
-    #[inline]
-    pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
-        let State { local: LocalCaches { search, .. }, table, .. } = &self.state;
-        let may_plan =
-            kind != BatchKind::Read && (table.may_have_many_documents() || search.planned.is_some());
-        if search.indexes.is_empty() && !may_plan {
-            return Prepared { is_ready: true, spent_bytes: 0 };
-        }
-        let mut budget = Budget::step();
-        let is_ready = prepare(&mut self.state, batch, kind, &mut budget);
-        if !is_ready {
-            self.state.table.drop_loaded();
-        }
-        Prepared { is_ready, spent_bytes: BYTES_PER_NANOSECOND * budget.spent }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod compaction;
 mod embedded;
 pub(crate) mod hooks;
+mod indexes;
 mod participant;
 pub(crate) mod storage;
 pub mod transfer;
@@ -401,7 +402,7 @@ impl StateMachine for Keyspace {
         self.state.table.drop_loaded();
     }
     fn size_bytes(&self) -> u64 {
-        self.state.table.used_memory()
+        self.state.table.used_memory() - self.state.local.search.bounds
     }
     fn reclaim(&mut self, budget: usize) -> usize {
         self.state.table.drop_step(budget)
@@ -444,7 +445,7 @@ impl StateMachine for Keyspace {
         self.state.table.inherit(old);
         crate::commands::resize::target::reload(&mut self.state);
         crdt::reload(&mut self.state);
-        search::reload(&mut self.state);
+        search::restore(&mut self.state);
         acl::publish(&self.state);
         self.parts = Parts::load(&self.state);
         self.update_announcement();

@@ -72,7 +72,7 @@ impl Keyspace {
     #[inline]
     pub fn memory_needs(&self) -> (u64, u64) {
         let (table, storage) = (&self.state.table, &self.state.table.storage);
-        let whole = table.memory() + table.index_bytes;
+        let whole = table.memory() + self.state.local.search.resident_bytes;
         match storage.is_separated {
             true => (whole - storage.long_bytes() + storage.stub_bytes(), storage.long_bytes()),
             false => (whole, 0),

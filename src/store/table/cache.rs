@@ -113,6 +113,15 @@ impl Table {
         }
     }
 
+    /// Stores the digests of these long values of a bucket, so that an index and the state's digest compute each once.
+    pub fn hash_values(&mut self, bucket: usize, is_wanted: impl Fn(&Record) -> bool) {
+        if self.bucket(bucket).iter().any(|record| record.is_long() && is_wanted(record)) {
+            for record in self.buckets.get_mut(bucket).filter(|record| is_wanted(record)) {
+                self.storage.hash(record, false);
+            }
+        }
+    }
+
     /// A command is about to use the value of a record at this place.
     pub fn note_use(&mut self, place: Place) {
         if let Some(record) = self.buckets.find_mut(place, Record::is_long) {

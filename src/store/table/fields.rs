@@ -13,27 +13,47 @@ pub(crate) const ORDERED_MAX: usize = 128;
 /// Logical bytes of a field beside its name and value.
 pub(crate) const FIELD_OVERHEAD: u64 = 48;
 
-/// A field and its value.
+const INLINE_NAME_MAX: usize = 11;
+
+/// A field and its value. A short name is kept apart, because values such as vectors fill an allocator's size class exactly.
 #[derive(Clone)]
 pub(crate) struct Field {
     mark: u32,
-    name_len: u32,
-    /// The name, then the value.
-    bytes: Vec<u8>,
+    /// Above `INLINE_NAME_MAX`, `inline` begins with the name's length, and `bytes` with the name.
+    inline_len: u8,
+    inline: [u8; INLINE_NAME_MAX],
+    bytes: Box<[u8]>,
 }
 
 impl Field {
-    pub fn name(&self) -> &[u8] {
-        &self.bytes[..self.name_len as usize]
+    #[inline]
+    fn new(mark: u32, name: &[u8], value: &[u8]) -> Field {
+        let mut inline = [0; INLINE_NAME_MAX];
+        if let Some(inline_name) = inline.get_mut(..name.len()) {
+            inline_name.copy_from_slice(name);
+            return Field { mark, inline_len: name.len() as u8, inline, bytes: value.into() };
+        }
+        inline[..4].copy_from_slice(&(name.len() as u32).to_le_bytes());
+        Field { mark, inline_len: u8::MAX, inline, bytes: [name, value].concat().into() }
     }
+    #[inline]
+    fn value_start(&self) -> usize {
+        let [a, b, c, d, ..] = self.inline;
+        if self.inline_len == u8::MAX { u32::from_le_bytes([a, b, c, d]) as usize } else { 0 }
+    }
+    #[inline]
+    pub fn name(&self) -> &[u8] {
+        self.inline.get(..self.inline_len.into()).unwrap_or_else(|| &self.bytes[..self.value_start()])
+    }
+    #[inline]
     pub fn value(&self) -> &[u8] {
-        &self.bytes[self.name_len as usize..]
+        &self.bytes[self.value_start()..]
     }
     fn is(&self, mark: u32, name: &[u8]) -> bool {
         self.mark == mark && self.name() == name
     }
     fn weight(&self) -> u64 {
-        self.bytes.len() as u64 + FIELD_OVERHEAD
+        (self.name().len() + self.value().len()) as u64 + FIELD_OVERHEAD
     }
 }
 
@@ -78,9 +98,10 @@ impl Fields {
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u32_le(self.len() as u32);
         for field in &self.items {
-            out.put_u32_le(field.name_len);
+            out.put_u32_le(field.name().len() as u32);
             out.put_u32_le(field.value().len() as u32);
-            out.put_slice(&field.bytes);
+            out.put_slice(field.name());
+            out.put_slice(field.value());
         }
     }
     /// `None` for bytes that `encode` cannot have written.
@@ -131,19 +152,19 @@ impl Fields {
                 self.note_reference(self.items[at].value().to_vec(), -1);
             }
             let field = &mut self.items[at];
-            self.weight -= field.weight();
-            replace_tail(&mut field.bytes, name.len(), value);
-            self.weight += field.weight();
+            let start = field.value_start();
+            self.weight = self.weight + value.len() as u64 - (field.bytes.len() - start) as u64;
+            match &mut field.bytes[start..] {
+                old if old.len() == value.len() => old.copy_from_slice(value),
+                _ => *field = Field::new(mark, name, value),
+            }
             return false;
         }
-        let mut bytes = Vec::with_capacity(name.len() + value.len());
-        bytes.extend_from_slice(name);
-        bytes.extend_from_slice(value);
-        let field = Field { mark, name_len: name.len() as u32, bytes };
+        let field = Field::new(mark, name, value);
         self.weight += field.weight();
-        if self.items.len() < 2 {
-            // A vector would begin with space for four.
-            self.items.reserve_exact(2 - self.items.len());
+        if self.items.len() < 8 && self.items.len() == self.items.capacity() {
+            // Most hashes are small, and doubling would waste up to half.
+            self.items.reserve_exact(2);
         }
         self.items.push(field);
         let last = self.items.len() - 1;
@@ -225,18 +246,6 @@ pub(crate) fn spread(mark: u32) -> u64 {
     u64::from(mark).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// Puts `value` behind the first `head` bytes, in place when it fits, and gives memory back when much would lie idle.
-pub(crate) fn replace_tail(bytes: &mut Vec<u8>, head: usize, value: &[u8]) {
-    let len = head + value.len();
-    bytes.truncate(head);
-    if bytes.capacity() < len {
-        bytes.reserve_exact(value.len());
-    } else if len + 64 < bytes.capacity() / 2 {
-        bytes.shrink_to(len);
-    }
-    bytes.extend_from_slice(value);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,6 +253,21 @@ mod tests {
 
     fn names(fields: &Fields) -> Vec<String> {
         fields.items().iter().map(|f| String::from_utf8(f.name().to_vec()).unwrap()).collect()
+    }
+
+    #[test]
+    fn names_of_any_length_keep_their_values() {
+        let mut fields = Fields::default();
+        for (len, value) in
+            (0..20).chain([255, 256]).flat_map(|len| ["abc", "xyz", "", "longer"].map(|it| (len, it)))
+        {
+            fields.set(1, &vec![0xff; len], value.as_bytes());
+            assert_eq!(fields.get(1, &vec![0xff; len]), Some(value.as_bytes()));
+        }
+        let mut encoded = Vec::new();
+        fields.encode(&mut encoded);
+        assert_eq!((fields.len(), fields.encoded_len()), (22, encoded.len()));
+        assert_eq!(Fields::decode(&encoded, |_| 1).unwrap().weight(), fields.weight());
     }
 
     #[test]
@@ -297,18 +321,5 @@ mod tests {
         }
         fields.remove(1, b"a");
         assert_eq!(fields.referenced_bytes(), 0);
-    }
-
-    #[test]
-    fn a_tail_is_replaced_in_place_and_idle_memory_given_back() {
-        let mut bytes = b"key".to_vec();
-        replace_tail(&mut bytes, 3, &[1; 1000]);
-        assert_eq!(bytes.capacity(), 1003);
-        let place = bytes.as_ptr();
-        replace_tail(&mut bytes, 3, &[2; 800]);
-        assert_eq!((bytes.as_ptr(), bytes.len()), (place, 803));
-        replace_tail(&mut bytes, 3, &[3; 10]);
-        assert!(bytes.capacity() < 100);
-        assert_eq!(&bytes[..4], b"key\x03");
     }
 }

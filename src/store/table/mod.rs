@@ -319,6 +319,9 @@ impl Table {
     pub fn changes_mut(&mut self) -> &mut Changes {
         &mut self.changes
     }
+    pub fn changes(&self) -> &Changes {
+        &self.changes
+    }
     pub fn usage(&self) -> &Usage {
         &self.usage
     }
@@ -354,6 +357,10 @@ impl Table {
     #[inline(always)]
     pub fn load<'t>(&'t self, record: &'t Record) -> &'t Record {
         if record.is_cold() { self.storage.load(record, |name| self.field_mark(name)) } else { record }
+    }
+    /// Like `load` for a stub, but the table keeps nothing.
+    pub fn copy(&self, stub: &Record) -> Record {
+        self.storage.inflate(stub, |name| self.field_mark(name))
     }
 
     /// The records whose keys hash to this place. Like those of a bucket, they may be stubs.
@@ -567,11 +574,7 @@ impl Table {
     /// Removes the record of `key` and returns it.
     pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
         let record = self.take_where(place, |r| r.key() == key)?;
-        Some(if record.is_cold() {
-            self.storage.inflate(&record, |name| self.field_mark(name))
-        } else {
-            record
-        })
+        Some(if record.is_cold() { self.copy(&record) } else { record })
     }
 
     /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.

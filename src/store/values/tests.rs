@@ -320,3 +320,63 @@ fn a_full_group_refuses_growth_and_allows_the_rest() {
     }
     assert_eq!(host.ask("SET new v").0, "+OK");
 }
+
+impl Host {
+    /// Prepares a batch as a node does, and then runs it.
+    fn search(&mut self, line: &str) -> String {
+        let mut body = Vec::new();
+        command(&mut body, 0, &words(line));
+        while !keyspace(&mut self.store).prepare(&body, crate::BatchKind::Read).is_ready {
+            self.values.read_now();
+        }
+        let reply = ask(&mut self.store, line);
+        self.settle();
+        reply
+    }
+}
+
+#[test]
+fn indexes_read_cold_documents_without_blocking_and_give_the_same_replies() {
+    use crate::commands::search::tests::planner::{KEYS, definitions, search, write};
+    let (prng, mut host, mut plain) = (&mut Prng::from_seed(7), Host::new(0), Store::new(OPTIONS));
+    for line in (0..KEYS).map(|key| write(prng, key)).chain(definitions("FLAT")) {
+        assert_eq!(host.ask(&line).0, ask(&mut plain, &line));
+    }
+    host.checkpoint(|_| {});
+    let host = &mut host.recovered();
+    for _ in 0..500 {
+        let line = search(prng);
+        assert_eq!(host.search(&line), ask(&mut plain, &line), "{line}");
+    }
+    for line in ["FT.INFO j", "FT.AGGREGATE h * GROUPBY 1 @t REDUCE COUNT 0 AS c SORTBY 4 @c DESC @t ASC"] {
+        assert_eq!(host.search(line), ask(&mut plain, line));
+    }
+    let counters = &host.values.counters;
+    assert!(
+        KEYS < counters.cold_reads.get() && counters.blocking_reads.get() == 0,
+        "{}",
+        counters.blocking_reads.get()
+    );
+}
+
+#[test]
+fn bounds_on_the_charges_of_cold_documents_change_no_reply() {
+    let mut host = Host::new(0);
+    host.ask("FT.CREATE i SCHEMA t TEXT");
+    (0..100).for_each(|key| _ = host.ask(&format!("HSET {key} t tea other {key}{}", "x".repeat(9000))));
+    host.checkpoint(|_| {});
+    // With the bounds the store has over 4 MiB, and without them less than one.
+    for (limit, len, expected, has_read) in
+        [(8, 10, ":1", false), (1, 10, ":1", true), (1, 60_000, "-OOM", true)]
+    {
+        let (mut pair, mut body) = ([host.recovered(), host.recovered()], Vec::new());
+        pair[1].search("FT.INFO i");
+        command(&mut body, 0, &words(&format!("HSET new t {}", "y".repeat(len))));
+        let [bounded, exact] = pair.each_mut().map(|host| {
+            let replies = crate::tests::support::apply_batch(&mut host.store, Stamp(0), limit, body.clone());
+            (replies.bytes, keyspace(&mut host.store).state.entry.work)
+        });
+        assert!(bounded == exact && exact.0.starts_with(expected.as_bytes()), "{bounded:?} {exact:?}");
+        assert_eq!(0 < pair[0].values.counters.blocking_reads.get(), has_read);
+    }
+}

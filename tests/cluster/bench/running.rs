@@ -43,6 +43,7 @@ fn each_kind_of_class_is_loaded_and_cleaned_with_a_node_down() {
     let keys = cluster.served(1, "DBSIZE");
     for (flags, protocol) in [
         ("--workload vector-search", "raft"),
+        ("--prefix m: --workload memories", "raft"),
         ("--prefix rules: --workload agent-memory", "pbft"),
         ("--prefix recs: --reads 50% -d 1KiB", "eventual"),
     ] {

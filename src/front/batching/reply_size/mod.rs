@@ -217,9 +217,8 @@ impl Largest {
             Xrange | Xrevrange | Xread | Xreadgroup | Xpending | Xclaim | Xautoclaim | Xinfo => {
                 self.entries(op, args)
             }
-            FtSearch | FtAggregate | FtInfo | FtList | FtAliaslist | FtHybrid | FtCursor => {
-                super::search::reply_bytes(op, args, self.record, self.memory + self.growth)
-            }
+            FtSearch | FtAggregate | FtInfo | FtList | FtAliaslist | FtHybrid | FtCursor | FtExplain
+            | FtProfile => super::search::reply_bytes(op, args, self.record, self.memory + self.growth),
             Randomkey => self.key + SMALL_BYTES + self.work(op, args),
             Append | Setrange | Copy | Rename | Renamenx | ModelCreate | ModelClose => {
                 SMALL_BYTES + self.work(op, args)

@@ -3,34 +3,36 @@
 //! The charge is an estimate from the definition and the records, expired or not. It never reads the contents of the index, which
 //! differ between replicas while they are built. Changing a number here needs a new feature level.
 //!
-//! The charges, in bytes:
+//! | bytes for | from level 5 on | at level 4 |
+//! |---|---|---|
+//! | an index | 8,192, and 1,024 for each field | the same |
+//! | a document | 208, its key, and 8 for each field | 320, twice its key, and 48 for each field |
+//! | a text | 32, and 1 for each byte | 192, and 32 for each byte |
+//! | a tag | 32, and 2 for each byte | 192, and 2 for each byte; in a list of over 256 bytes, like a text |
+//! | `SORTABLE` on either | 48, and 2 for each byte more | nothing |
+//! | a number | 32 | the same |
+//! | a vector | 24 + `DIM` | 32 + 4 × `DIM`; for `FLOAT64`, three times that |
+//! | its node in a graph | 16 + 8 × `M` | 800 + 4 × `DIM` + 128 × `M` |
 //!
-//! - an index: 8,192, and 1,024 for each field.
-//! - a document in an index: 320, twice its key, and 48 for each field of the schema.
-//! - a text, or a list of tags of more than 256 bytes: 192, and 32 for each byte.
-//! - a tag: 192, and 2 for each byte; in a JSON array 3, or 8 if it is escaped.
-//! - a number: 32.
-//! - a vector: 32 + 4 × `DIM`; with a graph twice that, and 768 + 128 × `M`; for `FLOAT64`, 64 + 8 × `DIM` more.
+//! Words and tags that never repeat take more than their charge. `store.ram_bytes` limits what indexes really take.
 //!
-//! Prose takes less than its charge, and short words that never repeat take more. A graph takes about half of its charge, and keeps up to
-//! as many deleted nodes as live ones.
+//! From level 5 on, the size of a record bounds its charge. So after `FT.CREATE` or a restart, a document that would have to be read
+//! first counts with that bound. What fits with the bounds fits without them, and a refusal first replaces them.
 //!
 //! - In a transaction, the charges of hash commands may pass the limit by a quarter and 16 MiB. A step beyond that fails.
-//! - At `FT.CREATE` and after a restart, the group's writes wait while the charge is added up in short steps. Reaching level 4 does that
-//!   once, in one piece.
 //! - If a group's indexes grow beyond both `maxmemory` and 256 MiB plus 32 times its records, a replica builds only those that commands
 //!   read.
 
 use super::Budget;
 use super::containment::contain;
+use super::index::Index;
 use super::schema::{Field, FieldKind, Schema, VectorOptions};
-use super::source::INDEXED_BYTES_MAX;
+use super::source::{INDEXED_BYTES_MAX, Source};
 use crate::commands::types::blob::Value;
 use crate::commands::types::hashes::Hash;
 use crate::commands::types::json::{self, Json};
 use crate::table::Table;
-use crate::table::hidden::is_hidden;
-use crate::table::record::Record;
+use crate::table::record::{Record, View};
 use quorate_core::base::{Stamp, level};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -51,74 +53,133 @@ const GRAPH_LINK_BYTES: u64 = 64;
 /// `INDEXED_BYTES_MAX` limits what a document can add to an index.
 const DOCUMENT_BYTES_MAX: u64 = 128 << 20;
 
+/// The charges of `level::CAPACITY`.
+mod compact {
+    pub const DOCUMENT_BYTES: u64 = 208;
+    pub const CELL_BYTES: u64 = 8;
+    pub const TERM_BYTES: u64 = 32;
+    pub const SORT_KEY_BYTES: u64 = 48;
+    pub const ROW_BYTES: u64 = 24;
+    pub const NODE_BYTES: u64 = 16;
+    /// Besides a fixed amount for each field, a document's values are charged at most this many times their length.
+    pub const FACTOR_MAX: u64 = 4;
+}
+
 const DOCUMENT_WORK: u64 = 128;
 const FIELD_WORK: u64 = 32;
 /// Filling this many bytes of an index is one unit of work.
 pub(super) const BYTES_PER_WORK: u64 = 8;
 
-/// Of one document in one index, or a sum of such.
+/// Of one document in one index.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(crate) struct Cost {
-    pub bytes: u64,
-    /// The work of reading it again, which any write to it causes.
-    pub work: u64,
+    pub bytes: u32,
+    /// The work of reading it again, which any write to it causes. It is `BOUND` if `bytes` is only a bound.
+    pub work: u32,
 }
 
+const BOUND: u32 = u32::MAX;
+
 impl Cost {
-    /// Without any value.
-    fn empty(schema: &Schema, key: &[u8]) -> Cost {
+    /// `bytes` and `work` are those of its values.
+    fn new(schema: &Schema, key: &[u8], bytes: u64, work: u64) -> Cost {
         let (fields, key) = (schema.fields.len() as u64, key.len() as u64);
         let names: usize = schema.fields.iter().map(|field| field.attribute.identifier.len()).sum();
-        Cost {
-            bytes: DOCUMENT_BYTES + 2 * key + CELL_BYTES * fields,
-            work: DOCUMENT_WORK + FIELD_WORK * fields + (key + names as u64) / 4,
+        let empty = match schema.is_compact {
+            true => compact::DOCUMENT_BYTES + key + compact::CELL_BYTES * fields,
+            false => DOCUMENT_BYTES + 2 * key + CELL_BYTES * fields,
+        };
+        let [bytes, work] = [
+            empty + bytes.min(DOCUMENT_BYTES_MAX),
+            DOCUMENT_WORK + FIELD_WORK * fields + (key + names as u64) / 4 + work,
+        ];
+        Cost { bytes: bytes.min(u32::MAX.into()) as u32, work: work.min((BOUND - 1).into()) as u32 }
+    }
+
+    /// `len` is the length of a JSON document's text.
+    pub(super) fn of(schema: &Schema, key: &[u8], source: &Source<'_>, len: usize) -> Cost {
+        match source {
+            Source::Hash(hash, _) => Cost::of_hash(schema, key, |name| hash.get(name)),
+            Source::Json(root) => Cost::of_json(schema, key, root, len),
         }
     }
 
     /// `get` looks up a field of the hash.
     pub fn of_hash<'a>(schema: &Schema, key: &[u8], get: impl Fn(&[u8]) -> Option<&'a [u8]>) -> Cost {
-        let (empty, mut bytes, mut len) = (Cost::empty(schema, key), 0, 0);
+        let (mut bytes, mut len) = (0, 0);
         for field in &schema.fields {
             if let Some(stored) = get(&field.attribute.identifier) {
                 let value = Value::of(stored, level::GROUPS);
-                (bytes, len) = (bytes + value_bytes(field, value), len + value.len());
+                (bytes, len) = (bytes + value_bytes(schema, field, value), len + value.len());
             }
         }
-        Cost {
-            bytes: empty.bytes + bytes.min(DOCUMENT_BYTES_MAX),
-            work: empty.work + len.min(INDEXED_BYTES_MAX) as u64 / 16,
-        }
+        Cost::new(schema, key, bytes, len.min(INDEXED_BYTES_MAX) as u64 / 16)
     }
 
     /// `len` is the length of the document's text.
     pub fn of_json(schema: &Schema, key: &[u8], root: &Json, len: usize) -> Cost {
-        let (empty, mut bytes, mut visits) = (Cost::empty(schema, key), 0, 0);
+        let (mut bytes, mut visits) = (0, 0);
         // A path that panics does so on every replica, and fails the document when it is indexed.
         contain(|| {
             for field in &schema.fields {
                 let Some(path) = &field.attribute.path else { continue };
                 let Some(selected) = path.select_counted(root, &mut visits) else { return };
                 for value in selected {
-                    bytes += json_bytes(field, value);
+                    bytes += json_bytes(schema, field, value);
                     if DOCUMENT_BYTES_MAX <= bytes {
                         return;
                     }
                 }
             }
         });
-        let bytes = bytes.min(DOCUMENT_BYTES_MAX);
-        Cost { bytes: empty.bytes + bytes, work: empty.work + (len / 4 + 4 * visits) as u64 + bytes / 64 }
+        let work = (len / 4 + 4 * visits) as u64 + bytes.min(DOCUMENT_BYTES_MAX) / 64;
+        Cost::new(
+            schema,
+            key,
+            if schema.is_compact { bytes.min(bytes_max(schema, len as u64)) } else { bytes },
+            work,
+        )
+    }
+
+    /// A bound on the charge of a record that would take long to read.
+    fn bound(schema: &Schema, table: &Table, record: &Record) -> Option<Cost> {
+        let len = match record.cached_view() {
+            None => record.weight(),
+            Some(_) if !table.may_have_many_documents() && !table.storage.has_cold() => return None,
+            Some(View::Object(..)) => json::document_bytes(table, record) as u64,
+            Some(View::Collection(collection)) if 0 < collection.page_bytes() && table.storage.has_cold() => {
+                DOCUMENT_BYTES_MAX
+            }
+            Some(_) => return None,
+        };
+        let len = if schema.is_json { len } else { len * schema.repeats_max() };
+        Some(Cost { work: BOUND, ..Cost::new(schema, record.key(), bytes_max(schema, len), 0) })
     }
 }
 
+/// The most that values of this total length are charged from `level::CAPACITY` on.
+fn bytes_max(schema: &Schema, len: u64) -> u64 {
+    let fixed = |field: &Field| match field.kind {
+        FieldKind::Vector(options) => vector_bytes(schema, &options, 0),
+        _ => compact::TERM_BYTES + compact::SORT_KEY_BYTES,
+    };
+    schema.fields.iter().map(fixed).sum::<u64>() + compact::FACTOR_MAX * len
+}
+
 /// What a value adds to the index of a field.
-pub(super) fn value_bytes(field: &Field, value: Value<'_>) -> u64 {
+pub(super) fn value_bytes(schema: &Schema, field: &Field, value: Value<'_>) -> u64 {
     let len = value.len() as u64;
+    let sort_key = || if field.has("SORTABLE") { compact::SORT_KEY_BYTES + 2 * len } else { 0 };
     match (field.kind, value) {
         _ if INDEXED_BYTES_MAX < value.len() => 0,
         (FieldKind::Numeric, _) => NUMBER_BYTES,
         (FieldKind::Geo, _) => 2 * NUMBER_BYTES,
-        (FieldKind::Vector(options), _) => vector_bytes(&options, value.len()),
+        (FieldKind::Vector(options), _) => vector_bytes(schema, &options, value.len()),
+        (FieldKind::Text { .. }, _) if schema.is_compact => compact::TERM_BYTES + len + sort_key(),
+        // No charge is higher than at level 4.
+        _ if schema.is_compact => {
+            compact::TERM_BYTES + 2 * len + sort_key().min(TERM_BYTES - compact::TERM_BYTES)
+        }
         (FieldKind::Tag { separator: None }, _) => TERM_BYTES + 2 * len,
         (FieldKind::Tag { separator: Some(separator) }, Value::Inline(tags))
             if tags.len() <= COUNTED_TAG_BYTES_MAX =>
@@ -129,13 +190,13 @@ pub(super) fn value_bytes(field: &Field, value: Value<'_>) -> u64 {
     }
 }
 
-fn json_bytes(field: &Field, value: &Json) -> u64 {
-    let scalar =
-        |value: &Json| value_bytes(field, Value::Inline(value.as_str().unwrap_or_default().as_bytes()));
+fn json_bytes(schema: &Schema, field: &Field, value: &Json) -> u64 {
+    let scalar = |value: &Json| {
+        value_bytes(schema, field, Value::Inline(value.as_str().unwrap_or_default().as_bytes()))
+    };
     match (value, field.kind) {
-        (Json::Array(values), FieldKind::Vector(options)) => vector_bytes(&options, values.len()),
-        (Json::Array(values), FieldKind::Tag { .. }) => {
-            // The array's text is kept as its sort key, and an escape has up to six bytes.
+        (Json::Array(values), FieldKind::Vector(options)) => vector_bytes(schema, &options, values.len()),
+        (Json::Array(values), FieldKind::Tag { .. }) if !schema.is_compact => {
             let text = values.iter().filter_map(Json::as_str).flat_map(str::bytes);
             let escaped = text.map(|byte| if matches!(byte, ..b' ' | b'"' | b'\\') { 6 } else { 1 });
             values.iter().map(scalar).chain(escaped).sum()
@@ -145,9 +206,15 @@ fn json_bytes(field: &Field, value: &Json) -> u64 {
     }
 }
 
-fn vector_bytes(options: &VectorOptions, values_max: usize) -> u64 {
-    let vector = NUMBER_BYTES + 4 * options.dimensions.min(values_max) as u64;
-    let node = vector + GRAPH_NODE_BYTES + 2 * options.m as u64 * GRAPH_LINK_BYTES;
+fn vector_bytes(schema: &Schema, options: &VectorOptions, values_max: usize) -> u64 {
+    let (values, m) = (options.dimensions.min(values_max) as u64, options.m as u64);
+    if schema.is_compact {
+        return compact::ROW_BYTES
+            + values
+            + if options.has_graph() { compact::NODE_BYTES + 8 * m } else { 0 };
+    }
+    let vector = NUMBER_BYTES + 4 * values;
+    let node = vector + GRAPH_NODE_BYTES + 2 * m * GRAPH_LINK_BYTES;
     let doubles = if options.is_double { 2 * vector } else { 0 };
     vector + doubles + if options.has_graph() { node } else { 0 }
 }
@@ -182,54 +249,87 @@ impl<'a> Stored<'a> {
 
 #[derive(PartialEq, Debug)]
 pub(crate) struct Account {
-    documents: BTreeMap<Box<[u8]>, Cost>,
-    /// Invariant: the cost of the empty index plus that of `documents`.
-    pub total: Cost,
-    /// The first bucket that the initial scan has not read.
-    next_bucket: usize,
+    /// By a hash of the key.
+    documents: BTreeMap<[u64; 2], Cost>,
+    /// Invariant: the charge of the empty index plus those of `documents`.
+    pub bytes: u64,
+    /// Invariant: the work of `documents`, without those that have a bound.
+    pub work: u64,
+    /// The part of `bytes` that is bounds.
+    pub bounds: u64,
+    /// It does not count against the memory limit, because the index is older than charges and did not fit.
+    pub is_exempt: bool,
+    /// The first buckets that `Pass::Charges` and `Pass::ExactCharges` have not read.
+    pub next_bucket: usize,
+    pub next_exact_bucket: usize,
+}
+
+fn hashed(key: &[u8]) -> [u64; 2] {
+    let hash = blake3::hash(key);
+    [0, 1].map(|at| u64::from_le_bytes(hash.as_bytes().as_chunks().0[at]))
 }
 
 impl Account {
-    pub fn new(schema: &Schema) -> Account {
+    pub fn new(schema: &Schema, is_exempt: bool) -> Account {
+        let (documents, work, bounds, next_bucket, next_exact_bucket) = Default::default();
         let bytes = INDEX_BYTES + FIELD_BYTES * schema.fields.len() as u64;
-        Account { documents: BTreeMap::new(), total: Cost { bytes, work: 0 }, next_bucket: 0 }
+        Account { documents, bytes, work, bounds, is_exempt, next_bucket, next_exact_bucket }
     }
 
     pub fn document_count(&self) -> usize {
         self.documents.len()
     }
 
-    pub fn bytes_of(&self, key: &[u8]) -> u64 {
-        self.documents.get(key).map_or(0, |cost| cost.bytes)
+    pub fn has_bounds(&self) -> bool {
+        0 < self.bounds
+    }
+
+    /// What counts against the limit, and the part of that which is bounds.
+    pub fn counted(&self) -> [u64; 2] {
+        if self.is_exempt { [0; 2] } else { [self.bytes, self.bounds] }
+    }
+
+    pub fn bound_for(&self, key: &[u8]) -> Option<u64> {
+        self.documents.get(&hashed(key)).filter(|cost| cost.work == BOUND).map(|cost| cost.bytes.into())
+    }
+
+    /// It reads the record if it has only a bound.
+    pub fn bytes_of(&self, schema: &Schema, table: &Table, key: &[u8]) -> u64 {
+        let cost = match self.documents.get(&hashed(key)) {
+            Some(Cost { work: BOUND, .. }) => {
+                Stored::new(table, table.find(table.place(key), key)).cost(schema, key)
+            }
+            cost => cost.copied(),
+        };
+        cost.map_or(0, |cost| cost.bytes.into())
     }
 
     pub fn set(&mut self, key: &[u8], cost: Option<Cost>) {
         let old = match cost {
-            Some(cost) => self.documents.insert(key.into(), cost),
-            None => self.documents.remove(key),
+            Some(cost) => self.documents.insert(hashed(key), cost),
+            None => self.documents.remove(&hashed(key)),
         };
-        let (old, new) = (old.unwrap_or_default(), cost.unwrap_or_default());
-        self.total.bytes = self.total.bytes + new.bytes - old.bytes;
-        self.total.work = self.total.work + new.work - old.work;
+        for (Cost { bytes, work }, sign) in [(old.unwrap_or_default(), -1), (cost.unwrap_or_default(), 1)] {
+            let add = |sum: &mut u64, part: u32| *sum = sum.wrapping_add_signed(sign * i64::from(part));
+            add(&mut self.bytes, bytes);
+            if work == BOUND { add(&mut self.bounds, bytes) } else { add(&mut self.work, work) }
+        }
     }
 
-    /// Continues the initial scan. Returns true when it is complete, or when the total exceeds `bytes_max`.
-    pub fn scan(&mut self, schema: &Schema, table: &Table, bytes_max: u64, budget: &mut Budget) -> bool {
-        while self.next_bucket < table.bucket_count() && self.total.bytes <= bytes_max {
-            if budget.is_spent() {
-                return false;
-            }
-            let bucket = table.bucket(self.next_bucket);
-            self.next_bucket += 1;
-            budget.spend(5 + 100 * bucket.len());
-            for record in
-                bucket.iter().filter(|record| schema.covers(record.key()) && !is_hidden(record.key()))
-            {
-                let cost = Stored::new(table, Some(table.load(record))).cost(schema, record.key());
-                budget.spend(cost.map_or(0, |cost| cost.work as usize * if schema.is_json { 20 } else { 2 }));
-                self.set(record.key(), cost);
-            }
+    /// A scan has found a record of an index's type. With `is_exact`, it replaces a bound.
+    pub fn visit(index: &mut Index, table: &Table, record: &Record, is_exact: bool, budget: &mut Budget) {
+        let (key, schema) = (record.key(), &index.schema);
+        budget.spend(300);
+        if is_exact && index.account.as_ref().and_then(|account| account.bound_for(key)).is_none() {
+            return;
         }
-        true
+        let bound = schema.is_compact.then(|| Cost::bound(schema, table, record)).flatten();
+        let saved = bound.and_then(|_| index.saved_cost(record));
+        let cost = saved.or(bound.filter(|_| !is_exact)).or_else(|| {
+            let cost = Stored::new(table, Some(table.load(record))).cost(schema, key)?;
+            budget.spend(cost.work as usize * if schema.is_json { 20 } else { 2 });
+            Some(cost)
+        });
+        index.account.iter_mut().for_each(|account| account.set(key, cost));
     }
 }

@@ -1,10 +1,13 @@
 //! Admits a write by the memory and the work that it causes in indexes, before it changes anything.
 //!
-//! Invariant: the accounts are complete and current when a write begins, so that all replicas decide alike.
+//! Invariant: the accounts are complete and current when a write begins, and no bound in them decides a refusal. So all replicas decide
+//! alike.
 
-use super::account::{Account, BYTES_PER_WORK, Cost, Stored, value_bytes};
+use super::account::{BYTES_PER_WORK, Cost, Stored, value_bytes};
 use super::arguments::{Parsed, error};
 use super::containment::contain;
+use super::prepare::Planned;
+use super::scan::Pass;
 use super::schema::{FieldKind, Schema};
 use super::source::{INDEXED_BYTES_MAX, from_hash};
 use super::{Budget, Search};
@@ -19,7 +22,7 @@ use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::DIGITS_MAX;
 use crate::table::Table;
-use quorate_core::base::{SortedMap, level};
+use quorate_core::base::{SortedMap, Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
 use quorate_resp::blob::mark_values;
@@ -27,6 +30,8 @@ use std::cell::LazyCell;
 
 /// The work of testing whether an index or a prefix concerns a record.
 const TEST_WORK: u64 = 16;
+/// That of filling a byte of an index with the charges of `level::CAPACITY`.
+const WORK_PER_BYTE: u64 = 2;
 
 /// The fields that a command sets, or removes (`None`).
 type Written<'a> = SortedMap<&'a [u8], Option<&'a [u8]>>;
@@ -48,11 +53,19 @@ impl Effect {
         mut cost: impl FnMut(&Schema) -> Option<(Cost, u64)>,
     ) -> Outcome {
         for index in state.local.search.coverage.of(key).map(|name| &state.local.search.indexes[&name[..]]) {
-            let old = index.account.as_ref().map_or(0, |account| account.bytes_of(key));
-            let (new, rewritten) = cost(&index.schema).unwrap_or_default();
-            let filled = rewritten.clamp(new.bytes.saturating_sub(old), new.bytes);
-            (self.added, self.freed) = (self.added + new.bytes, self.freed + old);
-            self.work += TEST_WORK + new.work + filled / BYTES_PER_WORK;
+            let old = index
+                .account
+                .as_ref()
+                .map_or(0, |account| account.bytes_of(&index.schema, &state.table, key));
+            let (Cost { bytes, work }, rewritten) = cost(&index.schema).unwrap_or_default();
+            let (new, schema) = (u64::from(bytes), &index.schema);
+            let filled = rewritten.clamp(new.saturating_sub(old), new);
+            if index.account.as_ref().is_none_or(|account| !account.is_exempt) {
+                (self.added, self.freed) = (self.added + new, self.freed + old);
+            }
+            self.work += TEST_WORK
+                + u64::from(work)
+                + if schema.is_compact { WORK_PER_BYTE * filled } else { filled / BYTES_PER_WORK };
             if WORK_MAX < self.work {
                 return Err(error(format_args!(
                     "indexing this write takes at least {} units of work, and the limit is {WORK_MAX}; write smaller \
@@ -68,7 +81,7 @@ impl Effect {
     fn admit(self, state: &mut State, estimate: Outcome, growth: u64) -> Outcome {
         state.entry.work += self.work;
         estimate?;
-        if self.freed < self.added && free_bytes(state) < growth + self.added - self.freed {
+        if self.freed < self.added && !fits(state, growth + self.added - self.freed) {
             return Err(CommandError::OutOfMemory);
         }
         Ok(())
@@ -87,6 +100,13 @@ pub(super) fn free_bytes(state: &State) -> u64 {
     if state.entry.eviction.checks_fit { free.min(eviction::emptied(state).free(state.level)) } else { free }
 }
 
+fn fits(state: &mut State, bytes: u64) -> bool {
+    if free_bytes(state) < bytes {
+        state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
+    }
+    bytes <= free_bytes(state)
+}
+
 /// Runs a command in a store whose indexes are charged.
 #[inline(never)]
 pub(crate) fn run_charged(
@@ -97,6 +117,9 @@ pub(crate) fn run_charged(
 ) -> Outcome {
     if command.op.is_read() {
         return dispatch(state, command, reply);
+    }
+    if state.local.search.has_doubted.get() {
+        state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
     }
     let mut effect = Effect::default();
     let estimate = estimate(state, command, &mut effect);
@@ -134,24 +157,24 @@ pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], grow
 }
 
 /// Completes the account of a new index, unless that does not fit.
-pub(super) fn admit_index(
-    state: &mut State,
-    schema: &Schema,
-    account: &mut Account,
-    growth: u64,
-) -> Parsed<()> {
-    let free = free_bytes(state).saturating_sub(growth);
-    account.scan(schema, &state.table, free, &mut Budget::unlimited());
+pub(super) fn admit_index(state: &mut State, planned: &mut Planned, growth: u64) -> Parsed<()> {
+    planned.complete(&mut state.table, Pass::Charges);
+    if !fits(state, growth + planned.account().bytes) {
+        planned.complete(&mut state.table, Pass::ExactCharges);
+    }
+    let (free, schema, account) =
+        (free_bytes(state).saturating_sub(growth), planned.schema(), planned.account());
     let tests = state.table.len() * (1 + schema.prefixes.len() / 8) + state.table.bucket_count() / 16;
     state.entry.work += TEST_WORK * tests as u64;
-    if free < account.total.bytes {
-        // Replicas may have stopped at different totals, so neither the work nor the error can tell it.
+    if free < account.bytes {
         state.entry.work += WORK_MAX;
         return Err(CommandError::text(format!(
             "OOM the index needs more than the {free} bytes that 'maxmemory' leaves; index fewer keys or fields, or raise the limit"
         )));
     }
-    state.entry.work += account.total.work + account.total.bytes / BYTES_PER_WORK;
+    if !schema.is_compact {
+        state.entry.work += account.work + account.bytes / BYTES_PER_WORK;
+    }
     Ok(())
 }
 
@@ -166,8 +189,8 @@ fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcom
             if command.op != Op::Copy {
                 effect.include(state, key, |_| None)?;
             }
-            let outcome =
-                effect.include(state, to, |schema| source.cost(schema, to).map(|cost| (cost, cost.bytes)));
+            let outcome = effect
+                .include(state, to, |schema| source.cost(schema, to).map(|cost| (cost, cost.bytes.into())));
             // The accounts parse it once more.
             effect.work += 2 * source.parsed_bytes() as u64;
             return outcome;
@@ -213,7 +236,8 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
         {
             return u64::MAX;
         }
-        bytes += new.copied().flatten().map_or(0, |new| value_bytes(field, Value::of(new, level::GROUPS)));
+        bytes +=
+            new.copied().flatten().map_or(0, |new| value_bytes(schema, field, Value::of(new, level::GROUPS)));
     }
     bytes
 }
@@ -228,43 +252,66 @@ impl Search {
             for name in self.coverage.of(&key) {
                 let index = self.indexes.get_mut(&name[..]).expect("the coverage follows the indexes");
                 if let Some(account) = &mut index.account {
-                    bytes -= account.total.bytes;
+                    let before = account.counted();
                     account.set(&key, admitted.next().unwrap_or_else(|| stored.cost(&index.schema, &key)));
-                    bytes += account.total.bytes;
+                    let after = account.counted();
+                    (bytes, self.bounds) = (bytes - before[0] + after[0], self.bounds - before[1] + after[1]);
                 }
             }
-            if let Some(planned) = self.planned.as_mut().filter(|planned| planned.schema.covers(&key)) {
-                planned.account.set(&key, stored.cost(&planned.schema, &key));
-            }
+            self.planned.iter_mut().for_each(|planned| planned.charge(&key, &stored));
             table.index_bytes = bytes;
         }
     }
 
-    /// Continues the scans of the accounts after a restore. Returns true once all accounts are complete and current.
-    pub(crate) fn scan_accounts(&mut self, table: &mut Table, budget: &mut Budget) -> bool {
+    /// Continues the scans of the accounts, up to `last`. Returns true once they are through.
+    pub(super) fn scan_accounts(&mut self, table: &mut Table, last: Pass, budget: &mut Budget) -> bool {
         self.charge_changes(table);
-        if self.is_scanning_accounts {
-            self.is_scanning_accounts = !self.indexes.values_mut().all(|index| {
-                index
-                    .account
-                    .as_mut()
-                    .is_none_or(|account| account.scan(&index.schema, table, u64::MAX, budget))
-            });
-            table.index_bytes = self.charged_bytes();
-            table.drop_loaded();
+        while let Some(pass) = self.account_pass.filter(|pass| *pass <= last) {
+            let is_through = self.scan(table, Stamp::ZERO, (pass, None), budget);
+            self.count_charges(table);
+            if !is_through {
+                return false;
+            }
+            self.account_pass = (pass == Pass::Charges).then_some(Pass::ExactCharges);
         }
-        !self.is_scanning_accounts
+        true
     }
 
-    pub fn complete_accounts(&mut self, table: &mut Table) {
-        while !self.scan_accounts(table, &mut Budget::step()) {}
+    pub(super) fn complete_accounts(&mut self, table: &mut Table, last: Pass) {
+        while !self.scan_accounts(table, last, &mut Budget::blocking()) {}
+        self.has_doubted.set(self.has_doubted.get() && self.account_pass.is_some());
     }
 
-    pub(super) fn charged_bytes(&self) -> u64 {
-        self.indexes
-            .values()
-            .filter_map(|index| index.account.as_ref())
-            .map(|account| account.total.bytes)
-            .sum()
+    /// Adds up the charges of a restored state, as far as that needs no disk.
+    pub(crate) fn open_accounts(&mut self, table: &mut Table) {
+        if !table.storage.has_cold() {
+            self.complete_accounts(table, Pass::Charges);
+        }
+    }
+
+    pub(super) fn count_charges(&mut self, table: &mut Table) {
+        let counted =
+            self.indexes.values().filter_map(|index| index.account.as_ref()).map(|account| account.counted());
+        [table.index_bytes, self.bounds] =
+            counted.fold([0; 2], |sum, part| [sum[0] + part[0], sum[1] + part[1]]);
+    }
+
+    /// By how much the bounds in the accounts exceed the charges. It reads all their documents.
+    #[cold]
+    pub(crate) fn excess(&self, table: &Table) -> u64 {
+        self.has_doubted.set(true);
+        let mut excess = 0;
+        for record in table.used().flat_map(|bucket| bucket.iter()).filter(|_| 0 < self.bounds) {
+            for index in self.coverage.of(record.key()).map(|name| &self.indexes[&name[..]]) {
+                let counted = index.account.as_ref().filter(|account| !account.is_exempt);
+                if let Some(bound) = counted.and_then(|account| account.bound_for(record.key())) {
+                    let copy = record.is_cold().then(|| table.copy(record));
+                    let cost = Stored::new(table, Some(copy.as_ref().unwrap_or(record)))
+                        .cost(&index.schema, record.key());
+                    excess += bound - cost.map_or(0, |cost| cost.bytes.into());
+                }
+            }
+        }
+        excess
     }
 }

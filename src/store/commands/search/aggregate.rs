@@ -4,13 +4,13 @@
 
 use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
 use super::cost::Meter;
+use super::document::Value;
 use super::expression::{Cell, Expression};
-use super::index::Value;
 use super::query::Query;
 use super::reducers::{Reducer, Reduction};
 use super::request::{Column, Origin, RESULTS_MAX, without_at};
 use super::results::{Context, Found, Loaded, Pairs, collect_pairs, write_results, write_row};
-use super::schema::Schema;
+use super::schema::{FieldKind, Schema};
 use crate::commands::reply::Reply;
 use crate::error::Outcome;
 use quorate_core::base::{Arrange, level};
@@ -25,7 +25,7 @@ const NAMES_MAX: usize = 128;
 const INSTRUCTIONS_MAX: usize = 4096;
 /// An aggregation runs in one step.
 const OPERATIONS_MAX: usize = 1_000_000;
-const LOADED_BYTES_MAX: usize = 32 << 20;
+pub(super) const LOADED_BYTES_MAX: usize = 32 << 20;
 /// The rows that `SORTBY` keeps without `MAX` or `LIMIT`.
 const SORTED_ROWS: usize = 10;
 /// A step as it was sent. Its names can be resolved only after the query, whose parameters may come last.
@@ -364,9 +364,30 @@ impl Pipeline {
         self.columns.iter().any(|(column, _)| matches!(column.origin, Origin::Score))
     }
 
+    /// Whether it usually needs more of a document than the index has, for its steps or else for them or its reply.
+    pub fn reads_records(&self, schema: &Schema, is_for_steps: bool) -> bool {
+        let is_shown = !is_for_steps && !self.is_grouped;
+        let is_in_record = |(column, is_read): &(Column, bool)| match column.origin {
+            _ if !is_read && !is_shown => false,
+            Origin::Key | Origin::Score | Origin::Stage | Origin::SortKey(_) => false,
+            Origin::Field(field) => {
+                schema.is_json && is_shown
+                    || !matches!(schema.fields[field].kind, FieldKind::Tag { .. } | FieldKind::Numeric)
+            }
+            Origin::Distance(_) | Origin::Other(..) => true,
+        };
+        is_shown && self.loads_all || self.columns.iter().any(is_in_record)
+    }
+
     /// The values of a document that the steps read. Adds what it has copied from the record to `bytes`.
     pub fn cells(&self, context: Context<'_>, slot: u32, bytes: &mut usize) -> Parsed<Vec<Cell>> {
-        let found = Found::new(context, slot);
+        if let Some((cells, loaded, work)) = context.evaluator.records.rows.borrow_mut().remove(&slot) {
+            *bytes += loaded;
+            return context.meter.charge(work).map(|()| cells);
+        }
+        let copy = std::cell::OnceCell::new();
+        let mut found = Found::new(context, slot);
+        found.copy = Some(&copy);
         context.meter.charge(20 * self.columns.len())?;
         self.columns
             .iter()
@@ -457,8 +478,8 @@ impl Pipeline {
             && let Some(cell) = found.indexed(field)
         {
             // Computing with a number does not parse its JSON document.
-            let is_number = matches!(&found.document.values[field], Value::Numbers(numbers) if numbers.len() == 1)
-                && found.document.sort_key(field).is_none();
+            let is_number = matches!(found.document.value(field), Value::Numbers(numbers) if numbers.len() == 1)
+                && found.document.sorts_as(field) == 0;
             if self.is_legacy || is_number || found.is_indexed_as_stored(field) {
                 return Ok(cell);
             }

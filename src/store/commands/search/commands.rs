@@ -6,13 +6,15 @@
 //! ```
 
 use super::account::Account;
-use super::admission::admit_index;
+use super::admission::{admit_index, free_bytes};
 use super::aliases;
 use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
 use super::containment::contain;
 use super::index::Demand;
 use super::job::Job;
 use super::partitions::{MARKER, Question, spans_partitions};
+use super::prepare::Planned;
+use super::scan::Pass;
 use super::schema::Schema;
 use super::{Budget, info};
 use crate::commands::channels::Class;
@@ -45,6 +47,10 @@ const DEFINITION_BYTE_WORK: u64 = 4;
 const FLAG_METERING: u8 = 0x10;
 /// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
 const FLAG_CHARGED: u8 = 0x20;
+/// It has the charges of `level::CAPACITY`.
+const FLAG_COMPACT: u8 = 0x40;
+/// See `Account::is_exempt`.
+const FLAG_EXEMPT: u8 = 0x80;
 
 pub(super) const EXISTS: &str = "Index already exists";
 pub(super) const INTERNAL_ERROR: &str =
@@ -95,22 +101,16 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => {
             aliases::change(state, op, name, rest).map(|()| reply.ok())
         }
+        Op::FtExplain | Op::FtProfile => {
+            Err(error("FT.EXPLAIN and FT.PROFILE do not run in MULTI or ONCE; send the command by itself"))
+        }
         Op::FtHybrid | Op::FtCursor => Err(CommandError::text(NEEDS_COORDINATOR)),
         Op::FtDropindex => drop_index(state, name, rest, reply),
         Op::FtList => {
             list(state, reply);
             Ok(())
         }
-        Op::FtInfo => {
-            complete(state, name)?;
-            let search = &mut state.local.search;
-            // Within an entry they are complete, and a replica that skips this read must not differ.
-            if search.is_scanning_accounts {
-                search.complete_accounts(&mut state.table);
-            }
-            info::write(reply, name, &search.indexes[name], state.level, search.is_exact);
-            Ok(())
-        }
+        Op::FtInfo => describe(state, name, reply),
         _ => {
             complete(state, name)?;
             let is_broken = state.local.search.indexes[name].is_broken();
@@ -121,6 +121,16 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
             })
         }
     }
+}
+
+fn describe(state: &mut State, name: &[u8], reply: &mut Reply<'_>) -> Outcome {
+    if !(state.local.search.shows_progress() && state.local.search.indexes.contains_key(name)) {
+        complete(state, name)?;
+        state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
+    }
+    let search = &state.local.search;
+    info::write(reply, name, &search.indexes[name], &state.table, (state.level, search.is_exact));
+    Ok(())
 }
 
 fn search(state: &mut State, (op, name): (Op, &[u8]), args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -194,7 +204,7 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
     if syntax::accepts_level_3(state.level) && level::METERING <= index.schema.level && words[1] != MARKER {
         for mut args in Frames::new(&new).map(|frame| frame.args()) {
             args.next();
-            Schema::parse(args, level::METERING)?;
+            Schema::parse_by(args, level::METERING, true)?;
         }
     }
     Ok(new)
@@ -208,7 +218,26 @@ pub(super) fn schema_of(definition: &[u8]) -> Option<Schema> {
     let frame = Frames::new(definition).next().filter(|frame| frame.opcode == Op::FtCreate as u8)?;
     let mut args = frame.args();
     args.next();
-    Schema::parse(args, if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING }).ok()
+    let level = if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING };
+    let mut schema = Schema::parse_by(args, level, frame.flags & FLAG_COMPACT != 0).ok()?;
+    let hash = blake3::hash(&with_flags(definition, frame.flags & FLAG_METERING));
+    (schema.definition, schema.id) = (definition.into(), *hash.as_bytes().first_chunk()?);
+    Some(schema)
+}
+
+fn flags_of(definition: &[u8]) -> u8 {
+    Frames::new(definition).next().map_or(0, |frame| frame.flags)
+}
+
+fn with_flags(definition: &[u8], flags: u8) -> Vec<u8> {
+    let mut out = Vec::new();
+    batch::write(&mut out, Op::FtCreate, flags, Frames::new(definition).flat_map(|frame| frame.args()));
+    out
+}
+
+fn account_of(schema: &Schema) -> Option<Account> {
+    let flags = flags_of(&schema.definition);
+    (flags & FLAG_CHARGED != 0).then(|| Account::new(schema, flags & FLAG_EXEMPT != 0))
 }
 
 pub(crate) fn prefixes_of(definition: &[u8]) -> Vec<Vec<u8>> {
@@ -221,8 +250,8 @@ pub(crate) fn replace_definition(state: &mut State, name: &[u8], definition: &[u
         return;
     }
     put_definition(state, name, definition);
-    reload(state);
-    state.local.search.complete_accounts(&mut state.table);
+    restore(state);
+    state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
 }
 
 pub(crate) fn drop_all(state: &mut State) {
@@ -230,38 +259,85 @@ pub(crate) fn drop_all(state: &mut State) {
     reload(state);
 }
 
-/// Discards all indexes, and begins to build those that the records define. Call it after the table was replaced or cleared.
+/// Discards all indexes, and begins to build those that the records define. Call it after the table was cleared.
 pub(crate) fn reload(state: &mut State) {
-    let parse = |definition: &[u8]| {
-        let schema = schema_of(definition)?;
-        let account =
-            (Frames::new(definition).next()?.flags & FLAG_CHARGED != 0).then(|| Account::new(&schema));
-        Some((schema, account))
-    };
-    let stored = definitions(state).map_or(&[][..], Fields::items).iter();
-    let schemas: Vec<_> =
-        stored.filter_map(|field| Some((field.name().to_vec(), parse(field.value())?))).collect();
-    state.local.search.clear();
-    schemas.into_iter().for_each(|(name, (schema, account))| state.local.search.add(&name, schema, account));
-    state.local.search.follow_indexes(&mut state.table);
-    state.local.search.is_scanning_accounts = state.local.search.is_charged;
+    load(state, false);
+}
+
+/// Like `reload`, for a table that may have many of the same documents.
+pub(crate) fn restore(state: &mut State) {
+    load(state, true);
+}
+
+fn load(state: &mut State, keeps_contents: bool) {
+    let stored = definitions(state).map_or(&[][..], |fields| fields.items()).iter();
+    let schemas =
+        Vec::from_iter(stored.filter_map(|field| Some((field.name().to_vec(), schema_of(field.value())?))));
+    let search = &mut state.local.search;
+    search.clear(keeps_contents);
+    for (name, schema) in schemas {
+        let account = account_of(&schema);
+        search.add(&name, schema.into(), account);
+    }
+    search.set_hold(search.hold);
+    search.follow_indexes(&mut state.table);
+}
+
+/// Stores an index's definition with further flags, and begins its account again. Its contents stay.
+fn add_flags(state: &mut State, name: &[u8], flags: u8) {
+    let old = &state.local.search.indexes[name].schema.definition;
+    let definition = with_flags(old, flags_of(old) | flags);
+    put_definition(state, name, &definition);
+    let (search, schema) =
+        (&mut state.local.search, schema_of(&definition).expect("no flag changes its grammar"));
+    let index = search.indexes.get_mut(name).expect("the index exists");
+    let old = std::mem::replace(&mut index.account, account_of(&schema));
+    index.schema = schema.into();
+    index.columns.schema = index.schema.clone();
+    old.into_iter().for_each(|account| search.free(account.document_count(), Box::new(account)));
+    (search.account_pass, search.is_building) = (Some(Pass::Charges), true);
 }
 
 /// Gives accounts to the indexes that were created below `level::METERING`.
 pub(super) fn begin_charging(state: &mut State) {
-    for stored in definitions(state).cloned().unwrap_or_default().items() {
-        let (mut definition, args) = (Vec::new(), Frames::new(stored.value()).flat_map(|frame| frame.args()));
-        batch::write(&mut definition, Op::FtCreate, FLAG_CHARGED, args);
-        state.put_object_field(&definitions_key(), Kind::Index, stored.name(), &definition);
-    }
-    state
-        .local
-        .search
-        .indexes
-        .values_mut()
-        .for_each(|index| index.account = Some(Account::new(&index.schema)));
+    let names = Vec::from_iter(state.local.search.indexes.keys().cloned());
+    names.iter().for_each(|name| add_flags(state, name, FLAG_CHARGED));
     state.local.search.follow_indexes(&mut state.table);
-    state.local.search.is_scanning_accounts = true;
+}
+
+/// Gives all indexes the charges of `level::CAPACITY`. One that had none counts only if it takes at most half of the free memory.
+pub(super) fn lower_charges(state: &mut State) {
+    let old = state.local.search.indexes.iter().filter(|(_, index)| !index.schema.is_compact);
+    let old = Vec::from_iter(old.map(|(name, index)| (name.clone(), index.account.is_none())));
+    old.iter().for_each(|(name, _)| add_flags(state, name, FLAG_CHARGED | FLAG_COMPACT));
+    state.local.search.follow_indexes(&mut state.table);
+    let uncharged = Vec::from_iter(old.into_iter().filter(|(_, had_none)| *had_none).map(|(name, _)| name));
+    if uncharged.is_empty() {
+        return;
+    }
+    let set_exempt = |state: &mut State, name: &[u8], is_exempt| {
+        let account = state
+            .local
+            .search
+            .indexes
+            .get_mut(name)
+            .and_then(|index| index.account.as_mut())
+            .expect("it was opened");
+        let bytes = account.bytes;
+        account.is_exempt = is_exempt;
+        state.local.search.count_charges(&mut state.table);
+        bytes
+    };
+    state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
+    let sizes = Vec::from_iter(uncharged.iter().map(|name| set_exempt(state, name, true)));
+    for (name, bytes) in uncharged.iter().zip(sizes) {
+        if bytes <= free_bytes(state) / 2 {
+            set_exempt(state, name, false);
+        } else {
+            add_flags(state, name, FLAG_EXEMPT);
+        }
+    }
+    state.local.search.count_charges(&mut state.table);
 }
 
 fn definitions_changed(state: &mut State) {
@@ -273,12 +349,12 @@ fn definitions_changed(state: &mut State) {
 
 /// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
-    let (State { local: LocalCaches { search, .. }, table, now, .. }, budget) =
-        (state, &mut Budget::unlimited());
-    let unknown = || unknown_index(name);
-    search.indexes.get_mut(name).ok_or_else(unknown)?.demand = Demand::Used;
-    search.refresh(table, *now, budget);
-    search.indexes.get_mut(name).ok_or_else(unknown)?.build(table, *now, budget);
+    let State { local: LocalCaches { search, .. }, table, now, .. } = state;
+    search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?.demand = Demand::Used;
+    while !search.refresh(table, *now, &mut Budget::blocking()) {
+        table.drop_loaded();
+    }
+    while !search.build(table, *now, Some(name), &mut Budget::blocking()) {}
     Ok(())
 }
 
@@ -298,22 +374,24 @@ fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> O
     let (mut definition, mut options) = (Vec::new(), args.clone());
     let name = options.next().unwrap_or_default();
     let (schema, is_charged) = (Schema::parse(options, state.level), level::METERING <= state.level);
-    let flags = match &schema {
-        Ok(schema) if level::METERING <= schema.level => FLAG_METERING | FLAG_CHARGED,
-        _ if is_charged => FLAG_CHARGED,
-        _ => 0,
-    };
+    let compact = if level::CAPACITY <= state.level { FLAG_COMPACT } else { 0 };
+    let flags = compact
+        | match &schema {
+            Ok(schema) if level::METERING <= schema.level => FLAG_METERING | FLAG_CHARGED,
+            _ if is_charged => FLAG_CHARGED,
+            _ => 0,
+        };
     batch::write(&mut definition, Op::FtCreate, flags, args.clone());
     admit_definition(state, name, &definition)?;
     let schema = schema?;
     check_index(state, op, &schema.prefixes, READ)?;
     check_fences(state, &schema)?;
-    let account = is_charged.then(|| open_account(state, &schema, args, definition.len())).transpose()?;
+    let account = is_charged.then(|| open_account(state, schema, args, definition.len())).transpose()?;
     put_definition(state, name, &definition);
     if let Some(old) = state.local.search.indexes.remove(name) {
         state.local.search.discard(old);
     }
-    state.local.search.add(name, schema, account);
+    state.local.search.add(name, schema_of(&definition).expect("it was just parsed").into(), account);
     definitions_changed(state);
     reply.ok();
     Ok(())
@@ -337,18 +415,23 @@ pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) ->
     Ok(())
 }
 
-fn open_account(state: &mut State, schema: &Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
+fn open_account(state: &mut State, schema: Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
     state.local.search.charge_changes(&mut state.table);
-    let mut account = state.local.search.take_account(args).unwrap_or_else(|| Account::new(schema));
-    if let Err(error) = admit_index(state, schema, &mut account, growth as u64) {
-        state.local.search.free(account.document_count(), Box::new(account));
+    let prepared = state
+        .local
+        .search
+        .take_planned(args)
+        .filter(|planned| planned.schema().is_compact == schema.is_compact);
+    let mut planned = prepared.unwrap_or_else(|| Box::new(Planned::new(Vec::new(), schema)));
+    if let Err(error) = admit_index(state, &mut planned, growth as u64) {
+        state.local.search.free(planned.account().document_count(), planned);
         // Nothing would read the changes under the planned prefixes.
         if state.local.search.indexes.is_empty() {
             state.local.search.follow_indexes(&mut state.table);
         }
         return Err(error);
     }
-    Ok(account)
+    Ok(planned.into_account())
 }
 
 fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

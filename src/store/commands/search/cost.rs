@@ -4,12 +4,12 @@
 //! where it was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they go.
 
 use super::arguments::{Parsed, error};
-use super::evaluate::Seek;
-use super::index::{Index, Value};
+use super::document::Value;
+use super::index::Index;
 use super::query::{Node, Query, Terms};
 use super::request::{Order, Request};
 use super::text::Pattern;
-use quorate_core::base::SortedMap;
+use quorate_core::base::{SortedMap, level};
 use quorate_core::limits::BATCH_REPLIES_MAX;
 use std::cell::Cell;
 
@@ -21,6 +21,10 @@ const WORK_PER_BYTE: u64 = 64;
 /// Only the replicas that owe a reply run a search, so its work counts against the replies of its batch, not against `EntryContext::work`.
 pub(super) const WORK_PER_REPLY_BYTE: u64 = 64;
 pub(super) const BATCH_WORK_MAX: u64 = WORK_PER_REPLY_BYTE * BATCH_REPLIES_MAX as u64;
+/// The estimate is that of a scan. A query that the planner can answer counts this many times less against its timeout.
+const PLANNED_DIVISOR: usize = 16;
+/// The most posting lists that narrow the estimate of one clause.
+const LISTS_MAX: usize = 512;
 
 /// No search counts as more in its batch, so that a single one cannot cost other clients their replies.
 pub(super) const SHARE_MAX: u64 = BATCH_WORK_MAX / 3;
@@ -33,8 +37,10 @@ pub(super) struct Meter {
     limit: Cell<Option<u64>>,
     /// The query's `TIMEOUT`, or 0.
     timeout_ms: Cell<u64>,
-    /// The part of the reserved scan that a graph is expected to save. It does not count against the timeout.
+    /// The part of the reserved scan that a graph or the planner is expected to save. It does not count against the timeout.
     saved: Cell<u64>,
+    /// What loaded documents have added to the limit.
+    allowed: Cell<u64>,
 }
 
 impl Meter {
@@ -64,18 +70,34 @@ impl Meter {
     /// Raises the limit for a document that is loaded.
     pub fn allow_for(&self, bytes: usize) {
         self.limit.set(self.limit.get().map(|limit| limit + WORK_PER_BYTE * bytes as u64));
+        self.allowed.set(self.allowed.get() + WORK_PER_BYTE * bytes as u64);
+    }
+
+    /// The work beyond what the loaded documents allow.
+    pub fn unjustified(&self) -> usize {
+        self.spent().saturating_sub(self.allowed.get()) as usize
     }
 
     /// Sets the limits, and reserves the work of finding the matches.
-    pub fn admit(&self, request: &Request, index: &Index, graph_work: Option<usize>) -> Parsed<()> {
+    pub fn admit(
+        &self,
+        request: &Request,
+        index: &Index,
+        level: u64,
+        graph_work: Option<usize>,
+    ) -> Parsed<()> {
         let documents = index.slots.len() as u64;
         let dimensions =
             request.query.probes.iter().map(|probe| probe.vector.singles.len() as u64).sum::<u64>();
         let allowance =
-            (WORK_PER_DOCUMENT + dimensions) * documents + WORK_PER_BYTE * index.sizes.total as u64;
+            (WORK_PER_DOCUMENT + dimensions) * documents + WORK_PER_BYTE * index.columns.sizes.total as u64;
         self.limit_to(request, allowance);
         let scan = scan_work(request, index);
-        self.saved.set(graph_work.map_or(0, |graph| scan.saturating_sub(graph) as u64));
+        let planned =
+            (level::CAPACITY <= level && request.query.root.is_indexed()).then_some(scan / PLANNED_DIVISOR);
+        self.saved.set(
+            graph_work.into_iter().chain(planned).min().map_or(0, |work| scan.saturating_sub(work) as u64),
+        );
         self.reserve(scan)
     }
 
@@ -111,23 +133,15 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    pub fn add(&mut self, field: usize, value: &Value) {
-        self.change(field, value, |a, b| a + b);
-    }
-
-    pub fn remove(&mut self, field: usize, value: &Value) {
-        self.change(field, value, |a, b| a - b);
-    }
-
-    fn change(&mut self, field: usize, value: &Value, apply: fn(usize, usize) -> usize) {
+    /// Counts a value in (1) or out (-1).
+    pub fn count(&mut self, field: usize, value: Value<'_>, sign: isize) {
         let size = match value {
-            Value::Terms { first, terms, .. } => {
-                terms.iter().map(|term| 8 + term.len()).sum::<usize>().max(8 + first.len())
-            }
+            Value::Terms(terms) => terms.size,
             Value::Numbers(numbers) => 8 * numbers.len(),
             Value::Missing | Value::Null | Value::Vector => return,
         };
         let (count, bytes) = self.buckets.entry((field, size.ilog2())).or_default();
+        let apply = |sum: usize, part: usize| sum.wrapping_add_signed(sign * part as isize);
         (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));
     }
 
@@ -143,6 +157,57 @@ impl Sizes {
     }
 }
 
+/// The posting lists that an estimate has found, and those that it has looked for.
+#[derive(Default)]
+pub(super) struct Lookups {
+    lists: usize,
+    lookups: usize,
+}
+
+impl Lookups {
+    pub fn work(&self) -> usize {
+        200 * (self.lists + self.lookups)
+    }
+
+    /// The most documents, of `all`, that the postings of a clause let through.
+    pub fn visited(&mut self, index: &Index, node: &Node, all: usize) -> usize {
+        self.lookups += if let Node::Tags { tags, .. } = node { tags.len() } else { 1 };
+        let len = |field: &usize, stem: &[u8]| {
+            index.dictionary(*field).postings(*field, stem).map(|postings| postings.len())
+        };
+        match node {
+            _ if 2 * LISTS_MAX < self.lists => all,
+            Node::And(nodes) => nodes.iter().map(|node| self.visited(index, node, all)).min().unwrap_or(all),
+            Node::Or(nodes) => {
+                nodes.iter().map(|node| self.visited(index, node, all)).sum::<usize>().min(all)
+            }
+            Node::Weighted(_, node) | Node::Text { node, .. } => self.visited(index, node, all),
+            Node::Tags { field, tags } if tags.len() <= LISTS_MAX => {
+                self.union(&mut tags.iter().filter_map(|tag| len(field, tag)), all)
+            }
+            Node::Stem { field, stem, .. } => self.union(&mut len(field, stem).into_iter(), all),
+            Node::Phrase { field, words, .. } => words
+                .iter()
+                .take(8)
+                .map(|word| self.union(&mut len(field, &word.stem).into_iter(), all))
+                .min()
+                .unwrap_or(all),
+            Node::Pattern { field, pattern: Pattern::Prefix(prefix), .. } => self.union(
+                &mut index.dictionary(*field).with_prefix(*field, prefix).map(|(_, postings)| postings.len()),
+                all,
+            ),
+            _ => all,
+        }
+    }
+
+    fn union(&mut self, lengths: &mut dyn Iterator<Item = usize>, all: usize) -> usize {
+        let (count, sum) =
+            lengths.take(LISTS_MAX + 1).fold((0, 0), |(count, sum), len| (count + 1, sum + len));
+        self.lists += count;
+        if count <= LISTS_MAX { all.min(sum) } else { all }
+    }
+}
+
 /// A score reads all text fields of the tested documents, whether they are searched or not.
 #[derive(Clone, Copy)]
 struct Texts {
@@ -152,8 +217,8 @@ struct Texts {
 
 fn scan_work(request: &Request, index: &Index) -> usize {
     let query = &request.query;
-    let (seek, size) = Seek::of(index, &query.root);
-    let tested = seek.count_max(index.slots.len());
+    let mut size = Lookups::default();
+    let tested = size.visited(index, &query.root, index.slots.len());
     let kept = tested.min(request.wanted());
     let distance = |probe: usize| tested * query.probes[probe].work();
     let ranking = match request.order {
@@ -161,13 +226,13 @@ fn scan_work(request: &Request, index: &Index) -> usize {
         Order::Key | Order::Length | Order::Score | Order::Distance { .. } => 0,
         // The hits hold copies of their sort keys.
         Order::Field { field, .. } => {
-            8 * index.sizes.largest(field, tested) + 24 * index.sizes.largest(field, kept)
+            8 * index.columns.sizes.largest(field, tested) + 24 * index.columns.sizes.largest(field, kept)
         }
     };
     let nearest = query.knn.map_or(0, |knn| distance(knn.probe));
     let seeking = size.work() + tested * (20 + 4 * size.lists);
     let fields = index.schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text());
-    let bytes = fields.clone().map(|(at, _)| index.sizes.largest(at, tested)).sum();
+    let bytes = fields.clone().map(|(at, _)| index.columns.sizes.largest(at, tested)).sum();
     let texts = Texts { fields: fields.count(), bytes };
     clause_work(&query.root, query, index, tested, texts)
         .saturating_add(seeking + nearest + ranking + 500 * kept)
@@ -175,14 +240,14 @@ fn scan_work(request: &Request, index: &Index) -> usize {
 
 fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize, texts: Texts) -> usize {
     let of = |node| clause_work(node, query, index, tested, texts);
-    let bytes = |field: &usize| index.sizes.largest(*field, tested);
+    let bytes = |field: &usize| index.columns.sizes.largest(*field, tested);
     let lookup = |stem: &[u8]| tested * (200 + stem.len());
     let work = match node {
         Node::All | Node::Missing { .. } => 0,
         Node::And(nodes) | Node::Or(nodes) => nodes.iter().map(of).fold(0, usize::saturating_add),
         Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => of(node),
         Node::Text { node, terms, .. } => {
-            let matched = Seek::of(index, node).0.count_max(tested).min(tested);
+            let matched = Lookups::default().visited(index, node, tested);
             let term = |text: &[u8]| matched * (200 + text.len() + texts.fields * (8 + text.len() / 8));
             of(node).saturating_add(match &**terms {
                 Terms::Exact(words) => words.iter().map(|word| term(word)).sum(),

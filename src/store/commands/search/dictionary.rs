@@ -1,139 +1,245 @@
-//! [`Dictionary`]: the inverted index of one `TAG` or `TEXT` field.
+//! [`Dictionary`]: the inverted index of one `TAG` field, or of all `TEXT` fields. Documents name their terms by its ids.
 
+use super::postings::{Impacts, Postings};
+use super::score::Form;
 use super::text::{Stemming, stem};
+use crate::table::prefetch::Lines;
+use quorate_learn::nearest::Pages;
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A word or a tag. Documents share it with the dictionary.
+const LISTS_PER_PAGE: usize = 512;
+
+/// A word or a tag.
 pub(super) type Term = Arc<[u8]>;
 
-/// The slots of the documents that have a stem, and how often each has it.
-pub(crate) enum Postings {
-    /// Most stems are in one document, and the smallest B-tree takes over 100 bytes.
-    One(u32, u32),
-    #[allow(clippy::box_collection, reason = "it keeps `One` small")]
-    Many(Box<BTreeMap<u32, u32>>),
+/// What a saved index has of a term.
+#[derive(Clone, Default)]
+pub(super) struct Word {
+    /// `None` for an unused id.
+    pub text: Option<Term>,
+    /// Set while a field with stemming has the word.
+    pub stem: Option<u32>,
 }
 
-impl Postings {
-    pub fn len(&self) -> usize {
-        if let Postings::Many(counts) = self { counts.len() } else { 1 }
-    }
-
-    /// The occurrences in a document.
-    pub fn get(&self, slot: u32) -> Option<u32> {
-        match self {
-            Postings::One(only, count) => (*only == slot).then_some(*count),
-            Postings::Many(counts) => counts.get(&slot).copied(),
-        }
-    }
-
-    /// The first slot that is not below `from`.
-    pub fn first_from(&self, from: u32) -> Option<u32> {
-        match self {
-            Postings::One(only, _) => (from <= *only).then_some(*only),
-            Postings::Many(counts) => counts.range(from..).next().map(|(slot, _)| *slot),
-        }
-    }
-
-    fn add(&mut self, slot: u32) {
-        match self {
-            Postings::One(only, count) if *only == slot => *count += 1,
-            Postings::One(only, count) => {
-                *self = Postings::Many(Box::new([(*only, *count), (slot, 1)].into()))
-            }
-            Postings::Many(counts) => *counts.entry(slot).or_default() += 1,
-        }
-    }
-
-    /// Returns true if that was the last slot. The caller then drops the list.
-    fn remove(&mut self, slot: u32) -> bool {
-        let Postings::Many(counts) = self else { return self.get(slot).is_some() };
-        counts.remove(&slot);
-        if let Some((only, count)) = counts.first_key_value().filter(|_| counts.len() == 1) {
-            *self = Postings::One(*only, *count);
-        }
-        false
-    }
+#[derive(Clone, Default)]
+struct Lists {
+    /// The words that have it as their stem.
+    stemmed: u32,
+    is_stopword: bool,
+    /// Sorted by field.
+    uses: SmallVec<[Use; 1]>,
+    /// By `Form`.
+    impacts: [Option<Box<Impacts>>; 2],
 }
 
-/// B-trees, because a hash table would pause the shard when it grows.
-pub(crate) struct Dictionary {
-    language: Option<Stemming>,
-    words: BTreeMap<Term, Word>,
-    /// By stem. Without a language, a word is its own stem.
-    postings: BTreeMap<Term, Postings>,
-    /// Invariant: the sum of the words' occurrences.
-    pub length: u64,
-}
-
-struct Word {
-    stem: Term,
+/// A term in one field.
+#[derive(Clone, Default)]
+struct Use {
+    field: u16,
+    is_stemmed: bool,
+    /// As a word.
     occurrences: u64,
+    /// The documents that have it as a stem. Without stemming, a word is its own stem.
+    postings: Postings,
+}
+
+impl Lists {
+    fn of(&self, field: usize) -> Option<&Use> {
+        self.uses.get(self.uses.binary_search_by_key(&field, |it| it.field.into()).ok()?)
+    }
+
+    #[inline]
+    fn of_mut(&mut self, field: usize) -> &mut Use {
+        let at = self.uses.binary_search_by_key(&field, |it| it.field.into()).unwrap_or_else(|at| {
+            self.uses.insert(at, Use { field: field as u16, ..Use::default() });
+            at
+        });
+        &mut self.uses[at]
+    }
+}
+
+pub(crate) struct Dictionary {
+    /// A B-tree, because a hash table would pause the shard when it grows.
+    ids: BTreeMap<Term, u32>,
+    pub(super) words: Pages<Word>,
+    /// In pages of `LISTS_PER_PAGE`, for the same reason.
+    lists: Vec<Vec<Lists>>,
+    /// All ids are below this.
+    pub(super) end: u32,
+    free: Vec<u32>,
+}
+
+impl Default for Dictionary {
+    fn default() -> Dictionary {
+        let (words, lists) = (Pages::new(1, 8 << 10), Vec::new());
+        Dictionary { ids: BTreeMap::new(), words, lists, end: 0, free: Vec::new() }
+    }
 }
 
 impl Dictionary {
-    pub fn new(language: Option<Stemming>) -> Dictionary {
-        Dictionary { language, words: BTreeMap::new(), postings: BTreeMap::new(), length: 0 }
+    pub fn len(&self) -> usize {
+        self.ids.len()
     }
 
-    /// The number of different words.
-    pub fn word_count(&self) -> usize {
-        self.words.len()
+    pub fn id(&self, text: &[u8]) -> Option<u32> {
+        self.ids.get(text).copied()
     }
 
-    /// Adds one occurrence of a word.
-    pub fn add(&mut self, slot: u32, text: &[u8]) -> Term {
-        let mut later = self.words.range_mut::<[u8], _>((Bound::Included(text), Bound::Unbounded));
-        let (text, word) = match later.next().filter(|(next, _)| ***next == *text) {
-            Some((text, word)) => (text.clone(), word),
-            None => {
-                let (text, stem) = (Term::from(text), stem(self.language, text));
-                let stem = if *stem == *text { text.clone() } else { stem.into() };
-                (text.clone(), self.words.entry(text).or_insert(Word { stem, occurrences: 0 }))
+    #[inline]
+    fn word(&self, id: u32) -> &Word {
+        &self.words.get(id).expect("the id is in use")[0]
+    }
+    #[inline]
+    fn lists(&self, id: u32) -> &Lists {
+        &self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
+    }
+    #[inline]
+    fn lists_mut(&mut self, id: u32) -> &mut Lists {
+        &mut self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
+    }
+    /// Makes room for an id.
+    fn reserve(&mut self, id: u32) {
+        while self.end <= id {
+            if (self.end as usize).is_multiple_of(LISTS_PER_PAGE) {
+                self.lists.push(Vec::new());
             }
-        };
-        word.occurrences += 1;
-        self.length += 1;
-        self.postings.entry(word.stem.clone()).or_insert(Postings::One(slot, 0)).add(slot);
-        text
-    }
-
-    /// Removes one occurrence. The caller removes all words of a document together.
-    pub fn remove(&mut self, slot: u32, text: &[u8]) {
-        let word = self.words.get_mut(text).expect("a document's words are in the dictionary");
-        if self.postings.get_mut(&word.stem).is_some_and(|postings| postings.remove(slot)) {
-            self.postings.remove(&word.stem);
-        }
-        word.occurrences -= 1;
-        self.length -= 1;
-        if word.occurrences == 0 {
-            self.words.remove(text);
+            self.lists[self.end as usize / LISTS_PER_PAGE].push(Lists::default());
+            self.end += 1;
         }
     }
-
-    pub fn stem_of(&self, word: &[u8]) -> Option<&Term> {
-        self.words.get(word).map(|word| &word.stem)
+    /// Starts loading what `count` and `set_impact` write for these terms, so that their cache misses overlap.
+    #[inline]
+    pub fn prefetch(&self, ids: impl Iterator<Item = u32> + Clone) {
+        ids.clone().for_each(|id| Lines::of(self.lists(id)).prefetch());
+        for lists in ids.map(|id| self.lists(id)) {
+            lists.uses.first().into_iter().for_each(|it| it.postings.prefetch());
+            lists.impacts[0].iter().for_each(|it| Lines::of(&**it).prefetch_first());
+        }
+    }
+    #[inline]
+    pub fn text(&self, id: u32) -> &Term {
+        self.word(id).text.as_ref().expect("the id is in use")
+    }
+    #[inline]
+    pub fn is_stopword(&self, id: u32) -> bool {
+        self.lists(id).is_stopword
+    }
+    /// The stem of a word of a field with stemming.
+    #[inline]
+    pub fn stem(&self, id: u32) -> u32 {
+        self.word(id).stem.expect("such a word has a stem")
     }
 
-    pub fn postings(&self, stem: &[u8]) -> Option<&Postings> {
-        self.postings.get(stem)
+    fn intern(&mut self, text: &[u8], is_stopword: &dyn Fn(&[u8]) -> bool) -> u32 {
+        self.id(text).unwrap_or_else(|| {
+            let id = self.free.pop().unwrap_or(self.end);
+            self.restore(id, Word { text: Some(text.into()), stem: None }, is_stopword);
+            id
+        })
     }
 
-    /// The first stem from a bound on, and the number of its documents.
-    pub fn first(&self, from: Bound<&[u8]>) -> Option<(&Term, usize)> {
-        self.postings
-            .range::<[u8], _>((from, Bound::Unbounded))
-            .next()
-            .map(|(stem, postings)| (stem, postings.len()))
+    /// The id of a word, which the caller must then `count`.
+    pub fn add(
+        &mut self,
+        text: &[u8],
+        language: Option<Stemming>,
+        is_stopword: &dyn Fn(&[u8]) -> bool,
+    ) -> u32 {
+        let id = self.intern(text, is_stopword);
+        if language.is_some() && self.word(id).stem.is_none() {
+            let stem = self.intern(&stem(language, text), is_stopword);
+            self.words.get_mut(id)[0].stem = Some(stem);
+            self.lists_mut(stem).stemmed += 1;
+        }
+        id
     }
 
-    /// The postings of the stem of each word that begins with `prefix`.
-    pub fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Postings> {
-        let words = self.words.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        words
-            .take_while(move |(text, _)| text.starts_with(prefix))
-            .filter_map(|(_, word)| self.postings(&word.stem))
+    /// Gives an unused id its word.
+    pub(super) fn restore(&mut self, id: u32, word: Word, is_stopword: &dyn Fn(&[u8]) -> bool) {
+        self.reserve(id.max(word.stem.unwrap_or(0)));
+        let Some(text) = &word.text else { return self.free.push(id) };
+        self.lists_mut(id).is_stopword = is_stopword(text);
+        self.ids.insert(text.clone(), id);
+        word.stem.into_iter().for_each(|stem| self.lists_mut(stem).stemmed += 1);
+        self.words.get_mut(id)[0] = word;
+    }
+
+    /// Counts the occurrences of a word in a document in or out. Returns whether the field has gained or lost the word.
+    #[inline]
+    pub fn count(
+        &mut self,
+        (field, is_stemmed): (usize, bool),
+        slot: u32,
+        id: u32,
+        occurrences: i64,
+    ) -> bool {
+        let stem = if is_stemmed { self.stem(id) } else { id };
+        let own = self.lists_mut(id).of_mut(field);
+        let before = own.occurrences;
+        (own.occurrences, own.is_stemmed) = (before.wrapping_add_signed(occurrences), is_stemmed);
+        let has_changed = before == 0 || own.occurrences == 0;
+        let of_stem = if stem == id { own } else { self.lists_mut(stem).of_mut(field) };
+        of_stem.postings.set(slot, 0 < occurrences);
+        has_changed
+    }
+
+    #[inline]
+    pub(super) fn set_impact(&mut self, (form, id): (Form, u32), slot: u32, frequency: u64, is_member: bool) {
+        let impacts = &mut self.lists_mut(id).impacts[form as usize];
+        impacts.get_or_insert_default().set(slot, frequency, is_member);
+        impacts.take_if(|impacts| impacts.all.is_empty());
+    }
+
+    /// Frees a word that was counted out, and its stem, unless they are still in use.
+    pub fn collect(&mut self, id: u32) {
+        let lists = self.lists_mut(id);
+        lists.uses.retain(|it| 0 < it.occurrences || !it.postings.is_empty());
+        let needs_stem = lists.uses.iter().any(|it| it.is_stemmed && 0 < it.occurrences);
+        if let Some(stem) = self.word(id).stem.filter(|_| !needs_stem) {
+            self.words.get_mut(id)[0].stem = None;
+            self.lists_mut(stem).stemmed -= 1;
+            self.collect(stem);
+        }
+        let lists = self.lists(id);
+        if lists.uses.is_empty() && lists.stemmed == 0 && self.word(id).text.is_some() {
+            let text = self.words.get_mut(id)[0].text.take().expect("it was just checked");
+            *self.lists_mut(id) = Lists::default();
+            self.ids.remove(&text);
+            self.free.push(id);
+        }
+    }
+
+    fn postings_of(&self, field: usize, id: u32) -> Option<&Postings> {
+        Some(&self.lists(id).of(field)?.postings).filter(|postings| !postings.is_empty())
+    }
+
+    /// The documents that have a stem or a tag in a field.
+    pub fn postings(&self, field: usize, stem: &[u8]) -> Option<&Postings> {
+        self.postings_of(field, self.id(stem)?)
+    }
+
+    pub(super) fn impacts(&self, form: Form, id: u32) -> Option<&Impacts> {
+        self.lists(id).impacts[form as usize].as_deref()
+    }
+
+    /// The terms from a bound on, with their ids.
+    pub fn from(&self, from: Bound<&[u8]>) -> impl Iterator<Item = (&Term, u32)> {
+        self.ids.range::<[u8], _>((from, Bound::Unbounded)).map(|(text, id)| (text, *id))
+    }
+
+    /// The words of a field that begin with `prefix`, each with the postings of its stem.
+    pub fn with_prefix<'a>(
+        &'a self,
+        field: usize,
+        prefix: &'a [u8],
+    ) -> impl Iterator<Item = (&'a Term, &'a Postings)> {
+        let terms = self.from(Bound::Included(prefix)).take_while(move |(text, _)| text.starts_with(prefix));
+        terms.filter_map(move |(text, id)| {
+            let own = self.lists(id).of(field).filter(|it| 0 < it.occurrences)?;
+            Some((text, self.postings_of(field, if own.is_stemmed { self.stem(id) } else { id })?))
+        })
     }
 }

@@ -1,29 +1,31 @@
-//! Applies a query to documents. [`Evaluator`] decides whether one matches, and scores it. [`Seek`] skips those that cannot match.
+//! [`Evaluator`]: decides whether a document matches a query, and scores it.
 
-use super::dictionary::{Postings, Term};
+use super::document::{Document, Value};
 use super::geo;
-use super::index::{Document, Index, Value};
+use super::index::Index;
 use super::partitions::corpus::Vocabulary;
+use super::postings::Postings;
 use super::query::{Node, Query, Terms, Word};
+use super::records::Records;
 use super::schema::{Field, FieldKind};
 use super::score::Scorer;
 use super::source::GAP;
 use super::text::Pattern;
 use super::{Budget, score};
+use crate::table::Table;
 use quorate_core::base::SortedSet;
-use std::collections::BTreeSet;
 use std::ops::RangeBounds;
 
 /// The parameters of BM25, where it is computed per field.
 const K1: f64 = 1.2;
 const B: f64 = 0.75;
-/// The most posting lists that a seek merges. Beyond it, testing every document is as fast.
-const LISTS_MAX: usize = 512;
 
 #[derive(Clone, Copy)]
 pub(super) struct Evaluator<'a> {
     pub index: &'a Index,
     pub query: &'a Query,
+    pub table: &'a Table,
+    pub records: &'a Records,
 }
 
 impl Evaluator<'_> {
@@ -42,12 +44,27 @@ impl Evaluator<'_> {
         self.index.document(slot).and_then(test).is_some()
     }
 
-    #[inline]
-    pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f64> {
+    /// What the code of a document's vector says of its distance.
+    pub fn bounds(self, probe: usize, slot: u32) -> Option<[f64; 2]> {
         let probe = &self.query.probes[probe];
-        budget.spend(probe.work());
-        let distance = self.index.vectors(probe.field)?.distance(slot, &probe.vector)?;
-        (distance <= probe.radius || self.query.is_legacy()).then_some(distance)
+        let vectors = self.index.vectors(probe.field)?;
+        Some(vectors.quantizer().bounds(&probe.target, vectors.code(slot)?, 1.0))
+    }
+
+    pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f64> {
+        let radius = if self.query.is_legacy() { f64::INFINITY } else { self.query.probes[probe].radius };
+        budget.spend(self.query.probes[probe].work() / 4);
+        self.bounds(probe, slot).filter(|[low, _]| *low <= radius)?;
+        self.exact_distance(probe, slot, budget).filter(|distance| *distance <= radius)
+    }
+
+    fn is_near(self, probe: usize, slot: u32, budget: &mut Budget) -> bool {
+        let radius = self.query.probes[probe].radius;
+        budget.spend(self.query.probes[probe].work() / 4);
+        self.bounds(probe, slot).is_some_and(|[low, high]| {
+            high <= radius
+                || low <= radius && self.exact_distance(probe, slot, budget).is_some_and(|it| it <= radius)
+        })
     }
 
     /// Without `SCORES`, the number has no meaning.
@@ -62,12 +79,12 @@ impl Evaluator<'_> {
         let unscored = |matches: bool| matches.then_some(0.0);
         match node {
             Node::All if SCORES && !self.query.scores_per_field && self.query.knn.is_none() => {
-                Some(score::of_term(self, document, 1.0, 1.0))
+                Some(score::of_term(self, [document.length, document.highest], 1.0, 1.0))
             }
             Node::All => Some(0.0),
             Node::Text { node, fields, terms } => {
                 self.test::<false>(node, slot, document, budget)?;
-                Some(if SCORES { self.score_terms(document, fields, terms, budget) } else { 0.0 })
+                Some(if SCORES { self.score_terms((slot, document), fields, terms, budget) } else { 0.0 })
             }
             Node::And(nodes) => nodes
                 .iter()
@@ -82,20 +99,20 @@ impl Evaluator<'_> {
             Node::Weighted(weight, node) => {
                 Some((weight * self.test::<SCORES>(node, slot, document, budget)?).min(1e100))
             }
-            Node::Missing { field } => unscored(matches!(document.values[*field], Value::Missing)),
+            Node::Missing { field } => unscored(matches!(document.value(*field), Value::Missing)),
             Node::Numeric { field, range } => {
-                let Value::Numbers(numbers) = &document.values[*field] else { return None };
+                let Value::Numbers(numbers) = document.value(*field) else { return None };
                 budget.spend(numbers.len());
-                unscored(numbers.iter().any(|number| range.contains(number)))
+                unscored(numbers.iter().any(|number| range.contains(&number)))
             }
             Node::Geo { field, center, radius } => {
-                unscored(geo::is_within(&document.values[*field], *center, *radius, budget))
+                unscored(geo::is_within(document.value(*field), *center, *radius, budget))
             }
             Node::Tags { field, tags } => {
-                let terms = document.values[*field].terms();
-                budget.spend(30 * terms.len());
-                let matched =
-                    terms.iter().filter(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok());
+                let (terms, dictionary) = (document.value(*field).terms(), self.index.dictionary(*field));
+                budget.spend(30 * terms.count);
+                let texts = terms.ids().map(|id| &**dictionary.text(id));
+                let matched = texts.filter(|term| tags.binary_search_by(|tag| tag[..].cmp(term)).is_ok());
                 self.score_tags::<SCORES>(*field, matched, document, budget)
             }
             Node::Stem { field, stem, skips_stopword } => {
@@ -107,9 +124,7 @@ impl Evaluator<'_> {
             Node::Pattern { field, pattern, skips_stopwords } => {
                 self.test_pattern::<SCORES>(*field, (pattern, *skips_stopwords), document, budget)
             }
-            Node::Near { probe } => {
-                unscored(self.distance(*probe, slot, budget)? <= self.query.probes[*probe].radius)
-            }
+            Node::Near { probe } => unscored(self.is_near(*probe, slot, budget)),
         }
     }
 
@@ -120,17 +135,21 @@ impl Evaluator<'_> {
         document: &Document,
         budget: &mut Budget,
     ) -> Option<f64> {
-        let terms = document.values[field].terms();
-        budget.spend(terms.iter().map(|term| pattern.cost(term.len())).sum());
+        let (terms, dictionary) = (document.value(field).terms(), self.index.dictionary(field));
+        budget
+            .spend(terms.count * pattern.cost(0) + pattern.cost(terms.size.saturating_sub(8 * terms.count)));
         let definition = &self.index.schema.fields[field];
-        let matched =
-            terms.iter().filter(|term| pattern.matches(term) && can_expand_to(pattern, term, definition));
+        let is_match = |term: &[u8]| pattern.matches(term) && can_expand_to(pattern, term, definition);
+        let matched = terms.ids().filter(|id| is_match(dictionary.text(*id)));
         if matches!(definition.kind, FieldKind::Tag { .. }) {
-            let first = matched.min();
+            let first = matched.map(|id| &**dictionary.text(id)).min();
             return self.score_tags::<SCORES>(field, first.into_iter(), document, budget);
         }
-        let is_skipped = |term: &[u8]| skips_stopwords && self.index.schema.is_stopword(term);
-        let count = matched.filter(|term| !is_skipped(term)).count();
+        let mut matched = matched.filter(|id| !(skips_stopwords && dictionary.is_stopword(*id)));
+        if !SCORES {
+            return matched.next().map(|_| 0.0);
+        }
+        let count = matched.count();
         (0 < count).then(|| self.saturated(field, count, document))
     }
 
@@ -143,15 +162,21 @@ impl Evaluator<'_> {
         budget: &mut Budget,
     ) -> Option<f64> {
         budget.spend(200);
-        let postings = self.index.dictionary(field)?.postings(stem)?;
-        let mut count = postings.get(slot)? as usize;
-        if skips_stopword {
-            let terms = document.values[field].terms();
-            budget.spend(5 * terms.len());
-            count = count
-                .checked_sub(terms.iter().filter(|term| ***term == *stem).count())
-                .filter(|left| 0 < *left)?;
+        let dictionary = self.index.dictionary(field);
+        let postings = dictionary.postings(field, stem).filter(|postings| postings.contains(slot))?;
+        if !skips_stopword && !self.query.scores_per_field {
+            return Some(0.0);
         }
+        let (terms, own, is_stemmed) = (
+            document.value(field).terms(),
+            dictionary.id(stem)?,
+            self.index.schema.stemming(field).is_some(),
+        );
+        budget.spend(5 * terms.count);
+        let of_stem =
+            terms.ids().filter(|id| own == if is_stemmed { dictionary.stem(*id) } else { *id }).count();
+        let skipped = if skips_stopword { terms.ids().filter(|id| *id == own).count() } else { 0 };
+        let count = of_stem.checked_sub(skipped).filter(|left| 0 < *left)?;
         Some(if self.query.scores_per_field {
             self.idf(field, stem, postings) * self.saturated(field, count, document)
         } else {
@@ -172,32 +197,46 @@ impl Evaluator<'_> {
         ln(1.0 + (all - containing + 0.5) / (containing + 0.5))
     }
 
-    fn score_terms(self, document: &Document, fields: &[usize], terms: &Terms, budget: &mut Budget) -> f64 {
+    fn score_terms(
+        self,
+        document: (u32, &Document),
+        fields: &[usize],
+        terms: &Terms,
+        budget: &mut Budget,
+    ) -> f64 {
         budget.spend(match terms {
             Terms::Exact(words) => 300 * words.len(),
             Terms::Stemmed { .. } => 500,
-            Terms::Pattern(_) => 300 + document.frequencies.work() / 16,
+            Terms::Pattern(_) => 300,
         });
+        if fields.len() < self.index.schema.text_count || matches!(terms, Terms::Pattern(_)) {
+            budget.spend(10 * document.1.data.len());
+        }
         score::of_terms(self, document, fields, terms)
     }
 
     fn score_tags<'t, const SCORES: bool>(
         self,
         field: usize,
-        mut matched: impl Iterator<Item = &'t Term>,
+        mut matched: impl Iterator<Item = &'t [u8]>,
         document: &Document,
         budget: &mut Budget,
     ) -> Option<f64> {
         if !SCORES || !self.query.scores_tags {
             return matched.next().map(|_| 0.0);
         }
-        let (tags, dictionary): (SortedSet<&Term>, _) = (matched.collect(), self.index.dictionary(field)?);
+        let (tags, dictionary): (SortedSet<&[u8]>, _) = (matched.collect(), self.index.dictionary(field));
         budget.spend(200 * tags.len());
         tags.iter()
-            .filter_map(|tag| Some(((Vocabulary::Field(field), &tag[..]), dictionary.postings(tag)?)))
+            .filter_map(|tag| Some(((Vocabulary::Field(field), *tag), dictionary.postings(field, tag)?)))
             .map(|(tag, postings)| match self.query.scores_per_field {
                 true => self.idf(field, tag.1, postings),
-                false => score::of_term(self, document, score::idf(self, tag, postings.len()), 1.0),
+                false => score::of_term(
+                    self,
+                    [document.length, document.highest],
+                    score::idf(self, tag, postings.len()),
+                    1.0,
+                ),
             })
             .reduce(|a, b| a + b)
     }
@@ -214,29 +253,27 @@ impl Evaluator<'_> {
             Some(sum + self.test_stem(field, (&word.stem, false), slot, document, budget)?)
         };
         let score = words.iter().try_fold(0.0, add)?;
-        let terms = document.values[field].terms();
-        budget.spend(10 * terms.len());
-        let is_skipped = |term: &[u8]| skips_stopwords && self.index.schema.is_stopword(term);
-        let continues = |rest: &[Term]| {
-            let mut rest = rest.iter().filter(|term| !is_skipped(term));
-            words[1..].iter().all(|word| rest.next().is_some_and(|term| **term == *word.text))
-        };
-        (0..terms.len())
-            .any(|at| *terms[at] == *words[0].text && continues(&terms[at + 1..]))
-            .then_some(score)
+        let (terms, dictionary) = (document.value(field).terms(), self.index.dictionary(field));
+        budget.spend(10 * terms.count);
+        let wanted: Vec<u32> = words.iter().map(|word| dictionary.id(&word.text)).collect::<Option<_>>()?;
+        let mut ids = terms.ids();
+        while ids.any(|id| id == wanted[0]) {
+            let mut rest = ids.clone().filter(|id| !(skips_stopwords && dictionary.is_stopword(*id)));
+            if wanted[1..].iter().all(|id| rest.next() == Some(*id)) {
+                return Some(score);
+            }
+        }
+        None
     }
 
     /// The part of BM25 that grows with the occurrences in a document.
     fn saturated(self, field: usize, count: usize, document: &Document) -> f64 {
-        let (FieldKind::Text { weight }, Some(dictionary)) =
-            (self.index.schema.fields[field].kind, self.index.dictionary(field))
-        else {
-            return 0.0;
-        };
+        let FieldKind::Text { weight } = self.index.schema.fields[field].kind else { return 0.0 };
         let whole = self.query.corpus.as_ref().and_then(|it| Some((it.field_length(field)?, it.documents)));
-        let (words, documents) = whole.unwrap_or((dictionary.length, self.index.slots.len() as u64));
+        let (words, documents) =
+            whole.unwrap_or((self.index.columns.all[field].length, self.index.slots.len() as u64));
         let average = words as f64 / documents as f64;
-        let (count, length) = (count as f64, document.values[field].terms().len() as f64);
+        let (count, length) = (count as f64, document.value(field).terms().count as f64);
         weight * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length / average))
     }
 }
@@ -258,99 +295,6 @@ fn ln(number: f64) -> f64 {
     let ratio = (mantissa - 1.0) / (mantissa + 1.0);
     let series = (0..14).rev().fold(0.0, |sum, term| sum * ratio * ratio + 1.0 / f64::from(2 * term + 1));
     exponent * std::f64::consts::LN_2 + 2.0 * ratio * series
-}
-
-/// Finds the next slot that may match a query, by its posting lists.
-pub(super) enum Seek<'a> {
-    Any,
-    /// A list, and its first slot that has not been passed.
-    List(&'a Postings, Option<u32>),
-    And(Vec<Seek<'a>>),
-    Or(Vec<Seek<'a>>),
-}
-
-/// The posting lists that a seek has found, and those that it has looked for.
-#[derive(Default)]
-pub(super) struct SeekSize {
-    pub lists: usize,
-    lookups: usize,
-}
-
-impl SeekSize {
-    /// About how many nanoseconds it took to build the seek.
-    pub fn work(&self) -> usize {
-        200 * (self.lists + self.lookups)
-    }
-}
-
-impl<'a> Seek<'a> {
-    pub fn of(index: &'a Index, node: &'a Node) -> (Seek<'a>, SeekSize) {
-        let mut size = SeekSize::default();
-        (Seek::build(index, node, &mut size), size)
-    }
-
-    fn build(index: &'a Index, node: &'a Node, size: &mut SeekSize) -> Seek<'a> {
-        size.lookups += if let Node::Tags { tags, .. } = node { tags.len() } else { 1 };
-        let postings = |field: &usize, stem: &[u8]| index.dictionary(*field)?.postings(stem);
-        let union = |size: &mut SeekSize, found: &mut dyn Iterator<Item = &'a Postings>| {
-            let found: Vec<_> = found.take(LISTS_MAX + 1).map(|list| Seek::List(list, None)).collect();
-            size.lists += found.len();
-            if found.len() <= LISTS_MAX { Seek::Or(found) } else { Seek::Any }
-        };
-        match node {
-            _ if 2 * LISTS_MAX < size.lists => Seek::Any,
-            Node::And(nodes) => Seek::And(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
-            Node::Or(nodes) => Seek::Or(nodes.iter().map(|node| Seek::build(index, node, size)).collect()),
-            Node::Weighted(_, node) | Node::Text { node, .. } => Seek::build(index, node, size),
-            Node::Tags { field, tags } if tags.len() <= LISTS_MAX => {
-                union(size, &mut tags.iter().filter_map(|tag| postings(field, tag)))
-            }
-            Node::Stem { field, stem, .. } => union(size, &mut postings(field, stem).into_iter()),
-            Node::Phrase { field, words, .. } => {
-                let first = words.iter().take(8);
-                Seek::And(
-                    first.map(|word| union(size, &mut postings(field, &word.stem).into_iter())).collect(),
-                )
-            }
-            Node::Pattern { field, pattern: Pattern::Prefix(prefix), .. } => union(
-                size,
-                &mut index.dictionary(*field).into_iter().flat_map(|words| words.with_prefix(prefix)),
-            ),
-            _ => Seek::Any,
-        }
-    }
-
-    /// The most documents that a scan visits, of `all`.
-    pub fn count_max(&self, all: usize) -> usize {
-        match self {
-            Seek::Any => all,
-            Seek::List(list, _) => list.len(),
-            Seek::And(seeks) => seeks.iter().map(|seek| seek.count_max(all)).min().unwrap_or(all),
-            Seek::Or(seeks) => seeks.iter().map(|seek| seek.count_max(all)).sum::<usize>().min(all),
-        }
-    }
-
-    /// Those of the slots that may match.
-    pub fn among(mut self, slots: BTreeSet<u32>) -> impl Iterator<Item = u32> {
-        let mut next = 0;
-        slots.into_iter().filter(move |slot| {
-            if next <= *slot {
-                next = self.next(*slot);
-            }
-            next == *slot
-        })
-    }
-
-    /// No slot from `from` up to the result matches. `from` must not fall between calls.
-    pub fn next(&mut self, from: u32) -> u32 {
-        match self {
-            Seek::Any => from,
-            Seek::List(_, Some(first)) if from <= *first => *first,
-            Seek::List(list, first) => *first.insert(list.first_from(from).unwrap_or(u32::MAX)),
-            Seek::And(seeks) => seeks.iter_mut().fold(from, |from, seek| seek.next(from)),
-            Seek::Or(seeks) => seeks.iter_mut().map(|seek| seek.next(from)).min().unwrap_or(u32::MAX),
-        }
-    }
 }
 
 #[cfg(test)]

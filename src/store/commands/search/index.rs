@@ -3,20 +3,22 @@
 //! Each document has a *slot*, a small number that is reused. Slots depend on a replica's history, so no reply may depend on them.
 
 use super::Budget;
-use super::account::Account;
+use super::account::{Account, Cost};
+use super::columns::Columns;
 use super::containment::contain;
-use super::cost::Sizes;
-use super::dictionary::{Dictionary, Term};
-use super::schema::{FieldKind, Schema};
-use super::score::{Frequencies, Statistics};
-use super::source::{Input, Inputs, Invalid, SortKey, Source, for_each_term};
+use super::dictionary::Dictionary;
+use super::document::{Document, Fingerprint, Key};
+use super::postings::{Slots, add};
+use super::schema::Schema;
+use super::source::{Inputs, Invalid, Source, fingerprint};
 use super::vectors::Vectors;
 use crate::commands::types::hashes::deadlines::next_expiry;
 use crate::commands::types::json;
 use crate::table::Table;
 use crate::table::changes::Change;
-use crate::table::hidden::is_hidden;
-use quorate_core::base::{Stamp, level};
+use crate::table::record::Record;
+use quorate_core::base::Stamp;
+use quorate_learn::nearest::Pages;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::sync::Arc;
 
@@ -26,8 +28,8 @@ const JOURNAL_MAX: usize = 16 << 10;
 /// After this many panics that each took a rebuild, an index gives up until the node restarts.
 const REBUILDS_MAX: usize = 16;
 const INTERNAL_ERROR: &str = "indexing failed with an internal error; see the node's log";
-
-pub(super) type Key = Arc<[u8]>;
+/// A document takes about this much besides its key and its cells.
+const DOCUMENT_BYTES: usize = 192;
 
 pub(crate) struct Index {
     /// Tells an index from an earlier one of the same name.
@@ -36,10 +38,14 @@ pub(crate) struct Index {
     /// `None` below `level::METERING`.
     pub account: Option<Account>,
     pub slots: BTreeMap<Key, u32>,
-    documents: Vec<Option<Document>>,
+    /// The slots that have a document.
+    pub live: Slots,
+    pub(super) documents: Pages<Option<Document>>,
+    /// All slots are below this.
+    pub slot_end: u32,
     free: Vec<u32>,
-    /// One for each field.
-    columns: Vec<Column>,
+    key_bytes: usize,
+    pub columns: Columns,
     /// The documents that cannot be indexed.
     pub failures: BTreeMap<Key, Failure>,
     /// The documents whose insertion has panicked. They are left out until they change.
@@ -50,14 +56,21 @@ pub(crate) struct Index {
     /// When documents and failures must be read again. An expired record or field is invisible long before the table reports its removal.
     deadlines: BTreeSet<(Stamp, Key)>,
     /// The first bucket that the initial scan has not read.
-    next_bucket: usize,
+    pub next_bucket: usize,
+    /// The documents of a saved index or of a replaced state that the scan has not found in the records.
+    pub unverified: Slots,
+    /// A panic has emptied it since the scan last looked.
+    pub has_restarted: bool,
+    /// What is deleted by now must not be saved.
+    pub must_erase: bool,
+    /// Its graphs have not yet caught up with the initial scan.
+    pub is_new: bool,
+    /// About the nanoseconds of work that a restart would repeat.
+    pub unsaved_work: usize,
     /// The slots of the latest changes, by which a running search catches up.
     journal: VecDeque<u32>,
     /// The number of changes so far.
     pub version: u64,
-    pub sizes: Sizes,
-    /// Empty in an index from below `level::METERING`.
-    pub statistics: Statistics,
     pub demand: Demand,
 }
 
@@ -85,126 +98,101 @@ impl Failure {
     }
 }
 
-pub(crate) struct Document {
-    pub key: Key,
+/// What was read from a record.
+struct Reading {
+    inputs: Result<Inputs, Invalid>,
     deadline: Stamp,
-    /// One for each field.
-    pub values: Box<[Value]>,
-    pub frequencies: Frequencies,
-    /// Ordered by field.
-    sort_keys: Box<[(usize, SortKey)]>,
-}
-
-impl Document {
-    /// The last time at which the record shows the fields that were indexed.
-    pub fn valid_until(&self) -> Stamp {
-        Stamp(self.deadline.0.checked_sub(1).unwrap_or(u64::MAX))
-    }
-    pub fn sort_key(&self, field: usize) -> Option<&SortKey> {
-        let at = self.sort_keys.binary_search_by_key(&field, |(field, _)| *field).ok()?;
-        Some(&self.sort_keys[at].1)
-    }
-}
-
-pub(crate) enum Value {
-    Missing,
-    /// Like `Missing`, except to `ismissing`.
-    Null,
-    /// `first` is the first string as it was written. `is_plain` says that it is not an element of an array, `is_only` that no other follows.
-    Terms {
-        first: Term,
-        is_plain: bool,
-        is_only: bool,
-        terms: Box<[Term]>,
-    },
-    /// Not empty.
-    Numbers(Box<[f64]>),
-    /// It is in the field's column.
-    Vector,
-}
-
-enum Column {
-    Terms(Dictionary),
-    Numbers,
-    Vectors(Box<Vectors>),
+    fingerprint: Fingerprint,
+    cost: Cost,
 }
 
 impl Index {
     pub fn new(id: u64, schema: Arc<Schema>, account: Option<Account>) -> Index {
-        let column = |at: usize| match schema.fields[at].kind {
-            FieldKind::Tag { .. } | FieldKind::Text { .. } => {
-                Column::Terms(Dictionary::new(schema.stemming(at)))
-            }
-            FieldKind::Numeric | FieldKind::Geo => Column::Numbers,
-            FieldKind::Vector(options) => Column::Vectors(Box::new(Vectors::new(options))),
-        };
         Index {
             id,
-            columns: (0..schema.fields.len()).map(column).collect(),
+            columns: Columns::new(schema.clone()),
             schema,
             account,
             quarantined: BTreeSet::new(),
             rebuilds: 0,
             failed_searches: 0,
             slots: BTreeMap::new(),
-            documents: Vec::new(),
+            live: Slots::new(),
+            documents: Pages::new(1, 32 << 10),
+            slot_end: 0,
             free: Vec::new(),
+            key_bytes: 0,
             failures: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             next_bucket: 0,
+            unverified: Slots::new(),
+            has_restarted: false,
+            must_erase: false,
+            is_new: true,
+            unsaved_work: 0,
             journal: VecDeque::new(),
             version: 0,
             demand: Demand::Unused,
-            sizes: Sizes::default(),
-            statistics: Statistics::default(),
         }
     }
 
-    /// All slots are below this.
-    pub fn slot_end(&self) -> u32 {
-        self.documents.len() as u32
-    }
     #[inline]
     pub fn document(&self, slot: u32) -> Option<&Document> {
-        self.documents.get(slot as usize)?.as_ref()
+        self.documents.get(slot)?[0].as_ref()
     }
+    /// That of a `TAG` or `TEXT` field.
     #[inline]
-    pub fn dictionary(&self, field: usize) -> Option<&Dictionary> {
-        if let Column::Terms(dictionary) = &self.columns[field] { Some(dictionary) } else { None }
+    pub fn dictionary(&self, field: usize) -> &Dictionary {
+        self.columns.dictionary(field)
     }
     #[inline]
     pub fn vectors(&self, field: usize) -> Option<&Vectors> {
-        if let Column::Vectors(vectors) = &self.columns[field] { Some(vectors) } else { None }
+        self.columns.all[field].vectors.as_deref()
     }
-    pub fn all_vectors(&mut self) -> impl Iterator<Item = &mut Vectors> {
-        self.columns.iter_mut().filter_map(|column| match column {
-            Column::Vectors(vectors) => Some(&mut **vectors),
-            _ => None,
-        })
+    pub fn all_vectors(&self) -> impl Iterator<Item = &Vectors> {
+        self.columns.all.iter().filter_map(|column| column.vectors.as_deref())
+    }
+    pub fn all_vectors_mut(&mut self) -> impl Iterator<Item = &mut Vectors> {
+        self.columns.all.iter_mut().filter_map(|column| column.vectors.as_deref_mut())
     }
 
     /// The slots that changed after `version`. `None` if they are too many to tell.
     pub fn changes_since(&self, version: u64) -> Option<impl Iterator<Item = u32>> {
-        let skipped = self.journal.len().checked_sub((self.version - version) as usize)?;
+        let skipped = self.journal.len().checked_sub(self.version.checked_sub(version)? as usize)?;
         Some(self.journal.range(skipped..).copied())
     }
 
     /// Roughly the memory that the contents take now.
     pub fn resident_bytes(&self) -> u64 {
-        let column = |column: &Column| match column {
-            Column::Terms(dictionary) => 160 * dictionary.word_count(),
-            Column::Numbers => 0,
-            Column::Vectors(vectors) => vectors.bytes(),
-        };
-        let documents = 256 * self.failures.len() + self.slots.len() * (256 + 48 * self.columns.len());
-        let columns: usize = self.columns.iter().map(column).sum();
-        (documents + 2 * self.sizes.total + self.statistics.bytes() + columns) as u64
+        let documents =
+            256 * self.failures.len() + DOCUMENT_BYTES * self.slots.len() + 64 * self.deadlines.len();
+        (documents + self.key_bytes + self.columns.bytes()) as u64
     }
 
     /// Returns the contents, to be freed.
     pub fn suspend(&mut self) -> Index {
         let empty = Index::new(self.id, self.schema.clone(), self.account.take());
         std::mem::replace(self, Index { demand: Demand::Suspended, ..empty })
+    }
+
+    /// Begins with the contents of an index of the same definition, which the scan then compares with the records.
+    pub fn adopt(&mut self, other: Index) {
+        let mut columns = other.columns;
+        columns.schema = self.schema.clone();
+        *self = Index {
+            id: self.id,
+            schema: self.schema.clone(),
+            account: self.account.take(),
+            demand: self.demand,
+            version: self.version + 1,
+            next_bucket: 0,
+            unverified: other.live.clone(),
+            failures: BTreeMap::new(),
+            quarantined: BTreeSet::new(),
+            journal: VecDeque::new(),
+            columns,
+            ..other
+        };
     }
 
     pub fn is_broken(&self) -> bool {
@@ -215,6 +203,11 @@ impl Index {
         self.demand == Demand::Suspended || self.next_bucket == table.bucket_count()
     }
 
+    /// Whether it has every record as of `now`, apart from the changed keys.
+    pub fn is_built(&self, table: &Table, now: Stamp) -> bool {
+        self.is_scanned(table) && self.outdated_key(now).is_none()
+    }
+
     /// The keys of all valid documents, for deleting them. They are equal on all replicas, whatever has failed on this one.
     pub fn take_keys(&mut self) -> btree_map::IntoKeys<Key, u32> {
         let mut keys = std::mem::take(&mut self.slots);
@@ -223,73 +216,111 @@ impl Index {
         keys.into_keys()
     }
 
-    /// Continues the initial scan and removes expired documents. Returns true when both are done.
-    pub fn build(&mut self, table: &Table, now: Stamp, budget: &mut Budget) -> bool {
-        loop {
-            let expired = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).cloned();
-            let is_done = expired.is_none() && self.is_scanned(table);
-            if is_done || budget.is_spent() {
-                return is_done;
+    fn outdated_key(&self, now: Stamp) -> Option<&Key> {
+        let expired = || self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, key)| key);
+        self.unverified
+            .min()
+            .and_then(|slot| self.document(slot))
+            .map(|document| &document.key)
+            .or_else(expired)
+    }
+
+    /// After the scan, removes the documents that it has not found and those that have expired.
+    pub fn tidy(&mut self, table: &Table, now: Stamp, budget: &mut Budget) {
+        while let Some(key) = self.outdated_key(now).filter(|_| !budget.is_spent()).cloned() {
+            // An adopted index has forgotten its failures, but not their deadlines.
+            if self.deadlines.first().is_some_and(|(deadline, first)| *deadline <= now && *first == key) {
+                self.deadlines.pop_first();
             }
-            if let Some((_, key)) = expired {
-                self.read(table, now, &key, budget);
-                continue;
-            }
-            let bucket = table.bucket(self.next_bucket);
-            self.next_bucket += 1;
-            budget.spend(5 + 100 * bucket.len());
-            for record in bucket.iter() {
-                if self.schema.covers(record.key()) && !is_hidden(record.key()) {
-                    self.read(table, now, record.key(), budget);
-                }
-            }
+            self.read(table, now, &key, budget);
         }
+    }
+
+    /// The slot of the document that was read from an equal record. That may be a stub.
+    pub fn slot_of_equal(&self, record: &Record) -> Option<u32> {
+        let slot = *self.slots.get(record.key())?;
+        Some(slot).filter(|_| fingerprint(record) == self.document(slot).map(|document| document.fingerprint))
+    }
+
+    /// The charge of the record, if the index knows it.
+    pub fn saved_cost(&self, record: &Record) -> Option<Cost> {
+        Some(self.document(self.slot_of_equal(record)?)?.cost).filter(|cost| *cost != Cost::default())
+    }
+
+    /// The scan has found this record.
+    pub fn visit(&mut self, table: &Table, now: Stamp, record: &Record, budget: &mut Budget) {
+        let Some(slot) = self.slot_of_equal(record) else {
+            return self.read(table, now, record.key(), budget);
+        };
+        budget.spend(1000);
+        self.unverified.remove(slot);
+        self.set_deadline(record);
+    }
+
+    /// Whether the scan has passed the key. Otherwise its changes can wait for the scan.
+    pub fn follows(&self, table: &Table, key: &[u8]) -> bool {
+        self.demand != Demand::Suspended && (table.place(key).bucket as usize) < self.next_bucket
     }
 
     /// Follows a change of the record of `key`.
     pub fn update(&mut self, table: &Table, now: Stamp, key: &[u8], change: Change, budget: &mut Budget) {
-        if self.demand == Demand::Suspended {
+        if !self.follows(table, key) {
             return;
         }
         if change == Change::Value {
             self.quarantined.remove(key);
             return self.read(table, now, key, budget);
         }
-        let record = table.find(table.place(key), key);
-        if record.is_some_and(|record| record.field_deadlines().is_some()) {
-            return self.read(table, now, key, budget);
-        }
         budget.spend(500);
+        match table.peek(table.place(key), key) {
+            Some(record) if record.field_deadlines().is_some() => self.read(table, now, key, budget),
+            Some(record) => self.set_deadline(record),
+            None => {}
+        }
+    }
+
+    fn set_deadline(&mut self, record: &Record) {
+        let (key, new) = (record.key(), record.deadline());
         let deadline = match self.slots.get(key) {
-            Some(slot) => self.documents[*slot as usize].as_mut().map(|document| &mut document.deadline),
+            Some(slot) if self.document(*slot).is_some_and(|document| document.deadline == new) => None,
+            Some(slot) => self.documents.get_mut(*slot)[0].as_mut().map(|document| &mut document.deadline),
             None => self.failures.get_mut(key).map(|failure| &mut failure.deadline),
         };
-        if let (Some(deadline), Some(record)) = (deadline, record) {
+        if let Some(deadline) = deadline {
             let key = Key::from(key);
-            self.deadlines.remove(&(std::mem::replace(deadline, record.deadline()), key.clone()));
-            self.deadlines.extend((record.deadline() != Stamp::ZERO).then_some((record.deadline(), key)));
+            self.deadlines.remove(&(std::mem::replace(deadline, new), key.clone()));
+            self.deadlines.extend((new != Stamp::ZERO).then_some((new, key)));
         }
     }
 
     fn read(&mut self, table: &Table, now: Stamp, key: &[u8], budget: &mut Budget) {
-        let record = table.find(table.place(key), key).filter(|record| !record.is_expired(now));
-        let mut bytes = 0;
-        // This depends on the record alone, so a panic makes the document invalid on every replica.
-        let inputs = contain(|| {
-            let source = Source::of(table, record?, &self.schema, now)?;
-            #[cfg(test)]
-            super::tests::failures::inject("read", key);
-            Some(source.inputs(&self.schema, &mut bytes))
+        let (schema, before, mut bytes) = (&self.schema, budget.spent, 0);
+        let record = table
+            .peek(table.place(key), key)
+            .filter(|record| !record.is_expired(now) && schema.takes(record));
+        let reading = record.map(|record| table.load(record)).and_then(|record| {
+            let parsed = json::document_bytes(table, record);
+            // This depends on the record alone, so a panic makes the document invalid on every replica.
+            let read = contain(|| {
+                let source = Source::of(table, record, schema, now)?;
+                #[cfg(test)]
+                super::tests::failures::inject("read", key);
+                let cost = schema.is_compact.then(|| Cost::of(schema, key, &source, parsed));
+                Some((source.inputs(schema, &mut bytes), cost.unwrap_or_default()))
+            });
+            let failed =
+                || Some((Err(Invalid { field: None, reason: INTERNAL_ERROR.into() }), Cost::default()));
+            let (inputs, cost) = read.unwrap_or_else(failed)?;
+            budget.spend(2 * bytes + 10 * parsed);
+            let (deadline, fingerprint) =
+                (next_expiry(table, record, now), fingerprint(record).unwrap_or_default());
+            Some(Reading { inputs, deadline, fingerprint, cost })
         });
-        let inputs =
-            inputs.unwrap_or_else(|| Some(Err(Invalid { field: None, reason: INTERNAL_ERROR.into() })));
-        let parsed =
-            record.filter(|_| self.schema.is_json).map_or(0, |record| json::document_bytes(table, record));
-        budget.spend(500 + 100 * self.columns.len() + bytes + 10 * parsed);
-        let deadline = record.map_or(Stamp::ZERO, |record| next_expiry(table, record, now));
-        if contain(|| self.replace(key, deadline, inputs, budget)).is_none() {
+        budget.spend(500 + 100 * schema.fields.len());
+        if contain(|| self.replace(key, reading, budget)).is_none() {
             self.rebuild_without(key);
         }
+        self.unsaved_work = self.unsaved_work.saturating_add(budget.spent - before);
     }
 
     /// Discards the contents, which a panic may have left half changed. The empty journal makes running searches begin again.
@@ -298,6 +329,7 @@ impl Index {
         *self = Index {
             quarantined: std::mem::take(&mut self.quarantined),
             rebuilds: self.rebuilds + 1,
+            has_restarted: true,
             demand: self.demand,
             failed_searches: self.failed_searches,
             version: self.version + 1,
@@ -305,25 +337,34 @@ impl Index {
         };
     }
 
-    fn replace(
-        &mut self,
-        key: &[u8],
-        deadline: Stamp,
-        inputs: Option<Result<Inputs, Invalid>>,
-        budget: &mut Budget,
-    ) {
+    fn replace(&mut self, key: &[u8], reading: Option<Reading>, budget: &mut Budget) {
         let old = self.take(key);
-        let Some(inputs) = inputs else { return self.release(old, budget) };
+        let Some(Reading { inputs, deadline, fingerprint, cost }) = reading else {
+            return self.release(old, budget);
+        };
         let key = Key::from(key);
-        if deadline != Stamp::ZERO {
-            self.deadlines.insert((deadline, key.clone()));
-        }
         match inputs {
             Ok(inputs) if !self.is_broken() && !self.quarantined.contains(&key) => {
-                self.put(old, key, deadline, inputs, budget);
+                let slot =
+                    old.as_ref().map(|(slot, _)| *slot).or_else(|| self.free.pop()).unwrap_or(self.slot_end);
+                let old = old.map(|(_, document)| document);
+                let data = self
+                    .columns
+                    .encode(slot, old.as_ref().map_or(&[], |old| &old.data), inputs, budget)
+                    .into();
+                #[cfg(test)]
+                super::tests::failures::inject("insert", &key);
+                self.put(
+                    slot,
+                    old,
+                    Document { key, data, deadline, fingerprint, cost, length: 0, highest: 0 },
+                    budget,
+                );
+                self.record_change(slot);
             }
             other => {
                 self.release(old, budget);
+                self.deadlines.extend((deadline != Stamp::ZERO).then(|| (deadline, key.clone())));
                 self.failures.insert(key, Failure { deadline, invalid: other.err() });
             }
         }
@@ -335,113 +376,50 @@ impl Index {
             self.deadlines.remove(&(failure.deadline, key));
         }
         let slot = self.slots.remove(key)?;
-        let document = self.documents[slot as usize].take().expect("a key's slot has a document");
+        let document = self.documents.get_mut(slot)[0].take().expect("a key's slot has a document");
         self.deadlines.remove(&(document.deadline, document.key.clone()));
+        self.unverified.remove(slot);
+        self.key_bytes -= key.len();
         Some((slot, document))
     }
 
     fn release(&mut self, old: Option<(u32, Document)>, budget: &mut Budget) {
-        let Some((slot, Document { mut values, frequencies, .. })) = old else { return };
-        self.statistics.remove(&frequencies);
-        budget.spend(frequencies.work());
-        for (field, value) in values.iter_mut().enumerate() {
-            self.set(slot, field, value, Input::Missing, budget);
-        }
+        let Some((slot, document)) = old else { return };
+        self.columns.link(slot, [&document.data, &[]], &mut [0; 2], budget);
+        self.all_vectors_mut().for_each(|vectors| vectors.set(slot, None, budget));
+        self.live.remove(slot);
         self.free.push(slot);
         self.record_change(slot);
     }
 
-    /// Replaces the value of one field. Returns false if it has certainly not changed.
-    fn set(&mut self, slot: u32, field: usize, value: &mut Value, input: Input, budget: &mut Budget) -> bool {
-        if matches!((&*value, &input), (Value::Missing, Input::Missing)) {
-            return false;
-        }
-        if let (
-            Value::Terms { first, is_plain, is_only: true, .. },
-            Input::Strings { strings, is_plain: new },
-        ) = (&*value, &input)
-            && is_plain == new
-            && matches!(&strings[..], [only] if only == first)
-        {
-            return false;
-        }
-        self.sizes.remove(field, value);
-        if let Column::Terms(dictionary) = &mut self.columns[field] {
-            value.terms().iter().for_each(|term| dictionary.remove(slot, term));
-            budget.spend(200 * value.terms().len());
-        }
-        let absent = if matches!(input, Input::Null) { Value::Null } else { Value::Missing };
-        *value = match (input, &mut self.columns[field]) {
-            (Input::Strings { strings, is_plain }, Column::Terms(dictionary)) => {
-                let mut terms = Vec::new();
-                for_each_term(&self.schema.fields[field], &strings, |term| {
-                    terms.push(dictionary.add(slot, term))
-                });
-                budget.spend(200 * terms.len());
-                let first = terms.first().filter(|term| **term == strings[0]).unwrap_or(&strings[0]).clone();
-                Value::Terms { first, is_plain, is_only: strings.len() == 1, terms: terms.into() }
-            }
-            (Input::Numbers(numbers), _) => Value::Numbers(numbers.into()),
-            (Input::Vector(vector), Column::Vectors(vectors)) => {
-                vectors.set(slot, Some(vector));
-                Value::Vector
-            }
-            (_, Column::Vectors(vectors)) => {
-                vectors.set(slot, None);
-                absent
-            }
-            _ => absent,
-        };
-        self.sizes.add(field, value);
-        true
+    fn put(&mut self, slot: u32, old: Option<Document>, mut new: Document, budget: &mut Budget) {
+        let (data, mut lengths) =
+            old.as_ref().map_or((&[][..], [0; 2]), |old| (&old.data, [old.length, old.highest]));
+        self.columns.link(slot, [data, &new.data], &mut lengths, budget);
+        [new.length, new.highest] = lengths;
+        self.deadlines.extend((new.deadline != Stamp::ZERO).then(|| (new.deadline, new.key.clone())));
+        self.slots.insert(new.key.clone(), slot);
+        (self.key_bytes, self.slot_end) = (self.key_bytes + new.key.len(), self.slot_end.max(slot + 1));
+        add(&mut self.live, slot);
+        self.documents.get_mut(slot)[0] = Some(new);
     }
 
-    fn put(
-        &mut self,
-        old: Option<(u32, Document)>,
-        key: Key,
-        deadline: Stamp,
-        inputs: Inputs,
-        budget: &mut Budget,
-    ) {
-        let old = old.map(|(slot, document)| (slot, document.values, document.frequencies));
-        let (slot, mut values, mut frequencies) = old.unwrap_or_else(|| {
-            let slot = self.free.pop().unwrap_or_else(|| {
-                self.documents.push(None);
-                self.slot_end() - 1
-            });
-            (slot, inputs.values.iter().map(|_| Value::Missing).collect(), Frequencies::default())
-        });
-        let mut has_new_text = false;
-        for (field, input) in inputs.values.into_iter().enumerate() {
-            let is_new = self.set(slot, field, &mut values[field], input, budget);
-            has_new_text |= is_new && self.schema.fields[field].is_searched_text();
-            #[cfg(test)]
-            super::tests::failures::inject("insert", &key);
+    /// Fills the next slot of an index that is being loaded.
+    pub fn restore(&mut self, document: Option<Document>) {
+        match document {
+            Some(document) => self.put(self.slot_end, None, document, &mut Budget::unlimited()),
+            None => {
+                self.free.push(self.slot_end);
+                self.slot_end += 1;
+            }
         }
-        if has_new_text && level::METERING <= self.schema.level {
-            let old = std::mem::replace(&mut frequencies, Frequencies::of(self, &values));
-            self.statistics.add(&frequencies);
-            self.statistics.remove(&old);
-            budget.spend(frequencies.work() + old.work());
-        }
-        self.slots.insert(key.clone(), slot);
-        self.documents[slot as usize] =
-            Some(Document { key, deadline, values, frequencies, sort_keys: inputs.sort_keys });
-        self.record_change(slot);
     }
 
     fn record_change(&mut self, slot: u32) {
-        if self.journal.len() == self.documents.len().clamp(JOURNAL_MIN, JOURNAL_MAX) {
+        if self.journal.len() == (self.slot_end as usize).clamp(JOURNAL_MIN, JOURNAL_MAX) {
             self.journal.pop_front();
         }
         self.journal.push_back(slot);
         self.version += 1;
-    }
-}
-
-impl Value {
-    pub fn terms(&self) -> &[Term] {
-        if let Value::Terms { terms, .. } = self { terms } else { &[] }
     }
 }

@@ -3,18 +3,29 @@
 //! `index_definition` is a flat array in RESP3 too. `num_terms` counts a term once for each partition.
 
 use super::arguments::number_text;
-use super::index::{Failure, Index, Key};
+use super::document::Key;
+use super::index::{Failure, Index};
 use super::schema::{Field, FieldKind, OPTIONS};
 use crate::commands::reply::Reply;
+use crate::table::Table;
 use quorate_core::base::level;
 
-pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index, level: u64, is_compared: bool) {
+pub(super) fn write(
+    reply: &mut Reply<'_>,
+    name: &[u8],
+    index: &Index,
+    table: &Table,
+    (level, is_compared): (u64, bool),
+) {
     let schema = &index.schema;
     let is_legacy = level < level::METERING;
+    let is_local = !is_compared && level::CAPACITY <= level;
+    let pending = index.all_vectors().filter(|_| is_local).map(|vectors| vectors.backlog() as usize).sum();
     let recoveries =
         Some(recoveries(index)).filter(|counts| !is_compared && counts.iter().any(|(_, count)| 0 < *count));
     reply.map(
         if is_legacy { 10 } else { 12 }
+            + usize::from(0 < pending)
             + usize::from(recoveries.is_some())
             + usize::from(schema.stopwords.is_some()),
     );
@@ -37,13 +48,16 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index, level: u6
     schema.fields.iter().for_each(|field| write_field(reply, field, is_legacy));
     count(reply, "num_docs", index.slots.len());
     let has_words = |field: &usize| is_legacy || matches!(schema.fields[*field].kind, FieldKind::Text { .. });
-    let dictionaries = (0..schema.fields.len()).filter(has_words).filter_map(|field| index.dictionary(field));
-    count(reply, "num_terms", dictionaries.map(|dictionary| dictionary.word_count()).sum());
+    count(
+        reply,
+        "num_terms",
+        (0..schema.fields.len()).filter(has_words).map(|at| index.columns.all[at].word_count).sum(),
+    );
     count(reply, "hash_indexing_failures", index.failures.len());
-    // A command waits until its index is complete.
-    count(reply, "indexing", 0);
+    let share = indexed_share(index, table, pending);
+    count(reply, "indexing", (share < 1.0).into());
     reply.simple("percent_indexed");
-    reply.double(1.0);
+    reply.double(share);
     if let Some(stopwords) = &schema.stopwords {
         reply.simple("stopwords_list");
         reply.array(stopwords.len());
@@ -53,9 +67,13 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index, level: u6
     if !is_legacy {
         reply.simple("total_index_memory_sz_mb");
         reply.double(
-            index.account.as_ref().map_or(0, |account| account.total.bytes) as f64 / f64::from(1 << 20),
+            index.account.as_ref().map_or(0, |account| account.bytes - account.bounds) as f64
+                / f64::from(1 << 20),
         );
         write_field_statistics(reply, index);
+    }
+    if 0 < pending {
+        count(reply, "vectors_pending", pending);
     }
     if let Some(counts) = recoveries {
         reply.simple("internal errors");
@@ -64,10 +82,18 @@ pub(super) fn write(reply: &mut Reply<'_>, name: &[u8], index: &Index, level: u6
     }
 }
 
+/// The progress of the first build. The graphs take most of its time.
+fn indexed_share(index: &Index, table: &Table, pending: usize) -> f64 {
+    let graphs = index.all_vectors().filter(|vectors| vectors.options.has_graph()).count();
+    let waiting =
+        if index.is_new { pending as f64 / (graphs * index.slots.len()).max(1) as f64 } else { 0.0 };
+    let scanned = index.next_bucket as f64 / table.bucket_count() as f64;
+    (scanned * (1.0 - 0.9 * waiting)).min(if index.unverified.is_empty() { 1.0 } else { 0.99 })
+}
+
 /// The panics that this replica has recovered from.
 fn recoveries(index: &Index) -> [(&'static str, usize); 3] {
-    let vectors = (0..index.schema.fields.len()).filter_map(|field| index.vectors(field));
-    let graphs = vectors.filter(|vectors| vectors.has_failed.get()).count();
+    let graphs = index.all_vectors().filter(|vectors| vectors.has_failed.get()).count();
     [("failed searches", index.failed_searches), ("failed graphs", graphs), ("rebuilds", index.rebuilds)]
 }
 
@@ -120,11 +146,17 @@ fn write_field(reply: &mut Reply<'_>, field: &Field, is_legacy: bool) {
         }
         FieldKind::Text { weight } => text(reply, "WEIGHT", number_text(weight).as_bytes()),
         FieldKind::Vector(options) => {
-            text(reply, "algorithm", if options.is_hnsw { b"HNSW" } else { b"FLAT" });
+            let algorithm =
+                options.vamana.map_or(if options.is_hnsw { "HNSW" } else { "FLAT" }, |_| "SVS-VAMANA");
+            text(reply, "algorithm", algorithm.as_bytes());
             text(reply, "data_type", options.element.0.as_bytes());
             count(reply, "dim", options.dimensions);
             text(reply, "distance_metric", options.metric.0.as_bytes());
-            if options.is_hnsw {
+            if let Some(compression) = options.vamana {
+                count(reply, "graph_max_degree", 2 * options.m);
+                count(reply, "construction_window_size", options.ef_construction);
+                text(reply, "compression", compression.as_bytes());
+            } else if options.is_hnsw {
                 count(reply, "M", options.m);
                 count(reply, "ef_construction", options.ef_construction);
                 count(reply, "ef_runtime", options.ef_runtime);

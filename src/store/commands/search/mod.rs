@@ -2,10 +2,12 @@
 //!
 //! Only the definitions of indexes are replicated. Their contents, in [`Search`], are derived from the records: the table reports changed
 //! keys (`changes`), background steps read them, and a command first reads those that are left. So an index sees every write, and its
-//! replies depend on the records alone. The exception is `graph`, which is never used where replicas compare replies.
+//! replies depend on the records alone. The exception is the graph of a vector field, which is never used where replicas compare replies.
 //!
-//! - An index: `schema`, `index`, `dictionary`, `vectors`, `rows`, `graph`. `source` and `text` turn a record into its values.
-//! - A search: `request`, `tokens`, `parser`, `query`, `evaluate`, `score`, `job`, `results`.
+//! - An index: `schema`, `index`, `document`, `columns`, `dictionary`, `postings`, `vectors`. `source`, `text` and `elements` turn a
+//!   record into its values, and `scan` finds the records. `saved` is its file, and `background` the work for other threads.
+//! - A search: `request`, `tokens`, `parser`, `query`; then `job` and `progress` test and `rank` what `select` and `sources` yield, with
+//!   `evaluate`, `score` and `records`; then `results` or `explain`.
 //! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth. `aliases`: other names of indexes.
 //! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions` spreads an index over groups.
@@ -15,32 +17,43 @@ mod admission;
 mod aggregate;
 mod aliases;
 mod arguments;
+pub(crate) mod background;
+mod columns;
 mod commands;
 pub(crate) mod containment;
 mod cost;
 mod coverage;
 mod dictionary;
+mod document;
+mod elements;
 mod evaluate;
+mod explain;
 mod expression;
 mod functions;
 mod geo;
-mod graph;
 mod index;
 mod info;
 mod job;
 mod parser;
 mod partitions;
+mod postings;
 pub(crate) mod prepare;
+mod progress;
 mod query;
+mod rank;
+mod records;
 mod reducers;
 mod request;
 mod results;
-mod rows;
+pub(crate) mod saved;
+mod scan;
 mod schema;
 mod score;
+mod select;
 mod source;
+mod sources;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod text;
 mod tokens;
 mod vectors;
@@ -48,20 +61,29 @@ mod vectors;
 use super::state::State;
 use crate::table::Table;
 use crate::table::changes::Change;
+use crate::table::read_ahead::ReadAhead;
+use crate::values::{Readiness, Reads};
 pub(crate) use admission::{admit_json, is_charged_for, run_charged};
 pub(crate) use aliases::alias_target;
 pub(crate) use commands::{
-    creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, run, work_step,
+    creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, restore, run,
+    work_step,
 };
 pub use partitions::scatter;
 pub use prepare::{BatchKind, Prepared};
 use quorate_core::base::{SortedMap, Stamp, level};
+use quorate_core::machine::quota::Eviction;
+use std::cell::Cell;
 use std::collections::btree_map;
 
 use account::{Account, Cost};
+use background::{GraphWork, IndexHold};
 use coverage::Coverage;
-use index::{Demand, Index, Key};
+use document::Key;
+use index::{Demand, Index};
 use prepare::{Planned, Preparation};
+use saved::IndexId;
+use scan::{Pass, Scan};
 use schema::Schema;
 use std::sync::Arc;
 
@@ -69,6 +91,8 @@ use std::sync::Arc;
 const STEP_NANOSECONDS: usize = 256 << 10;
 /// With more changed keys than this, an entry reads some itself. A host that prepares its entries keeps far fewer.
 const CHANGES_MAX: usize = 64 << 10;
+/// The changed keys whose cold records are fetched at a time.
+const CHANGES_FETCHED_MAX: usize = 256;
 /// An index with more documents or KiB than this is left to the host to free.
 const FREED_AT_ONCE_MAX: usize = 256;
 /// What the host does not take is freed here, beyond this many objects.
@@ -86,8 +110,16 @@ pub(crate) struct Search {
     next_id: u64,
     /// There are indexes, and they have accounts. That follows from the stored definitions.
     pub is_charged: bool,
-    /// Some account may not have finished its initial scan.
-    is_scanning_accounts: bool,
+    /// Some index lacks the charges of `level::CAPACITY`.
+    has_old_charges: bool,
+    /// The pass that some account may not have finished.
+    account_pass: Option<Pass>,
+    /// The part of `Table::index_bytes` that is bounds.
+    pub(crate) bounds: u64,
+    /// Those have nearly caused a refusal.
+    has_doubted: Cell<bool>,
+    /// The host expects that the next entry needs the exact charges.
+    pub(crate) is_tight: bool,
     /// The memory limit of the running entry. A transaction hides it from its steps.
     memory_max: u64,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
@@ -117,20 +149,45 @@ pub(crate) struct Search {
     /// The keys that `FT.DROPINDEX DD` has yet to delete.
     deleting: Option<btree_map::IntoKeys<Key, u32>>,
     pub(crate) garbage: Vec<Box<dyn Send>>,
+    /// The cold values of each pass, and of the changed keys.
+    scan_reads: [ReadAhead; 3],
+    changed_reads: Reads,
+    /// What the last step has stopped for, unless it has done its share of work.
+    pub(crate) wait: Option<Readiness>,
+    hold: IndexHold,
+    /// Contents that no index has adopted yet.
+    spare: SortedMap<IndexId, Index>,
+    /// Rises when an index is added or removed.
+    pub(crate) generation: u64,
+    /// Roughly the memory that the indexes took when it was last added up.
+    pub(crate) resident_bytes: u64,
+    graph_work: Option<GraphWork>,
+    graph_turn: usize,
 }
 
 /// Counts estimated nanoseconds. It decides only where work is cut into steps, never a result.
 pub(crate) struct Budget {
     pub(crate) spent: usize,
     limit: usize,
+    /// The work may stop to wait for cold values. Otherwise it blocks on them.
+    may_pause: bool,
 }
 
 impl Budget {
     pub(crate) fn step() -> Budget {
-        Budget { spent: 0, limit: STEP_NANOSECONDS }
+        Budget { may_pause: true, ..Budget::blocking() }
+    }
+    fn blocking() -> Budget {
+        Budget::limited(STEP_NANOSECONDS)
+    }
+    fn limited(limit: usize) -> Budget {
+        Budget { spent: 0, limit, may_pause: false }
     }
     fn unlimited() -> Budget {
-        Budget { spent: 0, limit: usize::MAX }
+        Budget::limited(usize::MAX)
+    }
+    fn extend(&mut self, nanoseconds: usize) {
+        self.limit = self.limit.saturating_add(nanoseconds);
     }
     /// Allows another step.
     fn renew(&mut self) {
@@ -158,12 +215,21 @@ pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
 
 #[inline(never)]
 fn catch_up(state: &mut State) {
-    if level::METERING <= state.level && !state.local.search.is_charged {
+    if level::CAPACITY <= state.level && state.local.search.has_old_charges {
+        commands::lower_charges(state);
+    } else if level::METERING <= state.level && !state.local.search.is_charged {
         commands::begin_charging(state);
     }
-    state.local.search.complete_accounts(&mut state.table);
+    // Evictions and a full node compare with the used memory in other ways.
+    let is_exact = state.entry.eviction.policy != Eviction::Never
+        || state.entry.is_full
+        || state.local.search.has_doubted.get();
+    state
+        .local
+        .search
+        .complete_accounts(&mut state.table, if is_exact { Pass::ExactCharges } else { Pass::Charges });
     while CHANGES_MAX < state.table.changes_mut().keys.len() {
-        state.local.search.refresh(&mut state.table, state.now, &mut Budget::step());
+        state.local.search.refresh(&mut state.table, state.now, &mut Budget::blocking());
     }
 }
 
@@ -180,15 +246,33 @@ impl Search {
         self.deleting.is_some()
     }
 
-    fn add(&mut self, name: &[u8], schema: Schema, account: Option<Account>) {
-        self.indexes.insert(name.into(), Index::new(self.next_id, schema.into(), account));
+    fn add(&mut self, name: &[u8], schema: Arc<Schema>, account: Option<Account>) {
+        let mut index = Index::new(self.next_id, schema, account);
+        self.spare.remove(&index.schema.id).into_iter().for_each(|contents| index.adopt(contents));
+        self.indexes.insert(name.into(), index);
         self.next_id += 1;
-        (self.is_building, self.is_graph_behind) = (true, true);
+        (self.is_building, self.is_graph_behind, self.account_pass) = (true, true, Some(Pass::Charges));
     }
 
     fn discard(&mut self, index: Index) {
+        // The log may create it again.
+        if self.hold != IndexHold::None
+            && !index.unverified.is_empty()
+            && index.slots.len() as u64 == index.live.len()
+        {
+            return self.keep_spare(index);
+        }
         let charged = index.account.as_ref().map_or(0, Account::document_count);
         self.free(charged.max(index.resident_bytes() as usize >> 10), Box::new(index));
+    }
+
+    fn keep_spare(&mut self, mut index: Index) {
+        index
+            .account
+            .take()
+            .into_iter()
+            .for_each(|account| self.free(account.document_count(), Box::new(account)));
+        self.spare.insert(index.schema.id, index);
     }
 
     fn free(&mut self, size: usize, object: Box<dyn Send>) {
@@ -201,18 +285,132 @@ impl Search {
     fn follow_indexes(&mut self, table: &mut Table) {
         self.coverage =
             Coverage::new(self.indexes.iter().map(|(name, index)| (&name[..], &index.schema.prefixes[..])));
-        let planned = self.planned.iter().map(|planned| &planned.schema);
-        let schemas = self.indexes.values().map(|index| &*index.schema).chain(planned);
+        let planned = self.planned.iter().map(|planned| planned.schema());
+        let schemas = self.indexes.values().map(|index| &index.schema).chain(planned);
         table.changes_mut().follow(schemas.flat_map(|schema| schema.prefixes.iter().cloned()).collect());
         self.outdated.retain(|name| self.indexes.contains_key(&name[..]));
         self.is_charged = self.indexes.values().any(|index| index.account.is_some());
-        table.index_bytes = self.charged_bytes();
+        self.has_old_charges = self.indexes.values().any(|index| !index.schema.is_compact);
+        (self.generation, self.scan_reads) = (self.generation + 1, Default::default());
+        self.count_charges(table);
+        self.count_resident();
     }
 
-    fn clear(&mut self) {
-        std::mem::take(&mut self.indexes).into_values().for_each(|index| self.discard(index));
+    /// With `keeps_contents`, the indexes that are added next can adopt those of the same definitions.
+    fn clear(&mut self, keeps_contents: bool) {
+        for index in std::mem::take(&mut self.indexes).into_values() {
+            if keeps_contents { self.keep_spare(index) } else { self.discard(index) }
+        }
         (self.paused_reads, self.is_draining) = Default::default();
         (self.read, self.entry, self.deleting, self.planned, self.outdated) = Default::default();
+    }
+
+    /// Continues a pass for one index or for all. Returns true once it is through.
+    fn scan(
+        &mut self,
+        table: &mut Table,
+        now: Stamp,
+        (pass, name): (Pass, Option<&[u8]>),
+        budget: &mut Budget,
+    ) -> bool {
+        let is_through = |indexes: &SortedMap<Box<[u8]>, Index>, table: &Table| match name {
+            Some(name) => pass.position(&indexes[name], table).is_none(),
+            None => indexes.values().all(|index| pass.position(index, table).is_none()),
+        };
+        if pass != Pass::Charges
+            && self.hold == IndexHold::Loading
+            && budget.may_pause
+            && !is_through(&self.indexes, table)
+        {
+            self.wait = Some(Readiness::Waiting);
+            return false;
+        }
+        let mut scan = Scan {
+            indexes: &mut self.indexes,
+            coverage: &self.coverage,
+            reads: &mut self.scan_reads,
+            table,
+            now,
+        };
+        let readiness = scan.run(pass, name, budget);
+        self.wait = Some(readiness).filter(|readiness| *readiness != Readiness::Ready).or(self.wait.take());
+        let is_through = is_through(&self.indexes, table);
+        table.drop_loaded();
+        is_through
+    }
+
+    /// Continues to build the index of this name, or all. Returns true when that is done.
+    fn build(&mut self, table: &mut Table, now: Stamp, name: Option<&[u8]>, budget: &mut Budget) -> bool {
+        if name.is_some_and(|name| self.indexes[name].is_built(table, now)) {
+            return true;
+        }
+        (self.is_building, self.is_graph_behind) = (true, true);
+        let mut is_built = self.scan(table, now, (Pass::Documents, name), budget);
+        for (_, index) in self.indexes.iter_mut().filter(|(own, _)| name.is_none_or(|name| ***own == *name)) {
+            if index.is_scanned(table) {
+                index.tidy(table, now, budget);
+            }
+            is_built &= index.is_built(table, now);
+        }
+        is_built
+    }
+
+    /// Does a step of bringing all indexes up to date. Returns false if there was nothing to do, or if it waits.
+    pub(crate) fn step(&mut self, table: &mut Table, now: Stamp) -> bool {
+        if self.hold != IndexHold::None && self.account_pass != Some(Pass::Charges) && self.is_current(table)
+        {
+            return false;
+        }
+        let budget = &mut Budget::step();
+        if self.scan_accounts(table, Pass::Charges, budget)
+            && self.refresh(table, now, budget)
+            && self.is_building
+            && self.hold == IndexHold::None
+            && self.scan_accounts(table, Pass::ExactCharges, budget)
+        {
+            self.is_building = !self.build(table, now, None, budget);
+            self.limit_growth(table, budget.spent);
+        }
+        table.drop_loaded();
+        0 < budget.spent && self.wait.is_none()
+    }
+
+    /// Whether the next changed key can be read without waiting. If not, it asks for the records of the next ones.
+    fn has_next_change(&mut self, table: &Table) -> bool {
+        let parts = |key: &'_ [u8]| {
+            let indexes = self
+                .coverage
+                .of(key)
+                .map(|name| &self.indexes[&name[..]])
+                .filter(|index| index.follows(table, key));
+            let record = table.peek(table.place(key), key);
+            Vec::from_iter(
+                indexes
+                    .flat_map(|index| record.map(|record| source::cold_parts(table, record, &index.schema)))
+                    .flatten(),
+            )
+        };
+        let changes = table.changes().keys.iter().take(CHANGES_FETCHED_MAX);
+        let changes =
+            changes.map(|(key, change)| if *change == Change::Value { parts(key) } else { Vec::new() });
+        let reads = &mut self.changed_reads;
+        let has_first = |reads: &mut Reads| {
+            changes.clone().take(1).flatten().all(|stub| table.storage.prefetch(stub, reads))
+        };
+        if reads.readiness() == Readiness::Ready && !has_first(reads) {
+            let mut next = Reads::default();
+            changes.flatten().for_each(|stub| _ = table.storage.prefetch(stub, &mut next));
+            *reads = next;
+        }
+        let readiness = reads.readiness();
+        readiness == Readiness::Ready || {
+            (self.wait, self.changed_reads) = match readiness {
+                Readiness::Waiting => (Some(readiness), std::mem::take(&mut self.changed_reads)),
+                // It is read again, unless the key changes first.
+                _ => (Some(readiness), Reads::default()),
+            };
+            false
+        }
     }
 
     /// Reads changed keys into the indexes. Returns true if none is left.
@@ -226,10 +424,13 @@ impl Search {
                 self.is_building |= !index.is_scanned(table);
                 self.is_graph_behind = true;
                 self.limit_growth(table, budget.spent - before);
+            } else if budget.may_pause && table.storage.has_cold() && !self.has_next_change(table) {
+                break;
             } else if let Some(changed) = table.changes_mut().keys.pop_first() {
                 self.outdated.extend(self.coverage.of(&changed.0).cloned());
                 self.changed = changed;
             } else {
+                self.changed_reads = Reads::default();
                 break;
             }
         }
@@ -246,7 +447,8 @@ impl Search {
         self.unchecked = 0;
         let bytes_max =
             (UNCHARGED_BYTES_MIN + UNCHARGED_BYTES_PER_RECORD_BYTE * table.memory()).max(self.memory_max);
-        if bytes_max < self.indexes.values().map(Index::resident_bytes).sum() {
+        self.count_resident();
+        if bytes_max < self.resident_bytes {
             let unused = self.indexes.values_mut().filter(|index| index.demand == Demand::Unused);
             let contents: Vec<Index> = unused.map(Index::suspend).collect();
             contents.into_iter().for_each(|index| self.discard(index));
@@ -258,15 +460,8 @@ impl Search {
         self.outdated.is_empty() && table.changes_mut().keys.is_empty()
     }
 
-    pub(crate) fn grow_graph(&mut self) -> bool {
-        for vectors in self.indexes.values_mut().flat_map(Index::all_vectors) {
-            self.garbage.extend(vectors.take_stale_graph().map(|graph| Box::new(graph) as Box<dyn Send>));
-            if vectors.grow_graph() {
-                return true;
-            }
-        }
-        // An initial scan adds vectors without reporting changes.
-        self.is_graph_behind = self.is_building;
-        false
+    fn count_resident(&mut self) {
+        self.resident_bytes =
+            self.indexes.values().chain(self.spare.values()).map(Index::resident_bytes).sum();
     }
 }

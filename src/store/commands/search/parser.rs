@@ -19,11 +19,11 @@ use super::request::RESULTS_MAX;
 use super::schema::{FieldKind, Schema, VectorOptions};
 use super::text::{Pattern, is_control, is_word_byte, lowercase, query_stem, stem, take_word, words};
 use super::tokens::{IGNORED, bare_tag, binds_tightly, escape_dollars, number_length, term_length, unescape};
-use super::vectors::Vector;
 use crate::error::CommandError;
 use quorate_core::base::level;
 use quorate_core::base::{Arrange, SortedMap, SortedSet};
 use quorate_learn::distance::Metric;
+use quorate_learn::nearest::Quantizer;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A document is tested against the whole query in one step, so these limit a step.
@@ -545,8 +545,9 @@ impl Parser<'_> {
             match (&name[..], &node) {
                 (b"WEIGHT", _) => weight = Some(parse_factor("$WEIGHT", &value)?),
                 (b"YIELD_DISTANCE_AS", Node::Near { probe }) => self.name_probe(*probe, value)?,
-                // Range queries are exact.
-                (b"EPSILON", Node::Near { .. }) => _ = parse_factor("$EPSILON", &value)?,
+                (b"EPSILON", Node::Near { probe }) => {
+                    self.query.probes[*probe].epsilon = Some(parse_factor("$EPSILON", &value)?)
+                }
                 _ => {
                     let known = "$WEIGHT, or after a vector range $YIELD_DISTANCE_AS and $EPSILON";
                     return Err(unsupported("the attribute", &name, known));
@@ -884,15 +885,19 @@ impl Parser<'_> {
             !self.schema.fields[field].has("NOINDEX"),
             "a vector field with NOINDEX cannot be searched",
         )?;
-        self.query.probes.push(Probe { field, vector: Vector::default(), name: None, radius });
+        let (vector, target) = Default::default();
+        self.query.probes.push(Probe { field, vector, target, epsilon: None, name: None, radius });
         if !self.vector_options(probe).is_double {
             self.query.probes[probe].radius = (radius as f32).into();
         }
         self.expect("$")?;
-        self.query.probes[probe].vector = self
-            .vector_options(probe)
+        let options = self.vector_options(probe);
+        let vector = options
             .decode(self.parameter()?)
             .map_err(|cause| error(format_args!("in the query, {cause}")))?;
+        self.query.probes[probe].target =
+            Quantizer::new(options.metric.1, options.dimensions).target(vector.to_doubles());
+        self.query.probes[probe].vector = vector;
         within(self.query.probes.len(), PROBES_MAX, "vectors")?;
         Ok(probe)
     }
@@ -916,7 +921,7 @@ impl Parser<'_> {
         let field = self.name("a field")?;
         let probe = self.probe(&field, f64::INFINITY)?;
         let mut ef_runtime = self.vector_options(probe).ef_runtime;
-        let mut options = Vec::new();
+        let (mut options, is_vamana) = (Vec::new(), self.vector_options(probe).vamana.is_some());
         while !self.take("]") {
             let name = self.name("an option or ']'")?.to_ascii_uppercase();
             options.push((name, self.value("the option's value")?.to_vec()));
@@ -938,6 +943,15 @@ impl Parser<'_> {
                 }
                 // It tunes how Redis reads the graph, and does not change what is asked for.
                 b"BATCH_SIZE" => _ = parse_count("BATCH_SIZE", &value, 1, i64::MAX as usize)?,
+                b"SEARCH_WINDOW_SIZE" if is_vamana => {
+                    ef_runtime = parse_count("SEARCH_WINDOW_SIZE", &value, 1, 1 << 20)?
+                }
+                b"SEARCH_BUFFER_CAPACITY" if is_vamana => {
+                    _ = parse_count("SEARCH_BUFFER_CAPACITY", &value, 1, usize::MAX)?
+                }
+                b"USE_SEARCH_HISTORY" if is_vamana => {
+                    _ = choose("USE_SEARCH_HISTORY", &value, &[("ON", ()), ("OFF", ()), ("AUTO", ())])?
+                }
                 _ => return Err(unsupported("the KNN option", &name, "AS, EF_RUNTIME")),
             }
         }

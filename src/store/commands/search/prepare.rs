@@ -2,26 +2,34 @@
 //!
 //! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
 
-use super::account::Account;
+use super::account::{Account, Stored};
 use super::admission::free_bytes;
 use super::containment::contain;
 use super::cost::BATCH_WORK_MAX;
+use super::coverage::Coverage;
 use super::index::{Demand, Index};
 use super::job::Job;
 use super::partitions::Question;
 use super::request::RESULTS_MAX;
+use super::scan::{Pass, Scan};
 use super::schema::Schema;
 use super::{Budget, Search};
 use crate::commands::state::State;
 use crate::commands::upload;
-use quorate_core::base::{SortedSet, level};
+use crate::table::Table;
+use crate::table::read_ahead::ReadAhead;
+use crate::values::Readiness;
+use quorate_core::base::{SortedMap, SortedSet, Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Frames};
 use quorate_resp::named::Name;
+use std::sync::Arc;
 
 /// An entry waits while the indexes have more changed keys than this to read.
 const BACKLOG_MAX: usize = 1024;
 const TASKS_MAX: usize = 1024;
+/// `FT.INFO` waits for this many nanoseconds of building, and then reports the progress.
+const INFO_WORK_MAX: usize = 250_000_000;
 /// A transaction can be staged.
 const WRAPPERS_MAX: usize = 2;
 /// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
@@ -63,6 +71,8 @@ pub(super) struct Preparation {
     /// The work of their jobs. Beyond its limit the searches of an entry are refused.
     work: u64,
     is_running: bool,
+    /// An `FT.INFO` has stopped waiting for its index.
+    shows_progress: bool,
     /// The address of the batch.
     address: usize,
 }
@@ -71,8 +81,49 @@ pub(super) struct Preparation {
 pub(crate) struct Planned {
     /// The `FT.CREATE`, as in a batch.
     command: Vec<u8>,
-    pub schema: Schema,
-    pub account: Account,
+    /// The only one has no contents.
+    indexes: SortedMap<Box<[u8]>, Index>,
+    coverage: Coverage,
+    reads: [ReadAhead; 3],
+}
+
+impl Planned {
+    pub(super) fn new(command: Vec<u8>, schema: Schema) -> Planned {
+        let (coverage, account) =
+            (Coverage::new([(&[][..], &schema.prefixes[..])].into_iter()), Account::new(&schema, false));
+        let indexes = SortedMap::from_iter([(Box::default(), Index::new(0, schema.into(), Some(account)))]);
+        Planned { command, indexes, coverage, reads: Default::default() }
+    }
+
+    pub(super) fn schema(&self) -> &Arc<Schema> {
+        &self.indexes[&[][..]].schema
+    }
+
+    pub(super) fn account(&self) -> &Account {
+        self.indexes[&[][..]].account.as_ref().expect("it has one")
+    }
+
+    pub(super) fn into_account(self) -> Account {
+        self.indexes.into_values().find_map(|index| index.account).expect("it has one")
+    }
+
+    pub(super) fn charge(&mut self, key: &[u8], stored: &Stored<'_>) {
+        for index in self.indexes.values_mut().filter(|_| self.coverage.of(key).next().is_some()) {
+            index.account.iter_mut().for_each(|account| account.set(key, stored.cost(&index.schema, key)));
+        }
+    }
+
+    /// Returns `None` once the pass is through.
+    fn scan(&mut self, table: &mut Table, pass: Pass, budget: &mut Budget) -> Option<Readiness> {
+        let Planned { indexes, coverage, reads, .. } = self;
+        let readiness = Scan { indexes, coverage, reads, table, now: Stamp::ZERO }.run(pass, None, budget);
+        table.drop_loaded();
+        pass.position(&indexes[&[][..]], table).map(|_| readiness)
+    }
+
+    pub(super) fn complete(&mut self, table: &mut Table, pass: Pass) {
+        while self.scan(table, pass, &mut Budget::blocking()).is_some() {}
+    }
 }
 
 struct Task {
@@ -80,6 +131,8 @@ struct Task {
     /// The command, as in a batch.
     command: Vec<u8>,
     job: Option<Job>,
+    /// The nanoseconds of its steps.
+    spent: usize,
 }
 
 impl Task {
@@ -98,12 +151,19 @@ impl Task {
             && state.local.search.planned.is_none()
             && let Ok(schema) = Schema::parse(args, state.level)
         {
-            let (command, account) = (self.command.clone(), Account::new(&schema));
-            state.local.search.planned = Some(Box::new(Planned { command, schema, account }));
+            state.local.search.planned = Some(Box::new(Planned::new(self.command.clone(), schema)));
             state.local.search.follow_indexes(&mut state.table);
         }
-        let (free, planned) = (free_bytes(state), state.local.search.planned.as_deref_mut());
-        planned.is_none_or(|Planned { schema, account, .. }| account.scan(schema, &state.table, free, budget))
+        let (free, is_tight) = (free_bytes(state), state.local.search.is_tight);
+        let Some(planned) = state.local.search.planned.as_deref_mut() else { return true };
+        let mut left = planned.scan(&mut state.table, Pass::Charges, budget);
+        let is_tight = is_tight || free / 2 < planned.account().bytes;
+        if left.is_none() && is_tight {
+            left = planned.scan(&mut state.table, Pass::ExactCharges, budget);
+        }
+        state.local.search.wait = left.clone().filter(|readiness| *readiness != Readiness::Ready);
+        left.is_none()
+            && (!is_tight || state.local.search.scan_accounts(&mut state.table, Pass::ExactCharges, budget))
     }
 
     /// Returns true when it is done. Errors are left to the command.
@@ -113,23 +173,38 @@ impl Task {
         }
         let name = self.args().next().unwrap_or_default();
         let alias = super::aliases::resolve(state, name);
-        let Some(index) = state.local.search.indexes.get_mut(alias.as_deref().unwrap_or(name)) else {
-            return true;
-        };
+        let (name, search, table) =
+            (alias.as_deref().unwrap_or(name), &mut state.local.search, &mut state.table);
+        let Some(index) = search.indexes.get_mut(name) else { return true };
         index.demand = Demand::Used;
-        if !index.build(&state.table, state.now, budget) {
+        let is_counted = self.op != Op::FtInfo || search.scan_accounts(table, Pass::ExactCharges, budget);
+        if !is_counted || !search.build(table, state.now, Some(name), budget) {
             return false;
         }
         let Some(is_exact) = job_kind.filter(|_| matches!(self.op, Op::FtSearch | Op::FtAggregate)) else {
             return true;
         };
-        contain(|| self.search(index, state.level, is_exact, budget)).unwrap_or_else(|| {
-            self.job = None;
-            true
-        })
+        let index = &search.indexes[name];
+        let is_done =
+            contain(|| self.search(index, table, (state.level, is_exact), budget)).unwrap_or_else(|| {
+                self.job = None;
+                true
+            });
+        table.keep_loaded();
+        if !is_done && !budget.is_spent() {
+            search.wait =
+                self.job.as_ref().map(Job::readiness).filter(|readiness| *readiness != Readiness::Ready);
+        }
+        is_done
     }
 
-    fn search(&mut self, index: &Index, level: u64, is_exact: bool, budget: &mut Budget) -> bool {
+    fn search(
+        &mut self,
+        index: &Index,
+        table: &Table,
+        (level, is_exact): (u64, bool),
+        budget: &mut Budget,
+    ) -> bool {
         #[cfg(test)]
         super::tests::failures::inject("search", b"");
         let mut args = self.args();
@@ -138,7 +213,7 @@ impl Task {
             budget.spend(2000 + 10 * self.command.len());
             self.job = Some(Job::new(self.op, args, index, level, is_exact));
         }
-        self.job.as_mut().is_none_or(|job| job.step(index, budget))
+        self.job.as_mut().is_none_or(|job| job.step(index, table, budget))
     }
 }
 
@@ -193,16 +268,19 @@ impl Preparation {
                         op,
                         command,
                         job: None,
+                        spent: 0,
                     }))
                 }
                 Op::FtAlter => {}
-                Op::FtSearch if is_probe(args.clone(), state.level) => {}
+                Op::FtSearch if question(args.clone(), state.level) == Some(Question::Definition) => {}
                 // Without DD, dropping an index does not read it.
                 Op::FtDropindex if args.clone().count() <= 1 => {}
                 _ if (has_replies || !op.is_read()) && self.tasks.len() < TASKS_MAX => {
-                    let mut command = Vec::new();
+                    let is_info =
+                        op == Op::FtSearch && question(args.clone(), state.level) == Some(Question::Info);
+                    let (op, mut command) = (if is_info { Op::FtInfo } else { op }, Vec::new());
                     batch::write(&mut command, op, 0, args);
-                    self.tasks.push(Task { op, command, job: None });
+                    self.tasks.push(Task { op, command, job: None, spent: 0 });
                 }
                 _ => {}
             }
@@ -210,9 +288,6 @@ impl Preparation {
     }
 
     fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
-        if !state.local.search.scan_accounts(&mut state.table, budget) {
-            return;
-        }
         let is_current = state.local.search.refresh(&mut state.table, state.now, budget);
         if kind == BatchKind::Read {
             budget.renew();
@@ -220,7 +295,11 @@ impl Preparation {
         let is_exact = kind != BatchKind::Read || state.local.search.is_compared;
         while let Some(task) = self.tasks.get_mut(self.next) {
             let has_room = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
-            if budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget) {
+            let may_give_up = task.op == Op::FtInfo && !is_exact && level::CAPACITY <= state.level;
+            let (before, gives_up) = (budget.spent, may_give_up && INFO_WORK_MAX < task.spent);
+            self.shows_progress |= gives_up;
+            if !gives_up && (budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget)) {
+                task.spent += budget.spent - before;
                 return;
             }
             self.hit_count += task.job.as_ref().map_or(0, Job::hit_count);
@@ -234,10 +313,10 @@ impl Preparation {
     }
 }
 
-/// Whether a search only asks for the definition.
-fn is_probe(mut args: Args<'_>, level: u64) -> bool {
+/// What a coordinator asks with a search.
+fn question(mut args: Args<'_>, level: u64) -> Option<Question> {
     args.next();
-    Question::of(args, level) == Some(Question::Definition)
+    Question::of(args, level)
 }
 
 impl Search {
@@ -254,9 +333,19 @@ impl Search {
     }
 
     /// The account that was begun for this `FT.CREATE`.
-    pub(super) fn take_account(&mut self, args: Args<'_>) -> Option<Account> {
+    pub(super) fn take_planned(&mut self, args: Args<'_>) -> Option<Box<Planned>> {
         let is_same = |command: &[u8]| Frames::new(command).next().is_some_and(|frame| frame.args().eq(args));
-        self.planned.take_if(|planned| is_same(&planned.command)).map(|planned| planned.account)
+        self.planned.take_if(|planned| is_same(&planned.command))
+    }
+
+    /// Whether `FT.INFO` need not complete its index.
+    pub(super) fn shows_progress(&self) -> bool {
+        !self.is_exact && !self.read.is_running && self.read.shows_progress
+    }
+
+    /// Forgets a read batch that is not going to be executed.
+    pub(crate) fn abandon_read(&mut self) {
+        self.read = Preparation::default();
     }
 
     /// The job that was prepared for this command.
@@ -271,14 +360,15 @@ impl Search {
     }
 
     #[cfg(test)]
-    pub(super) fn read_uses_graph(&self) -> bool {
-        self.read.tasks.iter().filter_map(|task| task.job.as_ref()).any(Job::uses_graph)
+    pub(super) fn read_method(&self) -> &'static str {
+        self.read.tasks.iter().find_map(|task| task.job.as_ref()?.method()).unwrap_or_default()
     }
 }
 
 pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
     let is_read = kind == BatchKind::Read;
-    if !is_read && !state.local.search.scan_accounts(&mut state.table, budget) {
+    let pass = if state.local.search.is_tight { Pass::ExactCharges } else { Pass::Charges };
+    if !is_read && !state.local.search.scan_accounts(&mut state.table, pass, budget) {
         return false;
     }
     if !is_read && (state.local.search.is_draining || BACKLOG_MAX < state.table.changes_mut().keys.len()) {
@@ -292,7 +382,7 @@ pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: 
     };
     if !preparation.is_running {
         if let Some(unused) = state.local.search.planned.take_if(|_| !is_read) {
-            state.local.search.free(unused.account.document_count(), unused);
+            state.local.search.free(unused.account().document_count(), unused);
             state.local.search.follow_indexes(&mut state.table);
         }
         preparation = Preparation::begin(state, batch, kind != BatchKind::Entry { has_replies: false });

@@ -1,9 +1,10 @@
 //! [`Query`]: a parsed query, whose fields are positions in the schema. `parser` makes it, and `evaluate` applies it.
 
+use super::elements::Vector;
 use super::partitions::corpus::Corpus;
 use super::text::Pattern;
-use super::vectors::Vector;
 use quorate_core::base::level;
+use quorate_learn::nearest::Target;
 use std::ops::Bound;
 
 pub(super) struct Query {
@@ -31,6 +32,10 @@ pub(super) struct Query {
 pub(super) struct Probe {
     pub field: usize,
     pub vector: Vector,
+    /// The form in which it is compared with codes.
+    pub target: Target,
+    /// A range with `$EPSILON` may walk a graph, this much beyond its radius.
+    pub epsilon: Option<f64>,
     /// The name under which replies show the distance.
     pub name: Option<Vec<u8>>,
     /// Infinite for the KNN clause.
@@ -139,6 +144,18 @@ impl Node {
             Node::And(nodes) => nodes.iter().map(Node::uniform_clauses).sum(),
             Node::Or(nodes) => nodes.iter().all(|node| node.uniform_clauses() == Some(0)).then_some(0),
             _ => None,
+        }
+    }
+
+    /// Whether postings, ordered sets and codes answer it, so that few documents are tested.
+    pub fn is_indexed(&self) -> bool {
+        match self {
+            Node::And(nodes) | Node::Or(nodes) => nodes.iter().all(Node::is_indexed),
+            Node::Text { node, .. } | Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => {
+                node.is_indexed()
+            }
+            Node::Phrase { .. } | Node::Pattern { .. } => false,
+            _ => true,
         }
     }
 

@@ -350,12 +350,6 @@ impl Page {
     }
 }
 
-/// Whether a field is sorted without regard to case.
-pub(super) fn ignores_case(field: usize, schema: &Schema, query: &Query) -> bool {
-    let has = |flag| schema.fields[field].has(flag);
-    has("SORTABLE") && !has("UNF") && !has("CASESENSITIVE") && (!schema.is_json || query.is_legacy())
-}
-
 pub(super) fn without_at(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
@@ -380,7 +374,7 @@ fn sort_order(name: &[u8], is_descending: bool, schema: &Schema, query: &Query) 
             quoted(name)
         ))
     })?;
-    Ok(Order::Field { field, is_descending, ignores_case: ignores_case(field, schema, query) })
+    Ok(Order::Field { field, is_descending, ignores_case: schema.ignores_case(field, query.is_legacy()) })
 }
 
 impl Column {

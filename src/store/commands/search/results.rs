@@ -11,17 +11,17 @@ use super::Budget;
 use super::arguments::{Parsed, error, number_text, quoted, short_number_text};
 use super::cost::Meter;
 use super::dictionary::Term;
+use super::document::{Document, First, Terms, Value};
 use super::evaluate::Evaluator;
 use super::expression::Cell;
-use super::index::{Document, Value};
 use super::query::Query;
-use super::request::{Origin, Page, ignores_case};
+use super::request::{Origin, Page};
 use super::source::Source;
 use super::text::lowercase;
 use crate::commands::reply::Reply;
 use crate::commands::types::json::{self, Json, Path};
 use crate::error::Outcome;
-use crate::table::Table;
+use crate::table::record::Record;
 use quorate_core::limits::REPLY_BYTES_MAX;
 use std::cell::OnceCell;
 
@@ -29,7 +29,6 @@ use std::cell::OnceCell;
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub evaluator: Evaluator<'a>,
-    pub table: &'a Table,
     pub meter: &'a Meter,
 }
 
@@ -52,9 +51,9 @@ impl Loaded<'_> {
 pub(super) type Pairs<'a> = Vec<(&'a [u8], Loaded<'a>)>;
 
 /// The form in which a `SORTABLE` text is sorted and grouped. The way through upper case makes `ß` equal to `ss`, as in Unicode's folding.
-pub(super) fn fold_case(text: &[u8], query: &Query) -> Term {
+pub(super) fn fold_case(text: &[u8], is_legacy: bool) -> Term {
     match std::str::from_utf8(text) {
-        Ok(text) if !text.is_ascii() && !query.is_legacy() => {
+        Ok(text) if !text.is_ascii() && !is_legacy => {
             // The dotless i has the upper case of another letter.
             let parts: Vec<String> = text.split('ı').map(str::to_uppercase).collect();
             lowercase(parts.join("ı").as_bytes()).into()
@@ -69,18 +68,24 @@ pub(super) struct Found<'a> {
     slot: u32,
     pub document: &'a Document,
     source: OnceCell<Option<Source<'a>>>,
+    /// If it is set, it takes a copy of a cold record that is not to enter the cache.
+    pub copy: Option<&'a OnceCell<Record>>,
 }
 
 impl<'a> Found<'a> {
     pub fn new(context: Context<'a>, slot: u32) -> Found<'a> {
         let document = context.evaluator.index.document(slot).expect("a hit has a document");
-        Found { context, slot, document, source: OnceCell::new() }
+        Found { context, slot, document, source: OnceCell::new(), copy: None }
     }
 
     fn source(&self) -> Option<&Source<'a>> {
-        let (Context { evaluator, table, meter }, key) = (self.context, &self.document.key);
+        let (Context { evaluator, meter }, key) = (self.context, &self.document.key);
         let read = || {
-            let record = table.find(table.place(key), key)?;
+            let table = evaluator.table;
+            let record = table.peek(table.place(key), key)?;
+            let copy =
+                self.copy.and_then(|cell| evaluator.copy_of(record).map(|copy| cell.get_or_init(|| copy)));
+            let record = copy.unwrap_or_else(|| table.load(record));
             let parsed = json::document_bytes(table, record);
             meter.allow_for(parsed);
             meter.add(200 + 10 * parsed);
@@ -95,7 +100,7 @@ impl<'a> Found<'a> {
 
     /// The first value of a field, as the index has it.
     pub fn indexed(&self, field: usize) -> Option<Cell> {
-        match &self.document.values[field] {
+        match self.document.value(field) {
             Value::Missing | Value::Null => Some(Cell::Missing),
             Value::Numbers(_)
                 if matches!(
@@ -105,18 +110,24 @@ impl<'a> Found<'a> {
             {
                 None
             }
-            Value::Numbers(numbers) => Some(Cell::of(numbers[0])),
-            Value::Terms { first, .. } => Some(Cell::Text(first.clone())),
+            Value::Numbers(numbers) => Some(Cell::of(numbers.at(0))),
+            Value::Terms(terms) => self
+                .context
+                .evaluator
+                .first(self.document, field, terms, &mut Budget::unlimited())
+                .map(Cell::Text),
             Value::Vector => None,
         }
     }
 
     /// Whether loading a field would give what the index has. In JSON the index cannot tell arrays, booleans and nulls.
     pub fn is_indexed_as_stored(&self, field: usize) -> bool {
-        let Evaluator { index, query } = self.context.evaluator;
-        match &self.document.values[field] {
-            Value::Terms { first, is_plain: true, .. } => {
-                query.is_legacy() || !matches!(&**first, b"true" | b"false")
+        let Evaluator { index, query, .. } = self.context.evaluator;
+        match self.document.value(field) {
+            Value::Terms(Terms { first: First::InRecord, is_plain: true, .. }) => true,
+            Value::Terms(terms @ Terms { is_plain: true, .. }) => {
+                query.is_legacy()
+                    || !matches!(index.columns.first(field, terms).as_deref(), Some(b"true" | b"false"))
             }
             _ => !query.is_legacy() && !index.schema.is_json,
         }
@@ -124,7 +135,7 @@ impl<'a> Found<'a> {
 
     pub fn get(&self, origin: &Origin) -> Parsed<Loaded<'a>> {
         let Context { evaluator, meter, .. } = self.context;
-        let Evaluator { index, query } = evaluator;
+        let Evaluator { index, query, .. } = evaluator;
         meter.charge(50)?;
         Ok(Loaded::Cell(match origin {
             Origin::Stage => Cell::Missing,
@@ -136,14 +147,14 @@ impl<'a> Found<'a> {
                 distance.map_or(Cell::Missing, Cell::of)
             }
             Origin::SortKey(field) => match self.indexed(*field) {
-                Some(Cell::Text(text)) if ignores_case(*field, &index.schema, query) => {
+                Some(Cell::Text(text)) if index.schema.ignores_case(*field, query.is_legacy()) => {
                     meter.charge(8 * text.len())?;
-                    Cell::Text(fold_case(&text, query))
+                    Cell::Text(fold_case(&text, query.is_legacy()))
                 }
                 cell => cell.unwrap_or(Cell::Missing),
             },
-            Origin::Field(field) => match self.indexed(*field) {
-                Some(cell) if self.is_indexed_as_stored(*field) => cell,
+            Origin::Field(field) => match self.is_indexed_as_stored(*field).then(|| self.indexed(*field)) {
+                Some(Some(cell)) => cell,
                 _ => {
                     let attribute = &index.schema.fields[*field].attribute;
                     return self.fetch(&attribute.identifier, attribute.path.as_ref());

@@ -1,7 +1,7 @@
 //! [`Schema`]: the arguments of `FT.CREATE`, parsed. They are stored as sent, and parsed again after a restore.
 //!
 //! Redis's tuning options cannot change an exact result, and are only validated: `MAXTEXTFIELDS`, `NOHL`, `WITHSUFFIXTRIE`, `INITIAL_CAP`,
-//! `BLOCK_SIZE`, `EPSILON`, `BATCH_SIZE` and `WITHCOUNT`.
+//! `BLOCK_SIZE`, a field's `EPSILON`, `BATCH_SIZE` and `WITHCOUNT`. An `SVS-VAMANA` field is an `HNSW` one, whatever its compression.
 //!
 //! The numbers of a JSON vector are rounded to its `TYPE`, and for `INT8` and `UINT8` must be integers in range.
 //!
@@ -13,10 +13,13 @@
 //! line breaks, and finds stop words in any phrase.
 
 use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
+use super::elements::{ELEMENTS, Element};
+use super::saved::IndexId;
 use super::text::{LANGUAGES, STOPWORDS, Stemming, lowercase};
-use super::vectors::{ELEMENTS, Element};
 use crate::commands::syntax;
 use crate::commands::types::json::Path;
+use crate::table::collection::Type;
+use crate::table::record::{Kind, Record};
 use quorate_core::base::{SortedSet, level};
 use quorate_learn::distance::Metric;
 use quorate_resp::batch::Args;
@@ -26,6 +29,17 @@ pub(super) const FIELDS_MAX: usize = 1024;
 const PREFIXES_MAX: usize = 64;
 const STOPWORDS_MAX: usize = 1024;
 const DIMENSIONS_MAX: usize = 32_768;
+/// From this many dimensions on, a `COSINE` field is `is_fixed_point`.
+const FIXED_POINT_DIMENSIONS_MIN: usize = 128;
+const COMPRESSIONS: &[(&str, ())] = &[
+    ("NO_COMPRESSION", ()),
+    ("LVQ8", ()),
+    ("LVQ4", ()),
+    ("LVQ4x4", ()),
+    ("LVQ4x8", ()),
+    ("LeanVec4x8", ()),
+    ("LeanVec8x8", ()),
+];
 const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 /// Words that may follow a field's type, in the order of `FT.INFO`, with the types that take them. After another type such a word
@@ -46,6 +60,11 @@ pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTF
 pub(crate) struct Schema {
     /// The feature level whose grammar accepted the definition. The index keeps reading it, and its documents, by the rules of that level.
     pub level: u64,
+    /// It has the charges of `level::CAPACITY`.
+    pub is_compact: bool,
+    /// The stored `FT.CREATE`. It is empty, like `id`, until that exists.
+    pub definition: Box<[u8]>,
+    pub id: IndexId,
     options: SortedSet<&'static str>,
     pub is_json: bool,
     /// Not empty. The empty prefix covers all keys.
@@ -56,6 +75,8 @@ pub(crate) struct Schema {
     /// `None` for the default list.
     pub stopwords: Option<SortedSet<Vec<u8>>>,
     pub fields: Vec<Field>,
+    /// The number of those that are `is_searched_text`.
+    pub text_count: usize,
 }
 
 /// A part of a document, and the name that queries and replies give it.
@@ -93,11 +114,13 @@ pub(crate) enum FieldKind {
 #[derive(Clone, Copy)]
 pub(crate) struct VectorOptions {
     pub is_hnsw: bool,
+    /// The `COMPRESSION` of an `SVS-VAMANA` field.
+    pub vamana: Option<&'static str>,
     pub element: (&'static str, Element),
     /// `FLOAT64`, in an index that was created at `level::METERING`.
     pub is_double: bool,
-    /// Long `COSINE` vectors are truncated to what their graph can store. That can change the last bit of a distance, on which replicas
-    /// must agree, so it applies only to an index that was created at `level::METERING`.
+    /// Long `COSINE` vectors are truncated to 30 bits after the point. That can change the last bit of a distance, on which replicas
+    /// must agree, so it applies to every index that was created from `level::METERING` on.
     pub is_fixed_point: bool,
     pub dimensions: usize,
     pub metric: (&'static str, Metric),
@@ -109,13 +132,18 @@ pub(crate) struct VectorOptions {
 impl Schema {
     /// `args` follow the index's name.
     pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
-        syntax::parse_at(level, |level| Schema::parse_by(args.clone(), level))
+        syntax::parse_at(level, |grammar| Schema::parse_by(args.clone(), grammar, level::CAPACITY <= level))
     }
 
-    fn parse_by(args: Args<'_>, level: u64) -> Parsed<Schema> {
+    /// Reads them by the grammar of `level`.
+    pub fn parse_by(args: Args<'_>, level: u64, is_compact: bool) -> Parsed<Schema> {
         let mut args = Arguments(args);
         let mut schema = Schema {
             level,
+            is_compact,
+            definition: Box::default(),
+            id: IndexId::default(),
+            text_count: 0,
             options: SortedSet::new(),
             is_json: false,
             prefixes: Vec::new(),
@@ -131,7 +159,7 @@ impl Schema {
             schema.prefixes.push(Vec::new());
         }
         while let Some(identifier) = args.0.next() {
-            let field = Field::parse(identifier, schema.is_json, level, &mut args)?;
+            let field = Field::parse(identifier, &schema, &mut args)?;
             if schema.position(&field.attribute.name).is_some() {
                 return Err(error(format_args!(
                     "Duplicate field in schema - {}",
@@ -141,6 +169,7 @@ impl Schema {
             if schema.fields.len() == FIELDS_MAX {
                 return Err(error(format_args!("an index may have at most {FIELDS_MAX} fields")));
             }
+            schema.text_count += usize::from(field.is_searched_text());
             schema.fields.push(field);
         }
         if schema.fields.is_empty() { Err(error("SCHEMA lacks fields")) } else { Ok(schema) }
@@ -180,9 +209,25 @@ impl Schema {
         level::METERING <= self.level && self.options.contains(option)
     }
 
-    pub fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
-            && quorate_resp::database::split(key).1 == 0
+    /// Whether a record, which may be a stub, has the type of its documents.
+    pub fn takes(&self, record: &Record) -> bool {
+        if self.is_json {
+            record.kind() == Kind::Json as u8
+        } else {
+            [Kind::Hash as u8, Type::Hash as u8].contains(&record.kind())
+        }
+    }
+
+    /// At least the number of fields that read the same field of a hash.
+    pub fn repeats_max(&self) -> u64 {
+        let renamed = self.fields.iter().filter(|field| field.attribute.name != field.attribute.identifier);
+        1 + renamed.count() as u64
+    }
+
+    /// Whether a field is sorted without regard to case. `is_legacy` is that of the query.
+    pub fn ignores_case(&self, field: usize, is_legacy: bool) -> bool {
+        let has = |flag| self.fields[field].has(flag);
+        has("SORTABLE") && !has("UNF") && !has("CASESENSITIVE") && (!self.is_json || is_legacy)
     }
 
     pub fn position(&self, name: &[u8]) -> Option<usize> {
@@ -217,7 +262,8 @@ impl FieldKind {
 }
 
 impl Field {
-    fn parse(identifier: &[u8], is_json: bool, level: u64, args: &mut Arguments<'_>) -> Parsed<Field> {
+    fn parse(identifier: &[u8], schema: &Schema, args: &mut Arguments<'_>) -> Parsed<Field> {
+        let Schema { is_json, level, is_compact, .. } = *schema;
         let is_legacy = level < level::METERING;
         let name = if args.take("AS") { args.value("AS")? } else { identifier };
         let path = is_json.then(|| Path::of_attribute(identifier, level)).transpose()?;
@@ -227,7 +273,7 @@ impl Field {
             b"TAG" => FieldKind::Tag { separator: (!is_json).then_some(b',') },
             b"TEXT" => FieldKind::Text { weight: 1.0 },
             b"NUMERIC" => FieldKind::Numeric,
-            b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args, is_legacy)?),
+            b"VECTOR" => FieldKind::Vector(VectorOptions::parse(args, is_legacy, is_compact)?),
             _ if is_legacy => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, VECTOR")),
             b"GEO" => FieldKind::Geo,
             _ => return Err(unsupported("the field type", sent, "TAG, TEXT, NUMERIC, GEO, VECTOR")),
@@ -301,16 +347,27 @@ impl Field {
 }
 
 impl VectorOptions {
-    fn parse(args: &mut Arguments<'_>, is_legacy: bool) -> Parsed<VectorOptions> {
-        let is_hnsw =
-            choose("the vector algorithm", args.value("VECTOR")?, &[("FLAT", false), ("HNSW", true)])?.1;
+    fn parse(args: &mut Arguments<'_>, is_legacy: bool, has_vamana: bool) -> Parsed<VectorOptions> {
+        let algorithms =
+            &[("FLAT", false), ("HNSW", true), ("SVS-VAMANA", true)][..2 + usize::from(has_vamana)];
+        let (algorithm, is_hnsw) = choose("the vector algorithm", args.value("VECTOR")?, algorithms)?;
+        let mut vamana = (algorithm == "SVS-VAMANA").then_some(COMPRESSIONS[0].0);
         let (mut element, mut dimensions, mut metric) = (None, None, None);
         let (mut m, mut ef_construction, mut ef_runtime) = (16, 200, 10);
         for pair in args.list("VECTOR", 64)?.chunks(2) {
             let &[name, value] = pair else {
                 return Err(error("the count after FLAT or HNSW must be even: it counts names and values"));
             };
+            let (is_vamana, count) =
+                (vamana.is_some(), |min, max| parse_count(&quoted(name), value, min, max));
             match (&name.to_ascii_uppercase()[..], is_hnsw) {
+                (b"COMPRESSION", _) if is_vamana => {
+                    vamana = Some(choose("COMPRESSION", value, COMPRESSIONS)?.0)
+                }
+                (b"GRAPH_MAX_DEGREE", _) if is_vamana => m = count(1, 1024)?.div_ceil(2).max(2),
+                (b"CONSTRUCTION_WINDOW_SIZE", _) if is_vamana => ef_construction = count(1, 4096)?,
+                (b"SEARCH_WINDOW_SIZE", _) if is_vamana => ef_runtime = count(1, 1 << 20)?,
+                (b"TRAINING_THRESHOLD" | b"REDUCE", _) if is_vamana => _ = count(0, usize::MAX)?,
                 (b"TYPE", _) => element = Some(choose("the vector TYPE", value, ELEMENTS)?),
                 (b"DIM", _) => dimensions = Some(parse_count("DIM", value, 1, DIMENSIONS_MAX)?),
                 (b"DISTANCE_METRIC", _) => metric = Some(choose("DISTANCE_METRIC", value, METRICS)?),
@@ -319,7 +376,7 @@ impl VectorOptions {
                     ef_construction = parse_count("EF_CONSTRUCTION", value, 1, 4096)?
                 }
                 (b"EF_RUNTIME", true) => ef_runtime = parse_count("EF_RUNTIME", value, 1, 1 << 20)?,
-                // Memory grows on demand, and range queries are exact.
+                // Memory grows on demand.
                 (b"INITIAL_CAP", _) if !is_legacy => _ = parse_count("INITIAL_CAP", value, 0, usize::MAX)?,
                 (b"BLOCK_SIZE", _) if !is_legacy => _ = parse_count("BLOCK_SIZE", value, 1, usize::MAX)?,
                 (b"INITIAL_CAP" | b"BLOCK_SIZE", _) | (b"EPSILON", true) => {
@@ -338,10 +395,11 @@ impl VectorOptions {
         let is_double = !is_legacy && matches!(element.1, Element::Float64);
         let is_fixed_point = !is_legacy
             && metric.1 == Metric::Cosine
-            && super::graph::COARSE_DIMENSIONS_MIN <= dimensions
+            && FIXED_POINT_DIMENSIONS_MIN <= dimensions
             && dimensions.is_multiple_of(2);
         Ok(VectorOptions {
             is_hnsw,
+            vamana,
             element,
             is_double,
             is_fixed_point,

@@ -14,16 +14,13 @@
 //! - `*`: the same with an IDF of 1, so shorter texts come first; nothing before `KNN`.
 //! - numbers, vectors, `-a`, `ismissing`: nothing.
 
-use super::dictionary::Term;
+use super::columns::Columns;
+use super::document::{Document, Value, cell};
 use super::evaluate::Evaluator;
-use super::index::{Document, Index, Value};
 use super::partitions::corpus::Vocabulary;
 use super::query::Terms;
-use super::schema::FieldKind;
+use super::schema::{Field, FieldKind};
 use super::source::GAP;
-use quorate_core::base::Arrange;
-use std::collections::BTreeMap;
-use std::ops::Bound;
 
 /// Redis computes parts of the formula in single precision, which shows from the seventh digit on.
 const K1: f32 = 1.2;
@@ -64,134 +61,58 @@ pub(super) enum Form {
     Stem,
 }
 
-/// The weighted occurrences of a term in one field.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Frequency {
-    form: Form,
-    text: Term,
-    field: u16,
-    count: u32,
-}
-
 /// The terms of one document, without stop words.
 #[derive(Default)]
-pub(crate) struct Frequencies {
-    sorted: Box<[Frequency]>,
+pub(super) struct Frequencies {
+    /// Each with its weighted occurrences in all fields.
+    pub terms: Vec<((Form, u32), u64)>,
     /// The weighted number of words.
     pub length: u32,
-    /// The weighted occurrences of its most frequent term.
-    highest: u32,
+}
+
+/// Whether a word of a text field counts for scores.
+fn is_counted(columns: &Columns, field: &Field, id: u32) -> bool {
+    let text = columns.text.text(id);
+    // The length is at hand, and the bytes are not.
+    !columns.text.is_stopword(id)
+        && (1 < text.len() || **text != *GAP && (!text.is_empty() || field.has("INDEXEMPTY")))
 }
 
 impl Frequencies {
-    /// The index's dictionaries must have the words of `values`.
-    pub fn of(index: &Index, values: &[Value]) -> Frequencies {
-        let (mut sorted, mut length) = (Vec::new(), 0u32);
-        for (at, field) in
-            index.schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text())
-        {
-            let (FieldKind::Text { weight }, Some(dictionary)) = (field.kind, index.dictionary(at)) else {
-                continue;
-            };
-            let mut words: Vec<&Term> = values[at].terms().iter().collect();
-            // A dictionary has one copy of each word, and addresses are faster to sort than texts.
-            words.arrange_by_key(|word| word.as_ptr());
-            for equal in words.chunk_by(|a, b| Term::ptr_eq(a, b)) {
-                let word = equal[0];
-                if **word == *GAP
-                    || index.schema.is_stopword(word)
-                    || (word.is_empty() && !field.has("INDEXEMPTY"))
-                {
-                    continue;
-                }
-                let mut add = |form, text: &Term, weight: f64| {
-                    let count = (weight as f32 as u32).max(1).saturating_mul(equal.len() as u32);
-                    sorted.push(Frequency { form, text: text.clone(), field: at as u16, count });
-                    count
-                };
-                length = length.saturating_add(add(Form::Word, word, weight));
-                if let Some(stem) = dictionary.stem_of(word).filter(|stem| *stem != word) {
-                    add(Form::Stem, stem, weight * STEM_FACTOR);
-                }
+    /// The dictionary must have the words of `data`.
+    pub fn of(columns: &Columns, data: &[u8]) -> Frequencies {
+        let (schema, mut all, mut length) = (&columns.schema, Vec::new(), 0u32);
+        for (at, field) in schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text()) {
+            let FieldKind::Text { weight } = field.kind else { continue };
+            let (words, is_stemmed) =
+                (Value::of(cell(data, at)).terms().counted(), schema.stemming(at).is_some());
+            let mut stems = Vec::new();
+            all.reserve(2 * words.len());
+            for (id, occurrences) in words.into_iter().filter(|(id, _)| is_counted(columns, field, *id)) {
+                let count = |weight: f64| (weight as f32 as u32).max(1).saturating_mul(occurrences);
+                length = length.saturating_add(count(weight));
+                all.push(((Form::Word, id), count(weight).into()));
+                let stem = is_stemmed.then(|| columns.text.stem(id)).filter(|stem| *stem != id);
+                stems.extend(stem.map(|stem| ((Form::Stem, stem), count(weight * STEM_FACTOR).into())));
             }
+            all.extend(merged(stems).into_iter().map(|(term, count)| (term, count.min(u32::MAX.into()))));
         }
-        sorted.arrange();
-        sorted.dedup_by(|next, kept| {
-            let is_same = (next.form, next.field, &next.text) == (kept.form, kept.field, &kept.text);
-            kept.count = kept.count.saturating_add(if is_same { next.count } else { 0 });
-            is_same
-        });
-        let all = Frequencies { sorted: sorted.into(), length, highest: 0 };
-        let highest =
-            all.terms().map(|term| term.iter().fold(0, |sum, one| one.count.saturating_add(sum))).max();
-        Frequencies { highest: highest.unwrap_or(0), ..all }
-    }
-
-    /// About how many nanoseconds it takes to count them in or out.
-    pub fn work(&self) -> usize {
-        400 * self.sorted.len()
-    }
-
-    /// For each term, its frequencies in the fields.
-    fn terms(&self) -> impl Iterator<Item = &[Frequency]> {
-        self.sorted.chunk_by(|a, b| (a.form, &a.text) == (b.form, &b.text))
-    }
-
-    fn find(&self, form: Form, text: &[u8]) -> &[Frequency] {
-        let rest =
-            &self.sorted[self.sorted.partition_point(|other| (other.form, &*other.text) < (form, text))..];
-        &rest[..rest.iter().take_while(|other| (other.form, &*other.text) == (form, text)).count()]
+        Frequencies { terms: if schema.text_count == 1 { all } else { merged(all) }, length }
     }
 }
 
-/// Sums over the documents of an index. They are integers, so the order of changes does not matter.
-#[derive(Default)]
-pub(crate) struct Statistics {
-    /// For each form, the number of documents that have a term.
-    containing: [BTreeMap<Term, u32>; 2],
-    pub length: u64,
-    frequency_count: usize,
-}
-
-impl Statistics {
-    pub fn add(&mut self, document: &Frequencies) {
-        self.length += u64::from(document.length);
-        self.frequency_count += document.sorted.len();
-        for term in document.terms() {
-            *self.containing[term[0].form as usize].entry(term[0].text.clone()).or_default() += 1;
-        }
-    }
-
-    pub fn remove(&mut self, document: &Frequencies) {
-        self.length -= u64::from(document.length);
-        self.frequency_count -= document.sorted.len();
-        for term in document.terms() {
-            let counts = &mut self.containing[term[0].form as usize];
-            match counts.get_mut(&term[0].text) {
-                Some(count @ 2..) => *count -= 1,
-                _ => _ = counts.remove(&term[0].text),
-            }
-        }
-    }
-
-    /// The first term from a bound on, and the number of its documents.
-    pub(super) fn first(&self, form: Form, from: Bound<&[u8]>) -> Option<(&Term, usize)> {
-        self.containing[form as usize]
-            .range::<[u8], _>((from, Bound::Unbounded))
-            .next()
-            .map(|(term, count)| (term, *count as usize))
-    }
-
-    /// Roughly their memory, with that of the documents' frequencies.
-    pub fn bytes(&self) -> usize {
-        size_of::<Frequency>() * self.frequency_count
-            + 36 * self.containing.iter().map(BTreeMap::len).sum::<usize>()
-    }
+fn merged(mut terms: Vec<((Form, u32), u64)>) -> Vec<((Form, u32), u64)> {
+    terms.sort_unstable();
+    terms.dedup_by(|next, kept| {
+        kept.1 += if next.0 == kept.0 { next.1 } else { 0 };
+        next.0 == kept.0
+    });
+    terms
 }
 
 /// The inverse document frequency of a term or a tag. `f64::ln` may differ between systems in its last bit.
 pub(super) fn idf(
-    Evaluator { index, query }: Evaluator<'_>,
+    Evaluator { index, query, .. }: Evaluator<'_>,
     term: (Vocabulary, &[u8]),
     containing: usize,
 ) -> f64 {
@@ -208,27 +129,27 @@ pub(super) fn idf(
     }
 }
 
+/// `words` and `highest` are the document's `length` and `highest`.
 pub(super) fn of_term(
-    Evaluator { index, query }: Evaluator<'_>,
-    document: &Document,
+    Evaluator { index, query, .. }: Evaluator<'_>,
+    [words, highest]: [u32; 2],
     idf: f64,
     frequency: f64,
 ) -> f64 {
     let average = match &query.corpus {
         Some(corpus) => corpus.length as f64 / corpus.documents.max(1) as f64,
-        None => index.statistics.length as f64 / index.slots.len() as f64,
+        None => index.columns.length as f64 / index.slots.len() as f64,
     };
     // Without any text, Redis divides zero by zero.
-    let length =
-        if average == 0.0 { B.into() } else { f64::from(B * document.frequencies.length as f32) / average };
+    let length = if average == 0.0 { B.into() } else { f64::from(B * words as f32) / average };
     match query.scorer {
         Scorer::Standard => {
             idf * frequency * f64::from(K1 + 1.0)
                 / (frequency + f64::from(K1) * (f64::from(1.0 - B) + length))
         }
         Scorer::Bm25 => idf * frequency / (frequency + f64::from(K1) * (0.5 + 0.5 * average)),
-        Scorer::Tfidf => idf * frequency / f64::from(document.frequencies.highest.max(1)),
-        Scorer::TfidfByLength => idf * frequency / f64::from(document.frequencies.length.max(1)),
+        Scorer::Tfidf => idf * frequency / f64::from(highest.max(1)),
+        Scorer::TfidfByLength => idf * frequency / f64::from(words.max(1)),
         Scorer::Maximum | Scorer::Document => idf * frequency,
     }
 }
@@ -236,21 +157,31 @@ pub(super) fn of_term(
 /// The score of a text clause that matches. A term that is in one of the sorted `fields` counts with its occurrences in all.
 pub(super) fn of_terms(
     evaluator: Evaluator<'_>,
-    document: &Document,
+    (slot, document): (u32, &Document),
     fields: &[usize],
     terms: &Terms,
 ) -> f64 {
-    let is_searched =
-        |term: &[Frequency]| term.iter().any(|one| fields.binary_search(&one.field.into()).is_ok());
-    let score = |term: &[Frequency], weight: f64| {
-        let containing = evaluator.index.statistics.containing[term[0].form as usize][&term[0].text];
-        let frequency = term.iter().map(|one| f64::from(one.count)).sum();
-        let idf = idf(evaluator, (Vocabulary::Text(term[0].form), &term[0].text), containing as usize);
-        of_term(evaluator, document, weight * idf, frequency)
+    let (columns, schema) = (&evaluator.index.columns, &evaluator.index.schema);
+    let words = |at: usize| {
+        document.value(at).terms().ids().filter(move |id| is_counted(columns, &schema.fields[at], *id))
+    };
+    let has = |at: &usize, form, id| match form {
+        Form::Word => words(*at).any(|word| word == id),
+        Form::Stem => {
+            schema.stemming(*at).is_some()
+                && words(*at).any(|word| word != id && columns.text.stem(word) == id)
+        }
+    };
+    let score = |form, id, weight: f64| {
+        let impacts = columns.text.impacts(form, id)?;
+        let is_searched =
+            |_: &u64| fields.len() == schema.text_count || fields.iter().any(|at| has(at, form, id));
+        let frequency = impacts.frequency(slot).filter(is_searched)?;
+        let idf = idf(evaluator, (Vocabulary::Text(form), columns.text.text(id)), impacts.all.len());
+        Some(of_term(evaluator, [document.length, document.highest], weight * idf, frequency as f64))
     };
     let of = |form, text: &[u8], weight| {
-        let term = document.frequencies.find(form, text);
-        if is_searched(term) { score(term, weight) } else { 0.0 }
+        columns.text.id(text).and_then(|id| score(form, id, weight)).unwrap_or(0.0)
     };
     match terms {
         Terms::Exact(words) => words.iter().map(|word| of(Form::Word, word, 1.0)).sum(),
@@ -263,10 +194,12 @@ pub(super) fn of_terms(
                 })
         }
         Terms::Pattern(pattern) => {
-            let mut words = document.frequencies.terms().take_while(|term| term[0].form == Form::Word);
-            words
-                .find(|term| is_searched(term) && pattern.matches(&term[0].text))
-                .map_or(0.0, |term| score(term, 1.0))
+            let matched =
+                fields.iter().flat_map(|at| words(*at)).filter(|id| pattern.matches(columns.text.text(*id)));
+            matched
+                .min_by_key(|id| columns.text.text(*id))
+                .and_then(|id| score(Form::Word, id, 1.0))
+                .unwrap_or(0.0)
         }
     }
 }

@@ -2,15 +2,19 @@
 
 use super::arguments::{parse_number, quoted};
 use super::dictionary::Term;
+use super::document::Fingerprint;
+use super::elements::Vector;
 use super::schema::{Field, FieldKind, Schema};
 use super::text::{without_controls, words};
-use super::vectors::Vector;
 use crate::commands::types::blob;
 use crate::commands::types::hashes::Hash;
 use crate::commands::types::json::{self, Json};
 use crate::table::Table;
-use crate::table::record::Record;
+use crate::table::chunks::chunk_key;
+use crate::table::collection::{Key, Reader};
+use crate::table::record::{Kind, Record, View};
 use quorate_core::base::{Stamp, level};
+use quorate_resp::blob::Reference;
 use std::borrow::Cow;
 
 /// A document is indexed in one step, so the bytes of its indexed values are limited.
@@ -37,17 +41,14 @@ pub(super) enum Input {
     Vector(Vector),
 }
 
-pub(super) struct Inputs {
-    /// One for each field.
-    pub values: Vec<Input>,
-    pub sort_keys: Box<[(usize, SortKey)]>,
-}
+/// One for each field.
+pub(super) type Inputs = Vec<(Input, Option<SortKey>)>;
 
 /// Redis sorts a field without `SORTABLE` by what `RETURN` would give. For these JSON values that is not what is indexed.
 pub(crate) enum SortKey {
     Null,
     /// As JSON text.
-    Array(Term),
+    Array,
 }
 
 impl SortKey {
@@ -57,7 +58,7 @@ impl SortKey {
                 None
             }
             Json::Null => Some(SortKey::Null),
-            array @ Json::Array(_) => Some(SortKey::Array(array.to_text().as_bytes().into())),
+            Json::Array(_) => Some(SortKey::Array),
             _ => None,
         }
     }
@@ -81,34 +82,79 @@ impl<'a> Source<'a> {
 
     /// One input for each field, or why the document cannot be indexed. Adds the bytes that were read to `bytes`.
     pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Inputs, Invalid> {
-        let (mut visits, mut sort_keys) = (0, Vec::new());
+        let mut visits = 0;
         let input = |(at, field): (usize, &Field)| {
-            let input = match self {
-                Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
-                    Some(stored) => from_hash(field, table, stored, bytes),
-                    None => Ok(Input::Missing),
-                },
-                Source::Json(root) => select(field, root, &mut visits).and_then(|selected| {
-                    let input = match from_json(field, &selected, bytes)? {
-                        Input::Missing
-                            if !selected.is_empty() && !field.is_legacy && field.has("INDEXMISSING") =>
-                        {
-                            Input::Null
-                        }
-                        input => input,
-                    };
-                    sort_keys.extend(SortKey::of(field, &selected).map(|key| (at, key)));
-                    Ok(input)
-                }),
-            };
-            input.map_err(|cause| Invalid {
+            self.input(field, &mut visits, bytes).map_err(|cause| Invalid {
                 field: Some(at),
                 reason: format!("field {}: {cause}", quoted(&field.attribute.name)),
             })
         };
-        let values = schema.fields.iter().enumerate().map(input).collect::<Result<_, _>>()?;
-        Ok(Inputs { values, sort_keys: sort_keys.into() })
+        schema.fields.iter().enumerate().map(input).collect()
     }
+
+    pub fn input(
+        &self,
+        field: &Field,
+        visits: &mut usize,
+        bytes: &mut usize,
+    ) -> Result<(Input, Option<SortKey>), String> {
+        match self {
+            Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
+                Some(stored) => Ok((from_hash(field, table, stored, bytes)?, None)),
+                None => Ok((Input::Missing, None)),
+            },
+            Source::Json(root) => {
+                let selected = select(field, root, visits)?;
+                let input = match from_json(field, &selected, bytes)? {
+                    Input::Missing
+                        if !selected.is_empty() && !field.is_legacy && field.has("INDEXMISSING") =>
+                    {
+                        Input::Null
+                    }
+                    input => input,
+                };
+                Ok((input, SortKey::of(field, &selected)))
+            }
+        }
+    }
+}
+
+/// It is equal for equal documents, cached or not. `None` for one with large values, pages or deadlines of fields.
+pub(super) fn fingerprint(record: &Record) -> Option<Fingerprint> {
+    let is_whole = match record.cached_view() {
+        None => true,
+        Some(View::Hash(fields) | View::Object(_, fields)) => fields.reference_count() == 0,
+        Some(_) => record.is_long(),
+    };
+    let mut fingerprint: Fingerprint = *is_whole.then(|| record.value_digest())?.0.first_chunk()?;
+    // No fingerprint is all zeros, and a hash and a JSON document may have equal bytes.
+    fingerprint[0] = record.kind() | 0x80;
+    Some(fingerprint)
+}
+
+/// The stubs that reading a document needs first.
+pub(super) fn cold_parts<'t>(table: &'t Table, record: &'t Record, schema: &Schema) -> Vec<&'t Record> {
+    let chunks = |reference: Reference<'t>| {
+        let keys = reference.parts().map(|part| chunk_key(part.chunk));
+        keys.filter_map(|key| table.peek(table.place(&key), &key))
+    };
+    let names = schema.fields.iter().map(|field| &field.attribute.identifier[..]);
+    let mut parts = match record.cached_view() {
+        _ if !schema.takes(record) => Vec::new(),
+        None => vec![record],
+        Some(View::Object(Kind::Json, fields)) => fields.references().flat_map(chunks).collect(),
+        Some(View::Hash(fields)) if 0 < fields.reference_count() => {
+            let large = names.filter_map(|name| Reference::parse(fields.get(table.field_mark(name), name)?));
+            large.filter(|reference| reference.len() <= INDEXED_BYTES_MAX).flat_map(chunks).collect()
+        }
+        Some(View::Collection(collection)) if 0 < collection.page_bytes() => {
+            let tree = Reader::new(table, collection).tree(0);
+            names.filter_map(|name| Some(tree.page_at(tree.ranks_near(Key::hashed(name)).start)?.0)).collect()
+        }
+        Some(_) => Vec::new(),
+    };
+    parts.retain(|part| part.is_cold());
+    parts
 }
 
 /// The fields of a document share one limit. In an older index each has its own, and is missing beyond it.

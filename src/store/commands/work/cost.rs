@@ -50,7 +50,7 @@ const fn classify(op: Op) -> Cost {
         Exec | Once | Staged | Deferred | Scope => Cost::Delegated,
         EvalRo | EvalshaRo | JsonGet | JsonMget | JsonType | JsonArrlen | JsonObjkeys | JsonArrindex
         | JsonObjlen | JsonStrlen | FtSearch | FtAggregate | FtInfo | FtList | FtAliaslist | FtHybrid
-        | FtCursor => Cost::Delegated,
+        | FtCursor | FtExplain | FtProfile => Cost::Delegated,
 
         Scan | Keys | Randomkey | Keyversion | ConflictList | Fetch | Peek | Users | Dump | Memory => {
             Cost::Read

@@ -185,6 +185,11 @@ impl Record {
             Value::Other(other) => other.2.as_deref().copied(),
         }
     }
+    /// The digest of its value, long or not.
+    pub fn value_digest(&self) -> ValueDigest {
+        self.digest()
+            .unwrap_or_else(|| ValueDigest::of(self.encoded(&mut Vec::with_capacity(self.weight() as usize))))
+    }
     pub(in crate::table) fn set_digest(&mut self, digest: ValueDigest) {
         match &mut self.value {
             Value::String(bytes) => {

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::commands::search::expression::Cell;
-use crate::commands::search::job::Rank;
+use crate::commands::search::rank::Rank;
 use crate::commands::search::results::{Loaded, Pairs};
 use bytes::{Buf, BufMut};
 use std::cmp::Reverse;
@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 pub(super) const CORPUS: u8 = b'c';
 pub(super) const MATCHES: u8 = b'm';
 
-pub(super) fn put(out: &mut Vec<u8>, field: &[u8]) {
+pub(in crate::commands::search) fn put(out: &mut Vec<u8>, field: &[u8]) {
     out.put_u32_le(field.len() as u32);
     out.put_slice(field);
 }

@@ -32,12 +32,23 @@ impl Vocabulary {
         hash(term) ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
 
-    /// The first term from a bound on, and the number of its documents.
-    fn first<'i>(self, index: &'i Index, from: Bound<&[u8]>) -> Option<(&'i Term, usize)> {
+    /// The number of documents that have a term.
+    fn count(self, index: &Index, term: &[u8]) -> Option<usize> {
         match self {
-            Vocabulary::Text(form) => index.statistics.first(form, from),
-            Vocabulary::Field(field) => index.dictionary(field)?.first(from),
+            Vocabulary::Text(form) => {
+                index.columns.text.impacts(form, index.columns.text.id(term)?).map(|it| it.all.len())
+            }
+            Vocabulary::Field(field) => {
+                index.dictionary(field).postings(field, term).map(|postings| postings.len())
+            }
         }
+    }
+
+    /// The first term of its dictionary from a bound on.
+    fn first<'i>(self, index: &'i Index, from: Bound<&[u8]>) -> Option<&'i Term> {
+        let dictionary =
+            if let Vocabulary::Field(field) = self { index.dictionary(field) } else { &index.columns.text };
+        dictionary.from(from).next().map(|(term, _)| term)
     }
 }
 
@@ -91,8 +102,8 @@ impl Corpus {
         }
     }
 
-    fn insert(&mut self, vocabulary: Vocabulary, (term, count): (&Term, usize)) {
-        if self.containing.len() < TERMS_MAX {
+    fn count(&mut self, index: &Index, vocabulary: Vocabulary, term: &[u8]) {
+        if let Some(count) = vocabulary.count(index, term).filter(|_| self.containing.len() < TERMS_MAX) {
             self.containing.insert(vocabulary.id(term), count as u32);
         }
     }
@@ -111,14 +122,11 @@ pub(in crate::commands::search) struct Census {
 
 impl Census {
     pub(super) fn begin(index: &Index, query: &Query, level: u64) -> Census {
-        let mut corpus = Corpus {
-            documents: index.slots.len() as u64,
-            length: index.statistics.length,
-            ..Corpus::default()
-        };
+        let mut corpus =
+            Corpus { documents: index.slots.len() as u64, length: index.columns.length, ..Corpus::default() };
         let is_per_field = query.scores_per_field && level::CAPACITY <= level;
         for field in (0..index.schema.fields.len()).filter(|_| is_per_field) {
-            let length = index.dictionary(field).map_or(0, |dictionary| dictionary.length);
+            let length = index.columns.all[field].length;
             corpus.containing.insert(length_id(field), length.try_into().unwrap_or(u32::MAX));
         }
         let mut census =
@@ -133,22 +141,22 @@ impl Census {
             Node::And(nodes) | Node::Or(nodes) => nodes.iter().for_each(|node| self.visit(index, node)),
             Node::Optional(node) | Node::Weighted(_, node) => self.visit(index, node),
             Node::Text { terms, .. } => match &**terms {
-                Terms::Exact(all) => all.iter().for_each(|word| self.count(index, words, word)),
+                Terms::Exact(all) => all.iter().for_each(|word| self.corpus.count(index, words, word)),
                 Terms::Stemmed { word, .. } => {
-                    self.count(index, words, &word.text);
-                    self.count(index, words, &word.stem);
-                    self.count(index, stems, &word.stem);
+                    self.corpus.count(index, words, &word.text);
+                    self.corpus.count(index, words, &word.stem);
+                    self.corpus.count(index, stems, &word.stem);
                 }
                 Terms::Pattern(pattern) => self.patterns.push((words, pattern.clone())),
             },
             Node::Stem { field, stem, .. } if self.is_per_field => {
-                self.count(index, Vocabulary::Field(*field), stem)
+                self.corpus.count(index, Vocabulary::Field(*field), stem)
             }
             Node::Phrase { field, words, .. } if self.is_per_field => {
-                words.iter().for_each(|word| self.count(index, Vocabulary::Field(*field), &word.stem))
+                words.iter().for_each(|word| self.corpus.count(index, Vocabulary::Field(*field), &word.stem))
             }
             Node::Tags { field, tags } => {
-                tags.iter().for_each(|tag| self.count(index, Vocabulary::Field(*field), tag))
+                tags.iter().for_each(|tag| self.corpus.count(index, Vocabulary::Field(*field), tag))
             }
             Node::Pattern { field, pattern, .. }
                 if matches!(index.schema.fields[*field].kind, FieldKind::Tag { .. }) =>
@@ -159,14 +167,6 @@ impl Census {
         }
     }
 
-    fn count(&mut self, index: &Index, vocabulary: Vocabulary, term: &[u8]) {
-        if let Some(found) =
-            vocabulary.first(index, Bound::Included(term)).filter(|(first, _)| ***first == *term)
-        {
-            self.corpus.insert(vocabulary, found);
-        }
-    }
-
     /// Returns true once all patterns are expanded.
     pub(super) fn step(&mut self, index: &Index, budget: &mut Budget) -> bool {
         while let Some((vocabulary, pattern)) = self.patterns.last() {
@@ -174,12 +174,12 @@ impl Census {
             let after = self.after.take();
             let next =
                 vocabulary.first(index, after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded));
-            let Some(found @ (term, _)) = next.filter(|(term, _)| term.starts_with(prefix)) else {
+            let Some(term) = next.filter(|term| term.starts_with(prefix)) else {
                 self.patterns.pop();
                 continue;
             };
             if pattern.matches(term) {
-                self.corpus.insert(*vocabulary, found);
+                self.corpus.count(index, *vocabulary, term);
             }
             self.after = Some(term.clone());
             budget.spend(200 + pattern.cost(term.len()));

@@ -6,8 +6,8 @@ use crate::commands::search::aggregate::Row;
 use crate::commands::search::arguments::{Parsed, error};
 use crate::commands::search::cost::Meter;
 use crate::commands::search::expression::Cell;
-use crate::commands::search::job::Rank;
-use crate::commands::search::job::{Hit, arrange};
+use crate::commands::search::job::arrange;
+use crate::commands::search::rank::{Hit, Rank};
 use crate::commands::search::request::{Output, Request};
 use crate::commands::search::results::{write_results, write_row};
 use crate::commands::search::schema::Schema;
@@ -174,7 +174,7 @@ pub(super) fn rows_of(mut reply: &[u8]) -> Option<Vec<&[u8]>> {
     (0..count.children).map(|_| read::reply(&mut reply)).collect()
 }
 
-/// Merges replies to `FT.INFO`. They have the same items, except that some end with `internal errors`.
+/// Merges replies to `FT.INFO`. They have the same items, except that some end with `vectors_pending` or `internal errors`.
 pub(super) fn info(answers: &[(GroupId, Bytes)], version: Version) -> Option<Vec<u8>> {
     let (mut rests, mut bytes) = (Vec::from_iter(answers.iter().map(|(_, answer)| &answer[..])), Vec::new());
     let longest =
@@ -194,8 +194,11 @@ pub(super) fn info(answers: &[(GroupId, Bytes)], version: Version) -> Option<Vec
             | b"indexing failures"
             | b"failed searches"
             | b"failed graphs"
+            | b"vectors_pending"
             | b"rebuilds" => out.integer(sum() as i64),
             b"total_index_memory_sz_mb" => out.double(sum()),
+            b"indexing" => out.integer((0.0 < sum()).into()),
+            b"percent_indexed" => out.double(sum() / items.len() as f64),
             b"last indexing error" => {
                 let last = items.iter().max_by_key(|items| (items[0].bytes != b"N/A", items[2].bytes))?;
                 out.bulk(last[0].bytes);

@@ -8,12 +8,13 @@
 //! reply     an array of the definition and the answer
 //! ```
 
-mod codec;
+pub(super) mod codec;
 pub(super) mod corpus;
 mod cursors;
 mod hybrid;
 mod merge;
 pub(super) mod partial;
+mod plans;
 mod scatter;
 
 pub use scatter::scatter;
@@ -37,6 +38,10 @@ pub(super) enum Question {
     Matches,
     /// The contents of those of the keys that still match.
     Contents,
+    /// How it would search, from `level::CAPACITY` on.
+    Plan,
+    /// The same after a search, with its counts.
+    Profile,
 }
 
 impl Question {
@@ -44,7 +49,10 @@ impl Question {
     pub fn of(mut args: Args<'_>, level: u64) -> Option<Question> {
         use Question::*;
         args.next().filter(|first| *first == MARKER && level::METERING <= level)?;
-        [Definition, Info, Matches, Contents].get(usize::from(*args.next()?.first()?)).copied()
+        let known = if level::CAPACITY <= level { 6 } else { 4 };
+        [Definition, Info, Matches, Contents, Plan, Profile][..known]
+            .get(usize::from(*args.next()?.first()?))
+            .copied()
     }
 }
 

@@ -6,11 +6,14 @@ use super::corpus::{Census, Corpus};
 use crate::commands::search::Budget;
 use crate::commands::search::aggregate::ROWS_MAX;
 use crate::commands::search::arguments::Parsed;
+use crate::commands::search::evaluate::Evaluator;
+use crate::commands::search::explain::figures;
 use crate::commands::search::expression::Cell;
-use crate::commands::search::index::Index;
-use crate::commands::search::job::{Hit, Rank};
+use crate::commands::search::progress::Progress;
+use crate::commands::search::rank::{Hit, Rank};
 use crate::commands::search::request::{Output, Request};
 use crate::commands::search::results::{Context, Found};
+use crate::values::Readiness;
 use quorate_core::limits::{KIB, MIB, REPLY_BYTES_MAX};
 use quorate_resp::batch::Args;
 
@@ -26,6 +29,8 @@ pub(in crate::commands::search) enum Partial {
     Matches,
     /// Of these encoded keys.
     Contents(Vec<u8>),
+    Plan,
+    Profile,
 }
 
 impl Partial {
@@ -41,6 +46,8 @@ impl Partial {
             request.query.corpus = corpus.and_then(Corpus::decode);
             match question {
                 Question::Contents => Partial::Contents(keys.unwrap_or_default().to_vec()),
+                Question::Plan => Partial::Plan,
+                Question::Profile => Partial::Profile,
                 _ if request.query.corpus.is_none() && request.needs_scores() => Partial::Census(None, level),
                 _ => Partial::Matches,
             }
@@ -49,27 +56,35 @@ impl Partial {
     }
 
     /// Returns whether its work is done, or `None` if that is the search itself.
-    pub fn step(&mut self, index: &Index, request: &Request, budget: &mut Budget) -> Option<bool> {
+    pub fn step(&mut self, evaluator: Evaluator<'_>, budget: &mut Budget) -> Option<bool> {
+        let index = evaluator.index;
         match self {
             Partial::Census(census, level) => Some(
                 census
-                    .get_or_insert_with(|| Census::begin(index, &request.query, *level))
+                    .get_or_insert_with(|| Census::begin(index, evaluator.query, *level))
                     .step(index, budget),
             ),
-            Partial::Matches => None,
-            Partial::Contents(_) => Some(true),
+            Partial::Matches | Partial::Profile => None,
+            Partial::Plan => Some(true),
+            Partial::Contents(keys) => {
+                let keys = codec::fields(keys).filter(|_| evaluator.table.storage.has_cold());
+                keys.filter_map(|key| index.document(*index.slots.get(key)?))
+                    .for_each(|it| _ = evaluator.prefetch(it));
+                Some(evaluator.records.readiness() == Readiness::Ready)
+            }
         }
     }
 
-    /// The answer. `search` finishes the search.
+    /// `progress` is that of the search so far.
     pub fn answer(
         self,
         context: Context<'_>,
         request: &Request,
         is_exact: bool,
-        search: impl FnOnce() -> (usize, Vec<Hit>),
+        progress: Option<Progress>,
     ) -> Parsed<Vec<u8>> {
-        let index = context.evaluator.index;
+        let (evaluator, index) = (context.evaluator, context.evaluator.index);
+        let search = || Progress::finish(progress, evaluator, request, is_exact);
         match self {
             Partial::Census(begun, level) => {
                 let begun = begun.filter(|census| !is_exact || census.version == index.version);
@@ -77,7 +92,13 @@ impl Partial {
                 census.step(index, &mut Budget::unlimited());
                 Ok([&[CORPUS][..], &census.corpus.encode_for(&census.corpus)].concat())
             }
-            Partial::Matches => matches(context, request, search()),
+            Partial::Matches => matches(context, request, search().into_hits(request)),
+            Partial::Profile if !is_exact => Ok(figures(evaluator, &search(), true)),
+            Partial::Plan | Partial::Profile => Ok(figures(
+                evaluator,
+                &Progress::begin(evaluator, request, is_exact, &mut Budget::unlimited()),
+                false,
+            )),
             Partial::Contents(keys) => contents(context, request, &keys),
         }
     }

@@ -132,6 +132,8 @@ pub fn scatter<'a>(
             Op::FtAlter => scatter.alter().await,
             Op::FtAliasadd | Op::FtAliasupdate | Op::FtAliasdel => scatter.change_alias().await,
             Op::FtHybrid => scatter.hybrid(&command).await,
+            Op::FtExplain => scatter.explain(&command).await,
+            Op::FtProfile => scatter.profile(&command).await,
             Op::FtCursor => scatter.continue_cursor(&command).await,
             op if needs_coordinator(op, command.args()) => scatter.begin_cursor(&command).await,
             _ => scatter.read().await,
@@ -158,8 +160,11 @@ impl Scatter<'_> {
 
     /// From now on the partitions get an aggregation with these arguments after the name.
     pub fn aggregate(&mut self, args: &[&[u8]]) {
-        self.command =
-            frame(Op::FtAggregate as u8, self.command().flags, &[&[&self.name[..]], args].concat());
+        self.set_command(Op::FtAggregate, args);
+    }
+
+    pub fn set_command(&mut self, op: Op, args: &[&[u8]]) {
+        self.command = frame(op as u8, self.command().flags, &[&[&self.name[..]], args].concat());
     }
 
     pub fn version(&self) -> Version {
@@ -308,7 +313,9 @@ impl Scatter<'_> {
 
     pub async fn read(&mut self) -> Result<Bytes, Stop> {
         if self.command().op == Op::FtInfo {
-            return Ok(merge::info(&self.answers().await?, self.version()).ok_or_else(malformed)?.into());
+            return Ok(merge::info(&self.answers_to(Question::Info).await?, self.version())
+                .ok_or_else(malformed)?
+                .into());
         }
         let matches = self.matches().await?;
         let may_retry = self.command().op == Op::FtAggregate
@@ -338,7 +345,7 @@ impl Scatter<'_> {
     }
 
     pub async fn matches(&mut self) -> Result<Matches, Stop> {
-        let answers = self.answers().await?;
+        let answers = self.answers_to(Question::Matches).await?;
         contained(|| Matches::of(&self.command(), &self.schema()?, &answers))
     }
 
@@ -349,10 +356,10 @@ impl Scatter<'_> {
         Ok((results.total, contained(|| results.reply(self.version()))?))
     }
 
-    async fn answers(&mut self) -> Result<Answers, Stop> {
+    pub async fn answers_to(&mut self, question: Question) -> Result<Answers, Stop> {
         let (mut attempts, mut is_resolved) = (0, false);
         loop {
-            match self.attempt().await {
+            match self.attempt(question).await {
                 Err(Stop::Alias(index)) if !is_resolved => {
                     self.aim(&index);
                     is_resolved = true;
@@ -368,10 +375,10 @@ impl Scatter<'_> {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Answers, Stop> {
+    async fn attempt(&mut self, question: Question) -> Result<Answers, Stop> {
         (self.definition, self.corpora) = Default::default();
-        if self.command().op == Op::FtInfo {
-            return self.ask_all(Question::Info).await;
+        if question != Question::Matches {
+            return self.ask_all(question).await;
         }
         let mut answers = self.ask_all(Question::Matches).await?;
         let decode = |(group, answer): &(GroupId, Bytes)| {

@@ -36,7 +36,7 @@ fn several(prng: &mut Prng, choices: &'static str, max: u64) -> String {
 }
 
 /// The same data and indexes after a restart at this level.
-fn reopened(store: &mut Store, level: u64) -> Store {
+pub(super) fn reopened(store: &mut Store, level: u64) -> Store {
     let (bytes, mut new) = (snapshot(store), store_at(level));
     let mut loading = new.loading(id_of(&bytes).unwrap());
     loading.feed(&bytes).unwrap();

@@ -1,11 +1,13 @@
 //! The memory and the work of indexes.
 
-use super::{ask, keyspace, old_store_with, store_with};
+use super::levels::reopened;
+use super::{ask, keyspace, old_store_with, run_all, store_with};
 use crate::Store;
 use crate::commands::search::BatchKind;
-use crate::tests::support::apply_batch;
+use crate::tests::support::{apply_batch, store_at};
 use crate::tests::transactions::{batch_of, restore, snapshot};
 use crate::transcript::render;
+use quorate_core::base::level::{CAPACITY, METERING};
 use quorate_resp::Op;
 use quorate_resp::batch::write;
 use quorate_resp::transaction::Ticket;
@@ -26,9 +28,15 @@ fn text(bytes: usize) -> String {
 
 #[test]
 fn a_write_whose_index_entries_do_not_fit_is_refused_from_level_4_on() {
-    let text = text(50_000);
+    [(METERING, text(50_000)), (CAPACITY, text(400_000))]
+        .iter()
+        .for_each(|(level, text)| refuses_at(*level, text));
+}
+
+fn refuses_at(level: u64, text: &str) {
+    let store_with = |lines: &[&str]| run_all(store_at(level), lines);
     let lines = [
-        "FT.CREATE h PREFIX 1 d SCHEMA t TEXT",
+        "FT.CREATE h PREFIX 1 d SCHEMA t TEXT SORTABLE",
         "FT.CREATE j ON JSON PREFIX 1 d SCHEMA $.t TAG SEPARATOR ,",
         &format!("HSET outside t {text}"),
     ];
@@ -38,24 +46,24 @@ fn a_write_whose_index_entries_do_not_fit_is_refused_from_level_4_on() {
         &format!(r#"JSON.SET d $ {{"t":"{text}"}}"#),
         "COPY outside d",
         "RENAME outside d",
-        "FT.CREATE all SCHEMA t TEXT",
+        "FT.CREATE all SCHEMA t TEXT t AS u TEXT",
     ] {
         let mut store = store_with(&lines);
         let before = store.memory();
         assert!(apply(&mut store, 1, &[line])[0].starts_with("-OOM"), "{line:.20}");
         assert_eq!(store.memory(), before);
-        assert!(!apply(&mut store, 2, &[line])[0].starts_with('-') && 1 << 20 < store.memory());
+        assert!(!apply(&mut store, 4, &[line])[0].starts_with('-') && 1 << 20 < store.memory());
         assert!(!apply(&mut old_store_with(&lines), 1, &[line])[0].starts_with('-'));
     }
     let unindexed = [&format!("HSET d1 u {text}")[..], &format!(r#"JSON.SET d2 $ {{"u":"{text}"}}"#)];
-    assert_eq!(apply(&mut store_with(&lines), 1, &unindexed), [":1", "+OK"]);
+    assert_eq!(unindexed.map(|line| apply(&mut store_with(&lines), 1, &[line]).concat()), [":1", "+OK"]);
 }
 
 #[test]
 fn an_old_index_is_charged_from_level_4_on_and_a_full_store_can_free_it() {
     let mut old = old_store_with(&["FT.CREATE i SCHEMA t TEXT", &format!("HSET d u x t {}", text(50_000))]);
     for line in ["DEL d", "HDEL d t", "FT.DROPINDEX i", "FT.DROPINDEX i DD", "FLUSHALL"] {
-        let mut store = restore(&snapshot(&mut old));
+        let mut store = reopened(&mut old, METERING);
         assert_eq!(store.memory(), old.memory());
         assert!(apply(&mut store, 1, &["SET a b"])[0].starts_with("-OOM"));
         assert_eq!(store.memory() - old.memory(), 9216 + 370 + 192 + 32 * 50_000);
@@ -67,7 +75,7 @@ fn an_old_index_is_charged_from_level_4_on_and_a_full_store_can_free_it() {
 
 #[test]
 fn an_account_that_was_begun_in_steps_gives_the_same_result() {
-    for (limit, expected) in [(4, "-OOM"), (64, "+OK")] {
+    for (limit, expected) in [(2, "-OOM"), (64, "+OK")] {
         let results = [false, true].map(|prepares| {
             let mut store = store_with(&[&format!("SET large {}", text(1_000_000))]);
             (0..2000).for_each(|key| _ = apply(&mut store, limit, &[&format!("HSET {key} t {}", text(100))]));
@@ -100,7 +108,7 @@ fn the_indexing_work_of_a_write_and_of_an_entry_is_limited() {
 
 #[test]
 fn the_steps_of_a_transaction_may_use_the_margin_but_no_more() {
-    let mut store = store_with(&["FT.CREATE i SCHEMA t TEXT"]);
+    let mut store = run_all(store_at(METERING), &["FT.CREATE i SCHEMA t TEXT"]);
     let lines = ["a", "b"].map(|key| format!("HSET {key} t {}", text(450_000)));
     let (mut body, steps) = (Vec::new(), batch_of(&[&lines[0], &lines[1]]));
     write(&mut body, Op::Exec, 0, [&Ticket { connection: 0, token: 0 }.encode()[..], &steps].into_iter());
@@ -137,10 +145,30 @@ fn a_named_command_is_prepared_on_every_replica() {
 #[test]
 fn a_stored_definition_says_that_it_is_charged_and_which_rules_it_follows() {
     let create = ["FT.CREATE i SCHEMA t TEXT"];
-    let mut upgraded = restore(&snapshot(&mut old_store_with(&create)));
-    ask(&mut upgraded, "DEL a");
-    for (mut store, head) in [(upgraded, [223, 0x20, 4, 0, 28]), (store_with(&create), [223, 0x30, 4, 0, 28])]
+    let upgraded = |level| run_all(reopened(&mut old_store_with(&create), level), &["DEL a"]);
+    let [four, five] = [METERING, CAPACITY].map(|level| run_all(store_at(level), &create));
+    for (mut store, flags) in
+        [(upgraded(METERING), 0x20), (four, 0x30), (upgraded(CAPACITY), 0x60), (five, 0x70)]
     {
-        assert!(snapshot(&mut store).windows(5).any(|bytes| bytes == head));
+        assert!(snapshot(&mut store).windows(5).any(|bytes| bytes == [223, flags, 4, 0, 28]));
+    }
+}
+
+#[test]
+fn an_upgrade_to_level_5_leaves_no_store_over_its_limit() {
+    let lines = ["FT.CREATE i SCHEMA t TEXT", &format!("HSET d t {}", text(600_000))];
+    let records = old_store_with(&lines).memory();
+    let charge = 9216 + 208 + 1 + 8 + 32 + 600_000;
+    for (mut old, limit, counted) in [
+        (old_store_with(&lines), 1, 0),
+        (old_store_with(&lines), 2, charge),
+        (run_all(store_at(METERING), &lines), 2, charge),
+    ] {
+        let store = &mut reopened(&mut old, CAPACITY);
+        assert_eq!(
+            apply(store, limit, &["HSET e t word", "FT.SEARCH i word LIMIT 0 0", "DEL e"]),
+            [":1", "[:2]", ":1"]
+        );
+        assert_eq!([store.memory(), restore(&snapshot(store)).memory()], [records + counted; 2]);
     }
 }

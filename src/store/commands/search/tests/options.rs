@@ -153,3 +153,19 @@ fn the_queries_of_langgraph_keep_namespaces_apart() {
         }
     }
 }
+
+#[test]
+fn a_vamana_field_is_accepted_from_level_5_on() {
+    let create = "FT.CREATE i SCHEMA v VECTOR SVS-VAMANA 14 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 COMPRESSION lvq8 GRAPH_MAX_DEGREE 40 \
+                  CONSTRUCTION_WINDOW_SIZE 250 TRAINING_THRESHOLD 1024";
+    assert!(
+        ask(&mut super::store_at(quorate_core::base::level::METERING), create).contains("use FLAT, HNSW")
+    );
+    let store = &mut super::store_with(&[create, "HSET a v a", "HSET b v x"]);
+    let search = r#"FT.SEARCH i "*=>[KNN 1 @v $q SEARCH_WINDOW_SIZE 20 USE_SEARCH_HISTORY ON]" NOCONTENT PARAMS 2 q w"#;
+    assert_eq!(ask(store, search), r#"[:1 "b"]"#);
+    assert!(
+        ask(store, "FT.INFO i")
+            .contains(r#"+graph_max_degree :40 +construction_window_size :250 +compression "LVQ8""#)
+    );
+}

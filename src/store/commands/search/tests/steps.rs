@@ -27,16 +27,23 @@ pub(super) fn filled(metric: &str, prng: &mut Prng) -> Store {
     store
 }
 
+/// The number of all rows, and of the deleted ones that the graph still has.
+fn rows(store: &mut Store) -> (u64, u64) {
+    let layout = &keyspace(store).state.local.search.indexes[&b"i"[..]].vectors(2).unwrap().layout;
+    (layout.end.into(), layout.deleted.len())
+}
+
 #[test]
 fn a_search_in_steps_sees_the_writes_between_them() {
     let prng = &mut Prng::from_seed(3);
     let mut store = filled("L2", prng);
     keyspace(&mut store).state.local.search.is_compared = true;
-    let (filter, point) = ("(dog | cat | *og | %cot%)", point(prng));
+    // No postings answer it.
+    let (filter, point) = (format!("(dog | cat | *og | %cot%) {}", "-'cat dog' ".repeat(20)), point(prng));
     for search in [
-        format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT PARAMS 2 q {point}"#),
-        format!(r#"FT.SEARCH i "{filter}" NOCONTENT SORTBY n"#),
-        format!(r#"FT.SEARCH i "{filter}" NOCONTENT"#),
+        format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT DIALECT 2 PARAMS 2 q {point}"#),
+        format!(r#"FT.SEARCH i "{filter}" NOCONTENT DIALECT 2 SORTBY n"#),
+        format!(r#"FT.SEARCH i "{filter}" NOCONTENT DIALECT 2"#),
     ] {
         for deleted in [3, 90] {
             let best = keys(&ask(&mut store, &format!("{search} LIMIT 0 {deleted}"))).1;
@@ -68,7 +75,7 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
             let search = knn("*", &point(prng));
             let body = batch_of(&[&search]);
             while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
-            assert!(keyspace(&mut store).state.local.search.read_uses_graph());
+            assert_eq!(keyspace(&mut store).state.local.search.read_method(), "graph");
             let truth = keys(&ask(&mut exact, &search)).1;
             found += keys(&ask(&mut store, &search)).1.iter().filter(|key| truth.contains(key)).count();
         }
@@ -80,7 +87,7 @@ fn a_graph_finds_most_neighbours_and_every_new_vector() {
         assert_eq!(keys(&ask(&mut store, &knn("*", &far))).1[0], "k7");
         (0..COUNT * 2 / 3).for_each(|key| _ = ask(&mut store, &format!("DEL k{key}")));
         while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
-        assert_eq!(keyspace(&mut store).take_garbage().len(), 1, "the stale graph");
+        assert_eq!(rows(&mut store).1, 0, "the deleted rows are free");
     }
 }
 
@@ -92,13 +99,13 @@ fn a_graph_keeps_its_recall_while_all_vectors_are_replaced() {
         ask(&mut store, &format!("HSET k{key} v {}", point(prng)));
         while keyspace(&mut store).index_step() || keyspace(&mut store).graph_step() {}
     }
-    assert_eq!(keyspace(&mut store).take_garbage().len(), 4, "almost half of the fifth graph is stale");
+    assert!(rows(&mut store).0 < COUNT * 9 / 8, "the rows are reused");
     let mut exact = restore(&snapshot(&mut store));
     let equal = (0..200).filter(|_| {
         let search = format!(r#"FT.SEARCH i "*=>[KNN 10 @v $q]" PARAMS 2 q {}"#, point(prng));
         let body = batch_of(&[&search]);
         while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
-        assert!(keyspace(&mut store).state.local.search.read_uses_graph());
+        assert_eq!(keyspace(&mut store).state.local.search.read_method(), "graph");
         ask(&mut store, &search) == ask(&mut exact, &search)
     });
     let equal = equal.count();

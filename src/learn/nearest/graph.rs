@@ -1,0 +1,215 @@
+//! [`Graph`]: the links of an HNSW graph (Malkov and Yashunin, 2018) between the rows of codes.
+//!
+//! Several threads may change it while others search. A reader can then see a mix of a list's old and new links, which costs no more
+//! than a little recall. Its shape depends on the order of changes, so replicas may differ in it.
+
+use super::walk::{Near, Walk};
+use super::{Rows, Target};
+use quorate_core::base::lock;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+const LAYERS: usize = 7;
+/// One of `1 << LAYER_BITS` consecutive nodes of a layer is in the next too. So a row's number tells where its lists are.
+const LAYER_BITS: usize = 4;
+const PAGE_BITS: usize = 8;
+const LOCKS: usize = 64;
+/// Ends a list.
+const NONE: u32 = u32::MAX;
+
+/// A clone shares the links of the rows that were reserved before it.
+#[derive(Clone)]
+pub struct Graph {
+    /// The most links in an upper layer. The lowest has twice as many.
+    degree: usize,
+    /// The candidates that an insertion follows.
+    breadth: usize,
+    layers: [Vec<Arc<[AtomicU32]>>; LAYERS],
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    entry: AtomicU32,
+    /// They guard the changes of lists, by row.
+    locks: [Mutex<()>; LOCKS],
+}
+
+/// The node of the layer below that stands for this node of `layer`.
+fn below(layer: usize, index: u32) -> u32 {
+    let mixed = (index ^ (layer as u32) << 28).wrapping_mul(0x9e37_79b9);
+    index << LAYER_BITS | (mixed ^ mixed >> 15).wrapping_mul(0x85eb_ca6b) >> (32 - LAYER_BITS)
+}
+
+impl Graph {
+    /// `degree` and `breadth` are known as `M` and `efConstruction`.
+    pub fn new(degree: usize, breadth: usize) -> Graph {
+        let shared = Shared { entry: NONE.into(), locks: [const { Mutex::new(()) }; LOCKS] };
+        Graph { degree, breadth: breadth.max(degree), layers: Default::default(), shared: shared.into() }
+    }
+
+    /// The highest layer that has the row.
+    pub fn level(row: u32) -> usize {
+        let index = |layer: usize| row >> (LAYER_BITS * layer);
+        (1..LAYERS).take_while(|layer| below(*layer, index(*layer)) == index(layer - 1)).count()
+    }
+
+    #[inline]
+    pub(super) fn width(&self, layer: usize) -> usize {
+        if layer == 0 { 2 * self.degree } else { self.degree }
+    }
+
+    /// The bytes that a row takes, on average.
+    pub fn row_bytes(degree: usize) -> usize {
+        8 * degree + degree / 3
+    }
+
+    /// Makes room for the rows below `end`.
+    pub fn reserve(&mut self, end: u32) {
+        for layer in 0..LAYERS {
+            let len = self.width(layer) << PAGE_BITS;
+            while self.layers[layer].len() <= end as usize >> (LAYER_BITS * layer + PAGE_BITS) {
+                self.layers[layer].push((0..len).map(|_| NONE.into()).collect());
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn list(&self, layer: usize, row: u32) -> &[AtomicU32] {
+        let (index, width) = (row as usize >> (LAYER_BITS * layer), self.width(layer));
+        let page = self.layers[layer].get(index >> PAGE_BITS);
+        page.map_or(&[], |page| &page[(index & ((1 << PAGE_BITS) - 1)) * width..][..width])
+    }
+
+    /// The neighbours of a row in one of its layers.
+    #[inline]
+    pub fn links(&self, layer: usize, row: u32) -> impl Iterator<Item = u32> {
+        self.list(layer, row).iter().map(|link| link.load(Relaxed)).take_while(|link| *link != NONE)
+    }
+
+    /// Replaces them.
+    pub fn set_links(&self, layer: usize, row: u32, links: &[u32]) {
+        let links = links.iter().chain([&NONE]);
+        // The end is written first, so that a reader does not run into the links of an older list.
+        let pairs = Vec::from_iter(self.list(layer, row).iter().zip(links));
+        pairs.into_iter().rev().for_each(|(cell, link)| cell.store(*link, Relaxed));
+    }
+
+    /// Where searches begin.
+    pub fn entry(&self) -> Option<u32> {
+        Some(self.shared.entry.load(Relaxed)).filter(|row| *row != NONE)
+    }
+
+    /// No insertion may be running.
+    pub fn set_entry(&self, row: Option<u32>) {
+        self.shared.entry.store(row.unwrap_or(NONE), Relaxed);
+    }
+
+    /// A row below `end` that `is_linked` accepts, from the highest layer that has one.
+    pub fn highest(end: u32, is_linked: impl Fn(u32) -> bool) -> Option<u32> {
+        let row_of = |layer: usize, index| (1..=layer).rev().fold(index, |index, layer| below(layer, index));
+        let rows = |layer: usize| (0..=end >> (LAYER_BITS * layer)).map(move |index| row_of(layer, index));
+        (0..LAYERS).rev().flat_map(rows).find(|row| *row < end && is_linked(*row))
+    }
+
+    /// Links a row with its nearest neighbours. It may be in the graph already, as long as that is not empty.
+    pub(super) fn insert(&self, rows: &Rows, row: u32, is_new: bool) {
+        let (level, mut target) = (Graph::level(row), Target::default());
+        target.set(rows.codes.get(row).expect("a row has a code"));
+        if is_new {
+            (0..=level).for_each(|layer| self.set_links(layer, row, &[]));
+        }
+        let Err(entry) = self.shared.entry.compare_exchange(NONE, row, Relaxed, Relaxed) else { return };
+        let (mut walk, top) = (Walk::new(self, rows, &target), level.min(Graph::level(entry)));
+        let mut entries = Vec::from_iter(walk.descend(entry, top));
+        // A row becomes reachable only when all its lists are there.
+        let mut chosen = Vec::new();
+        for layer in (0..=top).rev() {
+            let mut found = walk.nearest(layer, &entries, self.breadth);
+            found.retain(|near| near.row() != row);
+            let neighbours = diverse(rows, Vec::new(), &found, self.degree);
+            let _guard = lock(&self.shared.locks[row as usize % LOCKS]);
+            self.set_links(layer, row, &neighbours);
+            chosen.push((layer, neighbours));
+            if !found.is_empty() {
+                entries = found;
+            }
+        }
+        for (layer, neighbours) in chosen.into_iter().rev() {
+            neighbours.into_iter().for_each(|neighbour| self.link(rows, layer, neighbour, row));
+        }
+        let raise = |entry| (Graph::level(entry) < level).then_some(row);
+        _ = self.shared.entry.fetch_update(Relaxed, Relaxed, raise);
+    }
+
+    fn link(&self, rows: &Rows, layer: usize, from: u32, to: u32) {
+        let _guard = lock(&self.shared.locks[from as usize % LOCKS]);
+        let mut links = Vec::from_iter(self.links(layer, from));
+        if links.contains(&to) {
+            return;
+        }
+        links.push(to);
+        if self.width(layer) < links.len() {
+            links.retain(|link| rows.owner(*link).is_some());
+        }
+        if self.width(layer) < links.len() {
+            links = diverse(rows, Vec::new(), &by_distance(rows, from, &links), self.width(layer));
+        }
+        self.set_links(layer, from, &links);
+    }
+
+    /// Replaces a row's links to deleted rows by links to their neighbours, as in FreshDiskANN (Singh et al., 2021).
+    pub(super) fn repair(&self, rows: &Rows, row: u32) {
+        let is_live = |link: &u32| rows.owner(*link).is_some();
+        for layer in 0..=Graph::level(row) {
+            let guard = lock(&self.shared.locks[row as usize % LOCKS]);
+            let (kept, deleted): (Vec<u32>, Vec<u32>) = self.links(layer, row).partition(is_live);
+            if deleted.is_empty() {
+                continue;
+            }
+            let (before, count) = (kept.len(), kept.len() + deleted.len());
+            let mut offered = Vec::from_iter(deleted.iter().flat_map(|link| self.links(layer, *link)));
+            offered.sort_unstable();
+            offered.dedup();
+            offered.retain(|link| *link != row && is_live(link) && !kept.contains(link));
+            if 2 * (before + offered.len()) < count {
+                drop(guard);
+                return self.insert(rows, row, false);
+            }
+            let links = diverse(rows, kept, &by_distance(rows, row, &offered), count);
+            self.set_links(layer, row, &links);
+            drop(guard);
+            links[before..].iter().for_each(|link| self.link(rows, layer, *link, row));
+        }
+    }
+}
+
+fn by_distance(rows: &Rows, from: u32, others: &[u32]) -> Vec<Near> {
+    others.iter().for_each(|row| rows.prefetch(*row));
+    let mut target = Target::default();
+    let Some(code) = rows.codes.get(from) else { return Vec::new() };
+    target.set(code);
+    let near = |row: &u32| Some(Near::new(rows.quantizer.estimate(&target, rows.codes.get(*row)?), *row));
+    let mut sorted = Vec::from_iter(others.iter().filter_map(near));
+    sorted.sort_unstable();
+    sorted
+}
+
+/// Adds those of the sorted candidates that are no nearer to a chosen neighbour than to the row itself.
+fn diverse(rows: &Rows, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
+    let mut target = Target::default();
+    for (near, code) in candidates.iter().filter_map(|near| Some((near, rows.codes.get(near.row())?))) {
+        if count <= chosen.len() {
+            break;
+        }
+        target.set(code);
+        let mut others = chosen.iter().filter_map(|row| rows.codes.get(*row));
+        // Copies of one vector would otherwise fill each other's lists, and a search could not leave them.
+        let covers =
+            |other: &[u8]| rows.quantizer.estimate(&target, other) < near.distance() || other == code;
+        if !others.any(covers) {
+            chosen.push(near.row());
+        }
+    }
+    chosen
+}

@@ -1,0 +1,230 @@
+//! Hands the long work on a group's search indexes to the `workers`, one job at a time.
+
+use super::hosted::Hosted;
+use super::shared::Shared;
+use super::{Observable, workers};
+use crate::index_files::IndexFiles;
+use crossbeam::channel::Receiver;
+use quorate_core::base::{GroupId, Instant, Slot, SortedSet};
+use quorate_core::machine::Applier;
+use quorate_store::{IndexHold, IndexId, SavedIndex};
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+/// How often a group looks at its job. Each change of a graph begins with a snapshot, so small ones wait longer.
+const POLL_PAUSE: Duration = Duration::from_millis(4);
+const SMALL_WORK_PAUSE: Duration = Duration::from_millis(40);
+const STEPS_PER_WORKER: usize = 32;
+/// Indexes are saved when the group has applied nothing for this long.
+const IDLE_BEFORE_SAVING: Duration = Duration::from_secs(1);
+const SAVE_CHECK_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// A state that stops short of its saved indexes for this long is not going to reach them.
+const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
+/// Stands for the number of a compaction when the group is dropped.
+const DROPPED: u64 = u64::MAX;
+
+enum Done {
+    Graph,
+    Loaded(Vec<Result<SavedIndex, String>>),
+    Saved(IndexId, Result<(), String>),
+    /// With the number of the compaction that it was for.
+    Removed(Option<u64>, Result<(), String>),
+}
+
+/// It exists once a group has had an index.
+#[derive(Default)]
+pub(super) struct Indexing {
+    running: Vec<Receiver<Done>>,
+    /// The indexes are held until the state has reached this slot.
+    held_until: Option<Slot>,
+    has_files: bool,
+    /// That of the keyspace when its unused files were last removed.
+    generation: u64,
+    /// The compaction that has asked for all files to be removed, and the last one for which they were.
+    erase: u64,
+    erased: u64,
+    /// A checkpoint has begun since it last found nothing to save.
+    pub has_checkpoint: bool,
+    /// Something has changed since it last found nothing to save while idle.
+    may_be_unsaved: bool,
+    poll_at: Instant,
+    check_at: Instant,
+    files_at: Instant,
+    /// When it has to look for an index to save even if nothing happens.
+    idle_at: Option<Instant>,
+}
+
+/// Removes the files of the groups that do not run here, and returns those of the others that have some.
+pub(super) fn survey(files: &IndexFiles, is_hosted: impl Fn(GroupId) -> bool) -> SortedSet<GroupId> {
+    let mut groups = files.groups().unwrap_or_default();
+    groups.retain(|group| is_hosted(*group) || files.keep_only(*group, &[]).is_err());
+    groups
+}
+
+impl Indexing {
+    pub fn deadline(&self) -> Option<Instant> {
+        if self.running.is_empty() { self.idle_at } else { Some(self.poll_at) }
+    }
+
+    fn start(&mut self, now: Instant, work: impl FnOnce() -> Done + Send + 'static) {
+        self.running.push(workers::run(work));
+        self.poll_at = now.after(POLL_PAUSE);
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    pub(super) fn load_indexes(&mut self, shared: &Shared) {
+        let (Some(files), id) = (shared.index_files.clone(), self.id) else { return };
+        self.keyspace().into_iter().for_each(|keyspace| keyspace.hold_indexes(IndexHold::Loading));
+        let indexing = self.indexing.insert(Box::new(Indexing {
+            has_files: true,
+            generation: u64::MAX,
+            ..Indexing::default()
+        }));
+        indexing.start(shared.now, move || Done::Loaded(files.load(id)));
+    }
+
+    /// Returns whether the group has no file of an index from before this compaction.
+    pub(super) fn erase_indexes(&mut self, number: u64) -> bool {
+        self.indexing.as_mut().is_none_or(|indexing| {
+            indexing.erase = number;
+            indexing.erased == number
+        })
+    }
+
+    /// Returns whether the files of a dropped group are gone.
+    pub(super) fn drop_indexes(&mut self, shared: &mut Shared) -> bool {
+        let is_done = self.erase_indexes(DROPPED);
+        if !is_done {
+            self.tend_indexes(shared);
+            shared.is_blocked = true;
+        }
+        is_done
+    }
+
+    /// Returns 1 if a job has ended.
+    #[inline]
+    pub(super) fn tend_indexes(&mut self, shared: &mut Shared) -> usize {
+        if self.indexing.is_none() && !self.keyspace().is_some_and(|keyspace| keyspace.has_indexes()) {
+            return 0;
+        }
+        let Some(files) = shared.index_files.clone() else { return 0 };
+        let mut indexing = self.indexing.take().unwrap_or_default();
+        let mut has_ended = false;
+        while indexing.poll_at <= shared.now
+            && let Some(next) = indexing.running.last()
+        {
+            match next.try_recv() {
+                Ok(done) => {
+                    indexing.running.pop();
+                    has_ended = true;
+                    self.end_index_job(&mut indexing, shared, done);
+                }
+                Err(_) => indexing.poll_at = shared.now.after(POLL_PAUSE),
+            }
+        }
+        if indexing.running.is_empty() {
+            has_ended |= self.release_indexes(&mut indexing, shared.now);
+            self.begin_index_job(&mut indexing, shared.now, files);
+        }
+        self.indexing = Some(indexing);
+        has_ended.into()
+    }
+
+    fn end_index_job(&mut self, indexing: &mut Indexing, shared: &mut Shared, done: Done) {
+        let Some(keyspace) = self.keyspace() else { return };
+        let failure = match done {
+            Done::Graph => None,
+            Done::Loaded(loaded) => {
+                indexing.held_until =
+                    Some(loaded.iter().flatten().map(|saved| saved.slot).max().unwrap_or_default());
+                keyspace.hold_indexes(IndexHold::Replaying);
+                for saved in loaded {
+                    saved.map_or_else(|why| shared.warnings.push(why), |saved| keyspace.adopt_index(saved));
+                }
+                None
+            }
+            Done::Saved(id, outcome) => outcome.err().inspect(|_| keyspace.forget_saved_indexes(Some(id))),
+            Done::Removed(number, Ok(())) => {
+                number.into_iter().for_each(|number| (indexing.erased, indexing.has_files) = (number, false));
+                indexing.may_be_unsaved = true;
+                None
+            }
+            Done::Removed(_, Err(why)) => {
+                indexing.generation = u64::MAX;
+                Some(why)
+            }
+        };
+        if let Some(why) = failure {
+            shared.warnings.push(why);
+            indexing.files_at = shared.now.after(RETRY_PAUSE);
+        }
+        // A dropped group has left the totals.
+        if indexing.erase != DROPPED {
+            self.publish(shared);
+        }
+    }
+
+    /// Returns whether the state has just caught up with its saved indexes.
+    fn release_indexes(&mut self, indexing: &mut Indexing, now: Instant) -> bool {
+        let (applied, patience_end) = (self.applier().applied(), self.last_entry.after(REPLAY_PATIENCE));
+        let has_caught_up =
+            indexing.held_until.take_if(|slot| *slot <= applied || patience_end <= now).is_some();
+        if let Some(keyspace) = self.keyspace().filter(|_| has_caught_up) {
+            keyspace.hold_indexes(IndexHold::None);
+        }
+        has_caught_up
+    }
+
+    fn begin_index_job(&mut self, indexing: &mut Indexing, now: Instant, files: IndexFiles) {
+        let (id, slot, idle_at) =
+            (self.id, self.applier().applied(), self.last_entry.after(IDLE_BEFORE_SAVING));
+        let patience_end = self.last_entry.after(REPLAY_PATIENCE);
+        let Some(keyspace) = self.keyspace() else { return };
+        let may_use_files = indexing.files_at <= now;
+        if indexing.erase != indexing.erased && may_use_files {
+            let number = indexing.erase;
+            keyspace.forget_saved_indexes(None);
+            return indexing.start(now, move || Done::Removed(Some(number), files.keep_only(id, &[])));
+        }
+        if indexing.held_until.is_some() {
+            indexing.idle_at = Some(patience_end);
+            return;
+        }
+        if indexing.has_files && indexing.generation != keyspace.index_generation() && may_use_files {
+            indexing.generation = keyspace.index_generation();
+            let ids = keyspace.index_ids();
+            return indexing.start(now, move || Done::Removed(None, files.keep_only(id, &ids)));
+        }
+        // Looking for an index to save takes time in proportion to their fields.
+        let (is_idle, has_graph_work) = (idle_at <= now, keyspace.has_graph_work());
+        let is_occasion = indexing.has_checkpoint || is_idle && !has_graph_work && indexing.may_be_unsaved;
+        if may_use_files && (is_occasion || indexing.check_at <= now) {
+            if let Some(image) = keyspace.index_image(is_occasion) {
+                indexing.has_files = true;
+                return indexing.start(now, move || Done::Saved(image.id(), files.save(id, slot, &image)));
+            }
+            (indexing.has_checkpoint, indexing.may_be_unsaved) = (false, false);
+            indexing.check_at = now.after(SAVE_CHECK_PAUSE);
+        }
+        indexing.may_be_unsaved |= !is_idle || has_graph_work || !may_use_files;
+        indexing.idle_at = [idle_at, indexing.files_at].into_iter().filter(|at| now < *at).min();
+        let Some(work) = keyspace.graph_work() else {
+            // The graphs may have just caught up.
+            indexing.idle_at =
+                (has_graph_work && !keyspace.has_graph_work()).then_some(now).or(indexing.idle_at);
+            return;
+        };
+        for _ in 0..work.steps().div_ceil(STEPS_PER_WORKER).min(workers::count()).max(1) {
+            let work = work.clone();
+            indexing.start(now, move || {
+                while work.step() {}
+                Done::Graph
+            });
+        }
+        if work.steps() < STEPS_PER_WORKER {
+            indexing.poll_at = now.after(SMALL_WORK_PAUSE);
+        }
+    }
+}

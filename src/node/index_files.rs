@@ -1,0 +1,90 @@
+//! The files of a shard's saved search indexes, each named `GROUP-ID.index`. All calls block.
+
+use quorate_core::base::hex::to_hex;
+use quorate_core::base::{GroupId, Slot, SortedSet};
+use quorate_runtime::fs::{self, File};
+use quorate_store::{IndexId, IndexImage, SavedIndex};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(crate) struct IndexFiles(Arc<Path>);
+
+fn group_of(path: &Path) -> Option<GroupId> {
+    path.file_name()?.to_str()?.split_once('-')?.0.parse().ok().map(GroupId)
+}
+
+impl IndexFiles {
+    /// The directory is made when the first index is saved.
+    pub fn of(data: &Path, shard: u8) -> IndexFiles {
+        IndexFiles(data.join(if shard == 0 { "indexes".into() } else { format!("indexes-{shard}") }).into())
+    }
+
+    fn path(&self, group: GroupId, id: IndexId) -> PathBuf {
+        self.0.join(format!("{group}-{}.index", to_hex(&id)))
+    }
+
+    fn list(&self) -> io::Result<Vec<PathBuf>> {
+        fs::list(&self.0).or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound { Ok(Vec::new()) } else { Err(error) }
+        })
+    }
+
+    /// The groups that have files.
+    pub fn groups(&self) -> io::Result<SortedSet<GroupId>> {
+        Ok(self.list()?.iter().filter_map(|path| group_of(path)).collect())
+    }
+
+    /// Returns the group's indexes, or for each file that cannot be used, why.
+    pub fn load(&self, group: GroupId) -> Vec<Result<SavedIndex, String>> {
+        let is_own = |path: &PathBuf| {
+            group_of(path) == Some(group) && path.extension().is_some_and(|it| it == "index")
+        };
+        let read = |path: PathBuf| {
+            let read = File::open(&path).and_then(|mut file| {
+                let saved = SavedIndex::read(&mut file);
+                file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
+                saved
+            });
+            read.map_err(|error| {
+                format!(
+                    "the saved index {} cannot be used: {error}; it is built again from the documents",
+                    path.display()
+                )
+            })
+        };
+        self.list().unwrap_or_default().into_iter().filter(is_own).map(read).collect()
+    }
+
+    pub fn save(&self, group: GroupId, slot: Slot, image: &IndexImage) -> Result<(), String> {
+        let path = self.path(group, image.id());
+        let temporary = path.with_extension("tmp");
+        let write = || {
+            fs::create_directory(&self.0)?;
+            let mut file = File::open_or_create(&temporary, 0o666)?;
+            file.set_len(0)?;
+            image.write(slot, &mut file)?;
+            file.sync_all()?;
+            file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
+            fs::rename(&temporary, &path)
+        };
+        write().map_err(|error| {
+            _ = fs::remove(&temporary);
+            format!("cannot save the index {}: {error}; a restart will take longer", path.display())
+        })
+    }
+
+    /// Removes the group's files, except those of these indexes.
+    pub fn keep_only(&self, group: GroupId, ids: &[IndexId]) -> Result<(), String> {
+        let kept = SortedSet::from_iter(ids.iter().map(|id| self.path(group, *id)));
+        let remove = || {
+            let unused = Vec::from_iter(
+                self.list()?.into_iter().filter(|path| group_of(path) == Some(group) && !kept.contains(path)),
+            );
+            unused.iter().try_for_each(|path| fs::remove(path))?;
+            if unused.is_empty() { Ok(()) } else { fs::sync_directory(&self.0) }
+        };
+        remove().map_err(|error| format!("cannot remove saved indexes from {}: {error}", self.0.display()))
+    }
+}

@@ -1,0 +1,151 @@
+//! The work on indexes that a host may do on other threads: building graphs, and saving and loading. A group has one such job at a time.
+
+use super::containment::contain;
+use super::index::Index;
+use super::saved::{IndexId, IndexImage, SavedIndex};
+use super::vectors::Vectors;
+use super::{Demand, Search};
+use crate::table::Table;
+use quorate_core::base::Stamp;
+use quorate_learn::nearest::Batch;
+use std::sync::Arc;
+
+/// An index is not saved for less than this many nanoseconds of work.
+const UNSAVED_WORK_MIN: usize = 10_000_000;
+/// Without an occasion, it is saved when a restart would take this long, and this many times as long as saving.
+const UNSAVED_WORK_MAX: usize = 10_000_000_000;
+const WORK_PER_SAVE: usize = 30;
+
+/// Changes to a graph, which any number of threads can share.
+#[derive(Clone)]
+pub struct GraphWork(Arc<Batch>);
+
+impl GraphWork {
+    /// Does less than a millisecond of it. Returns false if nothing was left to begin.
+    pub fn step(&self) -> bool {
+        let step = || {
+            #[cfg(test)]
+            super::tests::failures::inject("graph", b"");
+            self.0.step()
+        };
+        contain(step).unwrap_or_else(|| {
+            self.0.fail();
+            false
+        })
+    }
+
+    /// The number of its steps.
+    pub fn steps(&self) -> usize {
+        self.0.items.len()
+    }
+
+    /// Whether all steps have ended.
+    pub fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+}
+
+/// Why indexes are not built yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum IndexHold {
+    /// They are.
+    #[default]
+    None,
+    /// Saved ones are being read. Searches wait.
+    Loading,
+    /// The state is older than the saved ones. A search does not wait for that, but may cost some of what was saved.
+    Replaying,
+}
+
+impl Search {
+    fn settle_graphs(&mut self) {
+        for index in self.indexes.values_mut() {
+            let work: usize = index.all_vectors_mut().map(Vectors::settle).sum();
+            index.unsaved_work = index.unsaved_work.saturating_add(work);
+        }
+    }
+
+    /// The work in progress, or else the next. Indexes take turns.
+    pub(crate) fn graph_work(&mut self, table: &Table) -> Option<GraphWork> {
+        if let Some(work) = self.graph_work.take().filter(|work| !work.is_finished()) {
+            return Some(self.graph_work.insert(work).clone());
+        }
+        self.settle_graphs();
+        let (count, is_compared) = (self.indexes.len(), self.is_compared);
+        let mut indexes = Vec::from_iter(self.indexes.values_mut());
+        indexes.rotate_left(self.graph_turn % count.max(1));
+        // The scan of an adopted index may delete any of its vectors.
+        for index in
+            indexes.into_iter().inspect(|_| self.graph_turn += 1).filter(|index| index.unverified.is_empty())
+        {
+            for column in &mut index.columns.all {
+                let Some(vectors) = &mut column.vectors else { continue };
+                if is_compared {
+                    vectors.drop_graph();
+                } else if let Some(batch) = vectors.batch(&column.present) {
+                    return Some(self.graph_work.insert(GraphWork(batch.clone())).clone());
+                }
+            }
+            index.is_new &= !index.is_scanned(table);
+        }
+        // An initial scan adds vectors without reporting changes.
+        self.is_graph_behind = self.is_building;
+        None
+    }
+
+    /// The next index that is worth saving. `is_occasion` says that the group is idle, or has begun a checkpoint.
+    pub(crate) fn image(&mut self, table: &mut Table, now: Stamp, is_occasion: bool) -> Option<IndexImage> {
+        if !self.is_current(table) || self.hold != IndexHold::None {
+            return None;
+        }
+        self.settle_graphs();
+        for index in self.indexes.values_mut().filter(|index| index.must_erase && index.is_built(table, now))
+        {
+            index.all_vectors_mut().for_each(Vectors::erase_deleted);
+            (index.must_erase, self.is_graph_behind) = (false, true);
+        }
+        let is_due = |index: &&mut Index| {
+            let cost = index.resident_bytes() as usize;
+            let work_min = if is_occasion {
+                UNSAVED_WORK_MIN.max(cost)
+            } else {
+                UNSAVED_WORK_MAX.max(WORK_PER_SAVE * cost)
+            };
+            let is_whole = index.demand != Demand::Suspended && index.is_built(table, now);
+            is_whole && work_min <= index.unsaved_work && index.all_vectors().all(Vectors::may_be_saved)
+        };
+        let index =
+            self.indexes.values_mut().filter(|index| UNSAVED_WORK_MIN <= index.unsaved_work).find(is_due)?;
+        index.unsaved_work = 0;
+        Some(IndexImage::of(index))
+    }
+
+    /// The saved indexes are gone, and later ones must lack what is deleted by now. With `only`, that concerns one index.
+    pub(crate) fn forget_saved(&mut self, only: Option<IndexId>) {
+        for index in self.indexes.values_mut().chain(self.spare.values_mut()) {
+            if only.is_none_or(|id| id == index.schema.id) {
+                let work = 100 * index.resident_bytes() as usize;
+                (index.unsaved_work, index.must_erase) =
+                    (index.unsaved_work.max(work), only.is_none() || index.must_erase);
+            }
+        }
+        (self.is_building, self.is_graph_behind) = (true, true);
+    }
+
+    pub(crate) fn adopt(&mut self, SavedIndex { index: saved, .. }: SavedIndex) {
+        match self.indexes.values_mut().find(|index| index.schema.id == saved.schema.id) {
+            Some(index) if index.next_bucket == 0 => index.adopt(*saved),
+            Some(_) => self.garbage.push(saved),
+            None => _ = self.spare.insert(saved.schema.id, *saved),
+        }
+        self.count_resident();
+        (self.is_building, self.is_graph_behind) = (true, true);
+    }
+
+    pub(crate) fn set_hold(&mut self, hold: IndexHold) {
+        self.hold = hold;
+        if hold == IndexHold::None {
+            std::mem::take(&mut self.spare).into_values().for_each(|index| self.discard(index));
+        }
+    }
+}

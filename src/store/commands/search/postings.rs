@@ -1,0 +1,130 @@
+//! [`Postings`]: a set of slots. [`Impacts`] also knows how often each document has a term.
+
+use crate::table::prefetch::word;
+use roaring::RoaringBitmap;
+use smallvec::SmallVec;
+use std::borrow::Cow;
+
+pub(super) type Slots = RoaringBitmap;
+
+/// Most terms are rare, and a bitmap takes about 60 bytes for each 65,536 slots.
+const FEW_MAX: usize = 256;
+const DENSE_MIN: u64 = 4096;
+
+#[derive(Clone)]
+pub(crate) enum Postings {
+    /// Sorted.
+    Few(SmallVec<[u32; 4]>),
+    Many(Box<Slots>),
+}
+
+impl Default for Postings {
+    fn default() -> Postings {
+        Postings::Few(SmallVec::new())
+    }
+}
+
+/// Faster than `insert` for rising slots. In a dense set, `try_push` would search a bitmap for its end.
+#[inline]
+pub(super) fn add(slots: &mut Slots, slot: u32) {
+    if DENSE_MIN <= slots.len() || slots.try_push(slot).is_err() {
+        slots.insert(slot);
+    }
+}
+
+impl Postings {
+    pub fn len(&self) -> usize {
+        match self {
+            Postings::Few(slots) => slots.len(),
+            Postings::Many(slots) => slots.len() as usize,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        matches!(self, Postings::Few(slots) if slots.is_empty())
+    }
+
+    pub fn contains(&self, slot: u32) -> bool {
+        match self {
+            Postings::Few(slots) => slots.binary_search(&slot).is_ok(),
+            Postings::Many(slots) => slots.contains(slot),
+        }
+    }
+
+    pub fn slots(&self) -> Cow<'_, Slots> {
+        match self {
+            Postings::Few(slots) => {
+                Cow::Owned(Slots::from_sorted_iter(slots.iter().copied()).expect("they are sorted"))
+            }
+            Postings::Many(slots) => Cow::Borrowed(slots),
+        }
+    }
+
+    /// Starts loading the place of a further slot.
+    #[inline]
+    pub fn prefetch(&self) {
+        match self {
+            Postings::Few(slots) => slots.last().into_iter().for_each(word),
+            Postings::Many(slots) => word(&**slots),
+        }
+    }
+
+    /// Adds the slot or removes it. Either may have been done already.
+    #[inline]
+    pub fn set(&mut self, slot: u32, is_member: bool) {
+        match self {
+            Postings::Few(slots) => {
+                let is_last = slots.last().is_none_or(|last| *last < slot);
+                match (if is_last { Err(slots.len()) } else { slots.binary_search(&slot) }, is_member) {
+                    (Err(at), true) => slots.insert(at, slot),
+                    (Ok(at), false) => _ = slots.remove(at),
+                    _ => {}
+                }
+                if FEW_MAX < slots.len() {
+                    *self = Postings::Many(Box::new(self.slots().into_owned()));
+                }
+            }
+            Postings::Many(slots) if is_member => add(slots, slot),
+            Postings::Many(slots) => {
+                slots.remove(slot);
+                if slots.len() < FEW_MAX as u64 / 4 {
+                    *self = Postings::Few(slots.iter().collect());
+                }
+            }
+        }
+    }
+}
+
+/// The documents in which a term counts for the score.
+#[derive(Clone, Default)]
+pub(crate) struct Impacts {
+    pub all: Postings,
+    /// Those with each weighted frequency above 1, in rising order.
+    pub frequent: Vec<(u64, Postings)>,
+}
+
+impl Impacts {
+    #[inline]
+    pub fn set(&mut self, slot: u32, frequency: u64, is_member: bool) {
+        self.all.set(slot, is_member);
+        if 1 < frequency {
+            let at = self
+                .frequent
+                .binary_search_by_key(&frequency, |(frequency, _)| *frequency)
+                .unwrap_or_else(|at| {
+                    self.frequent.reserve_exact(1);
+                    self.frequent.insert(at, (frequency, Postings::default()));
+                    at
+                });
+            self.frequent[at].1.set(slot, is_member);
+            if self.frequent[at].1.is_empty() {
+                self.frequent.remove(at);
+            }
+        }
+    }
+
+    pub fn frequency(&self, slot: u32) -> Option<u64> {
+        let frequent = || self.frequent.iter().find(|(_, postings)| postings.contains(slot));
+        self.all.contains(slot).then(|| frequent().map_or(1, |(frequency, _)| *frequency))
+    }
+}

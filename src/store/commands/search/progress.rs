@@ -1,0 +1,271 @@
+//! [`Progress`]: the hits that a search has so far, while its index changes.
+//!
+//! Each step first reads the index's journal, and tests the changed slots again. So the result of an exact search is that of one made in
+//! one piece at the moment at which it ends.
+
+use super::Budget;
+use super::evaluate::Evaluator;
+use super::postings::{Slots, add};
+use super::rank::{Hit, Rank};
+use super::records::FETCHED_BYTES_MAX;
+use super::request::{Order, Request};
+use super::sources::{Filled, Outline, Plan, Source};
+use crate::values::Readiness;
+use std::collections::BTreeSet;
+
+/// The hits that are kept beyond those wanted, so that deleting a few of the best does not restart the search.
+const SPARE_HITS: usize = 64;
+/// The cold documents that are fetched at a time.
+const DEFERRED_MAX: usize = 256;
+
+pub(super) struct Progress {
+    /// The version of the index at the start, and at the last step.
+    first_version: u64,
+    version: u64,
+    source: Source,
+    pub outline: Outline,
+    /// The slots that have changed since the start. What the source says of them does not count.
+    changed: Slots,
+    /// The slots that are to be tested, and those whose test waits for a cold record.
+    queue: Vec<u32>,
+    deferred: Vec<u32>,
+    /// The matches so far. With `is_counted` it had all from the start.
+    matched: Slots,
+    is_counted: bool,
+    /// Invariant: has every tested match that comes before `cutoff`.
+    pub hits: BTreeSet<Hit>,
+    cutoff: Option<Hit>,
+    pub tested: usize,
+}
+
+impl Progress {
+    pub fn begin(
+        evaluator: Evaluator<'_>,
+        request: &Request,
+        is_exact: bool,
+        budget: &mut Budget,
+    ) -> Progress {
+        Progress::of(evaluator, Plan::of(evaluator, request, !is_exact, budget))
+    }
+
+    fn of(evaluator: Evaluator<'_>, Plan { source, matches, outline }: Plan) -> Progress {
+        let (version, is_counted, matched) =
+            (evaluator.index.version, matches.is_some(), matches.unwrap_or_default());
+        let (changed, queue, deferred, hits, cutoff, tested) = Default::default();
+        Progress {
+            first_version: version,
+            version,
+            source,
+            outline,
+            changed,
+            queue,
+            deferred,
+            matched,
+            is_counted,
+            hits,
+            cutoff,
+            tested,
+        }
+    }
+
+    /// The codes that were compared.
+    pub fn compared(&self) -> usize {
+        self.outline.walked + self.source.compared()
+    }
+
+    /// The number of matches, and the wanted ones by their rank.
+    pub fn into_hits(self, request: &Request) -> (usize, Vec<Hit>) {
+        let hits = Vec::from_iter(self.hits.into_iter().take(request.wanted()));
+        // How many others a search for neighbours has tested depends on its slots.
+        (request.query.knn.map_or(self.matched.len() as usize, |_| hits.len()), hits)
+    }
+
+    /// Does the rest of a search, and waits for the disk if it must.
+    pub fn finish(
+        progress: Option<Progress>,
+        evaluator: Evaluator<'_>,
+        request: &Request,
+        is_exact: bool,
+    ) -> Progress {
+        let budget = &mut Budget::unlimited();
+        // Every write changes all scores a little, because they depend on the frequencies of words.
+        let has_old_scores = |progress: &Progress| {
+            request.order == Order::Score
+                && request.query.knn.is_none()
+                && progress.first_version != evaluator.index.version
+        };
+        let progress =
+            progress.filter(|progress| !(is_exact && progress.is_counted && has_old_scores(progress)));
+        let mut progress = progress.unwrap_or_else(|| Progress::begin(evaluator, request, is_exact, budget));
+        progress.advance(evaluator, request, budget);
+        if has_old_scores(&progress) {
+            let slots = if is_exact {
+                progress.matched.clone()
+            } else {
+                progress.hits.iter().map(|hit| hit.slot).collect()
+            };
+            let mut again = Progress::of(evaluator, Plan::scan(slots, progress.outline.method));
+            again.advance(evaluator, request, budget);
+            progress.hits = again.hits;
+        }
+        progress
+    }
+
+    /// Returns true once it has the wanted hits. It does some work whatever else has spent the budget, unless it waits for the disk.
+    pub fn advance(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) -> bool {
+        let (records, wanted) = (evaluator.records, request.wanted());
+        records.defers.set(budget.may_pause);
+        self.catch_up(evaluator, request, budget);
+        let (mut is_enough, mut has_restarted) = (false, false);
+        loop {
+            while let Some(slot) = self.queue.pop() {
+                self.test(evaluator, request, slot, budget);
+                if budget.is_spent() && !self.queue.is_empty() {
+                    return false;
+                }
+            }
+            let is_full =
+                DEFERRED_MAX <= self.deferred.len() || FETCHED_BYTES_MAX < records.reads.borrow().bytes();
+            if !self.deferred.is_empty()
+                && (is_enough || is_full || self.source.awaits_ranks() || !budget.may_pause)
+            {
+                if !self.test_deferred(evaluator, request, budget) {
+                    return false;
+                }
+                is_enough = false;
+            }
+            if is_enough && (self.cutoff.is_none() || wanted <= self.hits.len()) {
+                return true;
+            }
+            let last = self.hits.len().checked_sub(wanted).and_then(|spare| self.hits.iter().nth_back(spare));
+            match if is_enough {
+                Filled::TooFew
+            } else {
+                self.source.fill(evaluator, last, &mut self.queue, budget)
+            } {
+                Filled::TooFew => {
+                    assert!(
+                        budget.may_pause || !has_restarted,
+                        "an exact search of an unchanging index ends"
+                    );
+                    (*self, is_enough, has_restarted) =
+                        (Progress::begin(evaluator, request, true, budget), false, true);
+                }
+                filled => is_enough = filled == Filled::Enough,
+            }
+            self.queue.retain(|slot| !self.changed.contains(*slot));
+            self.queue.reverse();
+            if budget.is_spent() && !is_enough {
+                return false;
+            }
+        }
+    }
+
+    /// Returns true once none is left.
+    fn test_deferred(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) -> bool {
+        let records = evaluator.records;
+        if budget.may_pause && records.readiness() != Readiness::Ready {
+            return false;
+        }
+        records.defers.set(false);
+        while let Some(slot) = self.deferred.pop() {
+            self.test(evaluator, request, slot, budget);
+            if budget.is_spent() && !self.deferred.is_empty() {
+                return false;
+            }
+        }
+        records.defers.set(budget.may_pause);
+        records.release();
+        true
+    }
+
+    fn catch_up(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) {
+        evaluator.records.follow(evaluator.index);
+        if self.version == evaluator.index.version {
+            return;
+        }
+        let Some(changed) = evaluator.index.changes_since(self.version) else {
+            *self = Progress::begin(evaluator, request, true, budget);
+            return;
+        };
+        let changed = Slots::from_iter(changed);
+        self.version = evaluator.index.version;
+        if !self.matched.is_disjoint(&changed) {
+            budget.spend(20 * self.hits.len());
+            self.hits.retain(|hit| !changed.contains(hit.slot));
+            self.matched -= &changed;
+        }
+        [&mut self.queue, &mut self.deferred]
+            .into_iter()
+            .for_each(|slots| slots.retain(|slot| !changed.contains(*slot)));
+        self.changed |= &changed;
+        // They do not count against the budget, or writes could keep the search from ever ending.
+        let spent = budget.spent;
+        changed.into_iter().for_each(|slot| self.test(evaluator, request, slot, budget));
+        budget.extend(budget.spent - spent);
+    }
+
+    /// `None` if the slot does not match, and `Some(None)` if it cannot be among the hits.
+    #[inline]
+    fn rank(
+        &self,
+        evaluator: Evaluator<'_>,
+        request: &Request,
+        slot: u32,
+        budget: &mut Budget,
+    ) -> Option<Option<Rank>> {
+        let (Evaluator { index, query, .. }, order) = (evaluator, request.order);
+        if let Some(knn) = query.knn {
+            let distance =
+                evaluator.matches(slot, budget).then(|| evaluator.distance(knn.probe, slot, budget))??;
+            return Some(Some(Rank::number(distance, false)));
+        }
+        if query.after.as_deref().is_some_and(|after| index.document(slot).is_none_or(|it| *it.key <= *after))
+        {
+            return None;
+        }
+        if order == Order::Score {
+            return evaluator.score(slot, budget).map(|score| Some(Rank::number(score, true)));
+        }
+        budget.spend(50);
+        (self.is_counted && !self.changed.contains(slot) || evaluator.matches(slot, budget)).then_some(())?;
+        let is_beyond = |cutoff: &Hit| {
+            let Order::Distance { probe, is_descending: false } = order else { return false };
+            evaluator.bounds(probe, slot).is_some_and(|[low, _]| cutoff.rank < Rank::number(low, false))
+        };
+        let is_unwanted = request.wanted() == 0 || self.cutoff.as_ref().is_some_and(is_beyond);
+        Some((!is_unwanted).then(|| Rank::of(evaluator, order, slot, 0.0, budget)))
+    }
+
+    #[inline]
+    fn test(&mut self, evaluator: Evaluator<'_>, request: &Request, slot: u32, budget: &mut Budget) {
+        let rank = self.rank(evaluator, request, slot, budget);
+        if evaluator.records.has_missed.take() {
+            return self.deferred.push(slot);
+        }
+        self.tested += 1;
+        let (Some(rank), Evaluator { index, query, .. }) = (rank, evaluator) else { return };
+        add(&mut self.matched, slot);
+        let is_wanted = |rank: &Rank| {
+            0 < request.wanted() && self.cutoff.as_ref().is_none_or(|cutoff| *rank <= cutoff.rank)
+        };
+        if let Some(rank) = rank.filter(is_wanted) {
+            let key = index.document(slot).expect("the slot has matched").key.clone();
+            let is_reversed = matches!(request.order, Order::Field { is_descending: true, .. })
+                && query.knn.is_none()
+                && !query.is_legacy();
+            self.keep(Hit { rank, key: Rank::text(key, is_reversed), slot }, request.wanted(), budget);
+        }
+    }
+
+    fn keep(&mut self, hit: Hit, wanted: usize, budget: &mut Budget) {
+        budget.spend(50);
+        if self.cutoff.as_ref().is_none_or(|cutoff| hit < *cutoff) {
+            budget.spend(300);
+            self.hits.insert(hit);
+            if wanted + SPARE_HITS < self.hits.len() {
+                self.cutoff = self.hits.pop_last();
+            }
+        }
+    }
+}

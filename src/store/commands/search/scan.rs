@@ -1,0 +1,135 @@
+//! The passes over a group's keys that indexes need after they were created or restored. All indexes share each pass.
+
+use super::Budget;
+use super::account::Account;
+use super::coverage::Coverage;
+use super::index::{Demand, Index};
+use super::source::cold_parts;
+use crate::table::Table;
+use crate::table::hidden::is_hidden;
+use crate::table::read_ahead::ReadAhead;
+use crate::table::record::Record;
+use crate::values::Readiness;
+use quorate_core::base::{SortedMap, Stamp};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pass {
+    /// Gives each document a charge, or a bound on it.
+    Charges,
+    /// Replaces the bounds.
+    ExactCharges,
+    Documents,
+}
+
+pub(super) struct Scan<'a> {
+    pub indexes: &'a mut SortedMap<Box<[u8]>, Index>,
+    pub coverage: &'a Coverage,
+    /// By `Pass`.
+    pub reads: &'a mut [ReadAhead; 3],
+    pub table: &'a mut Table,
+    pub now: Stamp,
+}
+
+impl Pass {
+    /// The bucket at which an index goes on, unless it is through.
+    pub fn position(self, index: &Index, table: &Table) -> Option<usize> {
+        let next = match self {
+            Pass::Charges => index.account.as_ref()?.next_bucket,
+            Pass::ExactCharges => {
+                index.account.as_ref().filter(|account| account.has_bounds())?.next_exact_bucket
+            }
+            Pass::Documents => Some(index.next_bucket).filter(|_| index.demand != Demand::Suspended)?,
+        };
+        Some(next).filter(|next| *next < table.bucket_count())
+    }
+
+    fn cursor(self, index: &mut Index) -> &mut usize {
+        match (self, &mut index.account) {
+            (Pass::Charges, Some(account)) => &mut account.next_bucket,
+            (Pass::ExactCharges, Some(account)) => &mut account.next_exact_bucket,
+            _ => &mut index.next_bucket,
+        }
+    }
+
+    fn reads_value(self, index: &Index, record: &Record) -> bool {
+        let has_bound =
+            || index.account.as_ref().and_then(|account| account.bound_for(record.key())).is_some();
+        match self {
+            Pass::Charges => !index.schema.is_compact,
+            Pass::ExactCharges => has_bound() && index.saved_cost(record).is_none(),
+            Pass::Documents => index.slot_of_equal(record).is_none(),
+        }
+    }
+}
+
+impl Scan<'_> {
+    /// Continues a pass for the index of this name, or for all. `Ready` means that it is complete, or that the budget is spent.
+    pub fn run(&mut self, pass: Pass, name: Option<&[u8]>, budget: &mut Budget) -> Readiness {
+        while !budget.is_spent() {
+            let positions = || self.indexes.values().filter_map(|index| pass.position(index, self.table));
+            let start =
+                name.map_or_else(|| positions().min(), |name| pass.position(&self.indexes[name], self.table));
+            let Some(start) = start else {
+                self.reads[pass as usize] = ReadAhead::default();
+                break;
+            };
+            // From there on, further indexes take part.
+            let mut end = positions().filter(|next| start < *next).min().unwrap_or(self.table.bucket_count());
+            budget.spend(20 * self.indexes.len());
+            if budget.may_pause && self.table.storage.has_cold() {
+                end = end.min(self.fetch(pass, start..end));
+                if end == start {
+                    return self.reads[pass as usize]
+                        .failure
+                        .clone()
+                        .map_or(Readiness::Waiting, Readiness::Failed);
+                }
+            }
+            let mut reached = start;
+            self.indexes.values_mut().for_each(|index| index.has_restarted = false);
+            while reached < end && (reached == start || !budget.is_spent()) {
+                self.visit(pass, start, reached, budget);
+                reached += 1;
+            }
+            let members =
+                self.indexes.values_mut().filter(|index| pass.position(index, self.table) == Some(start));
+            members.filter(|index| !index.has_restarted).for_each(|index| *pass.cursor(index) = reached);
+        }
+        Readiness::Ready
+    }
+
+    /// Returns the end of the buckets whose values have arrived.
+    fn fetch(&mut self, pass: Pass, buckets: std::ops::Range<usize>) -> usize {
+        let (table, start, indexes, coverage) = (&*self.table, buckets.start, &*self.indexes, self.coverage);
+        let needed = move |record| {
+            let indexes = coverage.of(Record::key(record)).map(|name| &indexes[&name[..]]);
+            let readers = indexes.filter(move |index| pass.position(index, table) == Some(start));
+            readers.flat_map(move |index| {
+                Some(cold_parts(table, record, &index.schema))
+                    .filter(|parts| !parts.is_empty() && pass.reads_value(index, record))
+            })
+        };
+        let records = |bucket| table.bucket(bucket).iter().flat_map(needed).flatten();
+        self.reads[pass as usize].ready_until(buckets, &table.storage, records)
+    }
+
+    fn visit(&mut self, pass: Pass, start: usize, bucket: usize, budget: &mut Budget) {
+        if pass == Pass::Documents {
+            self.table.hash_values(bucket, |record| self.coverage.of(record.key()).next().is_some());
+        }
+        let (table, bucket) = (&*self.table, self.table.bucket(bucket));
+        budget.spend(5 + 100 * bucket.len());
+        for record in bucket.iter().filter(|record| !is_hidden(record.key())) {
+            for name in self.coverage.of(record.key()) {
+                let index = self.indexes.get_mut(&name[..]).expect("the coverage follows the indexes");
+                match pass {
+                    _ if pass.position(index, table) != Some(start)
+                        || index.has_restarted
+                        || !index.schema.takes(record) => {}
+                    Pass::Documents => index.visit(table, self.now, record, budget),
+                    _ => Account::visit(index, table, record, pass == Pass::ExactCharges, budget),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Sources that walk an ordered set until they have passed enough matches.
+
+use super::{FILL_LEN, take};
+use crate::commands::search::Budget;
+use crate::commands::search::dictionary::Term;
+use crate::commands::search::document::Key;
+use crate::commands::search::evaluate::Evaluator;
+use crate::commands::search::index::Index;
+use crate::commands::search::postings::Slots;
+use crate::commands::search::rank::{Hit, Rank};
+use crate::commands::search::request::{Order, Request};
+use crate::commands::search::schema::FieldKind;
+use quorate_core::base::SortedSet;
+use roaring::bitmap::IntoIter;
+use std::ops::Bound::{Excluded, Unbounded};
+
+/// The entries that are passed at a time, and the nanoseconds that each takes.
+const WALKED_MAX: usize = 1024;
+const ENTRY_WORK: usize = 15;
+/// Ranking a match takes as long as passing this many entries.
+const ENTRIES_PER_MATCH: usize = 8;
+
+/// Yields those of some matches that it is shown, and all others once that has taken too long.
+struct Walk {
+    matches: Slots,
+    yielded: Slots,
+    entries_left: usize,
+    rest: Option<IntoIter>,
+}
+
+impl Walk {
+    /// It does not begin if matches at random places would be too far apart.
+    fn new(matches: Slots, wanted: usize, entries: usize) -> Walk {
+        let entries_left = ENTRIES_PER_MATCH * matches.len() as usize;
+        let is_slow = entries_left < 2 * wanted.saturating_mul(entries) / (matches.len() as usize).max(1);
+        Walk {
+            matches,
+            yielded: Slots::new(),
+            entries_left: if is_slow { 0 } else { entries_left },
+            rest: None,
+        }
+    }
+
+    /// Returns the last entry that it has passed. With `None`, the walk is over.
+    fn pass<T>(
+        &mut self,
+        entries: impl Iterator<Item = (T, u32)>,
+        out: &mut Vec<u32>,
+        budget: &mut Budget,
+    ) -> Option<T> {
+        let mut last = None;
+        for (entry, slot) in entries.take(WALKED_MAX.min(self.entries_left)) {
+            (last, self.entries_left) = (Some(entry), self.entries_left - 1);
+            budget.spend(ENTRY_WORK);
+            if self.matches.contains(slot) && self.yielded.insert(slot) {
+                out.push(slot);
+                if FILL_LEN / 2 <= out.len() {
+                    break;
+                }
+            }
+        }
+        last
+    }
+
+    fn take_rest(&mut self, out: &mut Vec<u32>) -> bool {
+        take(self.rest.get_or_insert_with(|| (&self.matches - &self.yielded).into_iter()), out)
+    }
+}
+
+/// Yields matches by their keys, and in `Order::Length` by their lengths before that.
+pub(in crate::commands::search) struct ByKey {
+    wanted: usize,
+    /// Those of the greater lengths.
+    later: Slots,
+    length: Option<u32>,
+    /// Through the matches of that length, and the last key that it has passed.
+    walk: Option<(Walk, Option<Key>)>,
+}
+
+impl ByKey {
+    pub fn new(index: &Index, request: &Request, matches: &Slots) -> ByKey {
+        let wanted = request.wanted();
+        if request.order == Order::Length {
+            return ByKey { wanted, later: matches.clone(), length: None, walk: None };
+        }
+        let walk = Some((Walk::new(matches.clone(), wanted, index.slots.len()), None));
+        ByKey { wanted, later: Slots::new(), length: Some(0), walk }
+    }
+
+    pub fn fill(
+        &mut self,
+        index: &Index,
+        last: Option<&Hit>,
+        out: &mut Vec<u32>,
+        budget: &mut Budget,
+    ) -> bool {
+        let rank = Rank::Number(self.length.map_or(-1, i64::from));
+        if let Some((walk, passed)) = &mut self.walk {
+            let is_passed =
+                |hit: &Hit, key: &Key| (&hit.rank, &hit.key) <= (&rank, &Rank::Ascending(key.clone()));
+            if last.zip(passed.as_ref()).is_some_and(|(hit, key)| is_passed(hit, key)) {
+                return false;
+            }
+            let keys =
+                index.slots.range::<[u8], _>((passed.as_deref().map_or(Unbounded, Excluded), Unbounded));
+            let next = walk
+                .rest
+                .is_none()
+                .then(|| walk.pass(keys.map(|(key, slot)| (key, *slot)), out, budget))
+                .flatten();
+            if next.is_some() {
+                *passed = next.cloned();
+            } else if !walk.take_rest(out) {
+                self.walk = None;
+            }
+            return true;
+        }
+        let mut classes = index.columns.by_length.range((self.length.map_or(Unbounded, Excluded), Unbounded));
+        let is_needed = !self.later.is_empty() && last.is_none_or(|hit| rank < hit.rank);
+        let Some((length, class)) = classes.next().filter(|_| is_needed) else { return false };
+        budget.spend(500 + class.len().min(65_536) as usize);
+        self.length = Some(*length);
+        self.walk = Some((Walk::new(class & &self.later, self.wanted, index.slots.len()), None));
+        true
+    }
+}
+
+enum Position {
+    Number(Option<(i64, u32)>),
+    Text(Option<(Term, u32)>),
+}
+
+/// Yields matches by a numeric or a `SORTABLE` field.
+pub(in crate::commands::search) struct ByField {
+    field: usize,
+    is_descending: bool,
+    /// The matches that the ordered set has in the wrong place.
+    irregular: IntoIter,
+    walk: Walk,
+    /// The last entry that was passed.
+    position: Position,
+}
+
+fn after<'s, T: Ord + Clone>(
+    set: &'s SortedSet<(T, u32)>,
+    position: &Option<(T, u32)>,
+    is_descending: bool,
+) -> impl Iterator<Item = (&'s (T, u32), u32)> + use<'s, T> {
+    let bound = position.clone().map_or(Unbounded, Excluded);
+    let mut range = set.range(if is_descending { (Unbounded, bound) } else { (bound, Unbounded) });
+    std::iter::from_fn(move || if is_descending { range.next_back() } else { range.next() })
+        .map(|entry| (entry, entry.1))
+}
+
+impl ByField {
+    pub fn new(
+        Evaluator { index, query, .. }: Evaluator<'_>,
+        request: &Request,
+        matches: &Slots,
+    ) -> Option<ByField> {
+        let Order::Field { field, is_descending, .. } = request.order else { return None };
+        let position = match &index.schema.fields[field] {
+            field if matches!(field.kind, FieldKind::Numeric) => Position::Number(None),
+            // The rules of level 3 fold the case in another way.
+            field if field.has("SORTABLE") && !matches!(field.kind, FieldKind::Geo) && !query.is_legacy() => {
+                Position::Text(None)
+            }
+            _ => return None,
+        };
+        let irregular = matches & &index.columns.all[field].irregular;
+        let walk = Walk::new(matches - &irregular, request.wanted(), index.slots.len());
+        (0 < walk.entries_left).then(|| ByField {
+            field,
+            is_descending,
+            irregular: irregular.into_iter(),
+            walk,
+            position,
+        })
+    }
+
+    pub fn fill(
+        &mut self,
+        index: &Index,
+        last: Option<&Hit>,
+        out: &mut Vec<u32>,
+        budget: &mut Budget,
+    ) -> bool {
+        if take(&mut self.irregular, out) {
+            return true;
+        }
+        let (column, is_descending) = (&index.columns.all[self.field], self.is_descending);
+        let passed = match &self.position {
+            Position::Number(at) => at.map(|(key, _)| Rank::Number(if is_descending { !key } else { key })),
+            Position::Text(at) => at.as_ref().map(|(key, _)| Rank::text(key.clone(), is_descending)),
+        };
+        if last.zip(passed).is_some_and(|(hit, passed)| hit.rank < passed) {
+            return false;
+        }
+        let has_walked = match &mut self.position {
+            _ if self.walk.rest.is_some() => None,
+            Position::Number(at) => self
+                .walk
+                .pass(after(&column.numbers, at, is_descending), out, budget)
+                .map(|it| *at = Some(*it)),
+            Position::Text(at) => self
+                .walk
+                .pass(after(&column.texts, at, is_descending), out, budget)
+                .map(|it| *at = Some(it.clone())),
+        };
+        // After the last entry, only matches without a value are left.
+        let is_complete = 0 < self.walk.entries_left && last.is_some_and(|hit| hit.rank < Rank::Missing);
+        has_walked.is_some() || !is_complete && self.walk.take_rest(out)
+    }
+}

@@ -1,0 +1,118 @@
+//! The steps that a host gives to a keyspace's searches and indexes.
+
+use super::Keyspace;
+use crate::commands::search::Budget;
+use crate::commands::search::background::{GraphWork, IndexHold};
+use crate::commands::search::prepare::{BYTES_PER_NANOSECOND, BatchKind, Prepared, prepare};
+use crate::commands::search::saved::{IndexId, IndexImage, SavedIndex};
+use crate::commands::state::{LocalCaches, State};
+use crate::values::Readiness;
+
+impl Keyspace {
+    /// Does a bounded step of bringing the indexes up to date. Returns false if there was nothing to do.
+    #[inline]
+    pub fn index_step(&mut self) -> bool {
+        let State { local: LocalCaches { search, .. }, table, now, .. } = &mut self.state;
+        if !search.is_building && search.is_current(table) {
+            return false;
+        }
+        search.wait = None;
+        search.step(table, *now)
+    }
+
+    /// Adds one vector to an HNSW graph, which takes less than a millisecond. Returns false if there was nothing to do.
+    #[inline]
+    pub fn graph_step(&mut self) -> bool {
+        self.graph_work().inspect(|work| _ = work.step()).is_some()
+    }
+
+    /// Takes the contents of dropped indexes. They can take long to free, so free them on another thread.
+    #[inline]
+    pub fn take_garbage(&mut self) -> Vec<Box<dyn Send>> {
+        std::mem::take(&mut self.state.local.search.garbage)
+    }
+
+    /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
+    #[inline]
+    pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
+        let State { local: LocalCaches { search, .. }, table, .. } = &mut self.state;
+        let may_plan =
+            kind != BatchKind::Read && (table.may_have_many_documents() || search.planned.is_some());
+        if search.indexes.is_empty() && !may_plan {
+            return Prepared { is_ready: true, spent_bytes: 0 };
+        }
+        search.wait = None;
+        let mut budget = Budget::step();
+        let is_ready = prepare(&mut self.state, batch, kind, &mut budget);
+        if !is_ready {
+            self.state.table.drop_loaded();
+        }
+        Prepared { is_ready, spent_bytes: BYTES_PER_NANOSECOND * budget.spent }
+    }
+}
+
+#[doc(hidden)]
+impl Keyspace {
+    #[inline]
+    pub fn has_indexes(&self) -> bool {
+        !self.state.local.search.indexes.is_empty()
+    }
+
+    /// What the last `prepare` or `index_step` has stopped for, if it has not done its share of work.
+    #[inline]
+    pub fn take_index_wait(&mut self) -> Option<Readiness> {
+        self.state.local.search.wait.take()
+    }
+
+    /// The read batch of the last `prepare` is not going to be executed.
+    pub fn abandon_read(&mut self) {
+        self.state.local.search.abandon_read();
+    }
+
+    /// Tells `prepare` the memory limit of the next entry, and whether that evicts keys or finds a node full.
+    pub fn expect_limit(&mut self, bytes: u64, is_strict: bool) {
+        self.state.local.search.is_tight =
+            is_strict || 0 < bytes && bytes / 4 * 3 < self.state.table.used_memory();
+    }
+
+    /// The changes to a graph that are in progress, or else the next.
+    #[inline]
+    pub fn graph_work(&mut self) -> Option<GraphWork> {
+        let search = &mut self.state.local.search;
+        search.is_graph_behind.then(|| search.graph_work(&self.state.table)).flatten()
+    }
+
+    /// Whether `graph_work` may find some, now or when an index is built.
+    pub fn has_graph_work(&self) -> bool {
+        self.state.local.search.is_graph_behind
+    }
+
+    /// The next index that is worth saving. `is_occasion` says that the group is idle, or has begun a checkpoint.
+    pub fn index_image(&mut self, is_occasion: bool) -> Option<IndexImage> {
+        self.state.local.search.image(&mut self.state.table, self.state.now, is_occasion)
+    }
+
+    /// It changes when `index_ids` may have.
+    #[inline]
+    pub fn index_generation(&self) -> u64 {
+        self.state.local.search.generation
+    }
+
+    pub fn index_ids(&self) -> Vec<IndexId> {
+        self.state.local.search.indexes.values().map(|index| index.schema.id).collect()
+    }
+
+    /// One index could not be saved. With `None` all files are erased, and later ones must lack what is deleted by now.
+    pub fn forget_saved_indexes(&mut self, only: Option<IndexId>) {
+        self.state.local.search.forget_saved(only);
+    }
+
+    pub fn hold_indexes(&mut self, hold: IndexHold) {
+        self.state.local.search.set_hold(hold);
+    }
+
+    /// Call it while the indexes are held.
+    pub fn adopt_index(&mut self, saved: SavedIndex) {
+        self.state.local.search.adopt(saved);
+    }
+}
