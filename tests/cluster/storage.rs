@@ -109,7 +109,7 @@ fn cold_values_survive_kills_a_transfer_a_resize_and_a_restore() {
 fn classes_of_the_previous_level_move_to_disk_although_all_nodes_are_killed() {
     let flags = ["--tls", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let cluster = Cluster::init_flags("storage-level", 4, &flags).with("cluster", "initial_level", 4);
-    let mut cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64).patient();
+    let mut cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
     // The level waits for node 4.
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.await_all();
@@ -148,6 +148,7 @@ fn a_replica_fetches_values_from_members_that_joined_while_it_was_down() {
     for _ in 0..100 {
         cluster.served(4, "INCR entries");
     }
+    // The manual's step for a node whose peers have all been replaced.
     std::fs::copy(cluster.data_dir(4).join("members"), cluster.data_dir(3).join("members"))
         .expect("it is ours");
     cluster.start_node(3);

@@ -3,25 +3,32 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The counters before a page's rows.
+const ARC_BYTES: usize = 16;
+
 /// See the module.
 #[derive(Clone)]
 pub struct Pages<T> {
     width: usize,
-    /// A page has `1 << bits` rows. The first grows to that by doubling.
-    bits: u32,
+    /// The rows of a page. The first grows to that by doubling.
+    rows: u32,
+    /// 2^64 / `rows`, rounded up, which turns a division into a multiplication.
+    reciprocal: u64,
     pages: Vec<Arc<[T]>>,
 }
 
 impl<T: Clone + Default> Pages<T> {
-    /// Each row has `width` values, and a page about `page_bytes`.
+    /// Each row has `width` values, and a page nearly fills `page_bytes`, which should be a power of two.
     pub fn new(width: usize, page_bytes: usize) -> Pages<T> {
-        Pages { width, bits: (page_bytes / (width * size_of::<T>())).max(1).ilog2(), pages: Vec::new() }
+        let rows = ((page_bytes - ARC_BYTES) / (width * size_of::<T>())).max(2) as u32;
+        Pages { width, rows, reciprocal: u64::MAX / u64::from(rows) + 1, pages: Vec::new() }
     }
 
     #[inline]
     fn locate(&self, row: u32) -> (usize, Range<usize>) {
-        let start = (row as usize & ((1 << self.bits) - 1)) * self.width;
-        (row as usize >> self.bits, start..start + self.width)
+        let page = ((u128::from(self.reciprocal) * u128::from(row)) >> 64) as u32;
+        let start = (row - page * self.rows) as usize * self.width;
+        (page as usize, start..start + self.width)
     }
 
     /// A row that was never written is `None`, or has default values.
@@ -44,7 +51,7 @@ impl<T: Clone + Default> Pages<T> {
     #[cold]
     fn grow(&mut self, page: usize, row: u32) {
         self.pages.resize_with(self.pages.len().max(page + 1), || Arc::new([]));
-        let rows = (row as usize + 1).next_power_of_two().min(1 << self.bits);
+        let rows = (row as usize + 1).next_power_of_two().min(self.rows as usize);
         let old = &self.pages[page];
         let added = std::iter::repeat_n(T::default(), rows * self.width - old.len());
         self.pages[page] = old.iter().cloned().chain(added).collect();
@@ -52,8 +59,8 @@ impl<T: Clone + Default> Pages<T> {
 
     /// Frees the page of a row if `is_unused` accepts all of its rows.
     pub fn release(&mut self, row: u32, is_unused: impl FnOnce(Range<u32>) -> bool) {
-        let first = row >> self.bits << self.bits;
-        if let Some(page) = self.pages.get_mut(row as usize >> self.bits)
+        let first = row - row % self.rows;
+        if let Some(page) = self.pages.get_mut((row / self.rows) as usize)
             && is_unused(first..first + (page.len() / self.width) as u32)
         {
             *page = Arc::new([]);

@@ -164,7 +164,14 @@ fn reads_and_short_searches_overtake_a_long_search_but_not_their_slot() {
             store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
         }
         let mut bench: Bench = connect(store, NEVER, 64);
-        let lines = ["FT.SEARCH i * SORTBY n DESC", "GET a", "FT.SEARCH i @t:{x}", "GET b", "GET c", "GET d"];
+        let lines = [
+            "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n",
+            "GET a",
+            "FT.SEARCH i @t:{x}",
+            "GET b",
+            "GET c",
+            "GET d",
+        ];
         (1..).zip(lines).for_each(|(id, line)| bench.read(id, 5000 + u64::from(id == 5), line));
         let ids =
             bench.run().into_iter().map(|answer| if let Answer::Read { id, .. } = answer { id } else { 0 });

@@ -1,8 +1,9 @@
 //! A class as a cache.
 
 use super::blobs::upload_for;
-use super::support::{OPTIONS, apply_batch, ask, command, entry_after, tick};
+use super::support::{OPTIONS, apply_batch, ask, command, entry_after, load_into, tick};
 use super::transactions::{batch_of, exec, restore, snapshot};
+use crate::id_of;
 use crate::transcript::words;
 use crate::{Replies, Store};
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -56,7 +57,12 @@ fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
             assert!(first.memory() <= LIMIT && !replies.bytes.contains(&b'M'), "{name}: step {step}");
             if step % 150 == 149 {
                 assert_eq!(first.digest(), second.digest(), "{name}: step {step}");
-                second = restore(&snapshot(&mut second));
+                let bytes = snapshot(&mut second);
+                second = load_into(
+                    Store::new(OPTIONS).starting_at(level, NodeSet(0b10)),
+                    id_of(&bytes).unwrap(),
+                    bytes.chunks(5),
+                );
             }
         }
         assert!(LIMIT * 3 / 4 < first.memory(), "{name}");

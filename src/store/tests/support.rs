@@ -80,7 +80,10 @@ pub fn apply_batch(store: &mut Store, stamp: Stamp, memory_mib_max: u32, body: V
 
 /// A store with the snapshot that arrives in these chunks.
 pub fn load(id: SnapshotId, chunks: impl IntoIterator<Item: AsRef<[u8]>>) -> Store {
-    let mut store = Store::new(OPTIONS);
+    load_into(Store::new(OPTIONS), id, chunks)
+}
+
+pub fn load_into(mut store: Store, id: SnapshotId, chunks: impl IntoIterator<Item: AsRef<[u8]>>) -> Store {
     let mut loading = store.loading(id);
     chunks.into_iter().for_each(|chunk| loading.feed(chunk.as_ref()).expect("undamaged"));
     assert_eq!(store.replace(loading), Ok(true));

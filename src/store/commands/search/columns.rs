@@ -8,7 +8,7 @@ use super::geo;
 use super::postings::{Slots, add};
 use super::rank::ordered;
 use super::results::fold_case;
-use super::schema::{FieldKind, Schema};
+use super::schema::{Field, FieldKind, Schema};
 use super::score::{Form, Frequencies};
 use super::source::{Input, Inputs, SortKey, for_each_term};
 use super::vectors::Vectors;
@@ -64,14 +64,18 @@ fn set_ordered<T: Ord>(all: &mut SortedSet<T>, entry: T, is_member: bool) -> isi
 impl Columns {
     pub fn new(schema: Arc<Schema>) -> Columns {
         let column = |kind| match kind {
-            FieldKind::Tag { .. } => Column { tags: Some(Box::default()), ..Column::default() },
+            FieldKind::Tag { .. } => {
+                Column { tags: Some(Box::new(Dictionary::new(None))), ..Column::default() }
+            }
             FieldKind::Vector(options) => {
                 Column { vectors: Some(Box::new(Vectors::new(options))), ..Column::default() }
             }
             _ => Column::default(),
         };
         let all = schema.fields.iter().map(|field| column(field.kind)).collect();
-        let (text, by_length, length, sizes, postings, ordered, bytes) = Default::default();
+        let is_only = |_: &usize| schema.text_count == 1 && level::METERING <= schema.level;
+        let text = Dictionary::new(schema.fields.iter().position(Field::is_searched_text).filter(is_only));
+        let (by_length, length, sizes, postings, ordered, bytes) = Default::default();
         Columns { schema, all, text, by_length, length, sizes, postings, ordered, bytes }
     }
 
@@ -264,8 +268,6 @@ impl Columns {
         let Frequencies { terms, length } =
             if is_scored { Frequencies::of(self, data) } else { Frequencies::default() };
         let mut highest = 0;
-        let impacts = terms.iter().flat_map(|((form, id), _)| self.text.impacts(*form, *id));
-        impacts.for_each(|impacts| impacts.all.prefetch());
         for (term, frequency) in &terms {
             let term: (Form, u32) = *term;
             self.text.set_impact(term, slot, *frequency, is_member);

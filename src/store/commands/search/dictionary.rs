@@ -1,7 +1,8 @@
 //! [`Dictionary`]: the inverted index of one `TAG` field, or of all `TEXT` fields. Documents name their terms by its ids.
 
-use super::postings::{Impacts, Postings};
+use super::postings::{ImpactLists, Impacts, Postings};
 use super::score::Form;
+use super::source::GAP;
 use super::text::{Stemming, stem};
 use crate::table::prefetch::Lines;
 use quorate_learn::nearest::Pages;
@@ -29,10 +30,12 @@ struct Lists {
     /// The words that have it as their stem.
     stemmed: u32,
     is_stopword: bool,
+    /// Its postings in `Dictionary::scored_field` are not the documents in which it counts as a word.
+    has_own_impacts: bool,
     /// Sorted by field.
     uses: SmallVec<[Use; 1]>,
     /// By `Form`.
-    impacts: [Option<Box<Impacts>>; 2],
+    impacts: [Option<Box<ImpactLists>>; 2],
 }
 
 /// A term in one field.
@@ -70,16 +73,16 @@ pub(crate) struct Dictionary {
     /// All ids are below this.
     pub(super) end: u32,
     free: Vec<u32>,
-}
-
-impl Default for Dictionary {
-    fn default() -> Dictionary {
-        let (words, lists) = (Pages::new(1, 8 << 10), Vec::new());
-        Dictionary { ids: BTreeMap::new(), words, lists, end: 0, free: Vec::new() }
-    }
+    /// The field that scores depend on, if there is only one. Most of its words then need one list of documents, not two.
+    scored_field: Option<usize>,
 }
 
 impl Dictionary {
+    pub fn new(scored_field: Option<usize>) -> Dictionary {
+        let (words, lists) = (Pages::new(1, 8 << 10), Vec::new());
+        Dictionary { ids: BTreeMap::new(), words, lists, end: 0, free: Vec::new(), scored_field }
+    }
+
     pub fn len(&self) -> usize {
         self.ids.len()
     }
@@ -152,18 +155,32 @@ impl Dictionary {
         if language.is_some() && self.word(id).stem.is_none() {
             let stem = self.intern(&stem(language, text), is_stopword);
             self.words.get_mut(id)[0].stem = Some(stem);
-            self.lists_mut(stem).stemmed += 1;
+            self.link_stem(id, stem);
         }
         id
+    }
+
+    /// No document may be half counted.
+    fn link_stem(&mut self, id: u32, stem: u32) {
+        self.lists_mut(stem).stemmed += 1;
+        for id in [id, stem].into_iter().filter(|_| stem != id) {
+            if let Some(all) = self.shared_impacts(id).cloned() {
+                self.lists_mut(id).impacts[Form::Word as usize].get_or_insert_default().all = all;
+            }
+            self.lists_mut(id).has_own_impacts = true;
+        }
     }
 
     /// Gives an unused id its word.
     pub(super) fn restore(&mut self, id: u32, word: Word, is_stopword: &dyn Fn(&[u8]) -> bool) {
         self.reserve(id.max(word.stem.unwrap_or(0)));
         let Some(text) = &word.text else { return self.free.push(id) };
-        self.lists_mut(id).is_stopword = is_stopword(text);
+        let (has_own_impacts, lists) =
+            (self.scored_field.is_none() || text.is_empty() || **text == *GAP, self.lists_mut(id));
+        lists.is_stopword = is_stopword(text);
+        lists.has_own_impacts |= has_own_impacts || lists.is_stopword;
         self.ids.insert(text.clone(), id);
-        word.stem.into_iter().for_each(|stem| self.lists_mut(stem).stemmed += 1);
+        word.stem.into_iter().for_each(|stem| self.link_stem(id, stem));
         self.words.get_mut(id)[0] = word;
     }
 
@@ -188,9 +205,15 @@ impl Dictionary {
 
     #[inline]
     pub(super) fn set_impact(&mut self, (form, id): (Form, u32), slot: u32, frequency: u64, is_member: bool) {
-        let impacts = &mut self.lists_mut(id).impacts[form as usize];
-        impacts.get_or_insert_default().set(slot, frequency, is_member);
-        impacts.take_if(|impacts| impacts.all.is_empty());
+        let Lists { impacts, has_own_impacts, .. } = self.lists_mut(id);
+        let impacts = &mut impacts[form as usize];
+        if *has_own_impacts {
+            impacts.get_or_insert_default().all.set(slot, is_member);
+        }
+        if 1 < frequency {
+            impacts.get_or_insert_default().set_frequent(slot, frequency, is_member);
+        }
+        impacts.take_if(|impacts| !is_member && impacts.all.is_empty() && impacts.frequent.is_empty());
     }
 
     /// Frees a word that was counted out, and its stem, unless they are still in use.
@@ -221,8 +244,14 @@ impl Dictionary {
         self.postings_of(field, self.id(stem)?)
     }
 
-    pub(super) fn impacts(&self, form: Form, id: u32) -> Option<&Impacts> {
-        self.lists(id).impacts[form as usize].as_deref()
+    fn shared_impacts(&self, id: u32) -> Option<&Postings> {
+        self.postings_of(self.scored_field.filter(|_| !self.lists(id).has_own_impacts)?, id)
+    }
+
+    pub(super) fn impacts(&self, form: Form, id: u32) -> Option<Impacts<'_>> {
+        let own = self.lists(id).impacts[form as usize].as_deref();
+        let all = self.shared_impacts(id).filter(|_| form == Form::Word).or(own.map(|own| &own.all))?;
+        Some(Impacts { all, frequent: own.map_or(&[], |own| &own.frequent) })
     }
 
     /// The terms from a bound on, with their ids.

@@ -5,7 +5,7 @@
 use super::arguments::number_text;
 use super::document::Key;
 use super::index::{Failure, Index};
-use super::schema::{Field, FieldKind, OPTIONS};
+use super::schema::{Field, FieldKind, OPTIONS, Schema};
 use crate::commands::reply::Reply;
 use crate::table::Table;
 use quorate_core::base::level;
@@ -34,15 +34,7 @@ pub(super) fn write(
     let options = OPTIONS.iter().filter(|option| schema.has(option));
     reply.array(options.clone().count());
     options.for_each(|option| reply.simple(option));
-    reply.simple("index_definition");
-    // Redis sends a map in RESP3, on which LangChain's chat history fails when it opens an existing index.
-    reply.array(2 * 4);
-    text(reply, "key_type", if schema.is_json { b"JSON" } else { b"HASH" });
-    reply.simple("prefixes");
-    reply.array(schema.prefixes.len());
-    schema.prefixes.iter().for_each(|prefix| reply.bulk(prefix));
-    text(reply, "default_language", schema.language.0.as_bytes());
-    text(reply, "default_score", number_text(schema.score).as_bytes());
+    write_definition(reply, schema);
     reply.simple("attributes");
     reply.array(schema.fields.len());
     schema.fields.iter().for_each(|field| write_field(reply, field, is_legacy));
@@ -80,6 +72,18 @@ pub(super) fn write(
         reply.map(counts.len());
         counts.into_iter().for_each(|(name, value)| count(reply, name, value));
     }
+}
+
+fn write_definition(reply: &mut Reply<'_>, schema: &Schema) {
+    reply.simple("index_definition");
+    // Redis sends a map in RESP3, on which LangChain's chat history fails when it opens an existing index.
+    reply.array(2 * 4);
+    text(reply, "key_type", if schema.is_json { b"JSON" } else { b"HASH" });
+    reply.simple("prefixes");
+    reply.array(schema.prefixes.len());
+    schema.prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    text(reply, "default_language", schema.language.0.as_bytes());
+    text(reply, "default_score", number_text(schema.score).as_bytes());
 }
 
 /// The progress of the first build. The graphs take most of its time.

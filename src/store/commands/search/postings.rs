@@ -96,35 +96,40 @@ impl Postings {
 }
 
 /// The documents in which a term counts for the score.
-#[derive(Clone, Default)]
-pub(crate) struct Impacts {
-    pub all: Postings,
+#[derive(Clone, Copy)]
+pub(crate) struct Impacts<'a> {
+    pub all: &'a Postings,
     /// Those with each weighted frequency above 1, in rising order.
+    pub frequent: &'a [(u64, Postings)],
+}
+
+impl Impacts<'_> {
+    pub fn frequency(self, slot: u32) -> Option<u64> {
+        let frequent = || self.frequent.iter().find(|(_, postings)| postings.contains(slot));
+        self.all.contains(slot).then(|| frequent().map_or(1, |(frequency, _)| *frequency))
+    }
+}
+
+/// What [`Impacts`] refers to.
+#[derive(Clone, Default)]
+pub(super) struct ImpactLists {
+    pub all: Postings,
     pub frequent: Vec<(u64, Postings)>,
 }
 
-impl Impacts {
+impl ImpactLists {
     #[inline]
-    pub fn set(&mut self, slot: u32, frequency: u64, is_member: bool) {
-        self.all.set(slot, is_member);
-        if 1 < frequency {
-            let at = self
-                .frequent
-                .binary_search_by_key(&frequency, |(frequency, _)| *frequency)
-                .unwrap_or_else(|at| {
-                    self.frequent.reserve_exact(1);
-                    self.frequent.insert(at, (frequency, Postings::default()));
-                    at
-                });
-            self.frequent[at].1.set(slot, is_member);
-            if self.frequent[at].1.is_empty() {
-                self.frequent.remove(at);
-            }
+    pub fn set_frequent(&mut self, slot: u32, frequency: u64, is_member: bool) {
+        let at = self.frequent.binary_search_by_key(&frequency, |(frequency, _)| *frequency).unwrap_or_else(
+            |at| {
+                self.frequent.reserve_exact(1);
+                self.frequent.insert(at, (frequency, Postings::default()));
+                at
+            },
+        );
+        self.frequent[at].1.set(slot, is_member);
+        if self.frequent[at].1.is_empty() {
+            self.frequent.remove(at);
         }
-    }
-
-    pub fn frequency(&self, slot: u32) -> Option<u64> {
-        let frequent = || self.frequent.iter().find(|(_, postings)| postings.contains(slot));
-        self.all.contains(slot).then(|| frequent().map_or(1, |(frequency, _)| *frequency))
     }
 }

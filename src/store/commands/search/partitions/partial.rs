@@ -13,7 +13,9 @@ use crate::commands::search::progress::Progress;
 use crate::commands::search::rank::{Hit, Rank};
 use crate::commands::search::request::{Output, Request};
 use crate::commands::search::results::{Context, Found};
+use crate::commands::search::select::Selector;
 use crate::values::Readiness;
+use quorate_core::base::level;
 use quorate_core::limits::{KIB, MIB, REPLY_BYTES_MAX};
 use quorate_resp::batch::Args;
 
@@ -26,7 +28,8 @@ const CONTENTS_BYTES_MAX: usize = MIB;
 pub(in crate::commands::search) enum Partial {
     /// With the feature level.
     Census(Option<Census>, u64),
-    Matches,
+    /// With the feature level.
+    Matches(u64),
     /// Of these encoded keys.
     Contents(Vec<u8>),
     Plan,
@@ -49,7 +52,7 @@ impl Partial {
                 Question::Plan => Partial::Plan,
                 Question::Profile => Partial::Profile,
                 _ if request.query.corpus.is_none() && request.needs_scores() => Partial::Census(None, level),
-                _ => Partial::Matches,
+                _ => Partial::Matches(level),
             }
         });
         (request, partial)
@@ -64,7 +67,7 @@ impl Partial {
                     .get_or_insert_with(|| Census::begin(index, evaluator.query, *level))
                     .step(index, budget),
             ),
-            Partial::Matches | Partial::Profile => None,
+            Partial::Matches(_) | Partial::Profile => None,
             Partial::Plan => Some(true),
             Partial::Contents(keys) => {
                 let keys = codec::fields(keys).filter(|_| evaluator.table.storage.has_cold());
@@ -92,7 +95,15 @@ impl Partial {
                 census.step(index, &mut Budget::unlimited());
                 Ok([&[CORPUS][..], &census.corpus.encode_for(&census.corpus)].concat())
             }
-            Partial::Matches => matches(context, request, search().into_hits(request)),
+            Partial::Matches(level) => {
+                let (total, hits) = search().into_hits(request);
+                let knn = request.query.knn.filter(|_| is_exact && level < level::CAPACITY);
+                matches(
+                    context,
+                    request,
+                    (knn.map_or(total, |knn| count_candidates(evaluator, knn.probe)), hits),
+                )
+            }
             Partial::Profile if !is_exact => Ok(figures(evaluator, &search(), true)),
             Partial::Plan | Partial::Profile => Ok(figures(
                 evaluator,
@@ -102,6 +113,18 @@ impl Partial {
             Partial::Contents(keys) => contents(context, request, &keys),
         }
     }
+}
+
+/// The total that release 0.2.0 gives for a search for neighbours. Nothing reads it, but replicas keep and compare the answer.
+fn count_candidates(evaluator: Evaluator<'_>, probe: usize) -> usize {
+    let (Evaluator { index, query, .. }, budget) = (evaluator, &mut Budget::unlimited());
+    let is_within = |[_, high]: [f64; 2]| high < query.probes[probe].radius;
+    let is_candidate = |slot: &u32| {
+        evaluator.matches(*slot, budget)
+            && (evaluator.bounds(probe, *slot).is_some_and(is_within)
+                || evaluator.distance(probe, *slot, budget).is_some())
+    };
+    Selector::new(index).all(&query.root).slots.iter().filter(is_candidate).count()
 }
 
 fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>> {

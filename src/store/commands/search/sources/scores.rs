@@ -60,7 +60,7 @@ fn most_frequent<'i>(
         Vocabulary::Text(form) => {
             let impacts = index.columns.text.impacts(form, index.columns.text.id(text)?)?;
             let frequent = impacts.frequent.iter().rfind(|(frequency, _)| *frequency <= limit);
-            Some(frequent.map_or((1, &impacts.all), |(frequency, postings)| (*frequency, postings)))
+            Some(frequent.map_or((1, impacts.all), |(frequency, postings)| (*frequency, postings)))
         }
     }
 }

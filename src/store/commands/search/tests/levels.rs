@@ -155,3 +155,15 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
     let reply = ask(store, &format!("FT.SEARCH j -@g:{{a.b}} RETURN 1 ${}", "..*".repeat(20)));
     assert!(reply.contains("passed its limit"), "{reply}");
 }
+
+/// Replicas keep the replies to other nodes, so those of a level never change.
+#[test]
+fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
+    for (level, filter, total) in [(METERING, "*", 3), (METERING, "@g:{red}", 2), (CAPACITY, "*", 1)] {
+        let store = &mut run_all(store_at(level), DATA);
+        super::keyspace(store).state.local.search.is_compared = true;
+        let query = format!("{filter}=>[KNN 1 @v $q] DIALECT 2 PARAMS 2 q a");
+        let reply = ask(store, &format!(r#"FT.SEARCH h \xff\x00partition \x02 "" "" {query}"#));
+        assert!(reply.contains(&format!(r#""m\x0{total}\x00"#)), "{level}, {filter}: {reply}");
+    }
+}

@@ -202,3 +202,21 @@ fn every_plan_gives_the_reply_of_a_scan_while_the_documents_change() {
     }
     assert_eq!(methods.len(), 9, "{methods:?}");
 }
+
+/// With one text field, most words keep one list for matches and for scores.
+#[test]
+fn an_absent_second_text_field_changes_no_result() {
+    let definitions = ["FT.CREATE one SCHEMA t TEXT n TEXT NOINDEX", "FT.CREATE two SCHEMA t TEXT u TEXT"];
+    let (store, prng) = (&mut store_with(&definitions), &mut Prng::from_seed(2));
+    for round in 0..3000 {
+        let (key, field) = (prng.below(12), pick(prng, "t;t;t;n"));
+        match prng.below(3) {
+            0 => ask(store, &format!("DEL {key}")),
+            _ => ask(store, &format!("HSET {key} {field} {:?}", text(prng, 8))),
+        };
+        let query =
+            format!("\"{} | {}\" WITHSCORES NOCONTENT {}", word(prng), word(prng), pick(prng, ";VERBATIM"));
+        let [one, two] = ["one", "two"].map(|index| ask(store, &format!("FT.SEARCH {index} {query}")));
+        assert!(one == two && !one.starts_with('-'), "round {round}: {query}: {one} and {two}");
+    }
+}
