@@ -136,9 +136,15 @@ fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
     cluster.kill(2);
     client.served("DEL m:7");
     client.served(format!("HSET m:5000 n 5000 v {}", vector(5000)));
-    std::fs::write(&files(&cluster, 2)[0], "damaged").expect("it is ours");
+    let [damaged, intact] = files(&cluster, 2).try_into().expect("there are two");
+    std::fs::write(damaged, "damaged").expect("it is ours");
+    let modified = || std::fs::metadata(&intact).and_then(|file| file.modified()).ok();
+    let saved_at = modified();
+    // Node 2 loads its indexes before a quorum lets it replay its log.
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
     cluster.start_node(2);
-    cluster.restart(3);
+    cluster.await_log(2, "it is built again");
+    [1, 3].into_iter().for_each(|node| cluster.start_node(node));
     cluster.await_all();
     for node in [2, 3] {
         let client = &mut cluster.client(node);
@@ -150,6 +156,7 @@ fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
         await_true(|| graphs(client) == 2, || format!("node {node} has both graphs"));
     }
     assert_eq!([2, 3].map(|node| cluster.stderr(node).matches("it is built again").count()), [1, 0]);
+    assert_eq!(modified(), saved_at, "the intact index is used");
 
     assert!(has(&cluster, 1, b"w7x"));
     cluster.ctl_ok("compact --wait 90");
@@ -157,6 +164,6 @@ fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
         assert!(!has(&cluster, node, b"w7x"));
         await_true(|| has(&cluster, node, b"w8x"), || format!("node {node} saves its indexes again"));
     }
-    client.served("FT.DROPINDEX i");
+    cluster.client(1).served("FT.DROPINDEX i");
     await_true(|| (1..=3).all(|node| files(&cluster, node).is_empty()), || "the files are removed".into());
 }

@@ -38,6 +38,8 @@ pub(super) struct Indexing {
     running: Vec<Receiver<Done>>,
     /// The indexes are held until the state has reached this slot.
     held_until: Option<Slot>,
+    /// The slot of the snapshot that the group has started from.
+    first_slot: Slot,
     has_files: bool,
     /// That of the keyspace when its unused files were last removed.
     generation: u64,
@@ -77,8 +79,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub(super) fn load_indexes(&mut self, shared: &Shared) {
         let (Some(files), id) = (shared.index_files.clone(), self.id) else { return };
         self.keyspace().into_iter().for_each(|keyspace| keyspace.hold_indexes(IndexHold::Loading));
+        let first_slot = self.applier().applied();
         let indexing = self.indexing.insert(Box::new(Indexing {
             has_files: true,
+            first_slot,
             generation: u64::MAX,
             ..Indexing::default()
         }));
@@ -166,11 +170,16 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
     }
 
+    /// `None` until the replay has begun, which may need a quorum.
+    fn patience_end(&self, indexing: &Indexing) -> Option<Instant> {
+        (indexing.first_slot < self.applier().applied()).then(|| self.last_entry.after(REPLAY_PATIENCE))
+    }
+
     /// Returns whether the state has just caught up with its saved indexes.
     fn release_indexes(&mut self, indexing: &mut Indexing, now: Instant) -> bool {
-        let (applied, patience_end) = (self.applier().applied(), self.last_entry.after(REPLAY_PATIENCE));
-        let has_caught_up =
-            indexing.held_until.take_if(|slot| *slot <= applied || patience_end <= now).is_some();
+        let (applied, is_late) =
+            (self.applier().applied(), self.patience_end(indexing).is_some_and(|end| end <= now));
+        let has_caught_up = indexing.held_until.take_if(|slot| *slot <= applied || is_late).is_some();
         if let Some(keyspace) = self.keyspace().filter(|_| has_caught_up) {
             keyspace.hold_indexes(IndexHold::None);
         }
@@ -180,7 +189,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn begin_index_job(&mut self, indexing: &mut Indexing, now: Instant, files: IndexFiles) {
         let (id, slot, idle_at) =
             (self.id, self.applier().applied(), self.last_entry.after(IDLE_BEFORE_SAVING));
-        let patience_end = self.last_entry.after(REPLAY_PATIENCE);
+        let patience_end = self.patience_end(indexing);
         let Some(keyspace) = self.keyspace() else { return };
         let may_use_files = indexing.files_at <= now;
         if indexing.erase != indexing.erased && may_use_files {
@@ -189,7 +198,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return indexing.start(now, move || Done::Removed(Some(number), files.keep_only(id, &[])));
         }
         if indexing.held_until.is_some() {
-            indexing.idle_at = Some(patience_end);
+            indexing.idle_at = patience_end;
             return;
         }
         if indexing.has_files && indexing.generation != keyspace.index_generation() && may_use_files {

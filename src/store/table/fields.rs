@@ -62,15 +62,21 @@ impl Field {
 pub(crate) struct Fields {
     items: Vec<Field>,
     /// Positions by mark. Invariant: there exactly when `items` is longer than `ORDERED_MAX`.
-    index: Option<HashTable<u32>>,
+    index: Option<Box<HashTable<u32>>>,
     /// Logical bytes of the items.
     weight: u64,
     /// At least the length of the longest name and value.
     longest: usize,
+    large: Option<Box<LargeValues>>,
+}
+
+/// Few hashes have any, so it is kept apart.
+#[derive(Clone, Default)]
+struct LargeValues {
     /// Invariant: the number of values that are references to large values.
     references: usize,
     /// Invariant: the total length of those large values.
-    referenced_bytes: usize,
+    bytes: usize,
     /// The references that were set (1) and removed (-1) since `take_changes`, for the table's count.
     changes: Vec<(Vec<u8>, i64)>,
 }
@@ -117,23 +123,24 @@ impl Fields {
 
     /// The values that are references.
     pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
-        self.items.iter().filter_map(|field| Reference::parse(field.value())).take(self.references)
+        self.items.iter().filter_map(|field| Reference::parse(field.value())).take(self.reference_count())
     }
     pub fn reference_count(&self) -> usize {
-        self.references
+        self.large.as_ref().map_or(0, |large| large.references)
     }
     pub fn referenced_bytes(&self) -> usize {
-        self.referenced_bytes
+        self.large.as_ref().map_or(0, |large| large.bytes)
     }
     pub fn take_changes(&mut self) -> Vec<(Vec<u8>, i64)> {
-        std::mem::take(&mut self.changes)
+        self.large.as_mut().map_or(Vec::new(), |large| std::mem::take(&mut large.changes))
     }
     #[cold]
     fn note_reference(&mut self, reference: Vec<u8>, change: i64) {
-        self.references = self.references.wrapping_add_signed(change as isize);
+        let large = self.large.get_or_insert_default();
+        large.references = large.references.wrapping_add_signed(change as isize);
         let len = Reference::parse(&reference).map_or(0, Reference::len);
-        self.referenced_bytes = self.referenced_bytes.wrapping_add_signed(change as isize * len as isize);
-        self.changes.push((reference, change));
+        large.bytes = large.bytes.wrapping_add_signed(change as isize * len as isize);
+        large.changes.push((reference, change));
     }
 
     /// The value of `name`, whose mark is `mark`.
@@ -164,7 +171,7 @@ impl Fields {
         self.weight += field.weight();
         if self.items.len() < 8 && self.items.len() == self.items.capacity() {
             // Most hashes are small, and doubling would waste up to half.
-            self.items.reserve_exact(2);
+            self.items.reserve_exact(if self.items.len() < 4 { 2 } else { 1 });
         }
         self.items.push(field);
         let last = self.items.len() - 1;
@@ -228,7 +235,7 @@ impl Fields {
         for (at, field) in items.iter().enumerate() {
             index.insert_unique(spread(field.mark), at as u32, |at| spread(items[*at as usize].mark));
         }
-        self.index = Some(index);
+        self.index = Some(Box::new(index));
     }
 }
 
