@@ -233,7 +233,7 @@ fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert
         cluster.await_metric(node, "state_disputed", 1.0);
         let facts = cluster.json(node, "/statusz");
         assert_eq!((&facts["disputed_groups"][0], facts["diverged_groups"].get(0)), (&1.into(), None));
-        assert!(cluster.stderr(node).contains("state_disputed"));
+        cluster.await_log(node, "state_disputed");
     }
     assert_ne!(cluster.client(2).ask(["GET", "key:7"]), Reply::bulk(&value(7)), "the divergence is real");
 

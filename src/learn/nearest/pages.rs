@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The counters before a page's rows.
-const ARC_BYTES: usize = 16;
+pub(super) const ARC_BYTES: usize = 16;
 
 /// See the module.
 #[derive(Clone)]

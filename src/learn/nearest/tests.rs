@@ -69,7 +69,7 @@ fn one_large_value_does_not_widen_the_bounds() {
 
 #[test]
 fn a_snapshot_of_pages_does_not_change() {
-    let mut pages = Pages::<u32>::new(2, 64);
+    let mut pages = Pages::<u32>::new(2, 64 + pages::ARC_BYTES);
     (0..100).for_each(|row| pages.get_mut(row).fill(row));
     let snapshot = pages.clone();
     pages.get_mut(50).fill(0);
