@@ -162,7 +162,7 @@ fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
     for (level, filter, total) in [(METERING, "*", 3), (METERING, "@g:{red}", 2), (CAPACITY, "*", 1)] {
         let store = &mut run_all(store_at(level), DATA);
         super::keyspace(store).state.local.search.is_compared = true;
-        let query = format!("{filter}=>[KNN 1 @v $q] DIALECT 2 PARAMS 2 q a");
+        let query = format!(r#""{filter}=>[KNN 1 @v $q]" DIALECT 2 PARAMS 2 q a"#);
         let reply = ask(store, &format!(r#"FT.SEARCH h \xff\x00partition \x02 "" "" {query}"#));
         assert!(reply.contains(&format!(r#""m\x0{total}\x00"#)), "{level}, {filter}: {reply}");
     }
