@@ -563,6 +563,7 @@ fn warnings(answers: &[Answered]) -> Vec<String> {
     let mut warnings = Vec::new();
     for facts in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
         warnings.extend(facts.clock_warning.iter().map(|warning| format!("node {}: {warning}", facts.node)));
+        warnings.extend(facts.disk_error.iter().map(|why| format!("node {}: its disk is {why}", facts.node)));
         warnings.extend(facts.state_warnings().map(|warning| format!("node {}: {warning}", facts.node)));
         warnings.extend(partition::warnings(facts));
         for follower in &facts.followers {

@@ -12,7 +12,8 @@ use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::{Manifest, Progress as _};
 use quorate_node::startup::recovery::queued::QueuedWrites;
-use quorate_node::startup::recovery::survivor::{combine, describe};
+use quorate_node::startup::recovery::survivor::describe;
+use quorate_node::startup::recovery::transactions::OpenTransactions;
 use quorate_node::value_files::ValueFiles;
 use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
@@ -175,9 +176,11 @@ impl Converter<'_> {
         self.report.notes.push(
             "Writes that reached only other nodes are missing, and writes that failed may appear.".into(),
         );
+        let open = OpenTransactions::settle(&survivors, &manifest)?;
+        self.report.notes.extend(open.remarks.iter().cloned());
         let mut progress = Progress::new("converting groups", groups().count(), output);
         for (group, _) in groups() {
-            if let Some((mut recovered, _)) = combine(&survivors, group)? {
+            if let Some((mut recovered, _)) = open.recover(&survivors, group)? {
                 queued.run(&mut recovered);
                 for warning in recovered.warnings.drain(..) {
                     self.report.add("writes may be missing", warning);

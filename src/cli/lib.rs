@@ -47,6 +47,7 @@ mod plan;
 mod preflight;
 pub mod proxy;
 mod redundancy;
+mod rejoin;
 pub mod settings;
 pub mod sim;
 mod standby;

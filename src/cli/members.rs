@@ -16,6 +16,7 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::certificate_chain::{self, CharterArgs};
 use crate::operator_key::load;
+use crate::rejoin::Successor;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
@@ -169,6 +170,9 @@ pub struct ReplaceArgs {
     /// With --group: id of the node that takes its place in that class
     #[arg(long, value_name = "N", value_parser = member_id, conflicts_with = "member")]
     with: Option<MemberId>,
+    /// The new id and keys of the same node, as it logs them when it rejoins (node.rejoin)
+    #[arg(long, value_name = "ID:KEYS", value_parser = Successor::parse, conflicts_with_all = ["member", "with"])]
+    successor: Option<Successor>,
     #[command(flatten)]
     node: NewNodeArgs,
 }
@@ -274,6 +278,10 @@ pub fn change(
         MembersAsk::Add(AddArgs { node, role, .. }) => {
             let new = read(node)?;
             session(&node.how)?.run(&Request::Add(new.joiner(), role.of_member()?), Some(&new))
+        }
+        MembersAsk::Replace(ReplaceArgs { id, node, successor: Some(successor), .. }) => {
+            let session = session(&node.how)?;
+            session.run(&successor.replace(*id, &session.members()?)?, None)
         }
         MembersAsk::Replace(ReplaceArgs { id, node, .. }) => {
             let new = read(node)?;

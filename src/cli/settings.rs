@@ -48,6 +48,7 @@ impl Settings {
     pub fn layers(&self) -> Result<Layers, Failure> {
         let mut layers = file_and_environment(&self.config)?;
         self.over.add_to(&mut layers)?;
+        layers.add_member_file()?;
         Ok(layers)
     }
     /// Resolves the layers into a validated configuration, and applies the settings that hold for the whole process.
@@ -71,6 +72,7 @@ pub fn file_and_environment(config: &Path) -> Result<Layers, Failure> {
     layers.add_environment(
         std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))),
     )?;
+    layers.add_member_file()?;
     Ok(layers)
 }
 

@@ -2,6 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use super::rejoin;
 use super::settings::Settings;
 use clap::Args;
 use quorate_core::base::canary::Canary;
@@ -9,9 +10,9 @@ use quorate_core::protocol::Capabilities;
 use quorate_core::protocol::attacks::{all_attacks, attack_named};
 use quorate_node::byzantine::{Attack, Lies};
 use quorate_node::error::RunError;
-use quorate_node::startup::Ready;
+use quorate_node::startup::{Ready, run_reloading};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
-use quorate_runtime::io::{clock, process};
+use quorate_runtime::io::{clock, process, restart};
 
 use serde_json::json;
 use std::io::Read;
@@ -24,6 +25,9 @@ pub struct StartArgs {
     /// For a spare of a PBFT or HoneyBadger cluster: wait until it has become a member, and start then
     #[arg(long)]
     standby: bool,
+    /// If the data directory is empty or was rolled back: replace the member that this node was, at the same addresses (node.rejoin)
+    #[arg(long)]
+    rejoin: bool,
     /// Shut down, as on SIGTERM, when standard input closes, so that the node ends with its parent process
     #[arg(long, hide_short_help = true)]
     stop_with_stdin: bool,
@@ -90,7 +94,8 @@ fn parse_skew(text: &str) -> Result<i64, String> {
 /// Runs the command.
 pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
-    let (layers, config) = (args.settings.layers()?, args.settings.resolve()?);
+    let (mut layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
+    let (may_rejoin, file) = (layers.may_rejoin()? || args.rejoin, &args.settings.config);
     let lies = lies(args, &config)?;
     super::sim::may_run(args.canary, cfg!(feature = "canaries"))?;
     #[cfg(feature = "canaries")]
@@ -98,15 +103,26 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     if args.stop_with_stdin {
         stop_with_stdin()?;
     }
-    if args.standby {
+    if may_rejoin && rejoin::prepare(&config, file, output)? {
+        (layers, config) = (args.settings.layers()?, args.settings.resolve()?);
+    }
+    if rejoin::finish(&config, file, output)? || args.standby {
         super::standby::wait(&config, output)?;
     }
     clock::skew_wall(args.clock_skew);
     let scheme = crate::tls::scheme(&config);
     let read = || args.settings.layers().map_err(|failure| failure.message);
+    restart::allow();
     let source = quorate_node::startup::reload::Source { layers, read: &read };
-    quorate_node::startup::run_reloading(config, Some(source), lies, |ready| announce(ready, scheme, output))
-        .map_err(Failure::from)
+    let ended = run_reloading(config.clone(), Some(source), lies, |ready| announce(ready, scheme, output));
+    // A directory that looks new is known to be behind only once the peers have seen it.
+    if may_rejoin && rejoin::prepare(&config, file, output)? {
+        return Err(Failure::new(
+            Exit::Error,
+            format!("cannot start again: {}; start the node again", restart::now()),
+        ));
+    }
+    Ok(ended?)
 }
 
 /// The one line on standard output that supervisors and people wait for.

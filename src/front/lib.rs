@@ -64,6 +64,8 @@ pub use agents::reply::Reply;
 pub use agents::take::{Take, TakePorts};
 pub use batching::gather::{Batcher, Lingering};
 pub use batching::reply_size::Extent;
+#[doc(hidden)]
+pub use coordinator::offline::{Settlement, settle_offline};
 pub use options::Options;
 pub use session::acl::commands::acl_change;
 pub use session::local::cluster::show_single_master;

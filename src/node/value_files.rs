@@ -10,7 +10,7 @@
 use quorate_core::base::SortedSet;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs::{self, File};
-use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, Values};
+use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, ValueDigest, Values};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -72,6 +72,15 @@ impl Files for Folder {
         }
         Ok(())
     }
+    fn unlist(&self, at: Location) -> io::Result<()> {
+        let path = self.path(at.segment, "index");
+        let is_it = |bytes| decode_row(at.segment, bytes).is_some_and(|(listed, _)| listed == at);
+        let Some(row) = fs::read(&path)?.as_chunks().0.iter().position(is_it) else { return Ok(()) };
+        let index = File::open_or_create(&path, 0o666)?;
+        index
+            .write_all_at(&[0; STORED_ROW_BYTES], (row * STORED_ROW_BYTES) as u64)
+            .and_then(|()| index.sync_all())
+    }
     fn describe(&self, segment: u32) -> String {
         self.path(segment, "values").display().to_string()
     }
@@ -79,12 +88,13 @@ impl Files for Folder {
         let why = unreadable(why);
         assert!(!crate::sync::env::is_simulated(), "{why}");
         eprintln!("quorate: {why}");
+        quorate_runtime::io::restart::after_failure();
         std::process::exit(EXIT_IO)
     }
 }
 
-/// Why a node stops that needs a value for an entry.
-pub(crate) fn unreadable(why: &str) -> String {
+/// Why a node stops whose running command needs a value.
+fn unreadable(why: &str) -> String {
     format!("{why}. Cure: check the disk; then restart the node, or replace it if the value stays unreadable")
 }
 
@@ -181,6 +191,31 @@ impl ValueFiles {
         Ok(rows.filter(|(at, _)| u64::from(at.offset) + u64::from(at.len) <= size).collect())
     }
 
+    /// Like `rows`, with those that a file lacks which was cut off or removed.
+    pub(crate) fn listed_rows(&self, segment: u32) -> Vec<(Location, Row)> {
+        let index = fs::read(&self.folder.path(segment, "index")).unwrap_or_default();
+        index.as_chunks().0.iter().filter_map(|bytes| decode_row(segment, bytes)).collect()
+    }
+
+    /// Verifies these consecutive values, and returns their bytes.
+    pub(crate) fn scrub(&self, rows: &[(Location, Row)]) -> usize {
+        let Some(((first, _), (last, _))) = rows.first().zip(rows.last()) else { return 0 };
+        let all = Location { len: last.offset + last.len - first.offset, ..*first };
+        let bytes = self.folder.read(all).unwrap_or_default();
+        if let Ok(file) = File::open(&self.path(first.segment)) {
+            file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
+        }
+        for (at, row) in rows.iter().filter(|(at, row)| self.values.is_live_at(*at, row)) {
+            let value =
+                bytes.get((at.offset - first.offset) as usize..).and_then(|it| it.get(..at.len as usize));
+            if value.is_none_or(|value| ValueDigest::of(value) != row.digest) {
+                // It is read again by itself, and noted if that fails too.
+                let _ = self.values.get(row.group, &row.digest);
+            }
+        }
+        all.len as usize
+    }
+
     /// Appends the live ones of these consecutive values to the newest segment, and forgets the dead ones.
     pub(crate) fn relocate(&self, rows: &[(Location, Row)]) -> io::Result<()> {
         let live = Vec::from_iter(rows.iter().filter(|(at, row)| self.values.keeps(*at, row)));
@@ -206,7 +241,6 @@ mod tests {
     use quorate_core::base::GroupId;
     use quorate_core::base::hex::to_hex;
     use quorate_runtime::io::scratch::Scratch;
-    use quorate_store::values::ValueDigest;
 
     #[test]
     fn the_index_keeps_its_format_and_a_torn_row_is_skipped() {

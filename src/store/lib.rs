@@ -42,3 +42,9 @@ pub use store::{BUCKET_BITS, Loading, Store};
 pub use table::HashKey;
 pub use table::extents::Extent;
 pub use table::format::{Header, bucket_bits_of, id_of};
+
+/// Whether a batch is a piece of the keys that a resize copies.
+#[doc(hidden)]
+pub fn is_import(batch: &[u8]) -> bool {
+    batch.first() == Some(&routing::IMPORT)
+}

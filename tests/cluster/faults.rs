@@ -213,17 +213,16 @@ fn is_full(cluster: &Cluster, node: usize) -> bool {
 }
 
 #[test]
-fn a_node_whose_log_was_changed_while_it_was_down_refuses_and_the_others_serve() {
+fn a_node_whose_log_was_changed_while_it_was_down_repairs_it_while_the_others_serve() {
     let mut cluster = Cluster::start("rot", 5);
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);
     let leader = cluster.await_leader();
-    let fault = load.fault("bytes of the leader's log changed while it was down: it refuses");
+    let fault = load.fault("bytes of the leader's log changed while it was down: it repairs them");
     cluster.kill(leader);
     flip_in_a_value(&cluster.data_dir(leader), b'x');
-    let ended = cluster.spawn_node(leader).wait().expect("it ends");
-    assert_eq!(ended.code(), Some(6), "{}", cluster.stderr(leader));
-    assert!(cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
+    cluster.start_node(leader);
+    cluster.await_status(leader, "/readyz", 200);
     fault.recovered(ENOUGH);
     load.finish(&cluster);
 }

@@ -89,11 +89,12 @@ fn without_direct_writes_the_log_is_buffered_says_so_and_is_read_back() {
 #[test]
 fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     let Some((mut cluster, mount, filler)) = on_a_small_disk("full-alone", 1) else { return };
-    fill(&filler);
     let mut client = cluster.client(1);
     let value = "v".repeat(64 << 10);
-    let mut acknowledged = 0;
-    // What is prepared is used; then each write is refused, and none is in doubt.
+    assert_eq!(client.served(["SET", "k0", &value]), Reply::ok());
+    fill(&filler);
+    let mut acknowledged = 1;
+    // Once the node has noticed, each write is refused, and none is in doubt.
     let refusal = loop {
         match client.call(["SET", &format!("k{acknowledged}"), &value]) {
             reply if reply == Reply::ok() => acknowledged += 1,
@@ -102,7 +103,6 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
         assert!((acknowledged as u64) < DISK_BYTES / value.len() as u64, "the disk holds less");
     };
     assert!(refusal.is_error("OVERLOADED the disk is full"), "{refusal:?}");
-    assert!(0 < acknowledged, "a full disk is not an empty log");
     for key in 0..acknowledged {
         let read = client.call(["GET", &format!("k{key}")]);
         assert!(read == Reply::bulk(&value), "key {key} of {acknowledged}");
@@ -121,6 +121,46 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     assert!(read == Reply::bulk(&value));
     cluster.kill(1);
     drop(mount);
+}
+
+#[test]
+fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
+    if !is_root() {
+        return crate::skip("a full disk needs root to mount a small file system");
+    }
+    let cluster = Cluster::init_flags("full-all", 4, &["--group", "rules:pbft:rules:"]);
+    let mounts = [1, 2, 3, 4].map(|node| {
+        let small = cluster.dir.join(format!("small-{node}"));
+        std::fs::create_dir_all(&small).expect("a directory");
+        let mount = Mounted::tmpfs(&small, DISK_BYTES);
+        move_data(&cluster, node, &small);
+        mount
+    });
+    let mut cluster = cluster.patient().serving();
+    let key = |number: usize| format!("{}{number}", ["", "rules:"][number % 2]);
+    let value = |number: usize| format!("{number:08}").repeat(8 << 10);
+    let set = |number: &usize| {
+        let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
+        cluster.ask_until(1, ["SET", &key(*number), &value(*number)], is_final).is_ok()
+    };
+    let count = (0..).take_while(set).count();
+    (1..=4).for_each(|node| await_readiness(&cluster, node, "disk: full"));
+    for number in [0, 1, count - 1] {
+        assert!(cluster.served(2, ["GET", &key(number)]) == Reply::bulk(&value(number)), "key {number}");
+    }
+    let (code, _, said) = cluster.ctl("groups resize --name default --partitions 2 --dry-run");
+    assert!(code != Some(0) && said.contains("disk space"), "{said}");
+    cluster.ctl_ok(format!("backup --to {}", cluster.dir.join("backup").display()));
+    for number in 2..count {
+        assert_eq!(cluster.served(3, ["DEL", &key(number)]), Reply::Integer(1));
+    }
+    cluster.ctl_ok("compact");
+    for node in 1..=4 {
+        await_readiness(&cluster, node, "disk: no error");
+        cluster.ask_until(node, ["SET", &key(node + 1), "again"], Reply::is_ok);
+    }
+    cluster.kill_all();
+    drop(mounts);
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod degraded;
 mod demo;
 mod deploy;
 mod detection;
+mod disks;
 mod eclipse;
 mod engine;
 mod eventual;

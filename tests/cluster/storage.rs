@@ -27,7 +27,7 @@ pub fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> 
 }
 
 /// Strings, and a hash that alone is larger than the cache.
-fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
+pub fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     let strings = (0..KEYS).map(|key| format!("SET {prefix}{key} {}", value(key, round)));
     let fields = (8..KEYS / 3).map(|key| format!("HSET {prefix}hash {key} {}", value(key, round + 1)));
     for reply in pipeline(&mut cluster.client(node), strings.chain(fields)) {
@@ -35,7 +35,7 @@ fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     }
 }
 
-fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
+pub fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     let client = &mut cluster.client(node);
     for (key, reply) in pipeline(client, (0..KEYS).map(|key| format!("GET {prefix}{key}"))).iter().enumerate()
     {
@@ -52,7 +52,7 @@ fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     }
 }
 
-fn start(cluster: Cluster) -> Cluster {
+pub fn start(cluster: Cluster) -> Cluster {
     let cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
     cluster.with("raft", "snapshot_threshold", 50).with("raft", "snapshot_keep", 0).patient().serving()
 }

@@ -80,6 +80,8 @@ spec:
             - *id
             # With exclusive CPUs from the static CPU manager, also set QUORATE_PLACEMENT__PIN to "true".
             - {name: QUORATE_PLACEMENT__CORES, value: auto}
+            # A pod with a new volume replaces the member that it was.
+            - {name: QUORATE_NODE__REJOIN, value: "true"}
             - {name: QUORATE_ADMIN__TOKEN_FILE, value: /run/secrets/shared/admin.token}
             - {name: QUORATE_ADMIN__READ_TOKEN_FILE, value: /run/secrets/shared/read.token}
             - {name: QUORATE_CLIENT__PASSWORD_FILE, value: /run/secrets/shared/client.password}

@@ -39,6 +39,7 @@ tests:
       - { series: 'quorate_follower_behind{node="1",peer="2"}', values: 500x4 200000x15 }
       - { series: 'quorate_clock_skew_seconds{node="1"}', values: 0x4 -3x15 }
       - { series: 'quorate_log_disk_full{node="1"}', values: 0x4 1x15 }
+      - { series: 'quorate_replicas_suspended{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_buffered{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_stalls_total{node="1"}', values: 0x4 1+1x15 }
       - { series: 'quorate_stage_seconds_bucket{node="1",stage="sync",le="0.01"}', values: 0+10x4 40x15 }
@@ -76,6 +77,7 @@ tests:
           - { labels: '{alertname="QuorateFollowerBehind"}', value: 1 }
           - { labels: '{alertname="QuorateClockWrong"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskDamaged"}', value: 1 }
           - { labels: '{alertname="QuorateNoDirectIO"}', value: 1 }
           - { labels: '{alertname="QuorateLogStalls"}', value: 1 }
           - { labels: '{alertname="QuorateSlowDisk"}', value: 1 }

@@ -32,7 +32,10 @@ groups:
         annotations: { summary: "The clock of node {{ $labels.node }} disagrees with its peers or with the log." }
       - alert: QuorateDiskFull
         expr: quorate_log_disk_full == 1
-        annotations: { summary: "Node {{ $labels.node }} has no space for its log." }
+        annotations: { summary: "Node {{ $labels.node }} has no space for more data." }
+      - alert: QuorateDiskDamaged
+        expr: quorate_replicas_suspended > 0 or increase(quorate_disk_damage_total[1h]) > 0
+        annotations: { summary: "Node {{ $labels.node }} has found damaged files." }
       - alert: QuorateNoDirectIO
         expr: quorate_log_buffered == 1
         annotations: { summary: "The file system does not support direct I/O, so writes are slower." }

@@ -12,7 +12,8 @@ use quorate_node::control::backup::restore::BYZANTINE_NODES_MIN;
 use quorate_node::control::backup::{ClassShape, Locations, Manifest, Progress as _, show_time};
 use quorate_node::startup::new_cluster::NewCluster;
 use quorate_node::startup::recovery::queued::QueuedWrites;
-use quorate_node::startup::recovery::survivor::{Recovered, Survivor, combine, describe};
+use quorate_node::startup::recovery::survivor::{Recovered, Survivor, describe};
+use quorate_node::startup::recovery::transactions::OpenTransactions;
 use quorate_store::snapshot::import::{Import, Imported};
 use serde::Serialize;
 use serde_json::json;
@@ -60,6 +61,7 @@ struct Source {
 struct Report {
     groups: Vec<GroupReport>,
     warnings: BTreeSet<String>,
+    of_transactions: Vec<String>,
 }
 
 pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
@@ -68,7 +70,8 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     let (manifest, locations) = describe(&survivors)?;
     let nodes = if manifest.is_byzantine() { BYZANTINE_NODES_MIN } else { 1 };
     let target = Target::new(&args.target, &manifest, &locations, nodes)?;
-    let report = Report::of(&manifest, &locations, &survivors, output)?;
+    let open = OpenTransactions::settle(&survivors, &manifest)?;
+    let report = Report::of(&manifest, &locations, (&survivors, &open), output)?;
     let fields = json!({ "written": args.yes, "old_cluster": manifest.cluster, "recovered": report.groups, "risks": report.risks(&manifest) });
     if output == Output::Text || !args.yes {
         output.print(|| report.to_text(&manifest), || fields.clone());
@@ -80,7 +83,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
         );
         return Err(Failure::usage(message));
     }
-    let layout = target.write(output, |cluster| install(&manifest, &survivors, cluster, output))?;
+    let layout = target.write(output, |cluster| install(&manifest, (&survivors, &open), cluster, output))?;
     target.print(
         &layout,
         "\nThe nodes of the old cluster cannot join this one. Keep them stopped.\n",
@@ -106,12 +109,13 @@ pub(crate) fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, F
         }
         progress.step();
     }
+    Survivor::complete_each_other(&mut survivors)?;
     Ok(survivors)
 }
 
 fn install(
     manifest: &Manifest,
-    survivors: &[Survivor],
+    (survivors, open): (&[Survivor], &OpenTransactions),
     cluster: &mut NewCluster,
     output: Output,
 ) -> Result<(), Failure> {
@@ -119,7 +123,7 @@ fn install(
     let ids = cluster.seeder().new_ids(manifest);
     let mut progress = Progress::new("restoring groups", ids.len(), output);
     for (old, new) in ids {
-        if let Some((mut recovered, _)) = combine(survivors, old)? {
+        if let Some((mut recovered, _)) = open.recover(survivors, old)? {
             queued.run(&mut recovered);
             let state = state_of(recovered, cluster.import(new), &mut progress);
             cluster.install(new, state)?;
@@ -154,14 +158,15 @@ impl Report {
     fn of(
         manifest: &Manifest,
         locations: &Locations,
-        survivors: &[Survivor],
+        (survivors, open): (&[Survivor], &OpenTransactions),
         output: Output,
     ) -> Result<Report, Failure> {
         let mut progress = Progress::new("examining groups", manifest.groups().count(), output);
         let queued = QueuedWrites::read(survivors)?;
-        let mut report = Report { groups: Vec::new(), warnings: BTreeSet::new() };
+        let mut report =
+            Report { groups: Vec::new(), warnings: BTreeSet::new(), of_transactions: open.remarks.clone() };
         for (group, class) in manifest.groups() {
-            let source = combine(survivors, group)?.map(|(mut recovered, nodes)| {
+            let source = open.recover(survivors, group)?.map(|(mut recovered, nodes)| {
                 queued.run(&mut recovered);
                 report.warnings.extend(recovered.warnings.iter().cloned());
                 report.warnings.extend(unmerged(class, locations, &nodes));
@@ -198,6 +203,7 @@ impl Report {
                     .into(),
             );
         }
+        risks.extend(self.of_transactions.iter().cloned());
         if manifest.is_byzantine() {
             risks.push("The survivor is trusted. No other member confirms the state of its Byzantine-tolerant groups.".into());
         }

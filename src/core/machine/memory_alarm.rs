@@ -3,25 +3,33 @@
 //! A member raises or clears its alarm with a vote in the log. The group is full while a third of its voters, which includes a correct one,
 //! have raised theirs. An alarm lapses unless it is renewed, so a member that is gone holds nobody up for ever. Like the votes for a quota,
 //! these are rows of the session table.
+//!
+//! A vote also says whether the member's disk is short. That changes no reply; leaders read it before they accept a batch.
 
 use super::sessions::Sessions;
 use crate::base::{Arrange, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::Batch;
 
-/// The lane of the votes. The incarnation field holds the log time of a vote, and the sequence number says whether it raises the alarm.
+/// The lane of the votes. The incarnation field holds the log time of a vote, and the sequence number says what the member lacks.
 pub const LANE: u8 = 249;
 /// How long an alarm lasts, in milliseconds of log time.
 const LASTS_MS: u64 = 600_000;
-const CLEARED: u64 = 1;
-const RAISED: u64 = 2;
+
+/// What a member has run out of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[expect(missing_docs)]
+pub struct Lacks {
+    pub memory: bool,
+    pub disk: bool,
+}
 
 /// A member's newest vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Alarm {
     /// When it was cast.
     pub at: Stamp,
-    /// Whether the member was out of memory.
-    pub is_raised: bool,
+    /// What the member lacked then.
+    pub lacks: Lacks,
 }
 
 impl Alarm {
@@ -31,29 +39,34 @@ impl Alarm {
     }
 
     /// The vote that should replace this one at the log time `now`, if any.
-    pub fn next(self, is_full: bool, now: Stamp) -> Option<Alarm> {
-        let is_due = is_full != self.is_raised || is_full && self.at.0.saturating_add(LASTS_MS / 2) <= now.0;
-        is_due.then(|| Alarm { at: now.max(Stamp(self.at.0.saturating_add(1))), is_raised: is_full })
+    pub fn next(self, lacks: Lacks, now: Stamp) -> Option<Alarm> {
+        let is_due = lacks != self.lacks || lacks.memory && self.at.0.saturating_add(LASTS_MS / 2) <= now.0;
+        is_due.then(|| Alarm { at: now.max(Stamp(self.at.0.saturating_add(1))), lacks })
     }
 
     /// It as an unsigned batch.
     pub fn vote(self, voter: NodeId) -> Batch {
-        let (origin, sequence) = (
-            Origin { node: voter, lane: LANE, boot: self.at.0 },
-            if self.is_raised { RAISED } else { CLEARED },
-        );
+        let origin = Origin { node: voter, lane: LANE, boot: self.at.0 };
+        let sequence = 1 + u64::from(self.lacks.memory) + 2 * u64::from(self.lacks.disk);
         Batch { origin, sequence, floor: sequence, ..Batch::default() }
     }
 }
 
 fn alarms(sessions: &Sessions) -> impl Iterator<Item = (NodeId, Alarm)> {
-    let rows = sessions.lanes().filter(|(origin, _)| origin.lane == LANE);
-    rows.map(|(origin, last)| (origin.node, Alarm { at: Stamp(origin.boot), is_raised: last == RAISED }))
+    sessions.lanes().filter(|(origin, _)| origin.lane == LANE).map(|(origin, last)| {
+        let lacks = Lacks { memory: matches!(last, 2 | 4), disk: matches!(last, 3 | 4) };
+        (origin.node, Alarm { at: Stamp(origin.boot), lacks })
+    })
+}
+
+/// The members whose newest vote says that their disk is short.
+pub fn short_of_disk(sessions: &Sessions) -> NodeSet {
+    alarms(sessions).filter(|(_, alarm)| alarm.lacks.disk).map(|(node, _)| node).collect()
 }
 
 /// The log time until which the group is full. `None` if nobody has ever voted.
 pub(super) fn full_until(sessions: &Sessions, voters: NodeSet) -> Option<Stamp> {
-    let raised = alarms(sessions).filter(|(voter, alarm)| voters.contains(*voter) && alarm.is_raised);
+    let raised = alarms(sessions).filter(|(voter, alarm)| voters.contains(*voter) && alarm.lacks.memory);
     let mut ends = Vec::from_iter(raised.map(|(_, alarm)| Stamp(alarm.at.0.saturating_add(LASTS_MS))));
     ends.arrange();
     let end = ends.iter().nth_back(voters.len().div_ceil(3).saturating_sub(1)).copied();
@@ -69,7 +82,9 @@ mod tests {
         let (mut sessions, voters) = (Sessions::default(), NodeSet::from_iter((1..=4).map(NodeId)));
         assert_eq!(full_until(&sessions, voters), None);
         let mut cast = |voter, is_full, now| {
-            if let Some(alarm) = Alarm::of(&sessions, NodeId(voter)).next(is_full, Stamp(now)) {
+            if let Some(alarm) = Alarm::of(&sessions, NodeId(voter))
+                .next(Lacks { memory: is_full, disk: voter == 2 }, Stamp(now))
+            {
                 let Batch { origin, sequence, floor, .. } = alarm.vote(NodeId(voter));
                 sessions.admit(origin, sequence, floor);
             }
@@ -81,5 +96,6 @@ mod tests {
         assert_eq!(cast(2, true, 20), 10 + LASTS_MS, "it is too early to renew");
         assert_eq!(cast(2, true, LASTS_MS), 2 * LASTS_MS);
         assert_eq!(cast(2, false, 5), 0, "a clock that went back clears it too");
+        assert_eq!(short_of_disk(&sessions), NodeSet::from_iter([NodeId(2)]));
     }
 }

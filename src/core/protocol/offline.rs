@@ -148,6 +148,12 @@ impl LogTail {
         }
     }
 
+    /// The body of the last record, which was of this slot, is damaged.
+    #[doc(hidden)]
+    pub fn lose_body(&mut self, slot: Slot) {
+        self.slots.get_mut(&slot).and_then(|candidates| candidates.values.pop());
+    }
+
     /// Whether the log is that of a witness, which has no state to apply its entries to.
     pub fn is_witness(&self) -> bool {
         self.is_witness
@@ -168,7 +174,7 @@ impl LogTail {
     /// The log of the overlay that this regional log holds.
     fn overlay(&self, group: GroupId) -> LogTail {
         let (entries, mut overlay) =
-            (self.slots.values().filter_map(|it| it.values.last()), LogTail::default());
+            (self.slots.values().map_while(|it| it.values.last()), LogTail::default());
         hierarchical::overlay_records(group, entries.map(|(_, entry)| entry.clone()))
             .for_each(|record| overlay.record(record));
         overlay

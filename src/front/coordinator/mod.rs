@@ -6,6 +6,7 @@ mod batch;
 mod commands;
 mod link;
 mod locking;
+pub(crate) mod offline;
 mod program;
 mod recovery;
 mod search;

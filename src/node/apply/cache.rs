@@ -50,8 +50,6 @@ pub(super) struct Cache {
     has_requests: bool,
     /// The group that evicts next.
     hand: GroupId,
-    /// Why an entry cannot be applied.
-    pub failure: Option<String>,
 }
 
 impl Cache {
@@ -70,7 +68,6 @@ impl Cache {
             waiting,
             has_requests,
             hand,
-            failure: None,
         }
     }
 

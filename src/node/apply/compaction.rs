@@ -12,6 +12,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// A marker has been applied. Only this node's own count, because the others do not show that it has caught up.
     #[cold]
     pub(super) fn note_marker(&mut self, shared: &Shared, marker: Marker, (origin, sequence): (Origin, u64)) {
+        if marker == Marker::Snapshot
+            && (1..=self.applier().applied().0).contains(&self.usage.wanted_checkpoint.get())
+        {
+            self.snapshots.request();
+        }
         let Some((directory, shard)) = &shared.directory else { return };
         let (compaction, steps) = (directory.compaction(), self.usage.compaction.clone());
         let is_own = (origin.node, origin.boot) == (shared.own.node, shared.own.boot);

@@ -230,9 +230,6 @@ where
                 level::NEWEST
             ));
         }
-        if let Some(why) = self.shared.cache.as_ref().and_then(|cache| cache.failure.as_ref()) {
-            return Some(crate::value_files::unreadable(why));
-        }
         let later = self.shared.superseded_by?;
         let evidence = format!("the log holds writes from a later start of this node (incarnation {later})");
         Some(incarnation::refusal(&evidence))

@@ -6,7 +6,7 @@ use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::machine::Applier;
-use quorate_core::machine::memory_alarm::Alarm;
+use quorate_core::machine::memory_alarm::{Alarm, short_of_disk};
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::Decided;
 use quorate_store::values::{Readiness, Reads};
@@ -82,8 +82,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 // A read that cannot start has no completion to wake the group.
                 self.is_blocked = true;
             }
-            Readiness::Failed(why) if shared.warnings.is_empty() => shared.warnings.push(why.clone()),
-            _ => {}
+            Readiness::Failed(_) | Readiness::Ready => {}
         }
         readiness
     }
@@ -101,12 +100,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return true;
         }
         let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
-        match self.prefetch(shared, Batch::Entry(entry.slot), entry.body.bytes(), runs_reads) {
-            Readiness::Ready if !is_congested => return true,
-            Readiness::Failed(why) => {
-                shared.cache.iter_mut().for_each(|cache| cache.failure = Some(why.clone()))
-            }
-            _ => {}
+        // One whose value is damaged waits for the repair.
+        let readiness = self.prefetch(shared, Batch::Entry(entry.slot), entry.body.bytes(), runs_reads);
+        if readiness == Readiness::Ready && !is_congested {
+            return true;
         }
         (self.is_blocked, self.searching.blocks_entries) = (true, true);
         self.waiting.extend(self.backlog.take_reads(shared));
@@ -179,7 +176,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.usage.long_bytes.set(long_bytes);
         self.usage.has_cold_values.set(keyspace.has_cold_values().into());
         if self.applier().is_full().is_some() {
-            self.usage.set_alarm(Alarm::of(self.applier().sessions(), node));
+            let sessions = self.applier().sessions();
+            self.usage.set_alarms(Alarm::of(sessions, node), short_of_disk(sessions));
         }
     }
 

@@ -71,10 +71,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if has_cold_values {
             shared.await_reads(self.id);
         }
-        self.is_blocked |= wait == Some(Readiness::Waiting);
-        if let Some(Readiness::Failed(why)) = wait.as_ref().filter(|_| shared.warnings.is_empty()) {
-            shared.warnings.push(why.clone());
-        }
+        self.is_blocked |= wait.as_ref().is_some_and(|wait| *wait != Readiness::Ready);
         wait
     }
 
@@ -92,11 +89,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             keyspace
                 .expect_limit(bytes, is_full || quota.is_some_and(|quota| quota.eviction != Eviction::Never));
         }
-        let is_ready = self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies });
-        if let (false, Some(Readiness::Failed(why))) = (is_ready, &self.searching.wait) {
-            shared.cache.iter_mut().for_each(|cache| cache.failure = Some(why.clone()));
-        }
-        is_ready
+        self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
     }
 
     /// Whether this replica makes the replies to a batch, and so runs its reads.

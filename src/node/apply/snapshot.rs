@@ -63,6 +63,7 @@ pub(super) struct Snapshots {
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
+    command_bytes_since: u64,
     /// The part of `bytes_since` that is a head start, not log.
     bytes_ahead: u64,
     /// The group is idle, and a snapshot will shorten its log.
@@ -82,6 +83,7 @@ impl Snapshots {
             is_export: false,
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
+            command_bytes_since: 0,
             bytes_ahead: triggers.head_start(triggers.bytes),
             is_log_long: false,
             claim: Claim::new(if triggers.entries < u64::MAX { Pool::Scheduled } else { Pool::Checkpoint }),
@@ -103,6 +105,7 @@ impl Snapshots {
     /// A transaction has two entries in each of its partitions, which share one threshold. So only the bytes of its entries count.
     pub fn count_entry(&mut self, body_bytes: usize, is_transaction: bool) {
         self.entries_since += u64::from(!is_transaction);
+        self.command_bytes_since += body_bytes as u64;
         self.bytes_since += body_bytes as u64 + ENTRY_OVERHEAD;
     }
     /// Requests a snapshot, unless the protocol schedules them.
@@ -128,6 +131,7 @@ impl Snapshots {
     }
     fn reset_counts(&mut self) {
         (self.entries_since, self.bytes_since, self.bytes_ahead, self.is_log_long) = (0, 0, 0, false);
+        self.command_bytes_since = 0;
     }
     /// Whether further entries must wait for the snapshot in progress.
     pub fn blocks_entries(&self) -> bool {
@@ -193,16 +197,19 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 }
             }
         }
+        let saving = if self.snapshots.is_idle() { 0 } else { self.usage.logged_bytes.get() };
+        self.usage.logged_bytes.set(self.snapshots.command_bytes_since.max(saving));
         self.usage.compaction.is_saving.set((!self.snapshots.is_idle()).into());
         done + usize::from(before != self.snapshots.phase)
     }
 
     /// Begins a temporary snapshot, which does not shorten the log.
     pub(super) fn begin_export(&mut self, now: Instant) {
-        let Snapshots { entries_since, bytes_since, bytes_ahead, .. } = self.snapshots;
+        let Snapshots { entries_since, bytes_since, bytes_ahead, command_bytes_since, .. } = self.snapshots;
         self.begin_snapshot_for(SnapshotPurpose::Export, now, true);
         let snapshots = &mut self.snapshots;
         (snapshots.is_export, snapshots.is_export_requested) = (true, false);
+        snapshots.command_bytes_since = command_bytes_since;
         if snapshots.is_scheduled_here() {
             (snapshots.entries_since, snapshots.bytes_since, snapshots.bytes_ahead) =
                 (entries_since, bytes_since, bytes_ahead);
@@ -217,6 +224,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
         self.prefetches.long_bytes_max = 0;
+        if self.usage.wanted_checkpoint.get() <= self.applier().applied().0 {
+            self.usage.wanted_checkpoint.set(0);
+        }
         self.indexing.iter_mut().for_each(|indexing| indexing.has_checkpoint = true);
         self.begin_snapshot_for(SnapshotPurpose::Checkpoint, now, is_urgent);
     }

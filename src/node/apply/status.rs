@@ -260,6 +260,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
         self.shared.cache.iter().for_each(|cache| cache.report(&[("shard", &shard)], to));
         if let Some(follower) = follower.filter(|follower| follower.shard == 0) {
             super::cache::report_memory(follower.directory.storage(), to);
+            follower.directory.storage().damage.report(to);
         }
         if follower.is_some() {
             self.shared.report_totals(&[("shard", &shard)], to);

@@ -37,10 +37,9 @@ impl LogSight {
 
 /// Why a log cannot be written, if it cannot.
 pub(crate) fn disk_error(log: &LogTold) -> Option<String> {
-    let room = log.room.get();
-    let full =
-        || format!("full: the log has {room} bytes of free space; writes are paused until there is more");
-    (room < ROOM_MIN).then(full)
+    let why =
+        "full: writes that add data are refused; delete keys and run `quorate ctl compact`, or add space";
+    (log.room.get() < ROOM_MIN).then(|| why.into())
 }
 
 /// Publishes one shard's links. When a peer goes, all its links do, so a shard logs only what shard 0 does not.

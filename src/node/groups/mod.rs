@@ -2,11 +2,14 @@
 //!
 //! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
 
+pub(crate) mod capacity;
 pub mod captures;
 pub(crate) mod compaction;
 pub(crate) mod copies;
 pub mod crash_loop;
+pub(crate) mod damage;
 mod directory;
+pub(crate) mod disk;
 pub mod group;
 mod handover;
 pub mod membership;

@@ -1,8 +1,10 @@
 //! [`Storage`]: divides a node's memory between what its groups cannot move to disk and the caches of its shards.
 
+use super::damage::Damage;
+use super::disk::Disk;
 use crate::value_files::ValueFiles;
-use quorate_core::base::{Arrange, Number, SortedMap, Stamp, lock};
-use quorate_core::machine::memory_alarm::Alarm;
+use quorate_core::base::{Arrange, NodeSet, Number, Slot, SortedMap, Stamp, lock};
+use quorate_core::machine::memory_alarm::{Alarm, Lacks};
 use quorate_front::{StorageFigures, StorageSource};
 use quorate_runtime::config::Resolved;
 use std::sync::Mutex;
@@ -11,6 +13,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
 pub(crate) static LIMITS: [AtomicU64; 2] = [const { AtomicU64::new(u64::MAX) }; 2];
+
+const PADDING_MAX: u64 = 1024;
 
 /// What a group's store publishes for this.
 #[derive(Clone, Debug, Default)]
@@ -21,22 +25,38 @@ pub(crate) struct Usage {
     pub long_bytes: Number,
     pub has_cold_values: Number,
     pub compaction: super::compaction::Steps,
-    /// This node's vote: its time, followed by one bit.
+    /// The bytes of the commands since the last checkpoint that is written.
+    pub logged_bytes: Number,
+    /// Unless it is 0, one is wanted of this slot or a later one.
+    pub wanted_checkpoint: Number,
+    /// This node's vote: its time, followed by two bits.
     alarm: Number,
+    short_members: Number,
 }
 
 impl Usage {
-    pub fn set_alarm(&self, alarm: Alarm) {
-        self.alarm.set(alarm.at.0 << 1 | u64::from(alarm.is_raised));
+    /// A peer may have chosen `slot`, so the group moves only so far toward it.
+    pub fn want_checkpoint(&self, slot: Slot, applied: Slot) {
+        self.wanted_checkpoint.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
+    }
+    pub fn set_alarms(&self, own: Alarm, short_members: NodeSet) {
+        self.alarm.set(own.at.0 << 2 | u64::from(own.lacks.disk) << 1 | u64::from(own.lacks.memory));
+        self.short_members.set(short_members.0);
     }
     pub fn alarm(&self) -> Alarm {
         let packed = self.alarm.get();
-        Alarm { at: Stamp(packed >> 1), is_raised: packed & 1 == 1 }
+        Alarm { at: Stamp(packed >> 2), lacks: Lacks { memory: packed & 1 != 0, disk: packed & 2 != 0 } }
+    }
+    /// The members that have reported a short disk.
+    pub fn short_members(&self) -> NodeSet {
+        NodeSet(self.short_members.get())
     }
 }
 
 /// The long values of a node, and its memory.
 pub struct Storage {
+    pub(crate) disk: Disk,
+    pub(crate) damage: Damage,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
     cache_bytes: Number,
     ram_bytes: Number,
@@ -48,8 +68,8 @@ pub struct Storage {
 impl Storage {
     pub(super) fn new() -> Storage {
         let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| Number::new(limit.load(Relaxed)));
-        let (shards, resident_bytes, has_cold_values) = Default::default();
-        Storage { shards, cache_bytes, ram_bytes, resident_bytes, has_cold_values }
+        let (disk, damage, shards, resident_bytes, has_cold_values) = Default::default();
+        Storage { disk, damage, shards, cache_bytes, ram_bytes, resident_bytes, has_cold_values }
     }
 
     /// Replaces the limits of the process for this node.
@@ -84,12 +104,49 @@ impl Storage {
         self.resident_bytes.set(resident_bytes);
         self.has_cold_values.set(has_cold_values);
         let share = fair_share(self.cache_limit(), wanted.into_values().collect());
-        shards.values().for_each(|files| files.values.cache_bytes.set(share));
+        for files in shards.values() {
+            files.values.cache_bytes.set(share);
+            files.values.is_disk_short.set(self.disk.is_short().into());
+        }
         self.is_full()
     }
 
+    /// For the simulator: the free and the total bytes of the file system.
+    #[doc(hidden)]
+    pub fn assume_space(&self, space: [u64; 2]) {
+        self.disk.assess(space, [0; 2], [self.resident_bytes.get(), 0]);
+    }
+
+    /// Replaces `store.scrub_interval` for this node, before its tasks begin.
+    #[doc(hidden)]
+    pub fn set_scrub_interval(&self, milliseconds: u64) {
+        self.damage.scrub_interval_ms.set(milliseconds);
+    }
+
+    /// Whether a replica waits for its repair, and whether the node wants to start again because that has arrived.
+    #[doc(hidden)]
+    pub fn repair_state(&self) -> [bool; 2] {
+        [self.damage.summary().is_some(), !self.damage.restarts.1.is_empty()]
+    }
+
+    /// Keeps the disk's reserve. Blocks.
+    pub(crate) fn review_disk<'u>(
+        &self,
+        config: &Resolved,
+        replicas: impl Iterator<Item = &'u Usage>,
+    ) -> std::io::Result<()> {
+        let logged: u64 = replicas.map(|usage| usage.logged_bytes.get()).sum();
+        let debt = logged.min(self.figures().cache_bytes);
+        self.disk.review(&config.node.dir, config.log.segment_bytes, [self.resident_bytes.get(), debt])
+    }
+
+    /// The memory that data can still take which cannot be cold.
+    pub(crate) fn available_ram_bytes(&self) -> u64 {
+        self.ram_bytes.get().saturating_sub(self.resident_bytes.get())
+    }
+
     fn cache_limit(&self) -> u64 {
-        self.cache_bytes.get().min(self.ram_bytes.get().saturating_sub(self.resident_bytes.get()))
+        self.cache_bytes.get().min(self.available_ram_bytes())
     }
 
     fn is_full(&self) -> bool {

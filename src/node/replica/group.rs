@@ -8,6 +8,7 @@ use super::route::{self, Route};
 use super::shard::SeatEra;
 use super::timings::{self, Timings};
 use super::window::Window;
+use crate::groups::disk;
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
 use quorate_core::machine::memory_alarm::Alarm;
@@ -30,8 +31,9 @@ pub const LOG_RESERVE: u64 = 1 << 20;
 /// Most bytes that an entry takes in the log beside its body, in the worst case a batch of its own.
 const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
 
-/// With less room than this, the largest write is refused.
+/// With less room than this, a batch that adds data is refused.
 pub const ROOM_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
+const _: () = assert!(disk::SHORT_ROOM < ROOM_MIN);
 
 /// The queueing delay where backups time the primary. They complain from twice that.
 const MONITORED_DELAY: Duration = Duration::from_millis(25);
@@ -137,6 +139,10 @@ pub struct Seat<E> {
     /// This node's vote for a quota, while it waits to be sent.
     pub(super) quota_vote: Option<Quota>,
     pub(super) alarm_vote: Option<Alarm>,
+    /// Its files are damaged, and its core gets no input (`groups::damage`).
+    pub(super) is_suspended: bool,
+    /// The members whose disks are short.
+    pub(super) short_members: NodeSet,
     /// The first of the markers to send, and the numbers of all.
     pub(super) markers: Option<(Marker, std::ops::Range<u64>)>,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
@@ -186,6 +192,8 @@ impl<E: Lead> Seat<E> {
             voted: None,
             quota_vote: None,
             alarm_vote: None,
+            short_members: NodeSet::default(),
+            is_suspended: false,
             markers: None,
             is_forked: false,
             era: SeatEra::new(0),
@@ -209,13 +217,17 @@ impl<E: Lead> Seat<E> {
     #[inline]
     pub(super) fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         let before = out.last_ticket();
-        self.engine.step(now, input, out);
+        if !self.is_suspended {
+            self.engine.step(now, input, out);
+        }
         self.take_output(before, out);
     }
     /// Ends the core's burst.
     pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
         let before = out.last_ticket();
-        self.engine.settle(now, out);
+        if !self.is_suspended {
+            self.engine.settle(now, out);
+        }
         self.take_output(before, out);
     }
     #[inline]
@@ -271,7 +283,7 @@ impl<E: Lead> Seat<E> {
     }
     /// Whether the own core takes batches now.
     fn may_propose(&self) -> bool {
-        (self.submits_locally() || self.engine.is_leader()) && !self.era.is_empty
+        (self.submits_locally() || self.engine.is_leader()) && !self.era.is_empty && !self.is_suspended
     }
     /// Whether the core can be asked for a read index now.
     pub(super) fn may_read(&self) -> bool {
@@ -322,7 +334,9 @@ impl<E: Lead> Seat<E> {
             false => (self.bytes, self.proposed.len()),
         };
         let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
-        if room < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST {
+        if room < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
+            || (room < ROOM_MIN || self.is_quorum_short()) && disk::adds_data(batch)
+        {
             return Err(Refusal::DiskFull);
         }
         if 0 < self.bytes && self.guards.unapplied_bytes_max < self.bytes + batch.body.len() {
@@ -427,6 +441,9 @@ impl<E: Lead> Seat<E> {
 
     /// When something of this group is due.
     pub(super) fn deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
+        if self.is_suspended {
+            return None;
+        }
         let of_core = self.engine.deadline();
         let of_reads = self.reads.deadline(self.may_read());
         let of_stamp = self.stamp_deadline(now, clock);

@@ -13,6 +13,7 @@ mod merging;
 mod outbox;
 mod pauses;
 mod quotas;
+mod space;
 
 pub(super) use eras::SeatEra;
 
@@ -24,6 +25,7 @@ use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch};
 use super::timings::Timings;
+use crate::groups::disk::SHORT_ROOM;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, SortedMap, SortedSet, Stamp,
@@ -139,6 +141,8 @@ pub struct Shard<E> {
     log_space: u64,
     /// Whether this node may lead. It is false while an operator has drained the node.
     is_eligible: bool,
+    /// The groups whose files are damaged. That outlasts a change of the era.
+    suspended: SortedSet<GroupId>,
     /// How many markers of compactions it has sent.
     markers: u64,
 }
@@ -177,12 +181,18 @@ impl<E: Lead> Shard<E> {
             log_space: u64::MAX,
             is_eligible: true,
             markers: 0,
+            suspended: SortedSet::new(),
         }
     }
 
     /// Sets the time limits of the groups that are added later.
     pub(crate) fn set_times(&mut self, times: Times) {
         self.times = Some(times);
+    }
+
+    /// These groups get no input, once they are added.
+    pub(crate) fn suspend(&mut self, groups: impl Iterator<Item = GroupId>) {
+        self.suspended.extend(groups);
     }
 
     /// Makes the groups that are added later run their expensive computations on another thread.
@@ -213,7 +223,7 @@ impl<E: Lead> Shard<E> {
         };
         let route = group::route(self.origin(), route, engine.capabilities(), self.times.is_some());
         let mut replica = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
-        replica.initial_members = members;
+        (replica.initial_members, replica.is_suspended) = (members, self.suspended.contains(&group));
         replica.modes.has_leases =
             self.read_policy.promises_since.is_some_and(|at| replica.engine.allow_leases(at));
         if self.is_low_on_space() {
@@ -340,6 +350,9 @@ impl<E: Lead> Shard<E> {
     /// Processes an authenticated message from a peer.
     pub fn receive(&mut self, now: Instant, clock: Stamp, opened: Opened) {
         let Opened { from, group, message, checks, .. } = opened;
+        if self.suspended.contains(&group) {
+            return;
+        }
         self.update_clock(now, clock, group);
         if !checks.is_empty()
             && let Some(replica) = self.replicas.get_mut(&group)
@@ -744,7 +757,9 @@ impl<E: Lead> Shard<E> {
         let is_low = self.is_low_on_space();
         let replica = self.replicas.get_mut(&group).ok_or(Refusal::NotLeader)?;
         if let Err(why) = replica.admit(&batch, self.log_space) {
-            if matches!(why, Refusal::DiskFull) {
+            // `set_short_members` decides for a disk that is only short.
+            if matches!(why, Refusal::DiskFull) && self.log_space != SHORT_ROOM && !replica.is_quorum_short()
+            {
                 // This batch exceeds the remaining disk space, although smaller ones may still fit. Another replica may have space for it.
                 replica.engine.set_room(if is_low { Room::None } else { Room::Little });
                 self.touched.push(group);

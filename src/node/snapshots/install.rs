@@ -293,7 +293,7 @@ impl Core {
     }
 
     /// Reads the file back, from its first byte to its last: what the disk holds is what counts.
-    async fn check(&self, writer: &mut Writer) -> Result<(), String> {
+    pub(super) async fn check(&self, writer: &mut Writer) -> Result<(), String> {
         let mut check: Box<dyn Check> = self.verify.begin(writer.id);
         let (mut offset, total) = (0, writer.len());
         while offset < total {

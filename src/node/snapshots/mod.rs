@@ -11,7 +11,8 @@
 //! One manager serves all groups of a shard. `local` writes their snapshots, `inbox` gives each group's transfers a fair share, and `retention`
 //! keeps no file open for an idle group. `snapshot_files` compresses snapshots and makes them incremental, `source` reads them back, and
 //! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas. `values` writes and
-//! collects the segments of long values, and `pull` fetches those that a received checkpoint names.
+//! collects the segments of long values, and `pull` fetches those that a received checkpoint names. `scrub` looks for damage,
+//! and `restore` repairs what a start has found.
 
 mod compaction;
 mod compare;
@@ -27,6 +28,7 @@ mod local;
 mod pull;
 mod rate_limit;
 mod requests;
+mod restore;
 mod retention;
 mod scrub;
 mod source;
@@ -184,6 +186,7 @@ impl Keeper {
         self.status.snapshots.register(shard, self.bell.clone());
         self.status.snapshots.map.get_or_init(|| directory.routes().latest().fronts.shard_map().clone());
         // Recovery has just listed the directory, and has stopped the node if that failed.
+        directory.storage().damage.summary().into_iter().for_each(|why| _ = self.status.damage.set(why));
         let mut fences = Mark::Fence.survey(&self.options.directory).unwrap_or_default();
         fences.retain(|group, _| directory.shard_of(*group) == shard);
         let groups = directory.latest();
@@ -215,6 +218,7 @@ impl Keeper {
         let core = Rc::new(Core {
             segments: files.map(values::Segments::new),
             pulls: pull::Pulls::default(),
+            prompted: RefCell::default(),
             write_pace: self.limits.write,
             read_pace: self.limits.read,
             options: self.options,
@@ -242,6 +246,8 @@ impl Keeper {
         core.open(self.newest).await;
         core.tend_values();
         core.tend_compactions();
+        core.tend_suspended();
+        core.tend_scrubs();
         core.resume_copies();
         core.resume_fences(self.fences).await;
         let other = core.clone();
@@ -259,6 +265,7 @@ struct Core {
     shard: u8,
     segments: Option<values::Segments>,
     pulls: pull::Pulls,
+    prompted: restore::Prompted,
     readers: Rc<Readers>,
     waiters: Waiters,
     comparisons: Comparisons,

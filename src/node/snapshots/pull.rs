@@ -11,11 +11,13 @@
 
 use super::Core;
 use super::install::CHUNK_BYTES;
+use super::restore::{OFFERS_REQUEST, PIECE_REQUEST};
+use super::source::Volume;
 use super::writer::Writer;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use bytes::{Buf, BufMut, Bytes};
-use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet};
 use quorate_core::wire::compare::VALUES_RESPONSE as RESPONSE;
 use quorate_core::wire::hop::{Kept, SnapshotId};
 use quorate_core::wire::members::Members;
@@ -37,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const ROUNDS_MAX: usize = 3;
 
 /// A value's digest and length.
-type Wanted = (ValueDigest, u32);
+pub(super) type Wanted = (ValueDigest, u32);
 
 #[derive(Default)]
 struct Response {
@@ -65,20 +67,71 @@ struct Pull<'a> {
     /// The values that have a reference for this transfer.
     held: RefCell<Vec<ValueDigest>>,
     missing: Cell<usize>,
+    fetched: Cell<usize>,
+    /// The values take the place of damaged copies, and get no reference.
+    replaces: bool,
 }
 
 impl Core {
     /// Makes this node have all values that a complete file names.
     pub(super) async fn pull_values(&self, writer: &mut Writer) -> Result<(), String> {
         let Some(values) = self.values() else { return Ok(()) };
-        let (peers, source, silent, held, missing) = Default::default();
-        let mut pull = Pull { core: self, values, id: writer.id, peers, source, silent, held, missing };
-        let outcome = pull.run(writer).await;
-        values.hold_for(writer.id.group, writer.id.slot, &pull.held.take());
-        outcome
+        let (mut pull, total) = (Pull::new(self, values, writer.id), writer.len());
+        pull.run(total, async |offset, len| writer.read(offset, len).await).await
     }
 
-    fn piece_bytes(&self) -> usize {
+    /// The same for a snapshot of this node. Returns how many values it has fetched.
+    pub(super) async fn pull_values_of(&self, own: &Volume) -> Result<usize, String> {
+        let Some(values) = self.values() else { return Ok(0) };
+        let (mut pull, total) =
+            (Pull::new(self, values, own.id), own.len().await.map_err(|it| it.to_string())?);
+        pull.run(total, async |offset, len| own.piece(offset, len).await).await?;
+        Ok(pull.fetched.get())
+    }
+
+    /// Fetches values whose stored copies are damaged. Returns how many it has got.
+    pub(super) async fn pull_damaged(&self, group: GroupId, wanted: &[Wanted]) -> usize {
+        let Some(values) = self.values() else { return 0 };
+        let mut pull =
+            Pull::new(self, values, SnapshotId { group, slot: Slot(u64::MAX), ..SnapshotId::default() });
+        (pull.peers, pull.replaces) = (self.peers_of(group), true);
+        let _ = pull.fetch_all(wanted).await;
+        pull.fetched.get()
+    }
+
+    /// The other nodes that may have the group's data.
+    pub(super) fn peers_of(&self, id: GroupId) -> Vec<NodeId> {
+        let Some((directory, group)) = self.directory.as_ref().zip(self.group(id)) else { return Vec::new() };
+        let all = if id == GROUP_ONE {
+            directory.roster().latest().membership.nodes()
+        } else {
+            group.placement.positions()
+        };
+        all.iter().filter(|node| *node != directory.config().node.id).collect()
+    }
+
+    /// Returns the response, unless it takes too long.
+    pub(super) async fn request(
+        &self,
+        group: GroupId,
+        peer: NodeId,
+        tag: u8,
+        request: &[u8],
+    ) -> Option<Bytes> {
+        let pulls = &self.pulls;
+        let (number, response) =
+            (pulls.requests.replace(pulls.requests.get() + 1), Rc::new(Response::default()));
+        pulls.open.borrow_mut().insert((number, peer), response.clone());
+        self.send_to(group, peer, [&[tag][..], &number.to_le_bytes(), request].concat()).await;
+        // The peer's rate limit may be as low as this node's.
+        let rate = self.options.read_bytes_per_second;
+        let queued = ((SERVED_MAX * self.piece_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
+        env::timeout(TIMEOUT + Duration::from_millis(queued), response.bell.rung()).await;
+        pulls.open.borrow_mut().remove(&(number, peer));
+        response.bytes.take()
+    }
+
+    pub(super) fn piece_bytes(&self) -> usize {
         self.directory.as_ref().map_or(CHUNK_BYTES, |directory| directory.config().raft.snapshot_piece_bytes)
     }
 
@@ -91,11 +144,18 @@ impl Core {
     pub(super) fn take_pull_message(self: &Rc<Self>, group: GroupId, from: NodeId, message: &Bytes) -> bool {
         let mut rest = message.clone();
         match (rest.try_get_u8(), rest.try_get_u64_le()) {
-            (Ok(REQUEST), Ok(request)) if self.pulls.served.get() < SERVED_MAX => {
+            (Ok(tag @ (REQUEST | OFFERS_REQUEST | PIECE_REQUEST)), Ok(request))
+                if self.pulls.served.get() < SERVED_MAX =>
+            {
                 self.pulls.served.update(|count| count + 1);
                 let core = self.clone();
                 env::detach(async move {
-                    if let Some(bytes) = core.read_values(group, rest).await {
+                    let response = match tag {
+                        REQUEST => core.read_values(group, rest).await,
+                        OFFERS_REQUEST => core.offers(group, rest).await,
+                        _ => core.read_piece(group, rest).await,
+                    };
+                    if let Some(bytes) = response {
                         core.send_to(group, from, [&[RESPONSE][..], &request.to_le_bytes(), &bytes].concat())
                             .await;
                     }
@@ -108,7 +168,7 @@ impl Core {
                     response.bell.ring();
                 }
             }
-            (tag, _) => return tag == Ok(REQUEST),
+            (tag, _) => return matches!(tag, Ok(REQUEST | OFFERS_REQUEST | PIECE_REQUEST)),
         }
         true
     }
@@ -139,12 +199,32 @@ impl Core {
     }
 }
 
-impl Pull<'_> {
-    async fn run(&mut self, writer: &mut Writer) -> Result<(), String> {
-        let (mut inspection, total) = (Inspection::of_any(), writer.len());
+impl<'a> Pull<'a> {
+    fn new(core: &'a Core, values: &'a Values, id: SnapshotId) -> Pull<'a> {
+        let (peers, source, silent, held, missing, fetched, replaces) = Default::default();
+        Pull { core, values, id, peers, source, silent, held, missing, fetched, replaces }
+    }
+
+    /// `read` gives a range of the checkpoint's `total` bytes.
+    async fn run(
+        &mut self,
+        total: u64,
+        read: impl AsyncFnMut(u64, usize) -> std::io::Result<Bytes>,
+    ) -> Result<(), String> {
+        let outcome = self.fetch_named(total, read).await;
+        self.values.hold_for(self.id.group, self.id.slot, &self.held.take());
+        outcome
+    }
+
+    async fn fetch_named(
+        &mut self,
+        total: u64,
+        mut read: impl AsyncFnMut(u64, usize) -> std::io::Result<Bytes>,
+    ) -> Result<(), String> {
+        let mut inspection = Inspection::of_any();
         inspection.take_values();
         for offset in (0..total).step_by(CHUNK_BYTES) {
-            let chunk = writer.read(offset, CHUNK_BYTES.min((total - offset) as usize)).await;
+            let chunk = read(offset, CHUNK_BYTES.min((total - offset) as usize)).await;
             let chunk = chunk.map_err(|error| error.to_string())?;
             if offset == 0 && !is_checkpoint(&chunk) {
                 return Ok(());
@@ -258,8 +338,13 @@ impl Pull<'_> {
             else {
                 break;
             };
-            self.values.put(self.id.group, digest, value);
-            self.held.borrow_mut().push(*digest);
+            if self.replaces {
+                self.values.replace(self.id.group, digest, value);
+            } else {
+                self.values.put(self.id.group, digest, value);
+                self.held.borrow_mut().push(*digest);
+            }
+            self.fetched.update(|count| count + 1);
             (rest, count) = (&rest[value.len()..], count + 1);
         }
         let used = bytes.len() - rest.len();
@@ -269,20 +354,11 @@ impl Pull<'_> {
     }
 
     async fn request(&self, peer: NodeId, offset: usize, wanted: &[Wanted]) -> Option<Bytes> {
-        let pulls = &self.core.pulls;
-        let (request, response) =
-            (pulls.requests.replace(pulls.requests.get() + 1), Rc::new(Response::default()));
-        let mut message = vec![REQUEST];
-        [request, self.id.slot.0, offset as u64].into_iter().for_each(|number| message.put_u64_le(number));
+        let mut message = Vec::new();
+        [self.id.slot.0, offset as u64].into_iter().for_each(|number| message.put_u64_le(number));
         wanted.iter().for_each(|(digest, _)| message.put_slice(&digest.0));
-        pulls.open.borrow_mut().insert((request, peer), response.clone());
-        self.core.send_to(self.id.group, peer, message).await;
-        // The peer's rate limit may be as low as this node's.
-        let rate = self.core.options.read_bytes_per_second;
-        let queued = ((SERVED_MAX * self.core.piece_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
-        env::timeout(TIMEOUT + Duration::from_millis(queued), response.bell.rung()).await;
-        pulls.open.borrow_mut().remove(&(request, peer));
-        let (bytes, mut silent) = (response.bytes.take(), self.silent.borrow_mut());
+        let bytes = self.core.request(self.id.group, peer, REQUEST, &message).await;
+        let mut silent = self.silent.borrow_mut();
         match bytes {
             Some(_) => silent.remove(&peer),
             None => silent.insert(peer),

@@ -85,6 +85,11 @@ impl Shelf {
         self.newest.as_ref().map(|placed| placed.volume.clone())
     }
 
+    /// The newest, and the one before it if that is kept.
+    pub(super) fn durable(&self) -> Vec<Rc<Volume>> {
+        self.newest.iter().chain(&self.previous).map(|placed| placed.volume.clone()).collect()
+    }
+
     /// A snapshot cannot be read. True when it was the newest: then there is none, and another of the same slot may come.
     pub(super) fn lose(&mut self, slot: Slot) -> bool {
         self.older.retain(|placed| placed.volume.id.slot != slot);

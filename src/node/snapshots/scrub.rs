@@ -1,18 +1,23 @@
-//! Verifies a chain's checksums in the background after each delta, because writing a delta does not read the files that it depends on.
+//! Verifies all files of a shard in the background, every `store.scrub_interval`. A chain of snapshots is also verified after each delta,
+//! because writing that does not read the files that it depends on.
 //!
 //! It takes no lock on the files, so they can be retired and reused meanwhile. An error counts only for a file that is still needed.
 
 use super::Core;
+use super::install::CHUNK_BYTES;
 use super::rate_limit::Pace;
-use super::source::read_exactly;
-use crate::snapshot_files::format::{Block, Part};
+use super::source::{Volume, read_exactly};
+use super::values::COLLECTED_BYTES;
+use crate::snapshot_files::format::{self, Block, Part};
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
 use quorate_core::base::GroupId;
 use quorate_core::wire::hop::{Load, SnapshotId};
+use quorate_store::values::Values;
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The rate of one shard. It is low because the log shares the disk.
 const BYTES_PER_SECOND: u64 = 8 << 20;
@@ -21,6 +26,65 @@ const BYTES_PER_SECOND: u64 = 8 << 20;
 pub(super) type Queue = VecDeque<GroupId>;
 
 impl Core {
+    pub(super) fn tend_scrubs(self: &Rc<Self>) {
+        let (core, Some(directory)) = (self.clone(), self.directory.clone()) else { return };
+        let interval = Duration::from_millis(directory.storage().damage.scrub_interval_ms.get());
+        if interval.is_zero() {
+            return;
+        }
+        env::detach(async move {
+            let (damage, pace) = (&directory.storage().damage, Pace::new(BYTES_PER_SECOND));
+            loop {
+                env::sleep(interval).await;
+                damage.log(core.shard).scrubs_asked.add(1);
+                core.wake_data_plane();
+                let groups = Vec::from_iter(core.shelves.borrow().keys().copied());
+                for group in groups {
+                    let volumes = core.shelves.borrow().get(&group).map(|shelf| shelf.durable());
+                    for volume in volumes.unwrap_or_default() {
+                        damage.scrubbed_bytes.add(volume.disk_bytes());
+                        core.scrub_snapshot(volume, &pace).await;
+                    }
+                }
+                for segment in core.values().map(Values::written_segments).unwrap_or_default() {
+                    damage.scrubbed_bytes.add(core.scrub_values(segment, &pace).await);
+                }
+            }
+        });
+    }
+
+    /// The state in memory is intact, so a damaged snapshot is replaced by a new one.
+    async fn scrub_snapshot(&self, volume: Rc<Volume>, pace: &Pace) {
+        let (id, parts) = (volume.id, volume.parts.clone());
+        // A snapshot that is in use cannot be recycled.
+        drop(volume);
+        for part in &parts {
+            let Err(error) = self.scrub(id, part, pace).await else { continue };
+            let Some(id) = self.snapshot_with(id.group, part) else { return };
+            self.report_damage(format!("the snapshot {} is damaged: {error}", part.path.display()));
+            if self.lose(id, &error) {
+                self.hand_over(id.group, Load::Wanted).await;
+            }
+            return;
+        }
+    }
+
+    /// Returns the bytes that it has read. `Values` has the damaged ones repaired.
+    async fn scrub_values(&self, segment: u32, pace: &Pace) -> u64 {
+        let Some(files) = self.segments.as_ref().map(|segments| segments.files.clone()) else { return 0 };
+        let (own, mut total) = (files.clone(), 0);
+        let rows = env::unblock_apart(move || Ok(own.listed_rows(segment))).await.unwrap_or_default();
+        for rows in
+            rows.chunk_by(|(one, _), (next, _)| one.offset / COLLECTED_BYTES == next.offset / COLLECTED_BYTES)
+        {
+            let (own, rows) = (files.clone(), rows.to_vec());
+            let bytes = env::unblock_apart(move || Ok(own.scrub(&rows))).await.unwrap_or_default();
+            pace.spend(bytes).await;
+            total += bytes as u64;
+        }
+        total
+    }
+
     pub(super) fn scrub_later(self: &Rc<Self>, group: GroupId) {
         let mut queue = self.scrubs.borrow_mut();
         if queue.iter().skip(1).all(|waiting| *waiting != group) {
@@ -36,28 +100,42 @@ impl Core {
     async fn scrub_queued(self: Rc<Self>) {
         let (pace, next) = (Pace::new(BYTES_PER_SECOND), || self.scrubs.borrow().front().copied());
         while let Some(group) = next() {
-            let parts = self.newest(group).map(|newest| newest.parts.clone()).unwrap_or_default();
-            // A received snapshot may have replaced the chain. It is a plain file, without blocks.
-            for part in parts.iter().filter(|_| 1 < parts.len()) {
-                let Err(error) = self.scrub(group, part, &pace).await else { continue };
-                let Some(id) = self.newest_with(group, part) else { break };
-                let named = io::Error::other(format!("{}: {error}", part.path.display()));
-                self.disk_error(group, "verifying a snapshot", &named);
-                if self.lose(id, &error) {
-                    self.hand_over(group, Load::Wanted).await;
-                }
-                break;
+            // A received snapshot may have replaced the chain.
+            if let Some(newest) = self.newest(group).filter(|newest| 1 < newest.parts.len()) {
+                self.scrub_snapshot(newest, &pace).await;
             }
             self.scrubs.borrow_mut().pop_front();
         }
     }
 
-    /// The group's newest snapshot, if it needs `part`.
-    fn newest_with(&self, group: GroupId, part: &Part) -> Option<SnapshotId> {
-        self.newest(group).filter(|newest| newest.parts.contains(part)).map(|newest| newest.id)
+    /// The group's newest snapshot that needs `part`.
+    fn snapshot_with(&self, group: GroupId, part: &Part) -> Option<SnapshotId> {
+        let volumes = self.shelves.borrow().get(&group)?.durable();
+        volumes.iter().find(|volume| volume.parts.contains(part)).map(|volume| volume.id)
     }
 
-    async fn scrub(&self, group: GroupId, part: &Part, pace: &Pace) -> io::Result<()> {
+    /// A file as it was received has no blocks.
+    async fn scrub_plain(&self, id: SnapshotId, part: &Part, pace: &Pace) -> io::Result<()> {
+        let (file, mut check) = (File::open(&part.path, Open::Read).await?, self.verify.begin(id));
+        let mut outcome = Ok(());
+        for at in (0..part.bytes).step_by(CHUNK_BYTES) {
+            pace.spend(CHUNK_BYTES).await;
+            let bytes = read_exactly(&file, at, CHUNK_BYTES.min((part.bytes - at) as usize)).await;
+            outcome = bytes.and_then(|bytes| check.update(&bytes).map_err(io::Error::other));
+            if outcome.is_err() {
+                break;
+            }
+        }
+        file.release_pages().await;
+        let _ = file.close().await;
+        outcome.and_then(|()| check.finish().map_err(io::Error::other))
+    }
+
+    async fn scrub(&self, id: SnapshotId, part: &Part, pace: &Pace) -> io::Result<()> {
+        let (group, path) = (id.group, part.path.clone());
+        if !env::unblock(move || format::is_packed(&path)).await? {
+            return self.scrub_plain(id, part, pace).await;
+        }
         let path = part.path.clone();
         let blocks = env::unblock(move || Block::list(&path)).await?;
         let (file, mut outcome) = (File::open(&part.path, Open::Read).await?, Ok(()));
@@ -65,7 +143,7 @@ impl Core {
             pace.spend(block.length as usize).await;
             let stored = read_exactly(&file, block.at, block.length as usize).await;
             outcome = stored.and_then(|stored| block.verify(&stored));
-            if outcome.is_err() || self.newest_with(group, part).is_none() {
+            if outcome.is_err() || self.snapshot_with(group, part).is_none() {
                 break;
             }
         }

@@ -1,6 +1,7 @@
 //! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
 
 use super::Core;
+use crate::groups::Directory;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use crate::value_files::ValueFiles;
@@ -14,10 +15,11 @@ use std::time::Duration;
 
 /// The pause after the disk has refused something.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The references that are dropped while the index is locked once.
 const RELEASED_AT_ONCE: usize = 512;
 /// The bytes of a segment that are collected at a time.
-const COLLECTED_BYTES: u32 = 4 << 20;
+pub(super) const COLLECTED_BYTES: u32 = 4 << 20;
 
 pub(super) struct Segments {
     pub files: ValueFiles,
@@ -36,11 +38,11 @@ impl Core {
         self.segments.as_ref().map(|segments| &*segments.files.values)
     }
 
-    /// Starts the two tasks. Call it once the snapshots that the node has started from are on their shelves.
+    /// Starts the tasks. Call it once the snapshots that the node has started from are on their shelves.
     pub(super) fn tend_values(self: &Rc<Self>) {
         let Some(values) = self.values() else { return };
-        let bells = [Bell::new(), Bell::new()];
-        let [to_write, to_collect] = bells.clone();
+        let bells = [(); 3].map(|()| Bell::new());
+        let [to_write, to_collect, to_repair] = bells.clone();
         values.set_writer(Box::new(move || bells.iter().for_each(Doorbell::ring)));
         let core = self.clone();
         env::detach(async move {
@@ -51,6 +53,7 @@ impl Core {
                 }
             }
         });
+        env::detach(self.clone().repair_values(to_repair));
         let core = self.clone();
         env::detach(async move {
             loop {
@@ -60,6 +63,39 @@ impl Core {
                 }
             }
         });
+    }
+
+    /// Replaces the values that reads have found damaged by those of peers. Those that no peer sends are tried again.
+    async fn repair_values(self: Rc<Self>, bell: Bell) {
+        let (Some(values), mut pause) = (self.values(), RETRY_PAUSE) else { return };
+        loop {
+            values.take_damage_report().into_iter().for_each(|why| self.report_damage(why));
+            let damaged = values.damaged();
+            if damaged.is_empty() {
+                pause = RETRY_PAUSE;
+                bell.rung().await;
+                continue;
+            }
+            for rows in damaged.chunk_by(|one, next| one.group == next.group) {
+                let wanted = Vec::from_iter(rows.iter().map(|row| (row.digest, row.len)));
+                self.count_repairs(self.pull_damaged(rows[0].group, &wanted).await);
+            }
+            if let Err(error) = self.write_values(true).await {
+                self.pause_after("writing values", &error).await;
+            }
+            self.wake_data_plane();
+            if damaged.iter().all(|row| values.is_damaged(row)) {
+                env::sleep(pause).await;
+                pause = (2 * pause).min(REPAIR_PAUSE_MAX);
+            }
+        }
+    }
+
+    /// The values of a suspended replica have no references, although its repair needs them.
+    fn has_suspended(&self) -> bool {
+        let on_shard =
+            |it: &Directory| it.storage().damage.suspended().keys().any(|id| it.shard_of(*id) == self.shard);
+        self.directory.as_ref().is_some_and(on_shard)
     }
 
     pub(super) async fn pause_after(&self, operation: &'static str, error: &io::Error) {
@@ -79,7 +115,7 @@ impl Core {
     }
 
     async fn collect_garbage(&self) -> io::Result<()> {
-        let Some(values) = self.values() else { return Ok(()) };
+        let Some(values) = self.values().filter(|_| !self.has_suspended()) else { return Ok(()) };
         loop {
             while values.release(RELEASED_AT_ONCE) {
                 env::yield_if_needed().await;
@@ -92,6 +128,9 @@ impl Core {
     /// Leaves no value on disk that nothing needs now.
     pub(super) async fn collect_all(&self) -> io::Result<()> {
         let Some(values) = self.values() else { return Ok(()) };
+        if self.has_suspended() {
+            return Err(io::Error::other("a replica waits for its repair"));
+        }
         while values.release(RELEASED_AT_ONCE) {
             env::yield_if_needed().await;
         }

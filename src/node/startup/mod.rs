@@ -24,7 +24,7 @@ use crate::events::{Event, EventSink};
 use crate::{groups, identity, startup};
 use quorate_core::base::NodeId;
 use quorate_runtime::config::{LineFormat, Resolved};
-use quorate_runtime::io::{clock, process};
+use quorate_runtime::io::{clock, process, restart};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
 use recovery::BootedShard;
 use std::net::SocketAddr;
@@ -84,7 +84,8 @@ pub fn run_reloading(
     };
     let (events, lines) = LogLines::start(format, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
-    let ended = live(&config, source, lies, &events, announce);
+    let mut next = Next::End;
+    let ended = live(&config, source, lies, &events, (announce, &mut next));
     if let Err(why) = &ended
         && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
     {
@@ -95,7 +96,36 @@ pub fn run_reloading(
     }
     drop(events);
     lines.join();
+    match next {
+        Next::End => {}
+        Next::Restart => {
+            return Err(machine("cannot start again after a repair", "start the node again")(restart::now()));
+        }
+        Next::Repair => restart::after_failure(),
+    }
     ended
+}
+
+/// What follows when the node has stopped.
+enum Next {
+    End,
+    /// Its files have been repaired.
+    Restart,
+    /// It has found damage that a start repairs.
+    Repair,
+}
+
+impl Next {
+    fn after(ended: &Result<&str, RunError>, directory: &groups::Directory, events: &EventSink) -> Next {
+        match (ended, directory.storage().damage.of_logs().filter(|_| restart::is_allowed())) {
+            (Ok(threads::REPAIRED), _) => Next::Restart,
+            (Err(_), Some(why)) => {
+                events.emit(Event::Stop { why: format!("{why}; the node starts again to repair it").into() });
+                Next::Repair
+            }
+            _ => Next::End,
+        }
+    }
 }
 
 /// From the first thread to the last.
@@ -104,15 +134,13 @@ fn live(
     mut source: Option<reload::Source>,
     lies: Option<Lies>,
     events: &EventSink,
-    announce: impl FnOnce(&Ready),
+    (announce, next): (impl FnOnce(&Ready), &mut Next),
 ) -> Result<(), RunError> {
     let (hang_up, hangups) = crossbeam::channel::bounded(1);
     let signals = signals::signals(events, lies.is_some(), source.as_ref().map(|_| hang_up.clone()))?;
     let tls = startup::tls::Reloading::start(config, true, events)?;
     let mut threads = Threads::start(config, None)?;
-    for what in threads.remarks.drain(..) {
-        events.emit(Event::Warning { what });
-    }
+    threads.remarks.drain(..).for_each(|what| events.emit(Event::Warning { what }));
     let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };
     let doorbell = |shard, thread| threads.doorbell_at(shard, thread);
     let mut begun = begin_placed(&directory, origin, &threads.placement, &doorbell);
@@ -139,12 +167,8 @@ fn live(
     let mut node =
         startup::assembly::assemble(&directory, lies, &threads, (begun, booted), events, None, credentials)?;
     threads.hand_out(std::mem::take(&mut node.cores))?;
-    let ready = Ready {
-        node: config.node.id,
-        clients: config.client.listen.clone(),
-        peers: config.peer.listen.clone(),
-        admin: node.service.address(),
-    };
+    let (clients, peers) = (config.client.listen.clone(), config.peer.listen.clone());
+    let ready = Ready { node: config.node.id, clients, peers, admin: node.service.address() };
     announce(&ready);
     events.emit(Event::Start {
         version: env!("CARGO_PKG_VERSION"),
@@ -155,15 +179,17 @@ fn live(
     });
     let mut reload =
         || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().fronts, None, events));
-    let ended = match threads.wait(&signals, &node.removed, (&hangups, &mut reload)) {
-        Err(error) => Err(error),
-        Ok(why) => {
-            events.emit(Event::Stop { why: why.into() });
-            finish_transactions(&directory, config.times.drain_within);
-            threads.drain(&endings, config.times.drain_within);
-            Ok(())
-        }
-    };
+    let ends = [&node.removed, &directory.storage().damage.restarts.1];
+    let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
+    *next = Next::after(&ended, &directory, events);
+    let ended = ended.map(|why| {
+        events.emit(Event::Stop { why: why.into() });
+        finish_transactions(&directory, config.times.drain_within);
+        threads.drain(&endings, config.times.drain_within);
+    });
+    if !signals.is_empty() {
+        *next = Next::End;
+    }
     drop(threads);
     drop(node);
     ended

@@ -39,6 +39,8 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     for (limit, bytes) in crate::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
         limit.store(bytes, std::sync::atomic::Ordering::Relaxed);
     }
+    let scrub_interval = layers.scrub_interval()?.as_millis() as u64;
+    crate::groups::damage::SCRUB_INTERVAL_MS.store(scrub_interval, std::sync::atomic::Ordering::Relaxed);
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
     *lock(&SETTINGS) = set
         .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))

@@ -4,6 +4,7 @@
 //!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
 //! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
 //! - `members` holds the cluster's nodes (`members::stored`).
+//! - `ballast` holds a part of the disk's reserve (`groups::disk`).
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
 use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
@@ -29,6 +30,8 @@ const PEERS: &str = "peers";
 const ROLLED_BACK: &str = "rolled-back";
 /// How often the files are brought up to date.
 const PERIOD: Duration = Duration::from_millis(250);
+/// The looks at the disk in one period, while writes could use up its reserve within one.
+const LOOKS_NEAR_RESERVE: u32 = 25;
 /// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
 const ROW_BYTES: usize = 24;
 const ROWS: usize = 64;
@@ -71,6 +74,19 @@ pub(crate) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
     incarnation::lost_start(&why).map_or(Ok(()), |lost| Superblock::skip_past(data, lost))
 }
 
+/// Keeps the disk's reserve for one period. Returns false if the node stops.
+fn watch_disk(directory: &Directory, stopped: &Receiver<()>) -> bool {
+    let storage = directory.storage();
+    let looks = if storage.disk.is_nearly_short() { LOOKS_NEAR_RESERVE } else { 1 };
+    (0..looks).all(|_| {
+        let groups = directory.latest();
+        let replicas = groups.all.values().filter(|group| group.is_member);
+        // The next look tries again.
+        let _ = storage.review_disk(directory.config(), replicas.map(|group| &group.usage));
+        stopped.recv_timeout(PERIOD / looks) == Err(RecvTimeoutError::Timeout)
+    })
+}
+
 /// The thread that writes `peers` and the feature level.
 pub(crate) struct Safeguards {
     stop: Sender<()>,
@@ -93,11 +109,11 @@ impl Safeguards {
             events.emit(Event::Warning { what });
         }
         let (mut files, removed) = Files::restore(directory, superblock, shards, levels)?;
-        let (stop, stopped) = bounded(0);
+        let ((stop, stopped), directory) = (bounded(0), directory.clone());
         let body = move || {
             let (mut is_running, mut has_failed, mut outage) = (true, false, None);
             while is_running {
-                is_running = stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
+                is_running = watch_disk(&directory, &stopped);
                 let error = files.update().err();
                 if let Some(error) = error.as_ref().filter(|_| !has_failed) {
                     let what = format!(

@@ -39,6 +39,8 @@ const READING: UringOptions = UringOptions {
     ..UringOptions::NODE
 };
 
+pub(super) const REPAIRED: &str = "its files are repaired, and the node starts again";
+
 /// What a thread tells the main one.
 enum Word {
     Known(Origin, Directory),
@@ -206,13 +208,14 @@ impl Threads {
     pub(crate) fn wait(
         &self,
         signals: &Receiver<i32>,
-        removed: &Receiver<()>,
+        [removed, repaired]: [&Receiver<()>; 2],
         (hangups, reload): (&Receiver<()>, &mut dyn FnMut()),
     ) -> Result<&'static str, RunError> {
         loop {
             select! {
                 recv(hangups) -> _ => reload(),
                 recv(signals) -> _ => return Ok("a signal"),
+                recv(repaired) -> _ => return Ok(REPAIRED),
                 recv(removed) -> _ => return Ok("this node was removed from the cluster"),
                 recv(self.words) -> word => return match word {
                     Ok(Word::Ended(Err(error))) => Err(error),
@@ -338,6 +341,15 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     if config.client.password.as_ref().is_some_and(|it| it.0.trim() != it.0) {
         warnings.push("the client password begins or ends with white space, which clients must send too; remove it if that is a mistake".into());
     }
+    if let Some(found) =
+        quorate_runtime::io::host::Filesystem::of(&config.node.dir).filter(|it| it.is_memory())
+    {
+        warnings.push(format!(
+            "the data directory {} is in memory ({}), so a reboot loses acknowledged writes; move node.dir to a disk",
+            config.node.dir.display(),
+            found.kind
+        ));
+    }
     if each < wanted {
         warnings.push(format!(
             "placement.cores is {wanted}, but each of {} shards uses at most {each} threads; starting {count}",
@@ -414,7 +426,8 @@ fn read_back(
 ) -> Result<(), RunError> {
     let mut driver = Uring::new(READING)?;
     let mut known = recovery::identify(config, &mut driver)?;
-    known.observer = observer;
+    (known.repairs, known.observer) =
+        (observer.is_none() && quorate_runtime::io::restart::is_allowed(), observer);
     for shard in config.cluster.initial_shards()..config.cluster.shards {
         let path = quorate_runtime::log::directory(&config.node.dir, shard.into());
         let made = std::fs::create_dir_all(&path)

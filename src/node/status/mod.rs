@@ -253,6 +253,8 @@ pub struct MemoryFacts {
 pub struct Status {
     /// Gets snapshots of this node's groups on request.
     pub snapshots: snapshot_requests::Requests,
+    /// Set if the node has started with suspended replicas.
+    pub(crate) damage: std::sync::OnceLock<String>,
     /// Takes events for the audit trail, and alerts.
     pub audit: audit::Audit,
     pub(crate) healing: healing::Local,
@@ -284,6 +286,7 @@ impl Status {
         let started = env::now();
         Status {
             snapshots: Default::default(),
+            damage: Default::default(),
             audit: Default::default(),
             healing: Default::default(),
             adapt: Default::default(),
@@ -349,6 +352,7 @@ impl Status {
     /// A copy of the facts. The disk error and the links cover all shards.
     pub fn facts(&self) -> Facts {
         let mut facts = lock(&self.facts).clone();
+        facts.disk_error = self.damage.get().cloned().or(facts.disk_error);
         for (shard, number) in lock(&self.shards).iter().zip(1..) {
             facts.disk_error = facts.disk_error.or_else(|| shard.disk_error.clone());
             // Peers need not run an added shard before it has groups.

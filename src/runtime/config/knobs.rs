@@ -187,6 +187,12 @@ pub const KNOBS: &[Knob] = &[
         "The node's private key: 64 hexadecimal digits, mode 0600.",
     ),
     knob(
+        "node.rejoin",
+        Boolean,
+        Value("false"),
+        "If the data directory is empty or was rolled back, the node replaces the member that it was. It gets a new id, and keeps its addresses and its configuration.",
+    ),
+    knob(
         "node.shards",
         integer(1, super::cluster::SHARDS_MAX),
         Derived("cluster.shards"),
@@ -595,6 +601,12 @@ pub const KNOBS: &[Knob] = &[
         size(0, MEMORY_BYTES_MAX as usize),
         Derived("three quarters of the host's or the cgroup's memory"),
         "Memory for all data on this node. The cache gives way to keys, short values, indexes and eventual classes. Once those alone need more on a third of a class's members, its writes that add data get `-OOM`. It needs feature level 5, and may differ between nodes.",
+    ),
+    knob(
+        "store.scrub_interval",
+        duration(0, 30 * 86_400_000),
+        Value("6h"),
+        "The pause before each pass in which the node reads its log, snapshots and long values, at about 8 MiB/s for each log and for each shard's other files. It repairs the damage that it finds. `0s` turns it off.",
     ),
     knob(
         "store.compare_interval",

@@ -48,6 +48,10 @@ pub struct Layers {
     pub base: PathBuf,
 }
 
+/// In the data directory of a node that has replaced the member at its addresses.
+#[doc(hidden)]
+pub const MEMBER_FILE: &str = "member.toml";
+
 /// The prefix of environment variables: `QUORATE_RAFT__HEARTBEAT=20ms`.
 const PREFIX: &str = "QUORATE_";
 
@@ -109,6 +113,18 @@ impl Layers {
     /// Takes `key = text` from the flag `flag`.
     pub fn add_flag(&mut self, flag: &str, key: &str, text: &str) -> Result<(), ConfigError> {
         self.put(key.to_owned(), text.to_owned(), Origin::Flag(flag.to_owned()))
+    }
+
+    /// Takes the id and the keys of a node that has rejoined from its data directory. They win over all other layers.
+    #[doc(hidden)]
+    pub fn add_member_file(&mut self) -> Result<(), ConfigError> {
+        let path = self.path("node.dir").ok().flatten().map(|dir| dir.join(MEMBER_FILE));
+        let Some(path) = path.filter(|path| path.exists()) else { return Ok(()) };
+        self.joined = Layers::from_file(&path)?.joined;
+        self.settings.retain(|key, _| !["node.key_file", "node.charter_file"].contains(key));
+        self.settings
+            .extend(self.joined.first().and_then(|it| Some(("node.id", it.keys.get("id")?.clone()))));
+        Ok(())
     }
 
     /// All settings in the table's order, each with its value (if it has one) and origin.

@@ -41,6 +41,8 @@ pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
 pub use error::ConfigError;
 pub use healing::{Healing, HealingMode};
 pub use layers::Layers;
+#[doc(hidden)]
+pub use layers::MEMBER_FILE;
 pub use origin::Origin;
 pub use process::{
     Admin, Client, ClientAuth, Durability, Group, LineFormat, Log, LogLines, Node, Password, Peer, Placement,

@@ -39,6 +39,18 @@ impl Layers {
         Ok([cache.unwrap_or(memory / 2), ram.unwrap_or((memory / 4 * 3).max(cache.unwrap_or(0)))])
     }
 
+    /// `node.rejoin`.
+    #[doc(hidden)]
+    pub fn may_rejoin(&self) -> Result<bool, ConfigError> {
+        self.boolean("node.rejoin")
+    }
+
+    /// `store.scrub_interval`, which holds for a whole process.
+    #[doc(hidden)]
+    pub fn scrub_interval(&self) -> Result<std::time::Duration, ConfigError> {
+        self.duration("store.scrub_interval")
+    }
+
     fn stated_limits(&self) -> Result<[Option<u64>; 2], ConfigError> {
         let stated = |key| self.text(key).map(|_| self.size(key)).transpose();
         Ok([stated("store.cache_bytes")?, stated("store.ram_bytes")?])
@@ -498,7 +510,9 @@ impl Layers {
         })?;
         let member = written.resolve_at(id.position())?;
         // A later generation follows an initial member that has left, perhaps at the same address.
-        let mut others = members.iter().filter(|other| id.generation() == 0 || other.id != member.id);
+        let has_rejoined = matches!(&written.keys["id"].origin, Origin::File { path, .. } if path.ends_with(super::MEMBER_FILE));
+        let mut others =
+            members.iter().filter(|other| !has_rejoined && (id.generation() == 0 || other.id != member.id));
         others.try_for_each(|other| written.differs_from(&member, other))?;
         let bad = |name: &str, limit: &str, cure: &str| {
             Err(bad_of(knobs::JOINED_KEY, name, &written.keys[name], limit, cure))

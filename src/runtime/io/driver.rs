@@ -291,6 +291,11 @@ pub trait Driver {
     fn close_file(&mut self, file: FileId);
     /// What `Op::SyncDirectory` does, for start-up. Blocks.
     fn sync_directory(&mut self, path: &std::path::Path) -> io::Result<()>;
+    /// Runs blocking calls of [`crate::fs`] that must see the files of this driver, for start-up.
+    #[doc(hidden)]
+    fn with_files(&mut self, work: &mut dyn FnMut()) {
+        work();
+    }
 
     /// A buffer for files of at least `capacity` bytes, of the kind that is written fastest at that length.
     fn buffer(&mut self, capacity: usize) -> Buffer;

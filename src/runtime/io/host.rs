@@ -120,6 +120,19 @@ fn sync_write_us(dir: &Path) -> Option<f64> {
     Some(times[times.len() / 2].round())
 }
 
+/// Creates a file that takes `bytes` of the disk. It stays sparse where the file system cannot set space aside.
+#[doc(hidden)]
+pub fn allocate(path: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = std::fs::File::create(path)?;
+    // SAFETY: the call takes no pointer.
+    let result = unsafe { libc::fallocate(std::os::fd::AsRawFd::as_raw_fd(&file), 0, 0, bytes as i64) };
+    match std::io::Error::last_os_error() {
+        _ if result == 0 => Ok(()),
+        error if error.raw_os_error() == Some(libc::EOPNOTSUPP) => file.set_len(bytes),
+        error => file.set_len(0).and(Err(error)),
+    }
+}
+
 /// The free and the total bytes of the file system at `path`.
 pub fn space(path: &Path) -> Option<[u64; 2]> {
     let directory = std::fs::File::open(path).ok()?;

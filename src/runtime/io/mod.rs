@@ -27,6 +27,8 @@ pub mod port;
 pub mod process;
 pub mod profile;
 pub mod progress;
+#[doc(hidden)]
+pub mod restart;
 pub mod scratch;
 pub mod unauthenticated;
 pub(crate) mod uncached;

@@ -85,6 +85,18 @@ impl LogAgent {
     pub fn with_erasure(self, erasure: Arc<Erasure>) -> LogAgent {
         LogAgent { erasure, ..self }
     }
+    /// Scrubs the log when `health` asks for it, and reports damage there.
+    #[doc(hidden)]
+    pub fn with_health(mut self, health: Arc<super::Health>) -> LogAgent {
+        self.log.health = health;
+        self
+    }
+    /// While `bytes` is below `u64::MAX`, the log creates no file and reports at most that much room.
+    #[doc(hidden)]
+    pub fn with_room_max(mut self, bytes: Number) -> LogAgent {
+        self.log.room_max = bytes;
+        self
+    }
     /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
     pub fn with_flush_delay(mut self, nanos: Number) -> LogAgent {
         if self.log.is_durable() {
@@ -219,6 +231,7 @@ impl Agent for LogAgent {
             done += usize::from(self.log.seal(driver));
         }
         done += usize::from(self.log.prepare(driver));
+        done += usize::from(self.log.write_mirror(driver)) + usize::from(self.log.scrub(driver));
         done += self.tell();
         if 0 < done {
             self.show();
@@ -233,6 +246,8 @@ impl Agent for LogAgent {
             self.log.seal_at(),
             self.log.prepare_at(),
             self.log.retry_at(),
+            self.log.mirror_at(),
+            self.log.scrub_at(),
             self.write_at,
             self.flush_delay.deadline(),
         ]
@@ -269,8 +284,8 @@ impl Metered for LogAgent {
             ("quorate_log_segments", "Segments in use.", self.log.segment_count() as f64),
             (
                 "quorate_log_disk_full",
-                "1 while the log cannot create a segment or write a batch for lack of space.",
-                flag(self.log.is_disk_full()),
+                "1 while the disk is down to its reserve, or the log cannot write for lack of space.",
+                flag(self.log.is_disk_full() || self.log.room_max.get() != u64::MAX),
             ),
             (
                 "quorate_log_buffered",

@@ -10,7 +10,7 @@
 
 use super::index::Location;
 use super::record::{self, At, BATCH_HEADER, BatchHeader, Checksum, Flaw, Keys, u32_at};
-use super::scan::{self, Expected, Source, Step};
+use super::scan::{self, Expected, Source, Visitor};
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{FORMAT_VERSION, LogError, Options};
 use crate::io::driver::ALIGN;
@@ -192,7 +192,7 @@ impl Expected {
         keys: &Keys,
         source: &mut dyn Source,
         mark: Mark,
-        visit: &mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
+        visit: &mut dyn Visitor,
     ) -> Result<Tail, LogError> {
         if !mark.exists() {
             return Ok(Tail::default());

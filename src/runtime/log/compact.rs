@@ -92,9 +92,17 @@ impl Log {
             }
             self.begin_preparing(driver);
         }
+        self.prefer_filled_file();
         let (waits, step) = (self.disk_full || self.is_quiet(), self.next_step());
         let Some((step, preparing)) = step.zip(self.preparing.as_mut()) else { return false };
         if waits && driver.now() < preparing.not_before {
+            return false;
+        }
+        let takes_space =
+            step != Step::Name && !preparing.allocated && preparing.filled < self.options.segment_bytes;
+        if takes_space && self.room_max.get() != u64::MAX {
+            (self.disk_full, self.lacking, preparing.not_before) =
+                (true, ENOSPC, driver.now().after(FULL_PAUSE));
             return false;
         }
         preparing.in_flight = Some(step);
@@ -117,6 +125,19 @@ impl Log {
         };
         driver.submit(op, self.token(PREPARE));
         true
+    }
+    /// On a full disk, a file that has become free takes the place of a new one.
+    fn prefer_filled_file(&mut self) {
+        let is_stuck = |it: &Preparing| self.disk_full && it.named && !it.ready && it.in_flight.is_none();
+        let is_usable = |free: &Free| free.filled && !self.is_dirty(free.file);
+        if self.preparing.as_ref().is_some_and(|it| is_stuck(it) && it.filled < self.options.segment_bytes)
+            && let Some(at) = self.free.iter().position(is_usable)
+            && let Some(preparing) = &mut self.preparing
+        {
+            let file = std::mem::replace(&mut preparing.file, self.free.remove(at).file);
+            preparing.filled = self.options.segment_bytes;
+            self.free.insert(0, Free { file, filled: false });
+        }
     }
     /// What is to be done next for the segment in the making, if it is time.
     fn next_step(&self) -> Option<Step> {

@@ -195,7 +195,7 @@ impl Log {
         Ok(if stage == Stage::NextArchive && epoch != 0 { Stage::Compaction(epoch) } else { Stage::Done })
     }
 
-    fn handle(&self, file: u16) -> crate::io::FileId {
+    pub(super) fn handle(&self, file: u16) -> crate::io::FileId {
         match FILES.iter().position(|archive| *archive == file) {
             Some(side) => self.archive.files[side].expect("it was opened"),
             None => self.file(file),
@@ -204,6 +204,11 @@ impl Log {
 
     fn begin_wipe(&mut self, file: u16, driver: &mut dyn Driver) -> Result<(), (u16, io::Error)> {
         let end = driver.file_len(self.handle(file)).map_err(|error| (file, error))?;
+        // Notes can hold deleted data. If this fails, the next use of the file overwrites them.
+        if self.mirror.is_some() {
+            let path = super::mirror::path(&self.options.directory, file);
+            let _ = crate::fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0));
+        }
         let end = end.next_multiple_of(ALIGN as u64).max(ALIGN as u64);
         self.erasing_mut().wipe =
             Some(Wipe { file, offset: 0, end, in_flight: false, not_before: driver.now() });

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// What every message ends with when the node must not go on under its identity.
 pub const REPLACE: &str = "This node must not vote again, because it may have acknowledged data that is now lost. Cure: leave it down; the \
                            cluster keeps working while a quorum remains. Replace it with a new node under a new id \
-                           (`quorate ctl members replace`)";
+                           (`quorate ctl members replace`), or empty its data directory and start it with --rejoin";
 
 /// Why a log cannot be recovered. The node refuses to start (exit code 6).
 #[derive(Debug, thiserror::Error)]

@@ -126,6 +126,9 @@ impl Log {
             let is_to_come = !self.options.durable && newest < fetch.from && !is_dropped;
             return if is_to_come { Step::Wait } else { Step::Gone };
         };
+        if self.missing.contains_key(&first) {
+            return Step::Gone;
+        }
         if !self.is_on_disk(first) {
             return Step::Wait;
         }
@@ -191,6 +194,7 @@ impl Log {
         while records.len() < count.max(1) {
             let place = Slot(from.0 + records.len() as u64);
             let location = match group.entry(place) {
+                Some(l) if self.missing.contains_key(&l) => break,
                 Some(l) if l.is_archived() && running.archive_bytes <= l.offset() => break,
                 Some(l) if l.segment == running.segment && self.is_on_disk(l) => l,
                 _ => break,

@@ -290,7 +290,7 @@ fn read_archive(
     let (file, epoch, bytes) = (segment::path(&expected.directory, mark.file()), mark.epoch(), mark.bytes());
     tell(Line::Archive { file: file.clone(), epoch, bytes });
     let mut records = 0;
-    expected.walk_archive(keys, files, mark, &mut |step| {
+    expected.walk_archive(keys, files, mark, &mut |step: Step<'_>| {
         if let Step::Record(head, body) = step {
             records += 1;
             take(head, body)?;

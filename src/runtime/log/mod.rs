@@ -18,6 +18,8 @@
 //! Segments are released oldest first (`retire`). When an idle or stalled group still needs the oldest one, its live
 //! records are copied (`rewrite`) to the *archive* (`archive`), which recovery reads before the segments (`live`).
 //!
+//! The `mirror` is a second copy of all but the bodies of entries. `repair` restores the files from it, and `scrub` looks for damage.
+//!
 //! # Distinguishing a torn tail from damage
 //! Every batch contains its predecessor's checksum, so the batches after a bad one can be reached only by
 //! skipping it. Every batch header also records two facts that held when it was submitted: up to which batch
@@ -46,12 +48,15 @@ mod flush_delay;
 pub mod index;
 pub mod inspect;
 mod live;
+mod mirror;
 pub mod offline;
 pub mod record;
 pub mod recover;
+mod repair;
 mod retire;
 mod rewrite;
 pub mod scan;
+mod scrub;
 pub mod segment;
 pub mod superblock;
 pub mod writer;
@@ -64,7 +69,11 @@ pub use archive::Mark as ArchiveMark;
 #[doc(hidden)]
 pub use erase::Erasure;
 pub use error::{Fatal, LogError};
+#[doc(hidden)]
+pub use repair::{MissingBody, restore_headers};
 pub use rewrite::bytes_max;
+#[doc(hidden)]
+pub use scrub::Health;
 pub use superblock::{Superblock, SuperblockError};
 pub use writer::Log;
 

@@ -4,12 +4,14 @@ use super::files::TOKEN;
 use super::inspect::Files;
 use super::live::Live;
 use super::record::Keys;
+use super::repair::STEP_BYTES;
 use super::scan::{Expected, Step};
-use super::{Identity, Log, LogError, Options, index};
+use super::{Identity, Log, LogError, Options, index, mirror};
 use crate::io::Driver;
 use bytes::Bytes;
+use quorate_core::base::Digest;
 use quorate_core::wire::hop::Stored;
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
 /// Begins a log in an empty directory, and makes `records` durable in it. Their tickets count from 1.
@@ -46,18 +48,78 @@ pub fn replay(
     shard: u16,
     emit: &mut dyn FnMut(Stored),
 ) -> Result<(), LogError> {
+    read(data, (identity, shard), false, &mut |stored, _| emit(stored))
+}
+
+/// Like `replay`, for a log that may be damaged. A record whose body is wrong comes with the digest of the right one.
+#[doc(hidden)]
+pub fn salvage(
+    data: &Path,
+    identity: Identity,
+    shard: u16,
+    emit: &mut dyn FnMut(Stored, Option<Digest>),
+) -> Result<(), LogError> {
+    let Err(error) = read(data, (identity, shard), true, &mut |_, _| ()) else {
+        return read(data, (identity, shard), true, emit);
+    };
+    // The node's own files stay as they are.
+    let (log, copy) = (super::directory(data, shard), tempfile::tempdir());
+    let copy = copy.map_err(|error| LogError::Io { file: std::env::temp_dir(), error })?;
+    for from in [mirror::directory(&log), log] {
+        let to = copy.path().join(from.file_name().unwrap_or_default());
+        copy_readable(&from, &to).map_err(|error| LogError::Io { file: to, error })?;
+    }
+    let options =
+        Options { shard, ..Options::usual(super::directory(copy.path(), shard), identity, 0, true) };
+    match super::restore_headers(&options)?.is_empty() {
+        true => Err(error),
+        false => read(copy.path(), (identity, shard), true, emit),
+    }
+}
+
+/// A block that cannot be read becomes zeros.
+fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for path in crate::fs::list(from).unwrap_or_default() {
+        let (file, mut copy) = (
+            crate::fs::File::open(&path)?,
+            std::fs::File::create(to.join(path.file_name().unwrap_or_default()))?,
+        );
+        let size = file.size()?;
+        for at in (0..size).step_by(STEP_BYTES) {
+            copy.write_all(&super::repair::read(&file, at, STEP_BYTES.min((size - at) as usize)).0)?;
+        }
+    }
+    Ok(())
+}
+
+fn read(
+    data: &Path,
+    (identity, shard): (Identity, u16),
+    is_salvaged: bool,
+    emit: &mut dyn FnMut(Stored, Option<Digest>),
+) -> Result<(), LogError> {
     let expected = Expected { directory: super::directory(data, shard), identity, shard };
     let (keys, mut files) = (Keys::derive(&identity, shard), Files::open(&expected.directory)?);
-    let survey = expected.survey(&keys, &mut files)?;
+    let mut survey = expected.survey(&keys, &mut files)?;
+    if is_salvaged {
+        super::repair::hear_mirror(&keys, &expected.directory, &mut survey);
+    }
     let live = Live::find(&expected, &keys, &mut files, &survey)?;
-    live.iter().filter_map(|live| live.catalog.clone()).for_each(&mut *emit);
+    live.iter().filter_map(|live| live.catalog.clone()).for_each(|catalog| emit(catalog, None));
     let mut visit = |step: Step<'_>| {
         if let Step::Record(head, body) = step
             && live
                 .as_ref()
                 .is_none_or(|live| live.contains(head) && !index::is_catalog(head.group, head.kind))
         {
-            emit(head.with_body(Bytes::copy_from_slice(body))?);
+            let body = Bytes::copy_from_slice(body);
+            match head.with_body(body.clone()) {
+                Err(_) if is_salvaged && mirror::is_left_out(head.kind as u8) => {
+                    emit(head.with_any_body(body), Some(head.digest));
+                }
+                stored => emit(stored?, None),
+            }
         }
         Ok(())
     };

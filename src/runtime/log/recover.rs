@@ -19,8 +19,9 @@ use super::archive::Tail;
 use super::files::{Files, TOKEN};
 use super::index::{self, Index, Location};
 use super::live::Live;
-use super::record::{Flaw, Head, Keys};
-use super::scan::{End, Expected, Source, Step, Survey};
+use super::mirror::{self, Mirror, Refill};
+use super::record::{BatchHeader, Flaw, Head, Keys};
+use super::scan::{End, Expected, Source, Step, Survey, Visitor};
 use super::segment::{self, FIRST_BATCH, Segment};
 use super::writer::{Free, Log};
 use super::{LogError, Options};
@@ -28,7 +29,7 @@ use crate::io::driver::ALIGN;
 use crate::io::{Buffer, Driver};
 use bytes::Bytes;
 use quorate_core::base::incarnation::History;
-use quorate_core::base::{GroupId, Slot};
+use quorate_core::base::{Slot, SortedMap};
 use quorate_core::wire::hop::{RecordKind, Stored};
 use std::collections::VecDeque;
 use std::io;
@@ -53,12 +54,31 @@ impl Log {
         history: Option<&mut History>,
         emit: &mut dyn FnMut(Stored),
     ) -> Result<Log, LogError> {
+        Log::recover_with(driver, options, (history, false), &mut |stored, _| emit(stored))
+    }
+    /// Like `recover_after`, for a node that repairs itself. The log keeps a mirror, and a damaged body is no error: `emit` is told whether
+    /// each is intact, and [`Log::missing_bodies`] lists the others. After an error, [`restore_headers`](super::restore_headers) may help.
+    #[doc(hidden)]
+    pub fn recover_damaged(
+        driver: &mut dyn Driver,
+        options: Options,
+        history: &mut History,
+        emit: &mut dyn FnMut(Stored, bool),
+    ) -> Result<Log, LogError> {
+        Log::recover_with(driver, options, (Some(history), true), emit)
+    }
+    fn recover_with(
+        driver: &mut dyn Driver,
+        options: Options,
+        (history, repairs): (Option<&mut History>, bool),
+        emit: &mut dyn FnMut(Stored, bool),
+    ) -> Result<Log, LogError> {
         options.check();
         let keys = Keys::derive(&options.identity, options.shard);
         let directory = options.directory.clone();
         let expected = Expected { directory, identity: options.identity, shard: options.shard };
         let mut files = Files::open(driver, &expected)?;
-        let recovered = read(&mut files, &expected, &keys, &options, history, emit);
+        let recovered = read(&mut files, &expected, &keys, &options, (history, repairs), emit);
         if let Ok(Some(found)) = &recovered {
             files.repair(&expected, found, &options)?;
         }
@@ -71,6 +91,12 @@ impl Log {
             log.free = (1..=file_count).map(|file| Free { file, filled: false }).collect();
         }
         log.file_count = file_count;
+        if repairs
+            && log.options.durable
+            && crate::fs::create_directory(&mirror::directory(&expected.directory)).is_ok()
+        {
+            log.mirror.get_or_insert_default();
+        }
         log.open(driver)?;
         Ok(log)
     }
@@ -127,6 +153,8 @@ struct Recovered {
     segments: VecDeque<Segment>,
     /// Batches that no statement calls durable: file, position, length.
     doubtful: Vec<(u16, u32, u32)>,
+    missing: SortedMap<Location, Head>,
+    refill: Option<Refill>,
 }
 
 /// What the pass over the files gathers.
@@ -137,17 +165,29 @@ struct Gathering<'a> {
     durable_through: u64,
     /// Each generation with its last batch, rising.
     ends: Vec<(u64, u64)>,
-    /// Entries whose bodies do not fit. They are damage if they count in the end.
-    flawed: Vec<(GroupId, Slot, Location)>,
+    /// Records whose bodies do not fit. They are damage if they count in the end.
+    flawed: SortedMap<Location, Head>,
+    /// Any body that the mirror leaves out may be flawed, and not only that of an entry.
+    repairs: bool,
+    refill: Option<Refill>,
+    expected: &'a Expected,
+    keys: &'a Keys,
     /// The records to replay, if the log has an archive; otherwise all are.
     live: Option<&'a Live>,
-    emit: &'a mut dyn FnMut(Stored),
+    emit: &'a mut dyn FnMut(Stored, bool),
 }
 
-impl Gathering<'_> {
+impl Visitor for Gathering<'_> {
+    fn end_batch(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        self.refill.iter_mut().for_each(|refill| refill.add_batch(header, bytes));
+    }
+
     fn step(&mut self, step: Step<'_>) -> Result<(), Flaw> {
         match step {
-            Step::Segment(h) => self.segments.push_back(Segment::empty(h.sequence, h.file, h.bytes)),
+            Step::Segment(h) => {
+                self.begin_file(h.file);
+                self.segments.push_back(Segment::empty(h.sequence, h.file, h.bytes));
+            }
             Step::Batch(header) => {
                 // The archive comes before the first segment.
                 let Some(segment) = self.segments.back_mut() else { return Ok(()) };
@@ -162,10 +202,17 @@ impl Gathering<'_> {
         }
         Ok(())
     }
+}
+
+impl Gathering<'_> {
+    fn begin_file(&mut self, file: u16) {
+        self.refill.iter_mut().for_each(|refill| refill.begin(self.keys, &self.expected.directory, file));
+    }
 
     fn record(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
         let location = head.location();
-        let may_be_flawed = head.kind == RecordKind::Entry && !location.is_archived();
+        let may_be_flawed = head.kind == RecordKind::Entry && !location.is_archived()
+            || self.repairs && mirror::is_left_out(head.kind as u8);
         if self.live.is_some_and(|live| !live.contains(head)) {
             return if may_be_flawed || head.fits(body) { Ok(()) } else { Err(Flaw::Body) };
         }
@@ -176,8 +223,8 @@ impl Gathering<'_> {
             segment.holds(head.group, head.place);
         }
         let stored = match head.with_body(body.clone()) {
-            Err(_) if may_be_flawed && self.flawed.len() < FLAWED_MAX => {
-                self.flawed.push((head.group, head.place, location));
+            Err(_) if may_be_flawed && (self.repairs || self.flawed.len() < FLAWED_MAX) => {
+                self.flawed.insert(location, *head);
                 head.with_any_body(body)
             }
             stored => stored?,
@@ -185,7 +232,7 @@ impl Gathering<'_> {
         self.index.insert(&stored, location)?;
         let came_first = self.live.is_some() && index::is_catalog(head.group, head.kind);
         if !came_first {
-            (self.emit)(stored);
+            (self.emit)(stored, !self.flawed.contains_key(&location));
         }
         Ok(())
     }
@@ -196,29 +243,37 @@ fn read(
     expected: &Expected,
     keys: &Keys,
     options: &Options,
-    history: Option<&mut History>,
-    emit: &mut dyn FnMut(Stored),
+    (history, repairs): (Option<&mut History>, bool),
+    emit: &mut dyn FnMut(Stored, bool),
 ) -> Result<Option<Recovered>, LogError> {
-    let survey = expected.survey(keys, source)?;
+    let mut survey = expected.survey(keys, source)?;
+    if repairs {
+        super::repair::hear_mirror(keys, &expected.directory, &mut survey);
+    }
     let mark = survey.statements.archive;
     if mark.exists() {
         source.open_archive(expected, mark)?;
     }
     let live = Live::find(expected, keys, source, &survey)?;
-    live.iter().filter_map(|live| live.catalog.clone()).for_each(&mut *emit);
+    live.iter().filter_map(|live| live.catalog.clone()).for_each(|catalog| emit(catalog, true));
     let mut gathering = Gathering {
         index: Index::default(),
         segments: VecDeque::new(),
         doubtful: Vec::new(),
         durable_through: survey.statements.durable_through,
         ends: Vec::new(),
-        flawed: Vec::new(),
+        flawed: SortedMap::new(),
+        repairs,
+        refill: (repairs && options.durable).then(Refill::default),
+        expected,
+        keys,
         live: live.as_ref(),
         emit,
     };
-    let archive = expected.walk_archive(keys, source, mark, &mut |step| gathering.step(step))?;
-    let end = expected.walk(keys, source, &survey, &mut |step| gathering.step(step))?;
-    let Gathering { mut index, mut segments, doubtful, ends, flawed, .. } = gathering;
+    gathering.begin_file(mark.file());
+    let archive = expected.walk_archive(keys, source, mark, &mut gathering)?;
+    let end = expected.walk_with(keys, source, &survey, &mut gathering)?;
+    let Gathering { mut index, mut segments, doubtful, ends, flawed, mut refill, .. } = gathering;
     let Some(end) = end else {
         let begun = options.established;
         return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
@@ -228,11 +283,11 @@ fn read(
     {
         return Err(LogError::Generation { log: end.generation, superblock: options.generation });
     }
-    let counts = |(group, place, at): &&(GroupId, Slot, Location)| {
-        index.group(*group).and_then(|g| g.entry(*place)) == Some(*at)
-    };
-    if let Some((_, _, at)) = flawed.iter().find(counts) {
-        return Err(damaged(expected, &survey, *at, Flaw::Body));
+    if let Some(head) = flawed.values().find(|head| !repairs && index.is_live(head)) {
+        return Err(damaged(expected, &survey, head.location(), Flaw::Body));
+    }
+    if let Some(refill) = &mut refill {
+        refill.end(keys, &expected.directory);
     }
     check_dense(expected, &survey, &index)?;
     if let Some(history) = history {
@@ -244,7 +299,7 @@ fn read(
     live.iter().for_each(|live| index.restore(live));
     // A segment behind the end, of which nothing was valid, is a spare.
     segments.retain(|s| s.sequence <= end.segment);
-    Ok(Some(Recovered { survey, end, archive, index, segments, doubtful }))
+    Ok(Some(Recovered { survey, end, archive, index, segments, doubtful, missing: flawed, refill }))
 }
 
 fn damaged(expected: &Expected, survey: &Survey, at: Location, flaw: Flaw) -> LogError {
@@ -283,6 +338,8 @@ impl Recovered {
         (log.number, log.chain, log.durable_through) = (self.end.number, self.end.chain, self.end.number);
         log.oldest_stated = oldest;
         log.archive.committed = self.archive;
+        log.missing = self.missing;
+        log.mirror = self.refill.map(|refill| Box::new(Mirror::after(refill)));
         log.torn = self.end.torn.map(|flaw| flaw.to_string());
         log
     }

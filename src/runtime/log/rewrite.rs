@@ -154,7 +154,9 @@ impl Log {
     /// Starts a job if the archive or the segments exceed their budget.
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
         let (must_compact, is_wiped) = self.archive_orders();
-        if self.is_rewriting() || is_wiped {
+        // A body that is missing cannot be copied, and is put back at its present place.
+        self.missing.retain(|_, head| self.index.is_live(head));
+        if self.is_rewriting() || is_wiped || !self.missing.is_empty() {
             return;
         }
         let (tail, segment_bytes) = (self.archive.committed, self.options.segment_bytes);
@@ -299,6 +301,10 @@ impl Log {
             }
             Outcome::Written(buffer) => {
                 self.figures.archived_bytes += buffer.len as u64;
+                if let Some(mirror) = self.mirror.as_mut().filter(|_| job.stage == Stage::Copy) {
+                    let place = (FILES[side(job.epoch)], job.written.bytes == u64::from(FIRST_BATCH));
+                    mirror.add(driver.now(), place, 0, buffer.bytes());
+                }
                 driver.release(buffer);
                 self.relocate(&mut job);
             }

@@ -81,6 +81,19 @@ pub enum Step<'a> {
     Record(&'a Head, &'a [u8]),
 }
 
+/// What a walk tells.
+pub(super) trait Visitor {
+    fn step(&mut self, step: Step<'_>) -> Result<(), Flaw>;
+    /// Follows the last record of a batch.
+    fn end_batch(&mut self, _: &BatchHeader, _bytes: &[u8]) {}
+}
+
+impl<F: FnMut(Step<'_>) -> Result<(), Flaw>> Visitor for F {
+    fn step(&mut self, step: Step<'_>) -> Result<(), Flaw> {
+        self(step)
+    }
+}
+
 /// The position at which a scan found the end of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct End {
@@ -190,7 +203,17 @@ impl Expected {
         keys: &Keys,
         source: &mut dyn Source,
         survey: &Survey,
-        visit: &mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
+        mut visit: &mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
+    ) -> Result<Option<End>, LogError> {
+        self.walk_with(keys, source, survey, &mut visit)
+    }
+
+    pub(super) fn walk_with(
+        &self,
+        keys: &Keys,
+        source: &mut dyn Source,
+        survey: &Survey,
+        visit: &mut dyn Visitor,
     ) -> Result<Option<End>, LogError> {
         let Statements { durable_through, oldest, files, .. } = survey.statements;
         if let Some(number) = (1..=files).find(|n| !source.files().contains(n)) {
@@ -219,7 +242,7 @@ struct Walker<'a> {
     keys: &'a Keys,
     source: &'a mut dyn Source,
     survey: &'a Survey,
-    visit: &'a mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
+    visit: &'a mut dyn Visitor,
     end: Option<End>,
 }
 
@@ -227,7 +250,7 @@ impl Walker<'_> {
     /// Walks through one segment. False when the log ends in it.
     fn segment(&mut self, sequence: u32) -> Result<bool, LogError> {
         let header = self.survey.segments[&sequence];
-        let told = (self.visit)(Step::Segment(&header));
+        let told = self.visit.step(Step::Segment(&header));
         told.map_err(|flaw| self.damaged(header.file, 0, flaw))?;
         let mut position = FIRST_BATCH;
         loop {
@@ -369,13 +392,14 @@ pub(super) fn tell(
     keys: &Keys,
     header: &BatchHeader,
     bytes: &[u8],
-    visit: &mut dyn FnMut(Step<'_>) -> Result<(), Flaw>,
+    visit: &mut dyn Visitor,
 ) -> Result<(), (usize, Flaw)> {
-    visit(Step::Batch(header)).map_err(|flaw| (0, flaw))?;
+    visit.step(Step::Batch(header)).map_err(|flaw| (0, flaw))?;
     let mut records = Records::of(keys, *header, bytes);
     while let Some(record) = records.read() {
         let record = record.map_err(|flaw| (records.at(), flaw))?;
-        visit(Step::Record(&record.head, record.body)).map_err(|flaw| (record.at, flaw))?;
+        visit.step(Step::Record(&record.head, record.body)).map_err(|flaw| (record.at, flaw))?;
     }
+    visit.end_batch(header, bytes);
     Ok(())
 }

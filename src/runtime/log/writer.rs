@@ -20,7 +20,7 @@ use crate::io::driver::{ALIGN, OpenOptions};
 use crate::io::{Buffer, Completion, Driver, FileId, Op, Outcome, Token};
 use hdrhistogram::Histogram;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, Instant, Number, Slot, Ticket};
+use quorate_core::base::{GroupId, Instant, Number, Slot, SortedMap, Ticket, lock};
 use quorate_core::wire::hop::{RecordKind, Stored};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -32,6 +32,10 @@ pub(super) const PREPARE: u64 = 1 << 62;
 pub(super) const REWRITE: u64 = 1 << 61;
 /// Marks a token's value: zeros that erase a file.
 pub(super) const ERASE: u64 = 1 << 60;
+/// Marks a token's value: a write to the mirror.
+pub(super) const MIRROR: u64 = 1 << 59;
+/// Marks a token's value: a read of the scrubber.
+pub(super) const SCRUB: u64 = 1 << 58;
 /// Marks a token's value: a fetch, whose number follows.
 pub(super) const FETCH: u64 = 1 << 63;
 /// A longer burst is not held back, because one write at a time would limit the bandwidth.
@@ -55,6 +59,11 @@ pub struct Log {
     pub(super) retiring: super::retire::Retiring,
     pub(super) archive: super::rewrite::Archive,
     pub(super) erasing: Option<Box<super::erase::Erasing>>,
+    pub(super) mirror: Option<Box<super::mirror::Mirror>>,
+    /// The records whose bodies recovery has found damaged, by their locations.
+    pub(super) missing: SortedMap<Location, record::Head>,
+    pub(super) scrub: super::scrub::Scrub,
+    pub(super) health: std::sync::Arc<super::Health>,
     /// The file system cannot set space aside.
     pub(super) cannot_allocate: bool,
     /// How long writes have taken lately.
@@ -63,6 +72,8 @@ pub struct Log {
     pub(super) disk_full: bool,
     /// What the kernel said when it became so, or what else there was not enough of.
     pub(super) lacking: i32,
+    /// Unless it is `u64::MAX`, the log reports no more room than this, and takes no further space of the disk.
+    pub(super) room_max: Number,
     /// Before then no further file is made.
     pub(super) create_at: Instant,
     /// By file number less one, while started.
@@ -198,7 +209,12 @@ impl Log {
             retiring: super::retire::Retiring::default(),
             archive: super::rewrite::Archive::default(),
             erasing: None,
+            mirror: None,
+            missing: SortedMap::new(),
+            scrub: Default::default(),
+            health: Default::default(),
             create_at: Instant::ZERO,
+            room_max: Number::new(u64::MAX),
             lacking: 0,
             cannot_allocate: false,
             disk_full: false,
@@ -299,8 +315,8 @@ impl Log {
     pub fn room_known(&self) -> u64 {
         match (self.is_blocked(), self.disk_full) {
             (true, _) => 0,
-            (false, true) => self.room(),
-            (false, false) => u64::MAX,
+            (false, true) => self.room().min(self.room_max.get()),
+            (false, false) => self.room_max.get(),
         }
     }
     /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
@@ -506,6 +522,14 @@ impl Log {
         };
         self.chain = header.write_with(&self.keys, self.archive.committed.mark(), building.buffer.space());
         let (file, offset) = (segment.file, u64::from(segment.end));
+        if let Some(mirror) = &mut self.mirror {
+            mirror.add(
+                now,
+                (file, segment.end == segment::FIRST_BATCH),
+                self.number,
+                building.buffer.bytes(),
+            );
+        }
         segment.end += length as u32;
         if segment.opened_by == 0 && self.carry.is_empty() {
             segment.opened_by = self.number;
@@ -570,6 +594,11 @@ impl Log {
         if completion.token.value & ERASE != 0 {
             return self.wiped(completion.outcome, driver);
         }
+        match completion.token.value {
+            MIRROR => return self.mirrored(completion.outcome),
+            SCRUB => return self.scrubbed(completion.outcome, driver),
+            _ => {}
+        }
         let index = (completion.token.value - self.flights[0].number) as usize;
         let flight = &mut self.flights[index];
         match completion.outcome {
@@ -614,6 +643,16 @@ impl Log {
     pub fn needed_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| u64::from(segment.bytes)).sum::<u64>() + self.archive_bytes()
     }
+    /// The live records whose bodies [`Log::recover_damaged`] has found damaged.
+    #[doc(hidden)]
+    pub fn missing_bodies(&self) -> Vec<super::MissingBody> {
+        let file = |at: Location| match at.is_archived() {
+            true => self.archive.committed.mark().file(),
+            false => self.file_of(at.segment).expect("a live record lies in a needed segment"),
+        };
+        let live = self.missing.iter().filter(|(_, head)| self.index.is_live(head));
+        live.map(|(at, head)| super::MissingBody::of(head, self.path(file(*at)))).collect()
+    }
     /// What was wrong with the end that recovery has cut, if anything.
     pub fn torn(&self) -> Option<&str> {
         self.torn.as_deref()
@@ -624,6 +663,15 @@ impl Log {
         held.map_or(Slot::ZERO, |places| Slot(places.start))
     }
     pub(super) fn fail(&mut self, fatal: Fatal) {
+        let damage = match &fatal {
+            Fatal::Damaged { file, offset, flaw } => Some((file, offset, flaw.to_string())),
+            Fatal::Read { file, offset, error } => Some((file, offset, error.to_string())),
+            _ => None,
+        };
+        if let Some((file, offset, why)) = damage.filter(|_| self.failed.is_none()) {
+            *lock(&self.health.damage) =
+                Some(format!("{} is damaged at offset {offset}: {why}", file.display()));
+        }
         self.failed.get_or_insert(fatal);
     }
     /// Raises the watermark over all batches that are done without a gap.

@@ -326,6 +326,38 @@ impl Disk {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.names.keys().map(PathBuf::as_path)
+    }
+    /// A file's bytes, with zeros for sectors that cannot be read. A missing file is empty.
+    pub(super) fn readable_content(&self, path: &Path) -> Vec<u8> {
+        let Some(file) = self.names.get(path).map(|inode| &self.files[inode.0]) else { return Vec::new() };
+        let mut bytes = file.content.clone();
+        for (_, sector) in bytes.chunks_mut(SECTOR).enumerate().filter(|(at, _)| file.unreadable.contains(at))
+        {
+            sector.fill(0);
+        }
+        bytes
+    }
+    /// Changes bytes at rest, if they were written at least `age_ms` ago. Returns whether it has.
+    pub(super) fn corrupt(
+        &mut self,
+        (path, at): (&Path, usize),
+        bytes: &[u8],
+        is_unreadable: bool,
+        age_ms: u64,
+    ) -> bool {
+        let file = &mut self.files[self.names[path].0];
+        if 0 < age_ms && self.now_ms < file.written_at[at / BLOCK] + age_ms {
+            return false;
+        }
+        [&mut file.content, &mut file.stable].into_iter().for_each(|content| put(content, at, bytes));
+        file.unreadable.extend(is_unreadable.then_some(at / SECTOR));
+        self.harms.flipped += 1;
+        true
+    }
+
     /// Flips a bit at rest, durably, in a block that was written at least `age_ms` ago. Returns whether there was one.
     pub fn flip(&mut self, age_ms: u64, prng: &mut Prng) -> bool {
         let Some((inode, at)) = self.old_place(age_ms, prng) else { return false };

@@ -4,7 +4,7 @@
 //! in any order. During a start, where code waits for its own operations, the driver carries them out by itself, and may die in the
 //! midst of them.
 
-use super::disk::{Disk, EIO, Inode, SECTOR};
+use super::disk::{Disk, EIO, Files, Inode, SECTOR};
 use bytes::Bytes;
 use quorate_core::base::{Instant, Prng, SortedMap, Stamp};
 use quorate_runtime::fs;
@@ -156,7 +156,9 @@ pub struct SimDriver {
     prng: Prng,
     mode: Mode,
     files: Vec<Option<Inode>>,
-    /// The segments of values, which lie on the disk of the snapshots.
+    /// The mounted file system, if the node repairs its files.
+    pub(super) mounted: Option<Files>,
+    /// The segments of values and the log's mirror, which lie on the disk of the snapshots.
     segments: SortedMap<FileId, fs::File>,
     operations: SortedMap<u64, FileOperation>,
     /// Under way when the node died in the midst of a start.
@@ -192,6 +194,7 @@ impl SimDriver {
             prng: Prng::from_seed(seed),
             mode: Mode::Starting(writes),
             files: Vec::new(),
+            mounted: None,
             segments: SortedMap::new(),
             operations: SortedMap::new(),
             cut_short: Vec::new(),
@@ -562,9 +565,13 @@ impl Driver for SimDriver {
         self.sockets.get(&fd.0).map(|s| s.peer.clone()).ok_or_else(|| ErrorKind::NotConnected.into())
     }
     fn open(&mut self, path: &Path, options: OpenOptions) -> io::Result<FileId> {
-        if path.extension().is_some_and(|extension| extension == "values") {
+        if path.extension().is_some_and(|extension| extension == "values" || extension == "headers") {
             let id = FileId(self.segments.keys().next().map_or(u32::MAX, |lowest| lowest.0 - 1));
-            self.segments.insert(id, fs::File::open(path)?);
+            let file = if options.create { fs::File::open_or_create(path, 0) } else { fs::File::open(path) }?;
+            if options.create {
+                fs::sync_directory(fs::parent(path))?;
+            }
+            self.segments.insert(id, file);
             return Ok(id);
         }
         let inode = self.disk.open(path, options.create)?;
@@ -590,6 +597,9 @@ impl Driver for SimDriver {
         self.disk.sync_directory(path);
         Ok(())
     }
+    fn with_files(&mut self, work: &mut dyn FnMut()) {
+        self.mounted.as_ref().expect("only a repair asks").with_log(&mut self.disk, work);
+    }
     fn buffer(&mut self, capacity: usize) -> Buffer {
         match self.spare.iter().rposition(|spare| capacity <= spare.capacity()) {
             Some(at) => self.spare.swap_remove(at),
@@ -604,6 +614,15 @@ impl Driver for SimDriver {
     }
     fn submit(&mut self, op: Op, token: Token) {
         match op {
+            // A device writes it back long before damage at rest could need it.
+            Op::Write { file, offset, buffer, .. } if self.segments.contains_key(&file) => {
+                let copy = &self.segments[&file];
+                let outcome = match copy.write_all_at(buffer.bytes(), offset).and_then(|()| copy.sync_all()) {
+                    Ok(()) => Outcome::Written(buffer),
+                    Err(error) => Outcome::Failed { error, buffer: Some(buffer) },
+                };
+                self.ready.push(Completion { token, outcome, last: true });
+            }
             Op::Write { file, offset, buffer, durable } => {
                 let whole = offset.is_multiple_of(ALIGN as u64) && buffer.len.is_multiple_of(ALIGN);
                 assert!(whole || !self.manners.direct, "direct writes are whole blocks");

@@ -160,6 +160,9 @@ impl World {
             self.say_of(node, format_args!("its disk is slow"));
             self.plan_within(3_000_000, Event::DiskWell { node });
         }
+        if one_in(&mut self.prng, self.swarm.damage) {
+            self.damage_all();
+        }
         if 0 < few && one_in(&mut self.prng, flip) {
             let node = self.rotting[self.prng.below(few) as usize];
             self.rot(node, true);

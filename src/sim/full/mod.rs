@@ -17,6 +17,7 @@ mod bank;
 mod checks;
 pub mod client;
 mod counters;
+mod damage;
 pub(crate) mod directed;
 pub mod disk;
 pub mod driver;

@@ -39,6 +39,7 @@ use std::time::Duration;
 
 /// Passes over all agents in one turn, after which time must go on.
 const PASSES_MAX: usize = 64;
+const SCRUB_INTERVAL_MS: u64 = 2000;
 
 /// Randomness for handshakes: a function of the seed.
 pub struct Seeded(pub Prng);
@@ -143,6 +144,7 @@ pub struct Common {
     spares: Vec<Member>,
     regions: Vec<Option<String>>,
     keeper_delay: Duration,
+    repairs: bool,
 }
 
 impl Common {
@@ -200,6 +202,7 @@ impl Common {
             spares,
             regions: (0..swarm.nodes).map(|node| swarm.region_name(node)).collect(),
             keeper_delay: swarm.keeper_delay,
+            repairs: swarm.repairs,
         }
     }
     pub(super) fn of(&self, index: usize) -> Resolved {
@@ -296,6 +299,10 @@ impl Node {
             None => self.seen.get(&(0, peer)).copied().unwrap_or_default(),
         }
     }
+    #[cfg(test)]
+    pub(super) fn forget_peers(&mut self) {
+        self.seen.clear();
+    }
     /// Returns the node's id, which is its index plus one.
     pub fn id(&self) -> NodeId {
         NodeId(self.index as u8 + 1)
@@ -361,9 +368,12 @@ impl Node {
         let (errors_due, mut shelf) =
             (std::mem::take(&mut self.shelf.errors_due), std::mem::take(&mut self.shelf));
         let entered = keeper.process.enter(begun, wall, &mut shelf);
+        driver.mounted = common.repairs.then(|| keeper.process.files.clone());
         let booted = identify_with(&config, &mut driver, seed).and_then(|mut known| {
             let fronts = Placement::of_node(&config).threads_of(Role::Take).count();
             let directory = Directory::with_fronts(&config, &common.sizes, known.charter(), fronts);
+            known.set_repairs(common.repairs);
+            directory.storage().set_scrub_interval(if common.repairs { SCRUB_INTERVAL_MS } else { 0 });
             let (secrets, files) = (Secrets::read(&config)?, &mut SnapshotFiles::of(&data()));
             let boot =
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
@@ -564,7 +574,10 @@ impl Life {
             done += worked;
         }
         self.services.publish(&self.driver);
-        let kept = self.keeper.run();
+        let kept = match &self.driver.mounted {
+            Some(files) => files.with_log(&mut self.driver.disk, || self.keeper.run()),
+            None => self.keeper.run(),
+        };
         self.restless[self.agents.len()] += u64::from(0 < kept);
         done += kept;
         (done, skipped)

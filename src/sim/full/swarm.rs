@@ -107,6 +107,10 @@ pub struct Swarm {
     pub members: Option<MemberMix>,
     /// Whether a model is trained beside the clients.
     pub(super) trains: bool,
+    /// Whether nodes mirror and scrub their logs, and repair their files.
+    pub(super) repairs: bool,
+    /// The logs of all nodes are damaged at once.
+    pub(super) damage: u64,
     /// Which messages bypass the connections; `None` if the world does not look into the nodes.
     pub(super) carried: Option<Carried>,
     /// The chance of such a message to be lost, late or repeated, per 1,000.
@@ -199,6 +203,11 @@ impl Swarm {
             // A change takes seconds, in which busy clients would use up the events.
             swarm.think_us = swarm.think_us.max(10_000 * swarm.clients as u64);
             swarm.nodes = NODES_MAX.min(swarm.nodes + spares);
+        }
+        swarm.repairs = 0 < swarm.flip + swarm.wear + swarm.misdirect;
+        // Other damage, or a change of members, could take the last copy.
+        if 0 < swarm.flip && seed % 2 == 1 && swarm.members.is_none() && 1 < swarm.nodes {
+            (swarm.damage, swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (40, 0, 0, 0, 0);
         }
         swarm
     }
@@ -463,6 +472,8 @@ impl Swarm {
             groups: None,
             members: None,
             trains: false,
+            repairs: false,
+            damage: 0,
             carried: None,
             unreliable_per_mille: 0,
             outage: 0,
@@ -493,6 +504,7 @@ impl Swarm {
             (&mut self.full, calm.full),
             (&mut self.slow, calm.slow),
             (&mut self.flip, calm.flip),
+            (&mut self.damage, calm.damage),
             (&mut self.wear, calm.wear),
             (&mut self.misdirect, calm.misdirect),
             (&mut self.rollback, calm.rollback),

@@ -228,6 +228,7 @@ pub struct World {
     pub(super) rotting: Vec<usize>,
     pub(super) backup: Option<Backup>,
     pub(super) is_healing: bool,
+    pub(super) has_damaged_all: bool,
     pub(super) groups: Option<GroupRun>,
     pub(super) members: Members,
     pub(super) operators: Vec<Operator>,
@@ -318,6 +319,7 @@ impl World {
             rotting: swarm.rotting(),
             backup: None,
             is_healing: false,
+            has_damaged_all: false,
             groups,
             members: Members::new(&common),
             operators: Operator::all(&swarm),
@@ -561,7 +563,9 @@ impl World {
     /// A node would not start: it must have been given reason to.
     fn refused(&mut self, node: usize) {
         self.refusals += 1;
-        let has_lost = self.nodes[node].harms().iter().any(Harms::has_lost);
+        // What `damage_all` leaves can always be repaired.
+        let may_refuse = !self.has_damaged_all;
+        let has_lost = may_refuse && self.nodes[node].harms().iter().any(Harms::has_lost);
         let has_lied = self.nodes[node].disk().lies;
         let Some(Down::Refused(why)) = &self.nodes[node].down else {
             unreachable!("who does not start is down")
@@ -601,6 +605,10 @@ impl World {
             self.say_of(node, format_args!("> cannot go on: {why}"));
             self.crash(node, false);
             return self.keep_down_if_rolled_back(node, why);
+        }
+        if self.nodes[node].life.as_ref().is_some_and(|life| life.directory.storage().repair_state()[1]) {
+            self.say_of(node, format_args!("its files are repaired"));
+            return self.crash(node, false);
         }
         self.follow_members(node);
         if self.nodes[node].life.as_ref().is_some_and(|life| life.services.is_removed()) {

@@ -6,6 +6,7 @@
 //! A value is live while it has references. Each record in a table holds one. When a record gives it up, it is *retired* until the group
 //! has no older checkpoint.
 
+mod damage;
 mod index;
 mod reads;
 mod segments;
@@ -58,6 +59,10 @@ pub trait Files: Send + Sync {
     fn read(&self, at: Location) -> io::Result<Vec<u8>>;
     /// Makes the full batches of `values` durable, or `all`. Blocks.
     fn write(&self, values: &Values, all: bool) -> io::Result<()>;
+    /// Durably removes a value from its segment's index. Blocks.
+    fn unlist(&self, _: Location) -> io::Result<()> {
+        Ok(())
+    }
     /// Names a segment in messages.
     fn describe(&self, segment: u32) -> String;
     /// Stops the node, because a command that has begun needs a value that cannot be read.
@@ -86,6 +91,10 @@ pub struct Values {
     files: Box<dyn Files>,
     /// The limit on `cached_bytes`.
     pub cache_bytes: Number,
+    /// 1 if peers can supply the values that a start finds missing.
+    pub unlists_on_failure: Number,
+    /// While it is 1, less garbage is worth collecting.
+    pub is_disk_short: Number,
     cached_bytes: Number,
     /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
     allowance: Number,
@@ -99,6 +108,7 @@ struct Inner {
     segments: Segments,
     groups: SortedMap<GroupId, Retention>,
     staging: reads::Staging,
+    damage: damage::Damage,
 }
 
 /// What a group's checkpoints still need.
@@ -128,13 +138,21 @@ impl Values {
 
     /// `secret` must be unknown to clients and peers. Segments have at least `segment_bytes`.
     pub fn new(files: Box<dyn Files>, secret: [u8; 16], cache_bytes: u64, segment_bytes: u32) -> Arc<Values> {
-        let (index, groups, staging) = Default::default();
+        let (index, groups, staging, damage) = Default::default();
         let (cached_bytes, allowance, unwritten_bytes, wake_writer, counters) = Default::default();
         Arc::new(Values {
-            inner: Locked::new(Inner { index, segments: Segments::new(segment_bytes), groups, staging }),
+            inner: Locked::new(Inner {
+                index,
+                segments: Segments::new(segment_bytes),
+                groups,
+                staging,
+                damage,
+            }),
             hasher: SipHasher13::new_with_key(&secret),
             files,
             cache_bytes: Number::new(cache_bytes),
+            is_disk_short: Number::default(),
+            unlists_on_failure: Number::default(),
             cached_bytes,
             allowance,
             unwritten_bytes,
@@ -200,8 +218,9 @@ impl Values {
     /// Adds a reference to a value, which is stored unless it already is. It can be read at once.
     pub fn put(&self, group: GroupId, digest: &ValueDigest, value: &[u8]) {
         let (fingerprint, mut inner) = (self.fingerprint(group, digest), self.inner());
+        let row = Row { group, digest: *digest, len: value.len() as u32 };
+        self.replace_locked(&mut inner, fingerprint, &row, value);
         if !inner.acquire(fingerprint) {
-            let row = Row { group, digest: *digest, len: value.len() as u32 };
             let at = self.append(&mut inner, &row, value);
             inner.index.insert(fingerprint, at);
             inner.acquire(fingerprint);
@@ -288,7 +307,7 @@ impl Values {
 
     /// Reads and verifies a value. It blocks unless the value was prefetched.
     pub fn get(&self, group: GroupId, digest: &ValueDigest) -> Result<Bytes, String> {
-        let (fingerprint, mut failure) = (self.fingerprint(group, digest), String::new());
+        let (fingerprint, mut failure) = (self.fingerprint(group, digest), Default::default());
         // Garbage collection may move the value during the read.
         for _ in 0..TRIES_MAX {
             let inner = self.inner();
@@ -301,11 +320,11 @@ impl Values {
             let read = self.files.read(at);
             match self.verify(digest, at, read.as_deref().map_err(ToString::to_string)) {
                 Ok(()) => return Ok(read.unwrap_or_default().into()),
-                Err(why) => failure = why,
+                Err(why) => failure = (at, why),
             }
         }
-        self.counters.failed_reads.add(1);
-        Err(failure)
+        self.note_damage(group, digest, failure.0, &failure.1);
+        self.ask_replicas(group, digest).ok_or(failure.1)
     }
 
     /// Like `get`, for a command that cannot be undone.
@@ -323,6 +342,9 @@ impl Values {
     }
 
     pub(crate) fn fail(&self, why: &str) -> ! {
+        if self.unlists_on_failure.get() != 0 {
+            self.unlist_damaged();
+        }
         self.files.fail(why)
     }
 

@@ -26,6 +26,7 @@ pub enum Readiness {
 pub struct Read {
     pub at: Location,
     fingerprint: Fingerprint,
+    group: GroupId,
     digest: ValueDigest,
     tries: usize,
 }
@@ -52,6 +53,12 @@ impl Staging {
     }
     fn find_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Staged> {
         self.values.find_mut(fingerprint.hash(), |it| it.fingerprint == fingerprint)
+    }
+    /// Gives those who have failed to read a value its intact copy.
+    pub fn repair(&mut self, fingerprint: Fingerprint, value: &[u8]) {
+        self.find_mut(fingerprint)
+            .into_iter()
+            .for_each(|it| it.result = Some(Ok(Bytes::copy_from_slice(value))));
     }
     pub fn get(&self, fingerprint: Fingerprint) -> Option<Bytes> {
         self.find(fingerprint)?.result.as_ref()?.as_ref().ok().filter(|value| !value.is_empty()).cloned()
@@ -85,6 +92,7 @@ impl Reads {
                 staging.queue.extend(result.is_none().then_some(Read {
                     at,
                     fingerprint,
+                    group,
                     digest: *digest,
                     tries: 0,
                 }));
@@ -175,12 +183,14 @@ impl Values {
         self.counters.cold_reads.add(1);
         let value = result.as_deref().map(Bytes::copy_from_slice).unwrap_or_default();
         let verified = self.verify(&read.digest, read.at, result);
-        let staging = &mut self.inner().staging;
-        if verified.is_err() && read.tries + 1 < TRIES_MAX {
-            return staging.queue.push_back(Read { tries: read.tries + 1, ..read });
+        match &verified {
+            Err(_) if read.tries + 1 < TRIES_MAX => {
+                return self.inner().staging.queue.push_back(Read { tries: read.tries + 1, ..read });
+            }
+            Err(why) => self.note_damage(read.group, &read.digest, read.at, why),
+            Ok(()) => {}
         }
-        self.counters.failed_reads.add(verified.is_err().into());
-        if let Some(staged) = staging.find_mut(read.fingerprint) {
+        if let Some(staged) = self.inner().staging.find_mut(read.fingerprint) {
             staged.result = Some(verified.map(|()| value));
         }
     }

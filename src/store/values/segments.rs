@@ -12,6 +12,8 @@ const SEGMENTS_AIM: u64 = 64;
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// Segments are collected while more than one part in so many of all bytes is dead.
 const DEAD_SHARE_MAX: u64 = 3;
+/// On a short disk, each segment is collected that has more than this.
+const SHORT_DEAD_SHARE_MAX: u64 = 16;
 pub const ROW_BYTES: usize = 4 + ValueDigest::BYTES + 4;
 
 /// Describes one value. The values of a segment follow each other without gaps, in the order of their rows.
@@ -217,7 +219,9 @@ impl Values {
         let is_sparse = |space: Space| space.bytes < DEAD_SHARE_MAX * (space.bytes - space.live_bytes);
         let candidates = segments.all.iter().filter(|(number, it)| {
             let is_worth_it = it.space.live_bytes == 0 || (is_sparse(it.space) && is_sparse(segments.total));
-            is_worth_it && segments.is_written(**number)
+            let is_needed = self.is_disk_short.get() != 0
+                && it.space.bytes < SHORT_DEAD_SHARE_MAX * (it.space.bytes - it.space.live_bytes);
+            (is_worth_it || is_needed) && segments.is_written(**number)
         });
         let order = |it: &Segment| (it.failures, (it.space.live_bytes << 16) / it.space.bytes.max(1));
         candidates.min_by_key(|(_, segment)| order(segment)).map(|(number, _)| *number)
@@ -238,14 +242,37 @@ impl Values {
     /// Appends a value that `keeps` has accepted. Its old segment must stay until the new copy is durable.
     pub fn relocate(&self, from: Location, row: &Row, value: &[u8]) {
         let (fingerprint, inner) = (self.fingerprint(row.group, &row.digest), &mut *self.inner());
+        // A repair may have moved it meanwhile.
+        if inner.index.get(fingerprint).expect("only the collector forgets values").at == from {
+            self.store_again(inner, fingerprint, row, value);
+        }
+        self.counters.moved_bytes.add(value.len() as u64);
+    }
+
+    pub(super) fn store_again(
+        &self,
+        inner: &mut Inner,
+        fingerprint: super::Fingerprint,
+        row: &Row,
+        value: &[u8],
+    ) {
         let to = self.append(inner, row, value);
-        let entry = inner.index.get_mut(fingerprint).expect("only the collector forgets values");
-        entry.at = to;
-        let live = i64::from(0 < entry.references);
+        let entry = inner.index.get_mut(fingerprint).expect("the caller has found it");
+        let (from, live) = (std::mem::replace(&mut entry.at, to), i64::from(0 < entry.references));
         inner.segments.count_live(from, -live);
         inner.segments.count_live(to, live);
         inner.segments.remove_entry(from);
-        self.counters.moved_bytes.add(value.len() as u64);
+    }
+
+    /// Whether a key or a checkpoint needs this copy of a value.
+    pub fn is_live_at(&self, at: Location, row: &Row) -> bool {
+        let fingerprint = self.fingerprint(row.group, &row.digest);
+        self.inner().index.get(fingerprint).is_some_and(|entry| entry.at == at && 0 < entry.references)
+    }
+
+    /// The segments that have a file, or are about to.
+    pub fn written_segments(&self) -> Vec<u32> {
+        self.inner().segments.all.keys().copied().collect()
     }
 
     /// Whether nothing points into the segment any more.

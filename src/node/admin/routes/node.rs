@@ -2,6 +2,7 @@
 
 use super::error;
 use crate::context::Context;
+use crate::groups::capacity::Capacity;
 use crate::groups::{Group, Groups};
 use crate::probe::{Answer, Ask};
 use crate::status::groups::{facts, readiness};
@@ -163,6 +164,7 @@ pub(super) fn status(context: &Context, request: &Request) -> Response {
         Err(refusal) => return refusal,
     });
     value["region"] = json!(context.probe.groups().and_then(|access| access.directory.config().region()));
+    value["capacity"] = json!(context.probe.groups().map(|access| Capacity::of(&access.directory)));
     value["uptime_seconds"] = json!(status.uptime().as_secs());
     let stalled = status.stalled();
     let cores = stalled.iter().map(|(core, still)| json!({ "core": core, "seconds": still.as_secs() }));

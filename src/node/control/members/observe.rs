@@ -68,6 +68,9 @@ impl Control<'_> {
             .iter()
             .filter_map(|(node, (_, status))| Some((*node, u8::try_from(status["shards"].as_u64()?).ok()?)));
         observed.added_shards = shards.filter(|(_, count)| used < *count).collect();
+        let capacity = |status: &Value| serde_json::from_value(status["capacity"].clone()).ok();
+        observed.capacity =
+            statuses.iter().filter_map(|(node, (_, it))| Some((*node, capacity(it)?))).collect();
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
             let begun = env::now();

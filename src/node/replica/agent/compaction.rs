@@ -9,8 +9,8 @@ use quorate_core::wire::compaction::Marker;
 use quorate_runtime::io::driver::Doorbell;
 
 /// The markers that a shard sends in a period, and those for one group.
-const MARKERS_MAX: u64 = 1024;
-const GROUP_MARKERS_MAX: u64 = 128;
+pub(super) const MARKERS_MAX: u64 = 1024;
+pub(super) const GROUP_MARKERS_MAX: u64 = 128;
 
 /// The id of the group's present log.
 fn log_of(group: &Group) -> GroupId {
@@ -18,7 +18,7 @@ fn log_of(group: &Group) -> GroupId {
 }
 
 /// The markers that bring the group to its next snapshot.
-fn toward_snapshot(group: &Group) -> (Marker, u64) {
+pub(super) fn toward_snapshot(group: &Group) -> (Marker, u64) {
     let every =
         group.class.protocol.checkpoints(&group.protocol_settings()).map_or(1, |it| it.checkpoint_every);
     (Marker::Snapshot, (every - group.store.applied.get() % every).min(GROUP_MARKERS_MAX))

@@ -58,6 +58,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.raise_groups(now, level);
         self.vote_for_quotas(now);
         self.review_memory(now, shared);
+        self.review_disk(now);
         self.compact(now);
         self.review_read_modes(now, wall, members, level);
         self.review_probing();

@@ -190,7 +190,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let applied =
             if is_witness { standing.last.max(standing.commit) } else { Slot(progress.applied.get()) };
         let is_loading = progress.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
-        told.loaded.set(u64::from(!is_loading));
+        told.loaded.set(u64::from(!is_loading && !seat.is_suspended));
         if progress.applied_seen < seat.engine.commit() && !is_witness {
             self.applying.insert(group);
         }
@@ -202,6 +202,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             && self.backlogs.is_empty()
             && self.hosting.as_ref().is_none_or(|hosting| hosting.remotes.is_idle())
             && self.shard.is_quiet()
-            && self.shard.seats().all(|(_, seat)| seat.engine.is_drained())
+            && self.shard.seats().all(|(_, seat)| seat.is_suspended || seat.engine.is_drained())
     }
 }

@@ -1,4 +1,4 @@
-//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and on whether the node is out of memory
+//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and on whether the node is out of memory or disk space
 //! (`machine::memory_alarm`).
 
 use super::ReplicaAgent;
@@ -6,6 +6,7 @@ use super::levels::VOTES_PER_PERIOD;
 use crate::groups::Group;
 use quorate_core::base::{GroupId, Instant, Stamp, level};
 use quorate_core::catalog::Catalog;
+use quorate_core::machine::memory_alarm::Lacks;
 use quorate_core::protocol::Lead;
 
 /// Groups go on growing until they have the vote.
@@ -43,12 +44,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let Some(hosting) = &mut self.hosting else { return };
         let replicas = hosting.groups.all.values().filter(|group| group.is_member);
         let is_full = hosting.directory.storage().divide(replicas.map(|group| (group.shard, &group.usage)));
+        let lacks = Lacks { memory: is_full, disk: hosting.directory.storage().disk.is_short() };
         let after = std::mem::replace(&mut hosting.last_alarm_vote, GroupId(0));
         let vote = |group: &Group| {
-            let alarm = Some(group.usage.alarm()).filter(|alarm| is_full || alarm.is_raised)?;
+            let alarm =
+                Some(group.usage.alarm()).filter(|alarm| [lacks, alarm.lacks] != [Lacks::default(); 2])?;
             let seat = self.shard.seat(group.id).filter(|seat| !seat.engine.is_witness())?;
             let may_vote = group.told.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
-            alarm.next(is_full, seat.time.stamp(now, clock)).filter(|_| may_vote)
+            alarm.next(lacks, seat.time.stamp(now, clock)).filter(|_| may_vote)
         };
         let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id);
         let due =

@@ -6,7 +6,7 @@
 //! 3 · request u64 · slot u64 · offset u64 · range numbers u32...
 //! 4 · request u64 · total u64 · bytes...
 //! ```
-//! `pull` has the tags 5 and 6.
+//! `pull` has the tags 5 and 6, and `restore` 7 to 9.
 
 use crate::groups::status::TERMS_MAX;
 use bytes::{Buf, BufMut, Bytes};

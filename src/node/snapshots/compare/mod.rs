@@ -59,7 +59,10 @@ impl Core {
             return;
         }
         let takes_part = |group: &Group| {
-            group.is_member && group.shard == self.shard && level::GROUPS <= group.store.level.get()
+            group.is_member
+                && !self.is_suspended(id)
+                && group.shard == self.shard
+                && level::GROUPS <= group.store.level.get()
         };
         let Some(group) = self.group(id).filter(|group| takes_part(group) && !self.interval().is_zero())
         else {

@@ -4,6 +4,8 @@ pub mod queued;
 mod shard;
 mod snapshot_files;
 pub mod survivor;
+#[doc(hidden)]
+pub mod transactions;
 
 pub(crate) use shard::Recovered;
 pub use shard::{BootedShard, boot_shard};
@@ -88,9 +90,16 @@ pub struct Known {
     /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
     oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
     pub(crate) observer: Option<RecordObserver>,
+    /// Damage is repaired, and no reason to refuse the start.
+    pub(crate) repairs: bool,
 }
 
 impl Known {
+    /// For a node that can start again by itself, and so repairs its files.
+    #[doc(hidden)]
+    pub fn set_repairs(&mut self, repairs: bool) {
+        self.repairs = repairs;
+    }
     /// With which members it begins.
     pub fn charter(&self) -> &EpochCertificate {
         self.charters.last().expect("one at least")
@@ -116,6 +125,7 @@ pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) ->
         begun,
         oldest_snapshots: BTreeMap::new(),
         observer: None,
+        repairs: false,
     })
 }
 

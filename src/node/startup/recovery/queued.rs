@@ -17,10 +17,24 @@ pub struct QueuedWrites {
     users: Users,
 }
 
-fn keyspace(recovered: &mut Recovered) -> &mut Keyspace {
+pub(super) fn keyspace(recovered: &mut Recovered) -> &mut Keyspace {
     let applier: &mut Applier<Keyspace> = recovered.store.borrow_mut();
     applier.finish_work();
     applier.machine_mut()
+}
+
+/// Applies a batch of `node` that is in no log.
+pub(super) fn apply(recovered: &mut Recovered, (node, now): (NodeId, Stamp), body: &[u8]) -> Replies {
+    let (slot, level, origin) =
+        (recovered.store.applied(), recovered.store.level(), Origin { node, ..Origin::default() });
+    let (keyspace, mut replies) = (keyspace(recovered), Replies::default());
+    keyspace.advance(now, body.len());
+    keyspace.apply(
+        body,
+        &Context { slot, now, origin, level, size_bytes_max: 0, operator: None },
+        Some(&mut replies),
+    );
+    replies
 }
 
 impl QueuedWrites {
@@ -44,27 +58,13 @@ impl QueuedWrites {
     /// Runs those of one group, which recognises any that it has run already. Those that fail are counted in its warnings.
     pub fn run(&self, recovered: &mut Recovered) {
         let store = &recovered.store;
-        let (group, slot, level, now) = (
-            store.group(),
-            store.applied(),
-            store.level(),
-            store.stamp().max(Stamp(crate::status::audit::now_ms())),
-        );
+        let (group, now) = (store.group(), store.stamp().max(Stamp(crate::status::audit::now_ms())));
         for (id, node, queue) in &self.queues {
-            let context = Context {
-                slot,
-                now,
-                origin: Origin { node: *node, ..Origin::default() },
-                level,
-                size_bytes_max: 0,
-                operator: None,
-            };
             let mut failed = 0;
             for (sequence, _) in queue.writes_of(group) {
-                let (mut body, mut replies, keyspace) = (Vec::new(), Replies::default(), keyspace(recovered));
+                let mut body = Vec::new();
                 queue.encode(sequence, 0, 0, &self.users, &mut body);
-                keyspace.advance(now, body.len());
-                keyspace.apply(&body, &context, Some(&mut replies));
+                let replies = apply(recovered, (*node, now), &body);
                 failed += usize::from(
                     Outcome::of_reply(&replies.bytes).is_none_or(|it| it.status != Status::Applied),
                 );

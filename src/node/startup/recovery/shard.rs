@@ -3,26 +3,28 @@
 use super::Known;
 use super::snapshot_files::{Loaded, PassedOver, Snapshots, load_newest};
 use crate::error::RunError;
+use crate::groups::damage::Lack;
 use crate::groups::{Directory, Group, Groups, Replicas, Start};
 use crate::identity::keys::Secrets;
+use crate::identity::members;
 use crate::replica::agent::Logged;
 use crate::snapshot_files::{Found, KEEP_NONE};
 use crate::value_files::{self, ValueFiles};
 use quorate_core::base::incarnation::History;
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet, lock};
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::protocol::offline::era_records;
 use quorate_core::protocol::registry::{Recovery, logged_entry};
-use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind};
+use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind, Reconfiguration};
 use quorate_core::wire::Record;
-use quorate_core::wire::hop::{SnapshotId, Stored};
+use quorate_core::wire::hop::{RecordKind, SnapshotId, Stored};
 use quorate_runtime::config::Durability;
 use quorate_runtime::io::{Driver, Entropy};
 use quorate_runtime::log::superblock::Superblock;
-use quorate_runtime::log::{self, Log};
+use quorate_runtime::log::{self, Log, LogError, MissingBody};
 use quorate_store::{Keyspace, Store};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -89,7 +91,7 @@ pub fn boot_shard(
 ) -> Result<BootedShard, RunError> {
     let (config, place) = (directory.config(), files.place());
     let unreadable = |error| RunError::Unreadable { path: place.clone(), error };
-    let replayed = replay_log(known, directory, shard, driver);
+    let replayed = replay_or_restore(known, directory, shard, driver);
     directory.shards_used().map_err(|why| RunError::Machine {
         what: "cannot recover the shards".into(),
         error: std::io::Error::other(why),
@@ -102,11 +104,8 @@ pub fn boot_shard(
     }
     let stale = replay.dropped.iter().copied().map(untagged).collect();
     let (groups, mut found) = (directory.recover_shard(&stale), files.survey_groups().map_err(unreadable)?);
-    let (now, replicas) = (driver.now(), Replicas::new(config.cluster.id, known.origin, secrets));
-    let (snapshots, passed_over, logged) = Default::default();
-    // An embedded engine, which alone observes its log, keeps all values in memory.
-    let values = known.observer.is_none().then(|| open_values(directory, shard)).transpose()?;
-    let mut loader = Loader { values, known, replicas, now, entropy, files, snapshots, passed_over, logged };
+    let replicas = Replicas::new(config.cluster.id, known.origin, secrets);
+    let mut loader = Loader::new((directory, shard), (&log, driver.now()), known, replicas, entropy, files)?;
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
     for group in groups.hosted(shard) {
         let (first, found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
@@ -115,7 +114,7 @@ pub fn boot_shard(
         replay.restore_ready(group);
         keep.insert(group.id, loader.snapshots.get(first).map(|(id, _)| id.slot));
     }
-    let Loader { snapshots, passed_over, mut logged, .. } = loader;
+    let Loader { snapshots, passed_over, mut logged, now, .. } = loader;
     let is_here = |group: &GroupId| directory.shard_of(*group) == shard;
     replay.dropped.extend(replay.recoveries.into_keys().chain(replay.passed));
     // The agent drops a group that has left under its own id. The logs of all other eras go here.
@@ -180,13 +179,46 @@ struct Replay<'a> {
     passed: SortedSet<GroupId>,
 }
 
-fn replay_log<'a>(
+/// Replays the log, and if it is damaged, once more after its mirror has been put back.
+fn replay_or_restore<'a>(
     known: &mut Known,
     directory: &'a Directory,
     shard: u8,
     driver: &mut dyn Driver,
 ) -> Result<(Log, History, Replay<'a>), RunError> {
-    let (config, sizes, superblock) = (directory.config(), directory.sizes(), &mut known.superblock);
+    let error = match replay_log(known, directory, shard, driver) {
+        Err(RunError::Log(error)) if known.repairs && is_damage(&error) => error,
+        replayed => return replayed,
+    };
+    let (options, mut files) = (log_options(known, directory, shard), Vec::new());
+    let mut restored = Ok(());
+    driver.with_files(&mut || restored = log::restore_headers(&options).map(|changed| files = changed));
+    restored?;
+    if files.is_empty() {
+        return Err(error.into());
+    }
+    let finding =
+        |file: PathBuf| format!("{} was damaged, and its headers and votes are restored", file.display());
+    lock(&directory.storage().damage.findings).extend(files.into_iter().map(finding));
+    replay_log(known, directory, shard, driver)
+}
+
+fn is_damage(error: &LogError) -> bool {
+    const EIO: i32 = 5;
+    match error {
+        LogError::Io { error, .. } => {
+            error.raw_os_error() == Some(EIO) || error.kind() == std::io::ErrorKind::NotFound
+        }
+        LogError::Foreign { .. }
+        | LogError::Format { .. }
+        | LogError::Generation { .. }
+        | LogError::Fatal(_) => false,
+        _ => true,
+    }
+}
+
+fn log_options(known: &Known, directory: &Directory, shard: u8) -> log::Options {
+    let (config, sizes, superblock) = (directory.config(), directory.sizes(), &known.superblock);
     let path = log::directory(&config.node.dir, shard.into());
     // An added shard may begin its log for as long as it has no groups.
     let is_established = superblock.established && directory.shards_used().is_ok_and(|used| shard < used);
@@ -199,18 +231,32 @@ fn replay_log<'a>(
     let largest = ProtocolKind::ALL.map(|protocol| protocol.record_bytes_max(&settings));
     options.body_max = largest.into_iter().fold(sizes.body_max, usize::max);
     options.batch_bytes = sizes.log_batch_bytes;
+    options
+}
+
+fn replay_log<'a>(
+    known: &mut Known,
+    directory: &'a Directory,
+    shard: u8,
+    driver: &mut dyn Driver,
+) -> Result<(Log, History, Replay<'a>), RunError> {
+    let (options, superblock) = (log_options(known, directory, shard), &mut known.superblock);
     let (recoveries, dropped, passed) = Default::default();
     let mut replay =
         Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped, passed };
     let (mut outcome, mut history) = (Ok(()), superblock.history_of(shard));
-    let log = Log::recover_after(driver, options, Some(&mut history), &mut |stored| {
+    let mut take = |stored: Stored, is_intact| {
         if let Some(observer) = &mut known.observer {
             Record::load(&stored).iter().for_each(observer);
         }
-        if outcome.is_ok() {
+        if outcome.is_ok() && (is_intact || replay.takes_damaged(&stored)) {
             outcome = replay.record(&stored);
         }
-    })?;
+    };
+    let log = match known.repairs {
+        true => Log::recover_damaged(driver, options, &mut history, &mut take),
+        false => Log::recover_after(driver, options, Some(&mut history), &mut |stored| take(stored, true)),
+    }?;
     if shard == 0 {
         superblock.history = history;
     }
@@ -227,6 +273,16 @@ impl Replay<'_> {
         if is_waiting && self.passed.remove(&ready_marker(group.id, era)) {
             group.handover.set_ready_for(era);
         }
+    }
+
+    /// The metadata of a record counts even without its body, as the ballot of an accepted value does. But a Byzantine-tolerant core
+    /// would vouch for the digest of the wrong body. Either way the core runs only if the record is void or a snapshot covers it.
+    fn takes_damaged(&self, stored: &Stored) -> bool {
+        let group = self.groups.all.get(&untagged(stored.group));
+        let era =
+            group.into_iter().flat_map(|it| [&**it, it.earliest()]).find(|it| log_id(it) == stored.group);
+        let is_byzantine = era.is_some_and(|it| it.class.protocol.capabilities().is_byzantine());
+        (stored.kind == RecordKind::Entry || !is_byzantine) && Record::load(stored).is_ok()
     }
 
     fn record(&mut self, stored: &Stored) -> Result<(), RunError> {
@@ -274,6 +330,10 @@ impl Replay<'_> {
 
 /// Completes the recovery of each group with its snapshot.
 struct Loader<'a> {
+    directory: &'a Directory,
+    log: &'a Log,
+    /// By the ids of the log.
+    missing: SortedMap<GroupId, Vec<MissingBody>>,
     values: Option<ValueFiles>,
     known: &'a Known,
     replicas: Replicas,
@@ -285,7 +345,38 @@ struct Loader<'a> {
     logged: Logged,
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
+    fn new(
+        (directory, shard): (&'a Directory, u8),
+        (log, now): (&'a Log, Instant),
+        known: &'a Known,
+        replicas: Replicas,
+        entropy: &'a mut dyn Entropy,
+        files: &'a mut dyn Snapshots,
+    ) -> Result<Loader<'a>, RunError> {
+        let (snapshots, passed_over, logged) = Default::default();
+        let mut missing = SortedMap::<_, Vec<_>>::new();
+        log.missing_bodies().into_iter().for_each(|body| missing.entry(body.group).or_default().push(body));
+        // An embedded engine, which alone observes its log, keeps all values in memory.
+        let values = known.observer.is_none().then(|| open_values(directory, shard)).transpose()?;
+        let loader = Loader {
+            directory,
+            log,
+            missing,
+            values,
+            known,
+            replicas,
+            now,
+            entropy,
+            files,
+            snapshots,
+            passed_over,
+            logged,
+        };
+        loader.values.iter().for_each(|files| files.values.unlists_on_failure.set(loader.has_peers().into()));
+        Ok(loader)
+    }
+
     fn finish(
         &mut self,
         group: &Group,
@@ -306,34 +397,144 @@ impl Loader<'_> {
         // A replica has entered an era with its first snapshot or record there.
         let group = if recoveries.contains_key(&log_id(group)) { group } else { group.in_era(state.number) };
         let era = group.class.era.number;
-        let start = if state.number < era { Start::default() } else { Start::of(snapshot, applier) };
         let recovery = match recoveries.remove(&log_id(group)) {
-            Some(recovery) => recovery?,
-            None if 0 < era && start.id.slot != Slot::ZERO && snapshot.slot == state.base => {
-                self.seed(group, snapshot, &mut store)?
+            Some(recovery) => recovery,
+            None if 0 < era
+                && era <= state.number
+                && snapshot.slot != Slot::ZERO
+                && snapshot.slot == state.base =>
+            {
+                self.seed(group, snapshot, &mut store)
             }
-            None => begin_recovery(group),
+            None => Ok(begin_recovery(group)),
         };
         group.handover.set_state(state);
         group.handover.set_core_era(era);
         group.handover.note_saved(snapshot.slot);
         self.logged.eras.extend((0 < era || state != EraState::default()).then_some((group.id, era, state)));
+        let start =
+            || if state.number < era { Start::default() } else { Start::of(snapshot, store.borrow()) };
+        let bodies = self.missing.remove(&log_id(group)).unwrap_or_default();
+        let covered = Some(start().id).filter(|_| self.may_take_snapshot(group));
+        let last_missing = bodies.iter().map(|body| body.slot).max();
+        let outcome = match last_missing {
+            Some(slot) if covered.is_none_or(|snapshot| snapshot.slot < slot) => Err(slot),
+            _ => {
+                let recovery = self.pass_missing(group, recovery?, last_missing.and(covered))?;
+                match self.start_core(group, recovery, start()) {
+                    Ok(engine) => Ok(engine),
+                    Err(hole) => Err(self.slot_to_fill(hole, snapshot, &mut passed_over)?),
+                }
+            }
+        };
+        let engine = match outcome {
+            Ok(mut engine) => {
+                if let Some(slot) = last_missing {
+                    engine.trim_log(slot);
+                    group.usage.want_checkpoint(slot, slot);
+                }
+                engine
+            }
+            Err(slot) => {
+                let bodies = if last_missing == Some(slot) { bodies } else { Vec::new() };
+                self.suspend(group, slot, bodies, &std::mem::take(&mut passed_over))?;
+                self.start_core(group, begin_recovery(group), start())?
+            }
+        };
+        self.snapshots.extend(snapshots);
+        self.passed_over.extend(passed_over.iter().map(PassedOver::remark));
+        Ok(Recovered { group: group.id, engine, store })
+    }
+
+    fn start_core(&mut self, group: &Group, recovery: Recovery, start: Start) -> Result<Engine, Hole> {
         let mut seed = || self.entropy.seed();
         let mut startup = start.complete(self.replicas.startup(group, self.now, &mut seed));
         if group.id == GROUP_ONE {
             startup.certificates.clone_from(&self.known.charters);
         }
-        let engine = match recovery.finish(startup) {
-            Ok(engine) => engine,
-            // The snapshot that would have filled the hole is the better error.
-            Err(Hole::Snapshot { .. } | Hole::Entries { .. }) if !passed_over.is_empty() => {
-                return Err(passed_over.remove(0).error());
-            }
-            Err(hole) => return Err(hole.into()),
+        recovery.finish(startup)
+    }
+
+    fn has_peers(&self) -> bool {
+        let stored = members::stored::read(&self.directory.config().node.dir);
+        self.known.repairs && 1 < stored.as_ref().unwrap_or(&self.known.charter().membership).members.len()
+    }
+
+    /// Whether the group has one log, in which a peer's state can stand for entries. A witness has no state.
+    fn may_take_snapshot(&self, group: &Group) -> bool {
+        let (me, capabilities) = (self.directory.config().node.id, group.class.protocol.capabilities());
+        !capabilities.is_eventual()
+            && !capabilities.needs_regions()
+            && !self.directory.is_witness()
+            && !group.placement.goal().witnesses.contains(me)
+    }
+
+    /// A Paxos replica keeps the values below its snapshot for others, so it must forget those that are damaged.
+    fn pass_missing(
+        &mut self,
+        group: &Group,
+        mut recovery: Recovery,
+        snapshot: Option<SnapshotId>,
+    ) -> Result<Recovery, RunError> {
+        let keeps_values = group.class.protocol.capabilities().reconfiguration == Reconfiguration::Windowed;
+        if let Some(SnapshotId { slot, term, stamp, .. }) = snapshot.filter(|_| keeps_values) {
+            let floor = Record::Floor { group: log_id(group), slot, term, stamp, reset: false };
+            recovery.record(floor.clone())?;
+            self.logged.owed.push(floor);
+        }
+        Ok(recovery)
+    }
+
+    /// The slot of a snapshot that would fill the hole, if peers can be asked for one.
+    fn slot_to_fill(
+        &self,
+        hole: Hole,
+        snapshot: SnapshotId,
+        passed_over: &mut Vec<PassedOver>,
+    ) -> Result<Slot, RunError> {
+        let slot = match hole {
+            Hole::Snapshot { floor, .. } => floor,
+            Hole::Entries { found, .. } => found.prev(),
+            _ => return Err(hole.into()),
         };
-        self.snapshots.extend(snapshots);
-        self.passed_over.extend(passed_over.iter().map(PassedOver::remark));
-        Ok(Recovered { group: group.id, engine, store })
+        match passed_over.iter().position(|it| !self.has_peers() || it.damage().is_none()) {
+            // The snapshot that would have filled the hole is the better error.
+            Some(at) => Err(passed_over.remove(at).error()),
+            None if self.has_peers() && snapshot.slot < slot => Ok(slot),
+            None => Err(hole.into()),
+        }
+    }
+
+    /// The replica lacks these bodies, or else a snapshot of `slot`.
+    fn suspend(
+        &self,
+        group: &Group,
+        slot: Slot,
+        bodies: Vec<MissingBody>,
+        passed_over: &[PassedOver],
+    ) -> Result<(), RunError> {
+        let damaged = Vec::from_iter(passed_over.iter().filter_map(PassedOver::damage));
+        let what = match (bodies.first(), damaged.first()) {
+            (Some(first), _) if !self.has_peers() => return Err(first.error().into()),
+            (Some(first), _) => format!(
+                "{} lacks the entry of slot {}, and the log {} in all",
+                first.file.display(),
+                first.slot,
+                bodies.len()
+            ),
+            (None, Some((.., why))) => why.clone(),
+            (None, None) => format!("the snapshot of slot {slot} is missing"),
+        };
+        let floor = self.log.index().group(log_id(group)).map(|it| it.floor_place()).unwrap_or_default();
+        let snapshot_from =
+            self.may_take_snapshot(group).then_some(if bodies.is_empty() { slot.max(floor) } else { floor });
+        let unusable = damaged.into_iter().map(|(slot, path, _)| (slot, path)).collect();
+        group.told.repairing.set(1);
+        self.directory
+            .storage()
+            .damage
+            .suspend(group.id, Lack { bodies, snapshot_from, unusable, what, ..Lack::default() });
+        Ok(())
     }
 
     /// Begins the log of an era whose first snapshot is all that a crash has left.

@@ -116,6 +116,7 @@ pub(super) struct Loaded {
 
 /// A snapshot that could not be used.
 pub(super) struct PassedOver {
+    slot: Slot,
     path: PathBuf,
     why: Flaw,
 }
@@ -128,6 +129,23 @@ enum Flaw {
 }
 
 impl PassedOver {
+    /// Its slot, its file and what is wrong with it. `None` if it may be intact.
+    pub fn damage(&self) -> Option<(Slot, PathBuf, String)> {
+        const EIO: i32 = 5;
+        let why = match &self.why {
+            Flaw::Damaged(why) => why.clone(),
+            Flaw::Unreadable(error) => {
+                let is_lost = error.raw_os_error() == Some(EIO)
+                    || matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+                is_lost.then(|| error.to_string())?
+            }
+        };
+        Some((
+            self.slot,
+            self.path.clone(),
+            format!("the snapshot {} is damaged: {why}", self.path.display()),
+        ))
+    }
     /// Nothing else holds what it held.
     pub fn error(self) -> RunError {
         let path = self.path;
@@ -168,7 +186,7 @@ pub(super) fn load_newest(
                 loaded.push((id, path));
                 break;
             }
-            Err(why) => passed_over.push(PassedOver { path, why }),
+            Err(why) => passed_over.push(PassedOver { slot: candidate.slot, path, why }),
         }
     }
     // Whoever takes it checks its ranges; here it is enough to know of which slot it is.

@@ -10,14 +10,15 @@ use crate::groups::{Directory, Group, membership};
 use crate::identity::members;
 use crate::sizes::Sizes;
 use crate::snapshot_files::{self, Found, fences};
-use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, Term};
+use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
 use quorate_core::catalog::Catalog;
-use quorate_core::catalog::switch::tagged;
+use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::machine::Applier;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::offline::{Continuation, LogTail};
-use quorate_core::wire::Record;
 use quorate_core::wire::hop::{SnapshotId, Stored};
+use quorate_core::wire::{Entry, Record};
+use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Verb};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::log::superblock::{self, SuperblockError};
 use quorate_runtime::log::{self, Identity};
@@ -34,6 +35,8 @@ pub struct Survivor {
     logs: SortedMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
     skips: Skips,
+    /// The records whose bodies are damaged: their groups' log ids and their slots, by the digests.
+    lacking: SortedMap<Digest, (GroupId, Slot)>,
     _lock: File,
 }
 
@@ -71,18 +74,67 @@ impl Survivor {
         let certificates = members::charters(config)?;
         let directory = Directory::new(config, &Sizes::NODE, certificates.last().expect("one at least"));
         membership::restore(&directory)?;
-        let mut survivor =
-            Survivor { directory, logs: SortedMap::new(), snapshots, skips: Skips::read(data)?, _lock };
-        for shard in 0..config.cluster.shards {
-            let mut outcome = Ok(());
-            log::offline::replay(data, identity, shard.into(), &mut |stored| {
-                if outcome.is_ok() {
-                    outcome = survivor.record(&stored);
-                }
-            })?;
-            outcome?;
-        }
+        let (logs, lacking, skips) = (SortedMap::new(), SortedMap::new(), Skips::read(data)?);
+        let mut survivor = Survivor { directory, logs, snapshots, skips, lacking, _lock };
+        survivor.read_logs(&SortedMap::new())?;
         Ok(survivor)
+    }
+
+    fn salvage(directory: &Directory, emit: &mut dyn FnMut(Stored, Option<Digest>)) -> Result<(), RunError> {
+        let config = directory.config();
+        let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
+        let mut shards = 0..config.cluster.shards.into();
+        Ok(shards.try_for_each(|shard| log::offline::salvage(&config.node.dir, identity, shard, emit))?)
+    }
+
+    /// `bodies` take the place of damaged ones.
+    fn read_logs(&mut self, bodies: &SortedMap<Digest, Body>) -> Result<(), RunError> {
+        let mut outcome = Ok(());
+        (self.logs, self.lacking) = Default::default();
+        Survivor::salvage(&self.directory.clone(), &mut |stored, lost| match lost
+            .map(|it| (it, bodies.get(&it)))
+        {
+            _ if outcome.is_err() => {}
+            None => outcome = self.record(&stored),
+            Some((_, Some(body))) => outcome = self.record(&Stored { body: body.clone(), ..stored }),
+            Some((digest, None)) => {
+                self.lacking.insert(digest, (stored.group, stored.place));
+                if self.record(&stored).is_ok() {
+                    self.logs.entry(stored.group).or_default().lose_body(stored.place);
+                }
+            }
+        })?;
+        outcome
+    }
+
+    /// Lets each take from the others what is damaged in its own log and values.
+    pub fn complete_each_other(all: &mut [Survivor]) -> Result<(), RunError> {
+        let (wanted, mut bodies) =
+            (SortedSet::from_iter(all.iter().flat_map(|it| it.lacking.keys().copied())), SortedMap::new());
+        let mut values = Vec::new();
+        for survivor in &*all {
+            let (config, storage) = (survivor.directory.config(), survivor.directory.storage());
+            // A group reports the error when it needs them.
+            values.extend(
+                (0..config.cluster.shards)
+                    .filter_map(|shard| Some((shard, storage.open(config, shard).ok()?.values))),
+            );
+            if !wanted.is_empty() {
+                Survivor::salvage(&survivor.directory, &mut |stored, lost| {
+                    let digest =
+                        Some(stored.body.digest()).filter(|it| lost.is_none() && wanted.contains(it));
+                    bodies.extend(digest.map(|digest| (digest, stored.body)));
+                })?;
+            }
+        }
+        for (shard, own) in &values {
+            let others = values.iter().filter(|(other, it)| other == shard && !Arc::ptr_eq(own, it));
+            let others = Vec::from_iter(others.map(|(_, other)| Arc::downgrade(other)));
+            own.set_fallback(Arc::new(move |group, digest| {
+                others.iter().find_map(|it| it.upgrade()?.read_stored(group, digest))
+            }));
+        }
+        all.iter_mut().filter(|it| !it.lacking.is_empty()).try_for_each(|it| it.read_logs(&bodies))
     }
 
     fn record(&mut self, stored: &Stored) -> Result<(), RunError> {
@@ -106,7 +158,7 @@ impl Survivor {
 
     /// Loads the group's snapshot and applies the log after it. `None` if the node holds no data of the group.
     pub fn recover(&self, id: GroupId) -> Result<Option<Recovered>, RunError> {
-        Ok(self.load(id)?.map(|replica| replica.replay(&self.skips)))
+        Ok(self.load(id)?.map(|replica| replica.replay(&self.skips, &SortedSet::new())))
     }
 
     /// The node's id.
@@ -186,10 +238,11 @@ impl Replica {
         (self.era, self.snapshot.slot)
     }
 
-    fn replay(self, skips: &Skips) -> Recovered {
+    fn replay(self, skips: &Skips, kept: &SortedSet<Id>) -> Recovered {
         let Replica { mut store, snapshot, tail, is_eventual, warnings, .. } = self;
         for entry in &tail.entries {
-            store.apply(skips.replacement(store.group(), entry).as_ref().unwrap_or(entry), None);
+            let changed = skips.replacement(store.group(), entry).or_else(|| without_forgets(entry, kept));
+            store.apply(changed.as_ref().unwrap_or(entry), None);
             store.drop_step(usize::MAX);
         }
         // An eventual replica commits whatever is in its log.
@@ -198,6 +251,17 @@ impl Replica {
         let term = tail.entries.last().map_or(snapshot.term, |entry| entry.term);
         Recovered { store, term, committed, unusable: tail.unusable, warnings }
     }
+}
+
+/// The entry without its messages to forget one of these transactions, if it has any.
+fn without_forgets(entry: &Entry, kept: &SortedSet<Id>) -> Option<Entry> {
+    let body = Some(entry.body.bytes()).filter(|body| !kept.is_empty() && body.first() == Some(&OPCODE))?;
+    let is_left_out = |it: &Scoped<'_>| {
+        Message::decode(&it.frame).is_some_and(|it| it.verb == Verb::Forget && kept.contains(&it.id))
+    };
+    let rest =
+        Vec::from_iter(Scoped::all(body).filter(|it| !is_left_out(it)).flat_map(|it| it.bytes).copied());
+    (rest.len() < body.len()).then(|| Entry { body: Body::new(rest.into()), ..entry.clone() })
 }
 
 /// The cluster's shape, from the newest catalog and the newest members that any of `survivors` knows. There must be at least one.
@@ -219,6 +283,15 @@ pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunErro
 ///
 /// The replicas of an eventual group are merged. Any other group continues from its newest snapshot with the best log of that era.
 pub fn combine(survivors: &[Survivor], id: GroupId) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
+    combine_keeping(survivors, id, &SortedSet::new())
+}
+
+/// Like `combine`. The group remembers those of these transactions that it has committed after its snapshot.
+pub(super) fn combine_keeping(
+    survivors: &[Survivor],
+    id: GroupId,
+    kept: &SortedSet<Id>,
+) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     let known =
         survivors.iter().filter_map(|it| Some((it.directory.latest().catalog.version, it.group(id)?)));
@@ -241,21 +314,31 @@ pub fn combine(survivors: &[Survivor], id: GroupId) -> Result<Option<(Recovered,
     });
     let combined = if is_eventual {
         let replayed =
-            loaded.map(|(survivor, replica)| (replica.replay(&survivor.skips), vec![survivor.id()]));
+            loaded.map(|(survivor, replica)| (replica.replay(&survivor.skips, kept), vec![survivor.id()]));
         replayed.reduce(|(first, nodes), (second, node)| {
             let (store, unusable) = (merged(first.store, second.store), first.unusable + second.unusable);
             (Recovered { committed: store.applied(), store, unusable, ..first }, [nodes, node].concat())
         })
     } else {
         let newest = loaded.max_by_key(|(_, replica)| replica.position());
-        newest.map(|(holder, replica)| replay_best_log(survivors, holder, replica))
+        newest.map(|(holder, replica)| replay_best_log(survivors, holder, replica, kept))
     };
     let Some((recovered, nodes)) = combined else { return errors.into_iter().next().map_or(Ok(None), Err) };
+    let (next, lacking) =
+        (recovered.store.applied().next(), survivors.iter().flat_map(|it| it.lacking.values()));
+    if lacking.into_iter().any(|(log, slot)| (untagged(*log), *slot) == (id, next)) {
+        warnings.push(format!("the entry in slot {next} of group {id} is damaged on every survivor, so it and all later ones are lost"));
+    }
     warnings.extend(errors.iter().map(|error| format!("a replica was skipped: {error}")));
     Ok(Some((Recovered { warnings, ..recovered }, nodes)))
 }
 
-fn replay_best_log(survivors: &[Survivor], holder: &Survivor, mut replica: Replica) -> (Recovered, Vec<u32>) {
+fn replay_best_log(
+    survivors: &[Survivor],
+    holder: &Survivor,
+    mut replica: Replica,
+    kept: &SortedSet<Id>,
+) -> (Recovered, Vec<u32>) {
     let found: Vec<_> =
         survivors.iter().filter_map(|it| Some((it, it.log(replica.store.group(), replica.era)?))).collect();
     let logs: Vec<&LogTail> = found.iter().map(|(_, (_, log))| *log).collect();
@@ -267,5 +350,5 @@ fn replay_best_log(survivors: &[Survivor], holder: &Survivor, mut replica: Repli
     }
     let has_two_sources = source.id() != holder.id() && Slot::ZERO < replica.snapshot.slot;
     let nodes = [source.id()].into_iter().chain(has_two_sources.then(|| holder.id())).collect();
-    (replica.replay(&source.skips), nodes)
+    (replica.replay(&source.skips, kept), nodes)
 }

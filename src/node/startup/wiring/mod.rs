@@ -238,9 +238,12 @@ fn make_log(
     rings: quorate_runtime::log::Rings,
     directory: Directory,
 ) -> LogAgent {
+    let health = directory.storage().damage.log(log.shard() as u8);
     let erasure = directory.compaction().shard(log.shard() as u8).log.clone();
     LogAgent::new(log, rings)
         .with_erasure(erasure)
+        .with_health(health)
+        .with_room_max(directory.storage().disk.log_room_max.clone())
         .with_flush_delay(directory.flush_delay_nanos().clone())
         .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }
@@ -269,6 +272,7 @@ fn make_shard(
     });
     shard.set_times(config.times.clone());
     shard.set_offload(offload);
+    shard.suspend(directory.storage().damage.suspended().into_keys());
     shard.set_store_apart(spread.placement.is_store_apart());
     let mut stores = Vec::new();
     for Recovered { group: id, engine, store } in replicas {

@@ -26,12 +26,28 @@ impl Call {
         // SAFETY: the bytes are live, see above. A file is closed only without outstanding operations.
         super::epoll::result_of(unsafe {
             match self {
-                Call::Write { bytes, offset, flags } => libc::pwritev2(file, &bytes, 1, offset as i64, flags),
+                Call::Write { bytes, offset, flags } => write(file, &bytes, offset as i64, flags),
                 Call::Read { bytes, offset } => libc::preadv(file, &bytes, 1, offset as i64),
                 Call::Sync => libc::fsync(file) as isize,
                 Call::Allocate(bytes) => libc::fallocate(file, 0, 0, bytes as i64) as isize,
             }
         })
+    }
+}
+
+/// gVisor and qemu-user refuse `RWF_DSYNC`, so the write is then synced by a call of its own.
+unsafe fn write(file: RawFd, bytes: &libc::iovec, offset: i64, flags: i32) -> isize {
+    let is_unsupported =
+        || matches!(std::io::Error::last_os_error().raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS));
+    // SAFETY: the caller keeps the bytes live.
+    unsafe {
+        match libc::pwritev2(file, bytes, 1, offset, flags) {
+            -1 if flags != 0 && is_unsupported() => match libc::pwritev(file, bytes, 1, offset) {
+                0.. if libc::fdatasync(file) != 0 => -1,
+                written => written,
+            },
+            written => written,
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Long values that are overwritten all the time, so that checkpoints and garbage collection run between crashes, power cuts and full disks.
 
 use crate::full::inspect::Waiter;
+use crate::full::node::Life;
 use crate::full::world::Event;
 use crate::full::{Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
@@ -12,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const KEPT: &str = "a long value is the last that was written";
-const NODES: usize = 4;
+const REPAIRED: &str = "damage is repaired";
+pub(super) const NODES: usize = 4;
 const KEYS: usize = 40;
 
-struct Run {
-    world: World,
+pub(super) struct Run {
+    pub world: World,
     prng: Prng,
     /// By key, the last acknowledged version and those that may have taken effect since.
     versions: Vec<Vec<u64>>,
@@ -31,6 +33,10 @@ fn value(version: u64) -> String {
 
 impl Run {
     fn new(protocol: ProtocolName, snapshot_threshold: u64) -> Run {
+        Run::with(protocol, snapshot_threshold, |_| ())
+    }
+
+    pub fn with(protocol: ProtocolName, snapshot_threshold: u64, change: fn(&mut Swarm)) -> Run {
         let options = Options { protocol, nodes: Some(NODES), faults: Faults::NONE, ..Options::of(0) };
         let mut swarm = super::swarm(NODES, Vec::new());
         (swarm.protocol, swarm.raft.snapshot_threshold) = (protocol, snapshot_threshold);
@@ -40,6 +46,7 @@ impl Run {
             swarm.fit(&pbft);
             swarm.pbft = Some(pbft);
         }
+        change(&mut swarm);
         let mut world = World::new(1, swarm);
         world.run_for(2000);
         let mut run =
@@ -55,7 +62,7 @@ impl Run {
         Some(storage.values(0)?.values)
     }
 
-    fn ask(&mut self, command: &str) -> Option<String> {
+    pub fn ask(&mut self, command: &str) -> Option<String> {
         let node = self.prng.below(NODES as u64) as usize;
         let life = self.world.nodes[node].lives;
         self.world.run_for(1);
@@ -67,7 +74,7 @@ impl Run {
         self.world.calls.last.take()?.ok()?.pop()
     }
 
-    fn write(&mut self, key: usize) -> bool {
+    pub fn write(&mut self, key: usize) -> bool {
         self.written += 1;
         let is_done = self.ask(&format!("SET a:{key} {}", value(self.written))).as_deref() == Some("OK");
         if is_done {
@@ -77,14 +84,14 @@ impl Run {
         is_done
     }
 
-    fn read(&mut self, key: usize) -> bool {
+    pub fn read(&mut self, key: usize) -> bool {
         let Some(found) = self.ask(&format!("GET a:{key}")) else { return false };
         let versions = &self.versions[key];
         hold!(KEPT, versions.iter().any(|it| value(*it) == found), "a:{key} is {found:.5}, not {versions:?}");
         true
     }
 
-    fn crash(&mut self, node: usize) {
+    pub fn crash(&mut self, node: usize) {
         if let Some(counters) = self.values(node).as_ref().map(|values| &values.counters) {
             self.counts[0] += counters.cold_reads.get();
             self.counts[1] += counters.moved_bytes.get();
@@ -93,7 +100,7 @@ impl Run {
         self.world.crash(node, power);
     }
 
-    fn load(&mut self, rounds: usize) {
+    pub fn load(&mut self, rounds: usize) {
         for _ in 0..rounds {
             // Some keys are rarely written, so their values are moved.
             let key = self.prng.below(KEYS as u64).min(self.prng.below(KEYS as u64)) as usize;
@@ -116,7 +123,18 @@ impl Run {
         }
     }
 
-    fn finish(&mut self) {
+    /// Gives the scrubbers time for a pass, and waits until all nodes run with all their replicas.
+    pub fn await_repairs(&mut self) {
+        self.world.run_for(5000);
+        let is_repaired = (0..300).any(|_| {
+            self.world.run_for(100);
+            let is_whole = |life: &Life| life.directory.storage().repair_state() == [false; 2];
+            self.world.nodes.iter().all(|node| node.life.as_ref().is_some_and(is_whole))
+        });
+        hold!(REPAIRED, is_repaired, "{}", self.world.standing());
+    }
+
+    pub fn finish(&mut self) {
         (0..NODES).for_each(|node| self.crash(node));
         for key in 0..KEYS {
             while !self.read(key) {}
@@ -194,4 +212,11 @@ fn replicas_refuse_the_same_writes_while_a_third_of_them_are_out_of_memory() {
         }
         run.world.run_for(2000);
     }
+}
+
+#[test]
+fn a_node_that_stays_down_is_not_repaired() {
+    let mut run = Run::new(ProtocolName::Raft, 30);
+    run.world.stop(0);
+    violates("damage is repaired", || run.await_repairs());
 }

@@ -89,6 +89,8 @@ struct State {
     short_reads: u64,
     prng: Prng,
     renamed: Vec<PathBuf>,
+    /// The disk of the log, while a repair may need it.
+    log: Option<Files>,
 }
 
 /// Gives the disk back when dropped.
@@ -107,12 +109,26 @@ impl Drop for Mounted<'_> {
 impl Files {
     pub fn new(seed: u64, short_reads: u64) -> Files {
         let (disk, prng) = (Disk::default(), Prng::from_seed(seed));
-        Files(Arc::new(Mutex::new(State { disk, short_reads, prng, renamed: Vec::new() })))
+        Files(Arc::new(Mutex::new(State { disk, short_reads, prng, renamed: Vec::new(), log: None })))
     }
 
     pub fn mount<'a>(&self, disk: &'a mut Disk) -> Mounted<'a> {
         std::mem::swap(&mut lock(&self.0).disk, disk);
         Mounted { files: self.clone(), home: disk, _mount: fs::mount(Rc::new(self.clone())) }
+    }
+
+    /// Runs `work` with the directories of the logs on `disk`.
+    pub fn with_log<T>(&self, disk: &mut Disk, work: impl FnOnce() -> T) -> T {
+        let log = lock(&self.0).log.get_or_insert_with(|| Files::new(0, 0)).clone();
+        std::mem::swap(&mut lock(&log.0).disk, disk);
+        let result = work();
+        std::mem::swap(&mut lock(&log.0).disk, disk);
+        result
+    }
+
+    fn log_of(&self, path: &Path) -> Option<Files> {
+        let is_log = path.to_str().is_some_and(|path| path.starts_with("data/wal"));
+        is_log.then(|| lock(&self.0).log.clone())?
     }
 
     /// The targets of the renames since the last call.
@@ -128,6 +144,9 @@ impl Files {
 
 impl FileSystem for Files {
     fn open(&self, path: &Path, may_create: bool) -> io::Result<Box<dyn MountedFile>> {
+        if let Some(log) = self.log_of(path) {
+            return log.open(path, may_create);
+        }
         let disk = &mut lock(&self.0).disk;
         if may_create && !disk.names.contains_key(path) {
             disk.check_directory(fs::parent(path))?;
@@ -142,10 +161,16 @@ impl FileSystem for Files {
         }))
     }
     fn size(&self, path: &Path) -> io::Result<u64> {
+        if let Some(log) = self.log_of(path) {
+            return log.size(path);
+        }
         let disk = &mut lock(&self.0).disk;
         disk.open(path, false).map(|inode| disk.len(inode))
     }
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        if let Some(log) = self.log_of(directory) {
+            return log.list(directory);
+        }
         let disk = &lock(&self.0).disk;
         disk.check_directory(directory)?;
         let all = disk.names.keys().chain(&disk.directories.created);
@@ -176,6 +201,9 @@ impl FileSystem for Files {
         Ok(())
     }
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        if let Some(log) = self.log_of(path) {
+            return log.sync_directory(path);
+        }
         let disk = &mut lock(&self.0).disk;
         disk.check_directory(path)?;
         disk.fallible(0)?;

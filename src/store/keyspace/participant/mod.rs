@@ -16,13 +16,13 @@ use crate::commands::state::Mode;
 use crate::commands::upload;
 use crate::table::format::LENGTH_MAX;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::level;
+use quorate_core::base::{GroupId, level};
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::{BATCH_REPLIES_MAX, MIB};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
-use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb};
+use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb, decode_groups};
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
 use table::{Open, Phase};
@@ -62,6 +62,13 @@ impl Keyspace {
     #[doc(hidden)]
     pub fn notify_coordinators(&mut self, notify: Notify) {
         self.notify = Some(notify);
+    }
+
+    /// The transactions that this group has not committed, each with all its groups.
+    #[doc(hidden)]
+    pub fn open_transactions(&self) -> Vec<(Id, Vec<GroupId>)> {
+        let open = self.parts.open.iter().filter(|(_, open)| open.phase != Phase::Committed);
+        open.map(|(id, open)| (*id, decode_groups(&open.groups))).filter(|(_, it)| !it.is_empty()).collect()
     }
 
     pub(super) fn update_announcement(&mut self) {

@@ -166,7 +166,9 @@ impl Pump {
                     _ => calls.push(call),
                 }
             }
-            if !calls.is_empty() {
+            if !calls.is_empty() && self.access.directory.storage().disk.is_short() {
+                return Err("its disk is full".into());
+            } else if !calls.is_empty() {
                 env::sleep(10 * POLL_PAUSE).await;
             }
         }

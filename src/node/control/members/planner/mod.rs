@@ -50,6 +50,8 @@ pub(crate) struct Observed {
     pub sole_holders: SortedMap<String, NodeSet>,
     /// The shards of each answering node that runs more than the catalog uses.
     pub added_shards: SortedMap<NodeId, u8>,
+    /// Of each answering node that reports it.
+    pub capacity: SortedMap<NodeId, crate::groups::capacity::Capacity>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
     /// The region that it reports.
@@ -135,6 +137,7 @@ impl Observed {
             queued,
             sole_holders,
             added_shards: SortedMap::new(),
+            capacity: SortedMap::new(),
             joiner_runs: true,
             region,
             next_keys,

@@ -5,6 +5,7 @@ use crate::control::members::balance::{heir, plan_replicas};
 use crate::control::members::resize::check_not_resizing;
 use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::{ClassChange, Failure, Kind, Step, Trust, stages};
+use crate::groups::capacity::Share;
 use crate::identity::members::plan::position_of;
 use quorate_core::base::{GROUP_ONE, NodeSet};
 use quorate_core::catalog::Class;
@@ -52,6 +53,7 @@ impl Builder<'_> {
             );
             return Err(Failure::new(Kind::Unhealthy, message));
         }
+        self.check_capacity(class, [before, size])?;
         if self.catalog.is_guarded(class.first_group) {
             self.trust_copiers(class, trusted)?;
         }
@@ -63,6 +65,28 @@ impl Builder<'_> {
         self.check_quorum(name)?;
         self.warn_of_resize(class, size);
         self.end_resize(true)
+    }
+
+    /// The old groups stay until the new ones have all keys.
+    fn check_capacity(&self, class: &Class, sizes: [Size; 2]) -> Result<(), Failure> {
+        let hosts = self.catalog.candidates(class, &self.nodes).without(self.nodes.witnesses);
+        let all = Vec::from_iter(self.observed.capacity.iter().filter(|(node, _)| hosts.contains(**node)));
+        let [before, after] = sizes.map(|size| size.replicas.map_or(hosts.len() as u64, u64::from).max(1));
+        let expected = |of: fn(Share) -> u64| {
+            let sum: u64 = all.iter().map(|(_, capacity)| of(capacity.share(&class.name))).sum();
+            sum / all.len().max(1) as u64 * after / before
+        };
+        let copy = Share { bytes: expected(|it| it.bytes), ram_bytes: expected(|it| it.ram_bytes) };
+        match all
+            .iter()
+            .find_map(|(node, capacity)| Some((self.nodes.id_at(**node), capacity.lack_for(copy)?)))
+        {
+            Some((id, lack)) => Err(Failure::usage(format!(
+                "a resize copies the class {}; for that, node {id} {lack}; add more, or delete keys",
+                class.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// One replica copies each group, and the others cannot check what it sends.

@@ -1,0 +1,183 @@
+//! [`Disk`]: keeps a reserve on the data directory's file system, so that a full node can still delete data and take a checkpoint.
+//!
+//! A disk is *short* while less than the reserve is free. Its logs then create no files, and batches that add data are refused. The
+//! *ballast* is a file that holds a part of the reserve against other programs, and is deleted when they have taken the rest.
+//!
+//! Values that only the log has are a *debt*: the next checkpoint stores them again, and only then is the log free for deletions. So the
+//! disk is also short when further writes would leave too little for that.
+
+use quorate_core::base::Number;
+use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
+use quorate_core::wire::Batch;
+use quorate_resp::batch::Frames;
+use quorate_resp::coordination::{Message, Part, Verb};
+use quorate_runtime::io::host;
+use std::io;
+use std::path::Path;
+
+const BALLAST: &str = "ballast";
+/// The reserve is one part in so many of the file system, up to `SHARE_BYTES_MAX`.
+const SHARE: u64 = 50;
+const SHARE_BYTES_MAX: u64 = 1 << 30;
+/// The room that the logs report on a short disk. It is too little for batches that add data.
+pub(crate) const SHORT_ROOM: u64 = (BATCH_BYTES_MAX + MIB) as u64;
+
+/// A transaction is refused only before it has begun, and a resize only while it copies.
+#[cold]
+pub(crate) fn adds_data(batch: &Batch) -> bool {
+    let may_grow =
+        |commands: &[u8]| Frames::new(commands).filter_map(|it| it.command()).any(|it| 0 < it.growth());
+    let begins_to_add = |message: Message<'_>| {
+        matches!(message.verb, Verb::Prepare | Verb::Enqueue)
+            && Part::decode(message.body)
+                .is_some_and(|part| may_grow(part.commands) || may_grow(part.program))
+    };
+    let body = batch.body.bytes();
+    0 < batch.growth
+        || quorate_store::is_import(body)
+        || Frames::new(body).filter_map(|frame| Message::decode(&frame)).any(begins_to_add)
+}
+
+pub(crate) struct Disk {
+    /// The most free space that the logs may report.
+    pub log_room_max: Number,
+    free_bytes: Number,
+    reserve_bytes: Number,
+    debt_bytes: Number,
+}
+
+/// What to do with the ballast.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Ballast {
+    Keep,
+    Create,
+    Delete,
+}
+
+/// Some file systems in user space report no size.
+fn space(data: &Path) -> Option<[u64; 2]> {
+    host::space(data).filter(|[_, size]| 0 < *size)
+}
+
+impl Default for Disk {
+    fn default() -> Disk {
+        let [log_room_max, free_bytes] = [(); 2].map(|()| Number::new(u64::MAX));
+        Disk { log_room_max, free_bytes, reserve_bytes: Number::default(), debt_bytes: Number::default() }
+    }
+}
+
+impl Disk {
+    pub fn is_short(&self) -> bool {
+        self.log_room_max.get() != u64::MAX
+    }
+
+    /// What is free beyond the reserve and the debt. `None` if the file system does not tell. Blocks.
+    pub fn available_bytes(&self, data: &Path) -> Option<u64> {
+        let [free, _] = space(data).filter(|_| self.free_bytes.get() != u64::MAX)?;
+        Some(if self.is_short() { 0 } else { free.saturating_sub(self.needed_bytes()) })
+    }
+
+    fn needed_bytes(&self) -> u64 {
+        self.reserve_bytes.get() + self.debt_bytes.get()
+    }
+
+    /// Whether writes could soon make it short.
+    pub fn is_nearly_short(&self) -> bool {
+        !self.is_short() && self.free_bytes.get() / 8 < self.needed_bytes()
+    }
+
+    /// Whether to take checkpoints now. On a short disk they free the log and what was deleted. Before that, they keep the log from
+    /// taking the space that the values need.
+    pub fn wants_checkpoint(&self) -> bool {
+        let (free, debt) = (self.free_bytes.get(), self.debt_bytes.get());
+        match self.is_short() {
+            true => debt < free,
+            false => {
+                self.reserve_bytes.get() / 4 <= debt
+                    && (self.needed_bytes()..2 * self.needed_bytes()).contains(&free)
+            }
+        }
+    }
+
+    /// Takes the free and the total bytes of the file system. A full checkpoint may take `state_bytes` beside the debt.
+    pub fn assess(
+        &self,
+        [free, size]: [u64; 2],
+        [held, ballast]: [u64; 2],
+        [state_bytes, debt]: [u64; 2],
+    ) -> Ballast {
+        let reserve = ballast.max((size / SHARE).min(SHARE_BYTES_MAX)) + state_bytes;
+        // If another program has taken the space for the debt, refusing writes would not bring it back.
+        let margin = match self.is_short() {
+            true => reserve / 4 + debt,
+            false if debt <= free + held => debt,
+            false => 0,
+        };
+        let is_short = free + held < reserve + ballast + margin;
+        self.free_bytes.set(free);
+        self.reserve_bytes.set(reserve);
+        self.debt_bytes.set(debt);
+        self.log_room_max.set(if is_short { SHORT_ROOM } else { u64::MAX });
+        match held {
+            _ if !is_short && held != ballast => Ballast::Create,
+            1.. if is_short
+                && (free < reserve / 2 || (free..free + held).contains(&(debt + reserve / 2))) =>
+            {
+                Ballast::Delete
+            }
+            _ => Ballast::Keep,
+        }
+    }
+
+    /// Looks at the file system of the data directory. Blocks.
+    pub fn review(&self, data: &Path, ballast_bytes: u64, needs: [u64; 2]) -> io::Result<()> {
+        let Some(space) = space(data) else { return Ok(()) };
+        let path = data.join(BALLAST);
+        let held = std::fs::metadata(&path).map_or(0, |file| file.len());
+        match self.assess(space, [held, ballast_bytes], needs) {
+            Ballast::Keep => Ok(()),
+            Ballast::Create => host::allocate(&path, ballast_bytes),
+            Ballast::Delete => std::fs::remove_file(&path),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_disk_gives_up_its_ballast_and_recovers_only_with_room_for_it() {
+        let disk = Disk::default();
+        let steps = [
+            ((500, 0), Ballast::Create, false),
+            ((24, 10), Ballast::Keep, false),
+            ((23, 10), Ballast::Keep, true),
+            ((11, 10), Ballast::Delete, true),
+            ((39, 0), Ballast::Keep, true),
+            ((40, 0), Ballast::Create, false),
+        ];
+        for ((free, held), action, is_short) in steps {
+            assert_eq!(
+                (disk.assess([free, 1000], [held, 10], [4, 0]), disk.is_short()),
+                (action, is_short),
+                "{free}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_debt_is_paid_early_and_writes_stop_before_it_cannot_be() {
+        let disk = Disk::default();
+        let mut at = |debt| {
+            disk.assess([200, 1000], [10, 10], [0, debt]);
+            (disk.wants_checkpoint(), disk.is_short())
+        };
+        assert_eq!(
+            [4, 80, 81, 180].map(&mut at),
+            [(false, false), (false, false), (true, false), (true, false)]
+        );
+        assert_eq!(at(300), (false, false), "another program has taken the space");
+        assert_eq!([181, 300, 175].map(&mut at), [(true, true), (false, true), (true, false)]);
+    }
+}

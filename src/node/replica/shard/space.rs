@@ -1,0 +1,36 @@
+//! Keeps the last free space of the disks for batches that add no data.
+
+use super::Shard;
+use crate::replica::group::Seat;
+use quorate_core::base::{GroupId, NodeSet};
+use quorate_core::protocol::{Lead, Room};
+
+impl<E: Lead> Seat<E> {
+    /// Whether the members whose disks have space are too few for a quorum.
+    #[inline]
+    pub(in crate::replica) fn is_quorum_short(&self) -> bool {
+        !self.short_members.is_empty() && !self.capabilities.is_eventual() && {
+            let members = self.members();
+            let tolerated =
+                members.len().saturating_sub(1) / if self.capabilities.is_byzantine() { 3 } else { 2 };
+            tolerated < members.and(self.short_members).len()
+        }
+    }
+}
+
+impl<E: Lead> Shard<E> {
+    /// A short member gives up leadership only while the others can go on. Otherwise it would pass from one to the next for ever.
+    pub(in crate::replica) fn set_short_members(&mut self, group: GroupId, members: NodeSet) {
+        let (me, is_low) = (self.origin().node, self.is_low_on_space());
+        let Some(replica) = self.replicas.get_mut(&group).filter(|it| it.short_members != members) else {
+            return;
+        };
+        replica.short_members = members;
+        replica.engine.set_room(match () {
+            _ if is_low => Room::None,
+            _ if members.contains(me) && !replica.is_quorum_short() => Room::Little,
+            _ => Room::Enough,
+        });
+        self.touched.push(group);
+    }
+}

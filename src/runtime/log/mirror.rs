@@ -1,0 +1,238 @@
+//! The *mirror*: a second copy of the log without the bodies that peers can supply. It tells which records a damaged range held.
+//!
+//! ```text
+//! file    chunk...
+//! chunk   batch... | zeros up to a multiple of 4096 bytes
+//! batch   header | (record header | metadata | body, unless it is left out)...
+//! ```
+//! Each file of the log has one in another directory. A batch is copied once it is durable, and keeps its checksums, so a stale or torn copy
+//! is recognised. Nothing waits for the copy and it is not synced: every start completes it.
+
+use super::index::Location;
+use super::record::{BATCH_HEADER, BatchHeader, Head, Keys, RECORD_HEAD, u32_at};
+use super::segment;
+use super::writer::{Log, MIRROR};
+use crate::fs;
+use crate::io::driver::{ALIGN, OpenOptions};
+use crate::io::{Buffer, Driver, FileId, Op, Outcome};
+use quorate_core::base::{Instant, SortedMap};
+use quorate_core::wire::hop::RecordKind;
+use std::collections::VecDeque;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A chunk is written after this time, or at this size.
+const DELAY: Duration = Duration::from_millis(100);
+const CHUNK_BYTES: usize = 256 << 10;
+/// The oldest of more chunks is dropped.
+const CHUNKS_MAX: usize = 64;
+
+/// Whether the mirror lacks this body.
+pub(super) fn is_left_out(kind: u8) -> bool {
+    [RecordKind::Entry as u8, RecordKind::Value as u8].contains(&kind)
+}
+
+/// The mirror of the log in this directory.
+pub(super) fn directory(log: &Path) -> PathBuf {
+    let name = log.file_name().unwrap_or_default().to_string_lossy();
+    log.with_file_name(name.replacen("wal", "headers", 1))
+}
+
+pub(super) fn path(log: &Path, file: u16) -> PathBuf {
+    segment::path(&directory(log), file).with_extension("headers")
+}
+
+/// Appends the copy of a valid batch.
+fn copy(batch: &[u8], out: &mut Vec<u8>) {
+    let (mut at, used) = (BATCH_HEADER, u32_at(batch, 104) as usize);
+    out.extend_from_slice(&batch[..at]);
+    while at < used {
+        let (head, body) = (RECORD_HEAD + usize::from(batch[at + 105]), u32_at(batch, at + 92) as usize);
+        out.extend_from_slice(&batch[at..at + head + if is_left_out(batch[at + 104]) { 0 } else { body }]);
+        at += head + body;
+    }
+}
+
+/// A batch that was read from the mirror, and is valid.
+pub(super) struct Mirrored<'a> {
+    pub header: BatchHeader,
+    pub header_bytes: &'a [u8],
+    /// Each record's bytes, with their offset in the batch.
+    pub records: Vec<(usize, &'a [u8])>,
+}
+
+impl<'a> Mirrored<'a> {
+    pub fn location(&self) -> Location {
+        Location { segment: self.header.segment, position: self.header.position }
+    }
+
+    fn take(keys: &Keys, rest: &mut &'a [u8]) -> Option<Mirrored<'a>> {
+        let (header, _) = BatchHeader::read(keys, rest).ok()?;
+        let (header_bytes, mut records) = (rest.split_off(..BATCH_HEADER)?, Vec::new());
+        let (mut at, mut chain) = (BATCH_HEADER, header.previous);
+        for _ in 0..header.records {
+            let head = Head::read(keys, rest).ok().filter(|head| head.previous == chain)?;
+            let has_body = !is_left_out(head.kind as u8);
+            let bytes = rest.split_off(..if has_body { head.bytes() } else { head.body_at() })?;
+            (!has_body || head.fits(&bytes[head.body_at()..])).then_some(())?;
+            records.push((at, bytes));
+            (at, chain) = (at + head.bytes(), head.checksum);
+        }
+        (chain == header.last).then_some(Mirrored { header, header_bytes, records })
+    }
+}
+
+/// The valid batches in a file of the mirror, in the order in which they were written.
+pub(super) fn batches<'a>(keys: &'a Keys, file: &'a [u8]) -> impl Iterator<Item = Mirrored<'a>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let mut rest = file.get(at..)?;
+            let batch = Mirrored::take(keys, &mut rest);
+            at = if batch.is_some() { file.len() - rest.len() } else { (at + 1).next_multiple_of(ALIGN) };
+            if batch.is_some() {
+                return batch;
+            }
+        }
+    })
+}
+
+/// Completes the mirror while recovery reads the log.
+#[derive(Default)]
+pub(super) struct Refill {
+    /// The file that is being read, the copy of its batches so far, and their number.
+    file: u16,
+    bytes: Vec<u8>,
+    count: usize,
+    last: Location,
+    /// Where the next chunk of each file goes.
+    ends: SortedMap<u16, u64>,
+}
+
+impl Refill {
+    pub fn begin(&mut self, keys: &Keys, log: &Path, file: u16) {
+        self.end(keys, log);
+        (self.file, self.count) = (file, 0);
+    }
+    pub fn add_batch(&mut self, header: &BatchHeader, bytes: &[u8]) {
+        copy(bytes, &mut self.bytes);
+        self.count += 1;
+        self.last = Location { segment: header.segment, position: header.position };
+    }
+    /// Call it when the whole file was read. A failure leaves the log without a second copy, as it was.
+    pub fn end(&mut self, keys: &Keys, log: &Path) {
+        let (bytes, path) = (std::mem::take(&mut self.bytes), path(log, self.file));
+        if bytes.is_empty() {
+            return;
+        }
+        let old = fs::read(&path).unwrap_or_default();
+        let is_own = |at: &Location| {
+            at.segment == self.last.segment || at.epoch().is_some_and(|it| Some(it) == self.last.epoch())
+        };
+        let own = batches(keys, &old).map(|batch| batch.location()).filter(is_own);
+        let is_complete =
+            own.fold((0, None), |(count, _), at| (count + 1, Some(at))) == (self.count, Some(self.last));
+        let write = || {
+            fs::create_directory(&directory(log))?;
+            let mut file = fs::File::open_or_create(&path, 0o666)?;
+            file.write_all(&bytes).and_then(|()| file.set_len(bytes.len() as u64))?;
+            file.sync_all()
+        };
+        let len = if !is_complete && write().is_ok() { bytes.len() } else { old.len() };
+        self.ends.insert(self.file, len.next_multiple_of(ALIGN) as u64);
+    }
+}
+
+struct Chunk {
+    file: u16,
+    /// It begins the file anew.
+    is_first: bool,
+    /// The batch of the log that must be durable first.
+    through: u64,
+    due: Instant,
+    bytes: Vec<u8>,
+}
+
+/// The mirror of a running log.
+#[derive(Default)]
+pub(super) struct Mirror {
+    chunks: VecDeque<Chunk>,
+    /// Where the next chunk of each file goes.
+    ends: SortedMap<u16, u64>,
+    open: Option<(u16, FileId)>,
+    in_flight: bool,
+}
+
+impl Mirror {
+    pub fn after(refill: Refill) -> Mirror {
+        Mirror { ends: refill.ends, ..Mirror::default() }
+    }
+
+    /// Takes a batch of `file` that is durable together with the log's batch `through`.
+    pub fn add(&mut self, now: Instant, (file, is_first): (u16, bool), through: u64, batch: &[u8]) {
+        let is_open = |chunk: &Chunk| chunk.file == file && !is_first && now < chunk.due;
+        if !self.chunks.back().is_some_and(is_open) {
+            if self.chunks.len() == CHUNKS_MAX {
+                self.chunks.pop_front();
+            }
+            self.chunks.push_back(Chunk {
+                file,
+                is_first,
+                through,
+                due: now.after(DELAY),
+                bytes: Vec::new(),
+            });
+        }
+        let chunk = self.chunks.back_mut().expect("one is open");
+        copy(batch, &mut chunk.bytes);
+        chunk.through = through;
+        if CHUNK_BYTES <= chunk.bytes.len() {
+            chunk.due = now;
+        }
+    }
+
+    fn close(&mut self, driver: &mut dyn Driver) {
+        self.open.take().into_iter().for_each(|(_, file)| driver.close_file(file));
+    }
+}
+
+impl Log {
+    /// When `write_mirror` has something to do.
+    #[inline]
+    pub(super) fn mirror_at(&self) -> Option<Instant> {
+        let mirror = self.mirror.as_ref().filter(|mirror| !mirror.in_flight)?;
+        mirror.chunks.front().filter(|chunk| chunk.through <= self.durable_through).map(|chunk| chunk.due)
+    }
+
+    /// Writes the next chunk if it is due. Returns whether it was. One that cannot be written is dropped.
+    #[inline]
+    pub(super) fn write_mirror(&mut self, driver: &mut dyn Driver) -> bool {
+        let is_due = self.mirror_at().is_some_and(|at| at <= driver.now());
+        if is_due {
+            self.write_chunk(driver);
+        }
+        is_due
+    }
+
+    #[cold]
+    fn write_chunk(&mut self, driver: &mut dyn Driver) -> Option<()> {
+        let (token, mirror) = (self.token(MIRROR), self.mirror.as_mut()?);
+        let Chunk { file, is_first, bytes, .. } = mirror.chunks.pop_front()?;
+        if mirror.open.is_none_or(|(open, _)| open != file) {
+            mirror.close(driver);
+            let options = OpenOptions { create: true, write: true, direct: true };
+            mirror.open = Some((file, driver.open(&path(&self.options.directory, file), options).ok()?));
+        }
+        let (end, len) = (mirror.ends.entry(file).or_default(), bytes.len().next_multiple_of(ALIGN));
+        let (offset, mut buffer) = (if is_first { 0 } else { *end }, Buffer::unregistered(len));
+        buffer.space()[..bytes.len()].copy_from_slice(&bytes);
+        (*end, buffer.len, mirror.in_flight) = (offset + len as u64, len, true);
+        driver.submit(Op::Write { file: mirror.open?.1, offset, buffer, durable: false }, token);
+        Some(())
+    }
+
+    pub(super) fn mirrored(&mut self, _: Outcome) {
+        self.mirror.iter_mut().for_each(|mirror| mirror.in_flight = false);
+    }
+}

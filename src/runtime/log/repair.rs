@@ -1,0 +1,210 @@
+//! Repairs a log's files in place: everything but the bodies of entries from the `mirror`, and those from whoever has them.
+
+use super::archive::{FILES, Mark, Tail};
+use super::index::Location;
+use super::mirror::{self, Mirrored};
+use super::record::{Head, Keys};
+use super::scan::Survey;
+use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
+use super::{LogError, Options};
+use crate::fs::{self, File};
+use crate::io::driver::ALIGN;
+use quorate_core::base::{Digest, GroupId, Slot, SortedMap};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// Whole files are read in such steps.
+pub(super) const STEP_BYTES: usize = 1 << 20;
+
+/// A live record whose header is intact, and whose body is not.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MissingBody {
+    /// The id under which its group logs.
+    pub group: GroupId,
+    /// The record's slot.
+    pub slot: Slot,
+    /// The digest of the body.
+    pub digest: Digest,
+    /// Its length.
+    pub len: u32,
+    /// The file that should hold it.
+    pub file: PathBuf,
+    offset: u64,
+}
+
+impl MissingBody {
+    pub(super) fn of(head: &Head, file: PathBuf) -> MissingBody {
+        let offset = head.location().offset() + head.body_at() as u64;
+        MissingBody { group: head.group, slot: head.place, digest: head.digest, len: head.body, file, offset }
+    }
+
+    /// For a node that has nobody to ask.
+    pub fn error(&self) -> LogError {
+        LogError::Damaged { file: self.file.clone(), offset: self.offset, flaw: super::record::Flaw::Body }
+    }
+
+    /// Writes the body to its place, where the next start finds it. The group's floor must not have passed it. Blocks.
+    pub fn put_back(&self, body: &[u8]) -> io::Result<()> {
+        assert_eq!(Digest::of(body), self.digest, "the caller has verified it");
+        let file = File::open_or_create(&self.file, 0o666)?;
+        file.write_all_at(body, self.offset).and_then(|()| file.sync_all())
+    }
+}
+
+/// The files of the mirror, by the numbers of the log's.
+fn mirror_files(log: &Path) -> Vec<u16> {
+    let number = |path: &PathBuf| match path.file_stem()?.to_str()? {
+        "archive-1" => Some(FILES[0]),
+        "archive-2" => Some(FILES[1]),
+        name => name.parse().ok().filter(|number| (1..FILES[0]).contains(number)),
+    };
+    fs::list(&mirror::directory(log)).unwrap_or_default().iter().filter_map(number).collect()
+}
+
+fn read_mirror(log: &Path, file: u16) -> Vec<u8> {
+    let content = |file: File| Ok(read(&file, 0, file.size()? as usize).0);
+    File::open(&mirror::path(log, file)).and_then(content).unwrap_or_default()
+}
+
+/// The mirror has only durable batches, so none of those is taken for a torn write.
+pub(super) fn hear_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
+    let older =
+        Vec::from_iter(survey.segments.range(..survey.newest.unwrap_or(0)).map(|(_, header)| header.file));
+    for file in mirror_files(log).into_iter().filter(|file| !FILES.contains(file) && !older.contains(file)) {
+        let newest = mirror::batches(keys, &read_mirror(log, file)).map(|batch| batch.header.number).max();
+        survey.statements.durable_through = survey.statements.durable_through.max(newest.unwrap_or(0));
+    }
+}
+
+/// What the newest batches in the mirror state.
+#[derive(Default)]
+struct Stated {
+    oldest: u32,
+    files: u16,
+    archive: Mark,
+}
+
+/// Puts back what the mirror has and the log lacks. Returns the files that it has changed. Blocks.
+pub fn restore_headers(options: &Options) -> Result<Vec<PathBuf>, LogError> {
+    let (keys, log) = (Keys::derive(&options.identity, options.shard), &options.directory);
+    let (files, mut stated, mut changed) = (mirror_files(log), Stated::default(), Vec::new());
+    for file in &files {
+        for Mirrored { header, header_bytes, .. } in mirror::batches(&keys, &read_mirror(log, *file)) {
+            stated.oldest = stated.oldest.max(header.oldest);
+            stated.files = stated.files.max(header.files);
+            stated.archive = stated.archive.max(Mark::read(header_bytes));
+        }
+    }
+    let io = |file: &Path| {
+        let file = file.to_path_buf();
+        move |error| LogError::Io { file, error }
+    };
+    if 0 < stated.files {
+        fs::create_directory(log).map_err(io(log))?;
+    }
+    for file in (1..=stated.files).chain(stated.archive.exists().then(|| stated.archive.file())) {
+        let (bytes, path) = (read_mirror(log, file), segment::path(log, file));
+        let is_needed = |at: Location| match FILES.contains(&file) {
+            true => at.is_in_epoch(stated.archive.epoch()) && at.offset() < stated.archive.bytes(),
+            false => stated.oldest <= at.segment,
+        };
+        // A batch of the archive that was abandoned comes before the one that has its place.
+        let needed = mirror::batches(&keys, &bytes).filter(|batch| is_needed(batch.location()));
+        let batches = SortedMap::from_iter(needed.map(|batch| (batch.location(), batch)));
+        let was_there = fs::exists(&path);
+        let restored = restore_file(options, (file, &path), &batches, stated.archive).map_err(io(&path))?;
+        changed.extend((restored || !was_there).then_some(path));
+    }
+    // A start also reads parts that nothing needs.
+    for path in fs::list(log).unwrap_or_default() {
+        if replace_bad_sectors(&path).map_err(io(&path))? && !changed.contains(&path) {
+            changed.push(path);
+        }
+    }
+    if !changed.is_empty() {
+        fs::sync_directory(log).map_err(io(log))?;
+    }
+    Ok(changed)
+}
+
+/// A block that cannot be read counts as zeros. Writing it makes the disk replace its sector.
+pub(super) fn read(file: &File, offset: u64, len: usize) -> (Vec<u8>, bool) {
+    let mut bytes = vec![0; len];
+    let is_whole = file.read_exact_at(&mut bytes, offset).is_ok();
+    if !is_whole {
+        for (block, at) in bytes.chunks_mut(ALIGN).zip((offset..).step_by(ALIGN)) {
+            block.fill(0);
+            // At the end of the file it keeps what it has got.
+            let _ = file.read_exact_at(block, at);
+        }
+    }
+    (bytes, is_whole)
+}
+
+fn replace_bad_sectors(path: &Path) -> io::Result<bool> {
+    let (file, mut is_changed) = (File::open_or_create(path, 0o666)?, false);
+    let size = file.size()?;
+    for at in (0..size).step_by(STEP_BYTES) {
+        if let (bytes, false) = read(&file, at, STEP_BYTES.min((size - at) as usize)) {
+            file.write_all_at(&bytes, at).and_then(|()| file.sync_all())?;
+            is_changed = true;
+        }
+    }
+    Ok(is_changed)
+}
+
+fn restore_file(
+    options: &Options,
+    (number, path): (u16, &Path),
+    batches: &SortedMap<Location, Mirrored<'_>>,
+    archive: Mark,
+) -> io::Result<bool> {
+    let file = File::open_or_create(path, 0o666)?;
+    let Some((newest, last)) = batches.last_key_value() else { return Ok(false) };
+    let (end, (mut block, _)) = (newest.offset() + u64::from(last.header.length), read(&file, 0, ALIGN));
+    let sequence = if newest.is_archived() { archive.epoch() } else { newest.segment };
+    let is_own =
+        |it: &SegmentHeader| (it.identity, it.shard, it.file) == (options.identity, options.shard, number);
+    let (mut size, mut is_changed) = (end.max(options.segment_bytes.into()), false);
+    match SegmentHeader::read(&block) {
+        // The file has been used again since.
+        Found::Header(header) if is_own(&header) && sequence < header.sequence => return Ok(false),
+        Found::Header(header) if is_own(&header) && sequence == header.sequence => size = header.bytes.into(),
+        _ if newest.is_archived() => {
+            Tail::begin(options, sequence, &mut block);
+            is_changed = true;
+        }
+        _ => {
+            let (identity, shard, generation) = (options.identity, options.shard, last.header.generation);
+            SegmentHeader { identity, shard, file: number, sequence, bytes: size as u32, generation }
+                .write(&mut block);
+            is_changed = true;
+        }
+    }
+    if is_changed {
+        file.write_all_at(&block[..FIRST_BATCH as usize], 0)?;
+    }
+    if !newest.is_archived() && file.size()? < size {
+        file.set_len(size)?;
+        is_changed = true;
+    }
+    let mut next = 0;
+    for (at, batch) in batches.iter().filter(|(at, _)| at.is_archived() || at.segment == sequence) {
+        if at.offset() < next {
+            continue;
+        }
+        let (found, is_whole) = read(&file, at.offset(), batch.header.length as usize);
+        let mut bytes = found.clone();
+        for (offset, part) in [(0, batch.header_bytes)].iter().chain(&batch.records) {
+            bytes[*offset..][..part.len()].copy_from_slice(part);
+        }
+        if bytes != found || !is_whole {
+            file.write_all_at(&bytes, at.offset())?;
+            is_changed = true;
+        }
+        next = at.offset() + bytes.len() as u64;
+    }
+    file.sync_all().map(|()| is_changed)
+}

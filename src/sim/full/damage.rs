@@ -1,0 +1,132 @@
+//! Damages the logs of all nodes at once, but leaves one copy of every entry. The nodes must repair them, and lose nothing.
+
+use super::disk::Disk;
+use super::faults::RESTS_AFTER_MS;
+use super::node::data;
+use super::world::World;
+use quorate_core::base::{Digest, GroupId, Slot, SortedSet};
+use quorate_core::catalog::switch::untagged;
+use quorate_core::protocol::ProtocolKind;
+use quorate_core::wire::hop::RecordKind;
+use quorate_runtime::log::record::{BATCH_HEADER, BatchHeader, Keys, Records};
+use quorate_runtime::log::{self, Identity};
+use std::ops::Range;
+use std::path::PathBuf;
+
+const BLOCK: usize = 4096;
+
+/// A body that only the logs of other nodes can replace.
+pub(super) type Body = (GroupId, Slot, Digest);
+
+/// A batch of a log whose header is intact.
+pub(super) struct Batch {
+    pub path: PathBuf,
+    pub range: Range<usize>,
+    header: Vec<u8>,
+    /// Its intact ones.
+    pub bodies: Vec<Body>,
+    is_whole: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Harm {
+    Flip,
+    /// The device has lost the write.
+    Zero,
+    /// A write that belongs elsewhere has landed here.
+    Misdirect,
+    Unreadable,
+}
+
+impl Harm {
+    pub const ALL: [Harm; 4] = [Harm::Flip, Harm::Zero, Harm::Misdirect, Harm::Unreadable];
+}
+
+fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
+    let bytes = disk.readable_content(&path);
+    let read = |at: usize| {
+        let (header, _) = BatchHeader::read(keys, &bytes[at..]).ok()?;
+        let range = Some(at..at + header.length as usize).filter(|_| header.position as usize == at)?;
+        let (mut records, mut bodies, mut is_whole) =
+            (Records::of(keys, header, bytes.get(range.clone())?), vec![], true);
+        while let Some(Ok(found)) = records.read().inspect(|it| is_whole &= it.is_ok()) {
+            let (head, fits) = (found.head, found.head.fits(found.body));
+            let is_long = matches!(head.kind, RecordKind::Entry | RecordKind::Value) && 0 < head.body;
+            bodies.extend((is_long && fits).then_some((head.group, head.place, head.digest)));
+            is_whole &= fits;
+        }
+        Some(Batch {
+            path: path.clone(),
+            range,
+            header: bytes[at..at + BATCH_HEADER].to_vec(),
+            bodies,
+            is_whole,
+        })
+    };
+    (0..bytes.len()).step_by(BLOCK).filter_map(read).collect()
+}
+
+impl World {
+    pub(super) fn batches(&mut self, node: usize) -> Vec<Batch> {
+        let identity = Identity { cluster: self.common.config.cluster.id.0, node: self.nodes[node].id() };
+        let (shards, disk) = (self.common.config.cluster.shards, &*self.nodes[node].disk());
+        let of_shard = |shard: u16| {
+            let (keys, directory) = (Keys::derive(&identity, shard), log::directory(&data(), shard));
+            Vec::from_iter(disk.names_in(&directory).flat_map(|path| batches_in(disk, &keys, path.into())))
+        };
+        (0..shards.into()).flat_map(of_shard).collect()
+    }
+
+    /// Damages one batch of each node, if it has one that can be repaired.
+    pub(super) fn damage_all(&mut self) {
+        self.has_damaged_all = true;
+        let first = self.prng.below(self.nodes.len() as u64) as usize;
+        let mut all = Vec::from_iter((0..self.nodes.len()).map(|node| self.batches(node)));
+        for node in (first..all.len()).chain(0..first) {
+            let others = (0..all.len()).filter(|other| *other != node && !self.is_liar(*other));
+            let copies: SortedSet<&Body> =
+                others.flat_map(|other| &all[other]).flat_map(|it| &it.bodies).collect();
+            let has_copy = |body: &Body| copies.contains(body) && self.has_one_log(body.0);
+            let fit = (0..all[node].len())
+                .filter(|at| all[node][*at].is_whole && all[node][*at].bodies.iter().all(has_copy));
+            let fit = Vec::from_iter(fit);
+            let Some(at) = fit.get(self.prng.below(fit.len().max(1) as u64) as usize) else { continue };
+            let (batch, harm) = (all[node].remove(*at), Harm::ALL[self.prng.below(4) as usize]);
+            if self.is_mirrored(node, &batch) {
+                self.damage(node, &batch, harm);
+            }
+        }
+    }
+
+    fn has_one_log(&self, group: GroupId) -> bool {
+        let protocol = self.catalog().class_of(untagged(group)).map(|class| class.protocol);
+        protocol.is_some_and(|it| ![ProtocolKind::Eventual, ProtocolKind::Hierarchical].contains(&it))
+    }
+
+    fn is_mirrored(&self, node: usize, batch: &Batch) -> bool {
+        let (shelf, name) = (&self.nodes[node].shelf, batch.path.to_string_lossy());
+        let copy = PathBuf::from(name.replacen("wal", "headers", 1)).with_extension("headers");
+        shelf.readable_content(&copy).windows(BATCH_HEADER).any(|it| it == batch.header)
+    }
+
+    pub(super) fn damage(&mut self, node: usize, batch: &Batch, harm: Harm) {
+        let Batch { path, range, .. } = batch;
+        let (seed, disk) = (self.prng.next_u64() as usize, self.nodes[node].disk());
+        let (content, block) =
+            (disk.readable_content(path), range.start + seed % range.len() / BLOCK * BLOCK);
+        let mut bytes = content[block..][..BLOCK].to_vec();
+        match harm {
+            Harm::Flip => {
+                let used = 1 + bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+                bytes[(seed >> 16) % used] ^= 1 << (seed >> 61);
+            }
+            Harm::Zero | Harm::Unreadable => bytes.fill(0),
+            Harm::Misdirect => {
+                bytes.copy_from_slice(&content[(seed >> 16) % block / BLOCK * BLOCK..][..BLOCK])
+            }
+        }
+        if disk.corrupt((path, block), &bytes, matches!(harm, Harm::Unreadable), RESTS_AFTER_MS / 10) {
+            self.say_of(node, format_args!("{harm:?} at offset {block} of {}", path.display()));
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Nodes whose files are damaged or lost get them back from their peers.
+
+use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate_in};
+use super::snapshots::take_snapshots;
+use super::storage::{self, pipeline};
+use quorate_runtime::io::scratch::Scratch;
+use std::path::{Path, PathBuf};
+
+const KEYS: usize = 60;
+const BLOCK: usize = 4096;
+
+fn value(key: usize) -> String {
+    format!("value-{key:04}").repeat(300)
+}
+
+fn write_keys(cluster: &Cluster, prefixes: &[&str]) {
+    let mut client = cluster.client(1);
+    for key in 0..KEYS {
+        for prefix in prefixes {
+            assert_eq!(client.served(format!("SET {prefix}{key} {}", value(key))), Reply::ok());
+        }
+    }
+}
+
+/// A node that has repaired its files starts again, which ends its connections.
+fn await_keys(cluster: &Cluster, node: usize, prefixes: &[&str]) {
+    let is_repaired = || cluster.series(node, "replicas_suspended", "").is_some_and(|it| it == [0.0]);
+    await_true(is_repaired, || format!("node {node} is repaired: {}", cluster.stderr(node)));
+    cluster.await_status(node, "/readyz", 200);
+    check_keys(cluster, node, prefixes);
+}
+
+fn check_keys(cluster: &Cluster, node: usize, prefixes: &[&str]) {
+    for prefix in prefixes {
+        let replies = pipeline(&mut cluster.client(node), (0..KEYS).map(|key| format!("GET {prefix}{key}")));
+        for (key, reply) in replies.iter().enumerate() {
+            assert!(
+                *reply == Reply::bulk(&value(key)),
+                "{prefix}{key} on node {node}: {:.80}",
+                format!("{reply:?}")
+            );
+        }
+    }
+}
+
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let all = std::fs::read_dir(directory).expect("a directory").flatten().map(|entry| entry.path());
+    let mut found = Vec::from_iter(all.filter(|path| path.to_string_lossy().ends_with(extension)));
+    found.sort();
+    found
+}
+
+fn first_segment(cluster: &Cluster, node: usize) -> PathBuf {
+    files(&cluster.data_dir(node).join("wal"), "").remove(0)
+}
+
+/// Calls `change` with the bytes of a file, and where its last one that is not zero lies.
+fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>, usize)) {
+    use std::os::unix::fs::FileExt;
+    let before = std::fs::read(path).expect("a file");
+    let mut bytes = before.clone();
+    change(&mut bytes, before.iter().rposition(|byte| *byte != 0).expect("it is in use"));
+    // The node may be writing to other parts.
+    let file = std::fs::File::options().write(true).open(path).expect("it is ours");
+    for (at, block) in
+        bytes.chunks(BLOCK).enumerate().filter(|(at, it)| !before[at * BLOCK..].starts_with(it))
+    {
+        file.write_all_at(block, (at * BLOCK) as u64).expect("it is ours");
+    }
+    file.set_len(bytes.len() as u64).and_then(|()| file.sync_all()).expect("it is ours");
+}
+
+fn flip_key(path: &Path, key: usize) {
+    let text = &value(key).into_bytes()[..100];
+    damage(path, |bytes, _| {
+        let at = bytes.windows(text.len()).position(|it| it == text).expect("it holds the value");
+        bytes[at] ^= 1;
+    });
+}
+
+/// Kills the nodes at a moment when each has copied the headers of its whole log.
+fn kill_when_mirrored(cluster: &mut Cluster) {
+    for node in cluster.running() {
+        let read = |path: &PathBuf| std::fs::read(path).unwrap_or_default();
+        let is_copied = || {
+            // An idle log ends with an empty batch.
+            let log = read(&first_segment(cluster, node));
+            let last = log.chunks(BLOCK).rfind(|block| block.iter().any(|byte| *byte != 0));
+            let header = &last.expect("it is in use")[..128];
+            let copies = files(&cluster.data_dir(node).join("headers"), "");
+            copies.first().is_some_and(|copy| read(copy).windows(header.len()).any(|it| it == header))
+        };
+        await_true(is_copied, || format!("node {node} copies its headers"));
+    }
+    cluster.kill_all();
+}
+
+fn every_log_is_damaged(protocol: &str, count: usize) {
+    let flags = ["--protocol", protocol];
+    let mut cluster = Cluster::init_flags(&format!("disks-{protocol}"), count, &flags).patient().serving();
+    write_keys(&cluster, &[""]);
+    (1..=count).for_each(|node| await_keys(&cluster, node, &[""]));
+    kill_when_mirrored(&mut cluster);
+    damage(&first_segment(&cluster, 1), |bytes, end| {
+        bytes[end / 5..][..2 * BLOCK].iter_mut().step_by(509).for_each(|byte| *byte ^= 4);
+    });
+    damage(&first_segment(&cluster, 2), |bytes, end| bytes[end / 2 / BLOCK * BLOCK..][..3 * BLOCK].fill(0));
+    std::fs::remove_file(first_segment(&cluster, 3)).expect("it is ours");
+    (4..=count).for_each(|node| damage(&first_segment(&cluster, node), |bytes, end| bytes.truncate(end / 3)));
+    (1..=count).for_each(|node| cluster.start_node(node));
+    for node in 1..=count {
+        await_keys(&cluster, node, &[""]);
+        assert!(cluster.stderr(node).contains("disk_damage"), "{}", cluster.stderr(node));
+    }
+    assert_eq!(cluster.served(3, "SET after 1"), Reply::ok());
+}
+
+#[test]
+fn raft_repairs_damage_in_every_log() {
+    every_log_is_damaged("raft", 3);
+}
+
+#[test]
+fn multi_paxos_repairs_damage_in_every_log() {
+    every_log_is_damaged("multi-paxos", 3);
+}
+
+#[test]
+fn pbft_repairs_damage_in_every_log() {
+    every_log_is_damaged("pbft", 4);
+}
+
+#[test]
+fn honeybadger_repairs_damage_in_every_log() {
+    every_log_is_damaged("honeybadger", 4);
+}
+
+#[test]
+fn a_group_without_an_intact_copy_says_what_it_lacks_and_the_others_serve() {
+    let mut cluster =
+        Cluster::init_flags("disks-lost", 3, &["--group", "chat:raft:chat:"]).patient().serving();
+    write_keys(&cluster, &["chat:"]);
+    (1..=3).for_each(|node| await_keys(&cluster, node, &["chat:"]));
+    cluster.kill_all();
+    (1..=3).for_each(|node| flip_key(&first_segment(&cluster, node), 30));
+    (1..=3).for_each(|node| cluster.start_node(node));
+    assert_eq!(cluster.served(2, "SET other 1"), Reply::ok());
+    assert!(!cluster.client(2).call("GET chat:31").is_served());
+    let (_, said) = cluster.configured(1, "ctl status").printed();
+    assert!(said.contains("lacks the entry of slot"), "{said}");
+}
+
+#[test]
+fn damaged_snapshots_and_values_are_fetched_at_a_start_under_raft_and_pbft() {
+    let flags = ["--group", "rules:pbft:rules:"];
+    let (mut cluster, prefixes) =
+        (storage::start(Cluster::init_flags("disks-start", 4, &flags)), ["", "rules:"]);
+    prefixes.iter().for_each(|prefix| storage::fill(&cluster, 1, prefix, 0));
+    cluster.ctl_ok("compact");
+    [3, 4].into_iter().for_each(|node| cluster.kill(node));
+    for path in files(&cluster.data_dir(3).join("snapshots"), ".qs") {
+        damage(&path, |bytes, end| bytes[end / 2] ^= 1);
+    }
+    std::fs::remove_dir_all(cluster.data_dir(4).join("values")).expect("it is ours");
+    [3, 4].into_iter().for_each(|node| cluster.start_node(node));
+    for node in [3, 4] {
+        await_keys(&cluster, node, &[]);
+        assert!(cluster.stderr(node).contains("its files are repaired"), "{}", cluster.stderr(node));
+        prefixes.iter().for_each(|prefix| storage::check(&cluster, node, prefix, 0));
+    }
+}
+
+#[test]
+fn the_scrubber_repairs_what_nobody_has_read() {
+    let mut cluster =
+        storage::start(Cluster::init("disks-scrub", 3).with("store", "scrub_interval", "200ms"));
+    storage::fill(&cluster, 1, "", 0);
+    take_snapshots(&cluster);
+    for path in files(&cluster.data_dir(2).join("values"), ".values") {
+        damage(&path, |bytes, _| bytes.iter_mut().step_by(100_000).for_each(|byte| *byte ^= 1));
+    }
+    cluster.await_metric(2, "disk_repairs_total", 1.0);
+    storage::check(&cluster, 2, "", 0);
+    let newest = |path: &PathBuf| path.metadata().and_then(|it| it.modified()).ok();
+    let snapshot = files(&cluster.data_dir(3).join("snapshots"), ".qs").into_iter().max_by_key(newest);
+    damage(&snapshot.expect("it has one"), |bytes, end| bytes[end / 2] ^= 1);
+    cluster.await_metric(3, "disk_damage_total", 1.0);
+    cluster.await_log(3, "disk_damage");
+    cluster.restart(3);
+    await_keys(&cluster, 3, &[]);
+    storage::check(&cluster, 3, "", 0);
+}
+
+#[test]
+fn a_running_leader_whose_log_is_damaged_repairs_it() {
+    let cluster = Cluster::init("disks-running", 3).with("store", "scrub_interval", "200ms").serving();
+    write_keys(&cluster, &[""]);
+    let leader = cluster.await_leader();
+    flip_key(&first_segment(&cluster, leader), 30);
+    cluster.await_log(leader, "its files are repaired");
+    await_keys(&cluster, leader, &[""]);
+}
+
+#[test]
+fn a_node_without_its_disk_returns_at_its_address_and_again_with_a_new_volume() {
+    let flags = ["--tls", "--partitions", "2", "--group", "notes:eventual:notes:"];
+    let cluster = Cluster::init_flags("disks-rejoin", 3, &flags).with("node", "rejoin", true);
+    let installed = cluster.dir.join("installed");
+    super::harness::copy_directory(&cluster.data_dir(3), &installed);
+    let mut cluster = cluster.patient().serving();
+    write_keys(&cluster, &["", "notes:"]);
+    for (id, is_installed) in [(4, true), (5, false), (6, true)] {
+        cluster.kill(3);
+        std::fs::remove_dir_all(cluster.data_dir(3)).expect("it is ours");
+        if is_installed {
+            super::harness::copy_directory(&installed, &cluster.data_dir(3));
+        }
+        cluster.start_node(3);
+        cluster.await_log(3, &format!("node {id} has replaced node {}", id - 1));
+    }
+    cluster.restart(3);
+    cluster.kill(1);
+    check_keys(&cluster, 3, &["", "notes:"]);
+    assert_eq!(cluster.served(3, "SET after 1"), Reply::ok());
+}
+
+fn rejoin_with_the_operator(name: &str, flags: &[&str]) {
+    let mut cluster = Cluster::init_flags(name, 4, flags).patient().serving();
+    write_keys(&cluster, &["", "rules:"]);
+    cluster.kill(2);
+    std::fs::remove_dir_all(cluster.data_dir(2)).expect("it is ours");
+    cluster.start_prepared(2, |command| _ = command.arg("--rejoin").env("QUORATE_OPERATOR_KEY", "absent"));
+    let advice = || Some(cluster.stderr(2).split_once("run `quorate ctl ")?.1.split_once('`')?.0.to_owned());
+    cluster.ctl_ok(await_some(advice, || cluster.stderr(2)));
+    cluster.await_log(2, "node 5 has replaced node 2");
+    cluster.kill(1);
+    await_keys(&cluster, 2, &["", "rules:"]);
+    assert_eq!(cluster.served(2, "SET rules:after 1"), Reply::ok());
+}
+
+#[test]
+fn a_node_of_a_pbft_cluster_returns_with_one_command_of_the_operator() {
+    rejoin_with_the_operator(
+        "disks-rejoin-pbft",
+        &["--protocol", "pbft", "--group", "rules:honeybadger:rules:"],
+    );
+}
+
+#[test]
+fn a_node_with_a_pbft_class_returns_with_one_command_of_the_operator() {
+    rejoin_with_the_operator("disks-rejoin-class", &["--group", "rules:pbft:rules:"]);
+}
+
+#[test]
+fn a_cluster_is_forced_from_the_intact_parts_of_two_survivors() {
+    let scratch = Scratch::new("disks-force");
+    let mut cluster = Cluster::init("disks-force", 3).patient().serving();
+    write_keys(&cluster, &[""]);
+    (1..=3).for_each(|node| await_keys(&cluster, node, &[""]));
+    kill_when_mirrored(&mut cluster);
+    damage(&first_segment(&cluster, 1), |bytes, end| bytes[end / 4 / BLOCK * BLOCK..][..3 * BLOCK].fill(0));
+    flip_key(&first_segment(&cluster, 2), 50);
+    let flags = cluster.retire(&scratch.path().join("old"));
+    let force = |more: &str| {
+        quorate_in(scratch.path(), format!("force-new-cluster {flags} --config old/node-2.toml{more}"))
+            .printed()
+    };
+    let (_, said) = force("");
+    assert!(said.contains("is damaged on every survivor"), "{said}");
+    let (code, said) = force(" --config old/node-1.toml --yes");
+    assert!(code == Some(0) && !said.contains("is damaged"), "{said}");
+    cluster.nodes.truncate(1);
+    await_keys(&cluster.serving(), 1, &[""]);
+}
