@@ -82,6 +82,7 @@ fn holder(config: &Resolved, now: &Membership) -> Option<MemberId> {
     holders.map(|member| now.id_at(member.id)).min()
 }
 
+/// `None` unless a majority answers.
 fn find_members(config: &Resolved) -> Option<(Nodes, Membership)> {
     let nodes = Some(Nodes::find(config, &[])).filter(|nodes| !nodes.answers.is_empty())?;
     let now = match members::has_learners(config) {
@@ -91,10 +92,11 @@ fn find_members(config: &Resolved) -> Option<(Nodes, Membership)> {
             block_on(Control::new(config, token, STEP_WAIT).members()).ok()?
         }
     };
-    Some((nodes, now))
+    // Without them no replacement could finish, and what is left of the old directory may yet be needed.
+    (now.voters().len() / 2 < nodes.answers.len()).then_some((nodes, now))
 }
 
-/// Gives a node that has lost its data a new identity, for which it waits until a member answers. Returns whether it has.
+/// Gives a node that has lost its data a new identity, for which it waits until a majority answers. Returns whether it has.
 pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<bool, Failure> {
     let data = &config.node.dir;
     let is_lost = !superblock::path(data).exists() || safeguards::check_not_rolled_back(data).is_err();
@@ -107,7 +109,7 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
     let mut found = find_members(config);
     if found.is_none() {
         (output.progress())(
-            "this node cannot use its data directory, and waits for a member in order to rejoin",
+            "this node cannot use its data directory, and waits for a majority of the members in order to rejoin",
         );
     }
     while found.is_none() && is_lost {
@@ -224,7 +226,8 @@ pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<b
 }
 
 fn attempt(config: &Resolved, old: MemberId, key_file: &Path) -> Result<(), Failure> {
-    let (_, now) = find_members(config).ok_or_else(|| Failure::new(Exit::Error, "no member answers"))?;
+    let (_, now) = find_members(config)
+        .ok_or_else(|| Failure::new(Exit::Error, "no majority of the members answers"))?;
     let (id, own) = (config.member_id(), members::configured(config));
     let has_joined = plan::has_joined(id, &own, &now);
     if has_joined && plan::has_left(old, &now) {

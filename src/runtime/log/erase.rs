@@ -205,7 +205,8 @@ impl Log {
     fn begin_wipe(&mut self, file: u16, driver: &mut dyn Driver) -> Result<(), (u16, io::Error)> {
         let end = driver.file_len(self.handle(file)).map_err(|error| (file, error))?;
         // Notes can hold deleted data. If this fails, the next use of the file overwrites them.
-        if self.mirror.is_some() {
+        if let Some(mirror) = &mut self.mirror {
+            mirror.forget(file);
             let path = super::mirror::path(&self.options.directory, file);
             let _ = crate::fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0));
         }

@@ -192,6 +192,10 @@ impl Mirror {
         }
     }
 
+    pub fn forget(&mut self, file: u16) {
+        self.chunks.retain(|chunk| chunk.file != file);
+    }
+
     fn close(&mut self, driver: &mut dyn Driver) {
         self.open.take().into_iter().for_each(|(_, file)| driver.close_file(file));
     }
