@@ -35,7 +35,7 @@ fn anothers_disk_is_refused() {
 }
 
 #[test]
-fn damage_in_the_middle_of_the_log_is_refused_with_its_place() {
+fn damage_in_the_middle_of_the_log_and_without_its_mirror_is_refused_with_its_place() {
     let mut cluster = Cluster::init("damage", 3).patient().serving();
     let mut client = cluster.client(1);
     for i in 0..200 {
@@ -45,6 +45,10 @@ fn damage_in_the_middle_of_the_log_is_refused_with_its_place() {
     assert!(matches!(cluster.client(3).command(&["GET", "k199"]), Ok(Reply::Bulk(Some(_)))));
     assert_eq!(cluster.stop(3), Some(0));
     let segment = flip_in_a_value(&cluster.data_dir(3), b'v');
+    let mut bytes = std::fs::read(&segment).expect("a segment");
+    bytes[8192..][..4096].fill(0);
+    std::fs::write(&segment, bytes).expect("it is ours");
+    std::fs::remove_dir_all(cluster.data_dir(3).join("headers")).expect("it is ours");
     let (code, said) = start_and_end(&cluster, 3);
     assert_eq!(code, EXIT_IO, "{said}");
     let name = segment.file_name().expect("a file").to_string_lossy().into_owned();

@@ -1,6 +1,6 @@
 //! [`Disk`]: keeps a reserve on the data directory's file system, so that a full node can still delete data and take a checkpoint.
 //!
-//! A disk is *short* while less than the reserve is free. Its logs then create no files, and batches that add data are refused. The
+//! A disk is *short* while less than the reserve is free. Each log then creates at most one more file, and batches that add data are refused. The
 //! *ballast* is a file that holds a part of the reserve against other programs, and is deleted when they have taken the rest.
 //!
 //! Values that only the log has are a *debt*: the next checkpoint stores them again, and only then is the log free for deletions. So the
@@ -8,7 +8,6 @@
 
 use quorate_core::base::Number;
 use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
-use quorate_core::wire::Batch;
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::{Message, Part, Verb};
 use quorate_runtime::io::host;
@@ -24,7 +23,7 @@ pub(crate) const SHORT_ROOM: u64 = (BATCH_BYTES_MAX + MIB) as u64;
 
 /// A transaction is refused only before it has begun, and a resize only while it copies.
 #[cold]
-pub(crate) fn adds_data(batch: &Batch) -> bool {
+pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
     let may_grow =
         |commands: &[u8]| Frames::new(commands).filter_map(|it| it.command()).any(|it| 0 < it.growth());
     let begins_to_add = |message: Message<'_>| {
@@ -32,8 +31,7 @@ pub(crate) fn adds_data(batch: &Batch) -> bool {
             && Part::decode(message.body)
                 .is_some_and(|part| may_grow(part.commands) || may_grow(part.program))
     };
-    let body = batch.body.bytes();
-    0 < batch.growth
+    0 < growth
         || quorate_store::is_import(body)
         || Frames::new(body).filter_map(|frame| Message::decode(&frame)).any(begins_to_add)
 }

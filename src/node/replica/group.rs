@@ -335,7 +335,7 @@ impl<E: Lead> Seat<E> {
         };
         let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
         if room < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
-            || (room < ROOM_MIN || self.is_quorum_short()) && disk::adds_data(batch)
+            || self.lacks_space_for(room, batch.growth, batch.body.bytes())
         {
             return Err(Refusal::DiskFull);
         }

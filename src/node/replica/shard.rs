@@ -382,8 +382,10 @@ impl<E: Lead> Shard<E> {
         }
         match request {
             Demand::Group(_) => unreachable!("the caller removes selectors"),
-            // This node could not log and apply the write, so it could never answer it.
-            Demand::Write { sequence, .. } if is_low => {
+            // This node could not log and apply the write, so it could never answer it. And PBFT does not tell its primary what a batch adds.
+            Demand::Write { sequence, ref body, growth, .. }
+                if is_low || replica.lacks_space_for(self.log_space, growth, body.bytes()) =>
+            {
                 self.answers.push((group, Answer::WriteFailed { sequence, why: Failure::DiskFull }));
             }
             Demand::Write { sequence, body, growth, .. } => replica.route.submit(now, sequence, body, growth),

@@ -91,7 +91,7 @@ impl LogAgent {
         self.log.health = health;
         self
     }
-    /// While `bytes` is below `u64::MAX`, the log creates no file and reports at most that much room.
+    /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room.
     #[doc(hidden)]
     pub fn with_room_max(mut self, bytes: Number) -> LogAgent {
         self.log.room_max = bytes;

@@ -72,8 +72,10 @@ pub struct Log {
     pub(super) disk_full: bool,
     /// What the kernel said when it became so, or what else there was not enough of.
     pub(super) lacking: i32,
-    /// Unless it is `u64::MAX`, the log reports no more room than this, and takes no further space of the disk.
+    /// Unless it is `u64::MAX`, the log reports no more room than this, and fills only one more file.
     pub(super) room_max: Number,
+    /// That file.
+    pub(super) from_reserve: Option<u16>,
     /// Before then no further file is made.
     pub(super) create_at: Instant,
     /// By file number less one, while started.
@@ -215,6 +217,7 @@ impl Log {
             health: Default::default(),
             create_at: Instant::ZERO,
             room_max: Number::new(u64::MAX),
+            from_reserve: None,
             lacking: 0,
             cannot_allocate: false,
             disk_full: false,

@@ -204,7 +204,8 @@ impl Swarm {
             swarm.think_us = swarm.think_us.max(10_000 * swarm.clients as u64);
             swarm.nodes = NODES_MAX.min(swarm.nodes + spares);
         }
-        swarm.repairs = 0 < swarm.flip + swarm.wear + swarm.misdirect;
+        // The others refuse to start, as an embedded engine does.
+        swarm.repairs = 0 < swarm.flip + swarm.wear + swarm.misdirect && !seed.is_multiple_of(4);
         // Other damage, or a change of members, could take the last copy.
         if 0 < swarm.flip && seed % 2 == 1 && swarm.members.is_none() && 1 < swarm.nodes {
             (swarm.damage, swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (40, 0, 0, 0, 0);

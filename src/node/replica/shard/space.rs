@@ -1,11 +1,18 @@
 //! Keeps the last free space of the disks for batches that add no data.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::groups::disk::adds_data;
+use crate::replica::group::{ROOM_MIN, Seat};
 use quorate_core::base::{GroupId, NodeSet};
 use quorate_core::protocol::{Lead, Room};
 
 impl<E: Lead> Seat<E> {
+    /// Whether a batch adds data while this node's disk is short, or those of a quorum are.
+    #[inline]
+    pub(in crate::replica) fn lacks_space_for(&self, room: u64, growth: u64, body: &[u8]) -> bool {
+        (room < ROOM_MIN || self.is_quorum_short()) && adds_data(growth, body)
+    }
+
     /// Whether the members whose disks have space are too few for a quorum.
     #[inline]
     pub(in crate::replica) fn is_quorum_short(&self) -> bool {

@@ -159,7 +159,7 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
 /// Replicas keep the replies to other nodes, so those of a level never change.
 #[test]
 fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
-    for (level, filter, total) in [(METERING, "*", 3), (METERING, "@g:{red}", 2), (CAPACITY, "*", 1)] {
+    for (level, filter, total) in [(METERING, "*", 3), (METERING, "@n:[1 2]", 2), (CAPACITY, "*", 1)] {
         let store = &mut run_all(store_at(level), DATA);
         super::keyspace(store).state.local.search.is_compared = true;
         let query = format!(r#""{filter}=>[KNN 1 @v $q]" DIALECT 2 PARAMS 2 q a"#);
