@@ -71,7 +71,9 @@ impl Core {
     pub(super) fn tend_suspended(self: &Rc<Self>) {
         let Some(directory) = self.directory.clone() else { return };
         let damage = &directory.storage().damage;
-        std::mem::take(&mut *lock(&damage.findings)).into_iter().for_each(|what| self.report_damage(what));
+        std::mem::take(&mut *lock(&damage.findings))
+            .into_iter()
+            .for_each(|what| self.report_damage("reading the data directory", what));
         for (group, lack) in
             damage.suspended().into_iter().filter(|(id, _)| directory.shard_of(*id) == self.shard)
         {
@@ -79,10 +81,10 @@ impl Core {
         }
     }
 
-    pub(super) fn report_damage(&self, what: String) {
+    pub(super) fn report_damage(&self, operation: &'static str, what: String) {
+        self.events.emit(Event::DiskError { operation: operation.into(), why: what.clone() });
         let Some(directory) = &self.directory else { return };
         directory.storage().damage.found.add(1);
-        self.events.emit(Event::DiskError { operation: "verifying files".into(), why: what.clone() });
         self.status.audit.alert("disk_damage", Some(directory.config().member_id().get()), what);
     }
 

@@ -61,7 +61,10 @@ impl Core {
         for part in &parts {
             let Err(error) = self.scrub(id, part, pace).await else { continue };
             let Some(id) = self.snapshot_with(id.group, part) else { return };
-            self.report_damage(format!("the snapshot {} is damaged: {error}", part.path.display()));
+            self.report_damage(
+                "verifying a snapshot",
+                format!("the snapshot {} is damaged: {error}", part.path.display()),
+            );
             if self.lose(id, &error) {
                 self.hand_over(id.group, Load::Wanted).await;
             }

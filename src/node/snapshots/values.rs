@@ -69,7 +69,7 @@ impl Core {
     async fn repair_values(self: Rc<Self>, bell: Bell) {
         let (Some(values), mut pause) = (self.values(), RETRY_PAUSE) else { return };
         loop {
-            values.take_damage_report().into_iter().for_each(|why| self.report_damage(why));
+            values.take_damage_report().into_iter().for_each(|why| self.report_damage("reading values", why));
             let damaged = values.damaged();
             if damaged.is_empty() {
                 pause = RETRY_PAUSE;
