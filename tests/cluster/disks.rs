@@ -97,7 +97,7 @@ fn kill_when_mirrored(cluster: &mut Cluster) {
 
 fn every_log_is_damaged(protocol: &str, count: usize) {
     let flags = ["--protocol", protocol];
-    let mut cluster = Cluster::init_flags(&format!("disks-{protocol}"), count, &flags).patient().serving();
+    let mut cluster = Cluster::init_flags(&format!("disks-{protocol}"), count, &flags).serving();
     write_keys(&cluster, &[""]);
     (1..=count).for_each(|node| await_keys(&cluster, node, &[""]));
     kill_when_mirrored(&mut cluster);
@@ -137,8 +137,7 @@ fn honeybadger_repairs_damage_in_every_log() {
 
 #[test]
 fn a_group_without_an_intact_copy_says_what_it_lacks_and_the_others_serve() {
-    let mut cluster =
-        Cluster::init_flags("disks-lost", 3, &["--group", "chat:raft:chat:"]).patient().serving();
+    let mut cluster = Cluster::init_flags("disks-lost", 3, &["--group", "chat:raft:chat:"]).serving();
     write_keys(&cluster, &["chat:"]);
     (1..=3).for_each(|node| await_keys(&cluster, node, &["chat:"]));
     cluster.kill_all();
@@ -207,7 +206,7 @@ fn a_node_without_its_disk_returns_at_its_address_and_again_with_a_new_volume() 
     let cluster = Cluster::init_flags("disks-rejoin", 3, &flags).with("node", "rejoin", true);
     let installed = cluster.dir.join("installed");
     super::harness::copy_directory(&cluster.data_dir(3), &installed);
-    let mut cluster = cluster.patient().serving();
+    let mut cluster = cluster.serving();
     write_keys(&cluster, &["", "notes:"]);
     for (id, is_installed) in [(4, true), (5, false), (6, true)] {
         cluster.kill(3);
@@ -225,7 +224,7 @@ fn a_node_without_its_disk_returns_at_its_address_and_again_with_a_new_volume() 
 }
 
 fn rejoin_with_the_operator(name: &str, flags: &[&str]) {
-    let mut cluster = Cluster::init_flags(name, 4, flags).patient().serving();
+    let mut cluster = Cluster::init_flags(name, 4, flags).serving();
     write_keys(&cluster, &["", "rules:"]);
     cluster.kill(2);
     std::fs::remove_dir_all(cluster.data_dir(2)).expect("it is ours");
@@ -254,7 +253,7 @@ fn a_node_with_a_pbft_class_returns_with_one_command_of_the_operator() {
 #[test]
 fn a_cluster_is_forced_from_the_intact_parts_of_two_survivors() {
     let scratch = Scratch::new("disks-force");
-    let mut cluster = Cluster::init("disks-force", 3).patient().serving();
+    let mut cluster = Cluster::init("disks-force", 3).serving();
     write_keys(&cluster, &[""]);
     (1..=3).for_each(|node| await_keys(&cluster, node, &[""]));
     kill_when_mirrored(&mut cluster);

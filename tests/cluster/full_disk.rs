@@ -136,7 +136,7 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
         move_data(&cluster, node, &small);
         mount
     });
-    let mut cluster = cluster.patient().serving();
+    let mut cluster = cluster.serving();
     let key = |number: usize| format!("{}{number}", ["", "rules:"][number % 2]);
     let value = |number: usize| format!("{number:08}").repeat(8 << 10);
     let set = |number: &usize| {

@@ -276,7 +276,7 @@ impl Replay<'_> {
     }
 
     /// The metadata of a record counts even without its body, as the ballot of an accepted value does. But a Byzantine-tolerant core
-    /// would vouch for the digest of the wrong body. Either way the core runs only if the record is void or a snapshot covers it.
+    /// would sign the digest of the wrong body. Either way the core runs only if the record is superseded or a snapshot covers it.
     fn takes_damaged(&self, stored: &Stored) -> bool {
         let group = self.groups.all.get(&untagged(stored.group));
         let era =
