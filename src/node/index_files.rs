@@ -15,6 +15,10 @@ fn group_of(path: &Path) -> Option<GroupId> {
     path.file_name()?.to_str()?.split_once('-')?.0.parse().ok().map(GroupId)
 }
 
+fn is_saved(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "index")
+}
+
 impl IndexFiles {
     /// The directory is made when the first index is saved.
     pub fn of(data: &Path, shard: u8) -> IndexFiles {
@@ -36,11 +40,14 @@ impl IndexFiles {
         Ok(self.list()?.iter().filter_map(|path| group_of(path)).collect())
     }
 
+    /// Each saved index with its group.
+    pub fn all(&self) -> Vec<(GroupId, PathBuf)> {
+        let saved = self.list().unwrap_or_default().into_iter().filter(|path| is_saved(path));
+        saved.filter_map(|path| Some((group_of(&path)?, path))).collect()
+    }
+
     /// Returns the group's indexes, or for each file that cannot be used, why.
     pub fn load(&self, group: GroupId) -> Vec<Result<SavedIndex, String>> {
-        let is_own = |path: &PathBuf| {
-            group_of(path) == Some(group) && path.extension().is_some_and(|it| it == "index")
-        };
         let read = |path: PathBuf| {
             let read = File::open(&path).and_then(|mut file| {
                 let saved = SavedIndex::read(&mut file);
@@ -54,7 +61,7 @@ impl IndexFiles {
                 )
             })
         };
-        self.list().unwrap_or_default().into_iter().filter(is_own).map(read).collect()
+        self.all().into_iter().filter(|(own, _)| *own == group).map(|(_, path)| read(path)).collect()
     }
 
     pub fn save(&self, group: GroupId, slot: Slot, image: &IndexImage) -> Result<(), String> {

@@ -48,3 +48,10 @@ pub use table::format::{Header, bucket_bits_of, id_of};
 pub fn is_import(batch: &[u8]) -> bool {
     batch.first() == Some(&routing::IMPORT)
 }
+
+/// The read that adds up the keys from `bucket` on, for each of so many partitions. It stops after a while. Its reply is a bulk string with
+/// the next bucket, or 0 at the end, and then the bytes of each partition, all as u64.
+#[doc(hidden)]
+pub fn measure_batch(partitions: u32, bucket: u32) -> bytes::Bytes {
+    routing::procedure::batch(routing::MEASURE, &[&partitions.to_le_bytes(), &bucket.to_le_bytes()])
+}

@@ -207,6 +207,17 @@ impl Store {
         crdt::join(&mut self.0.machine_mut().state, &other.0.machine().state);
         self.drop_step(usize::MAX);
     }
+    /// Makes the empty store of an eventual group that of a replica which has lost its state, and whose log continues after `slot`.
+    #[doc(hidden)]
+    pub fn begin_rebuild(&mut self, slot: Slot) {
+        self.0.skip_to(slot, quorate_core::base::Term(1));
+        crdt::begin_rebuild(&mut self.0.machine_mut().state);
+    }
+    /// Whether it has not been admitted since [`Store::begin_rebuild`].
+    #[doc(hidden)]
+    pub fn is_rebuilding(&self) -> bool {
+        self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.is_rebuilding)
+    }
     /// Leaves a partly read snapshot to be freed by `drop_step`.
     pub fn discard(&mut self, loading: Loading) {
         self.0.abort_restore(loading.0);

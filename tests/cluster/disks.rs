@@ -169,6 +169,121 @@ fn damaged_snapshots_and_values_are_fetched_at_a_start_under_raft_and_pbft() {
     }
 }
 
+/// Every kind of class, with partitions, TLS and users, and with a node down.
+#[test]
+fn a_node_repairs_the_logs_and_snapshots_of_all_kinds_of_class() {
+    let groups =
+        ["paxos:paxos:paxos:", "rules:pbft:rules:", "notes:eventual:notes:"].map(|it| ["--group", it]);
+    let flags = [&["--tls", "--partitions", "2", "--shards", "2"][..], groups.as_flattened()].concat();
+    let mut cluster = Cluster::init_flags("disks-all", 5, &flags).serving().with_user("~*");
+    let prefixes = ["", "paxos:", "rules:", "notes:"];
+    write_keys(&cluster, &prefixes);
+    (1..=5).for_each(|node| await_value(&cluster, node, "notes:"));
+    cluster.kill(5);
+    assert_eq!(cluster.stop(2), Some(0));
+    for log in ["wal", "wal-1"] {
+        std::fs::remove_dir_all(cluster.data_dir(2).join(log)).expect("it is ours");
+    }
+    cluster.start_node(2);
+    cluster.await_log(2, "its files are repaired");
+    check_keys(&cluster, 2, &prefixes);
+
+    cluster.start_node(5);
+    cluster.await_ctl("compact");
+    assert_eq!(cluster.stop(1), Some(0));
+    for path in files(&cluster.data_dir(1).join("snapshots"), ".qs") {
+        damage(&path, |bytes, end| bytes[end / 2] ^= 1);
+    }
+    cluster.start_node(1);
+    cluster.await_log(1, "begins anew");
+    cluster.await_log(1, "its files are repaired");
+    check_keys(&cluster, 1, &prefixes);
+    assert_eq!(cluster.served(1, "SET notes:after 1"), Reply::ok());
+    cluster.ask_until(3, "GET notes:after", |reply| *reply == Reply::bulk("1"));
+}
+
+/// Waits until an eventual replica has the last key.
+fn await_value(cluster: &Cluster, node: usize, prefix: &str) {
+    cluster.ask_until(node, format!("GET {prefix}{}", KEYS - 1), |reply| {
+        *reply == Reply::bulk(&value(KEYS - 1))
+    });
+}
+
+#[test]
+fn the_only_node_of_a_region_repairs_its_log_and_snapshots_from_other_regions() {
+    let mut cluster = Cluster::init_flags("disks-regions", 4, &["--regions", "4"]).serving();
+    write_keys(&cluster, &["global:"]);
+    await_keys(&cluster, 2, &["global:"]);
+    assert_eq!(cluster.stop(2), Some(0));
+    std::fs::remove_file(first_segment(&cluster, 2)).expect("it is ours");
+    cluster.start_node(2);
+    cluster.await_log(2, "its files are repaired");
+    await_keys(&cluster, 2, &["global:"]);
+    cluster.ctl_ok("compact");
+    assert_eq!(cluster.stop(3), Some(0));
+    let global = cluster.group(1, "global")["id"].clone();
+    let snapshots = files(&cluster.data_dir(3).join("snapshots"), ".qs");
+    let own = Vec::from_iter(
+        snapshots.iter().filter(|it| it.to_string_lossy().contains(&format!("snapshot-{global}-"))),
+    );
+    assert!(!own.is_empty(), "{snapshots:?}");
+    own.into_iter().for_each(|path| damage(path, |bytes, end| bytes[end / 2] ^= 1));
+    cluster.start_node(3);
+    await_keys(&cluster, 3, &["global:"]);
+}
+
+/// Its mirror cannot show whether the log had further batches.
+#[test]
+fn a_node_whose_log_has_lost_an_unknown_end_does_not_start() {
+    let mut cluster = Cluster::init("disks-end", 3).serving();
+    write_keys(&cluster, &[""]);
+    kill_when_mirrored(&mut cluster);
+    let (log, copy) = (first_segment(&cluster, 3), files(&cluster.data_dir(3).join("headers"), "").remove(0));
+    let last = std::fs::read(&log)
+        .expect("a file")
+        .chunks(BLOCK)
+        .rfind(|it| it.iter().any(|byte| *byte != 0))
+        .map(<[u8]>::to_vec);
+    damage(&copy, |bytes, _| {
+        let header = &last.expect("it is in use")[..128];
+        bytes.truncate(bytes.windows(header.len()).position(|it| it == header).expect("it was copied"));
+    });
+    std::fs::remove_file(log).expect("it is ours");
+    for _ in 0..2 {
+        cluster.nodes[2] = Some(cluster.spawn_node(3));
+        assert_eq!(cluster.await_exit(3), Some(6));
+        assert!(
+            cluster.stderr(3).lines().last().is_some_and(|it| it.contains("--rejoin")),
+            "{}",
+            cluster.stderr(3)
+        );
+    }
+}
+
+#[test]
+fn the_scrubber_has_a_damaged_index_saved_again_and_the_node_becomes_a_suspect() {
+    let cluster = Cluster::init("disks-index", 3).with("store", "scrub_interval", "200ms");
+    let cluster = cluster.with("detection", "detector", "cusum").serving();
+    pipeline(
+        &mut cluster.client(1),
+        (0..3000).map(|key| format!("HSET m:{key} t w{key}x,{}", "filler,".repeat(40))),
+    );
+    assert_eq!(cluster.served(1, "FT.CREATE i PREFIX 1 m: SCHEMA t TEXT"), Reply::ok());
+    let directory = cluster.data_dir(2).join("indexes");
+    let saved = await_some(
+        || directory.exists().then(|| files(&directory, ".index").pop())?,
+        || "node 2 saves its index".into(),
+    );
+    damage(&saved, |bytes, end| bytes[end / 2] ^= 1);
+    cluster.await_log(2, "the saved index");
+    let is_whole = || {
+        std::fs::File::open(&saved).and_then(|mut file| quorate_store::SavedIndex::read(&mut file)).is_ok()
+    };
+    await_true(is_whole, || "node 2 saves its index again".into());
+    let suspects = || cluster.configured(1, "ctl suspects").printed().1;
+    await_true(|| suspects().contains("damaged files"), suspects);
+}
+
 #[test]
 fn the_scrubber_repairs_what_nobody_has_read() {
     let mut cluster =
@@ -196,8 +311,22 @@ fn a_running_leader_whose_log_is_damaged_repairs_it() {
     write_keys(&cluster, &[""]);
     let leader = cluster.await_leader();
     flip_key(&first_segment(&cluster, leader), 30);
-    cluster.await_log(leader, "its files are repaired");
+    await_true(|| 1 < cluster.stderr(leader).matches(" start ").count(), || cluster.stderr(leader));
     await_keys(&cluster, leader, &[""]);
+    assert!(cluster.stderr(leader).contains("disk_damage"), "{}", cluster.stderr(leader));
+}
+
+#[test]
+fn a_running_eventual_replica_keeps_the_writes_that_only_its_damaged_log_has() {
+    let cluster = Cluster::init_flags("disks-unshared", 3, &["--group", "notes:eventual:notes:"]);
+    let mut cluster = cluster.with("store", "scrub_interval", "200ms").serving();
+    [2, 3].into_iter().for_each(|node| cluster.kill(node));
+    write_keys(&cluster, &["notes:"]);
+    flip_key(&first_segment(&cluster, 1), 30);
+    await_true(|| 1 < cluster.stderr(1).matches(" start ").count(), || cluster.stderr(1));
+    cluster.start_node(2);
+    await_value(&cluster, 2, "notes:");
+    check_keys(&cluster, 2, &["notes:"]);
 }
 
 #[test]
@@ -270,4 +399,43 @@ fn a_cluster_is_forced_from_the_intact_parts_of_two_survivors() {
     assert!(code == Some(0) && !said.contains("is damaged"), "{said}");
     cluster.nodes.truncate(1);
     await_keys(&cluster.serving(), 1, &[""]);
+}
+
+#[test]
+fn a_cluster_is_forced_from_two_survivors_whose_values_are_damaged() {
+    let scratch = Scratch::new("disks-force-values");
+    let mut cluster = Cluster::init("disks-force-values", 3).serving();
+    write_keys(&cluster, &[""]);
+    cluster.ctl_ok("compact");
+    cluster.kill_all();
+    for (node, key) in [(1, 10), (2, 50)] {
+        let text = &value(key).into_bytes()[..100];
+        let has_key = |path: &PathBuf| {
+            std::fs::read(path).is_ok_and(|all| all.windows(text.len()).any(|it| it == text))
+        };
+        let holders = Vec::from_iter(
+            files(&cluster.data_dir(node).join("values"), ".values").into_iter().filter(has_key),
+        );
+        assert!(!holders.is_empty());
+        holders.iter().for_each(|path| flip_key(path, key));
+    }
+    let flags = cluster.retire(&scratch.path().join("old"));
+    let force = format!("force-new-cluster {flags} --config old/node-1.toml --config old/node-2.toml --yes");
+    let (code, said) = quorate_in(scratch.path(), force).printed();
+    assert_eq!(code, Some(0), "{said}");
+    cluster.nodes.truncate(1);
+    await_keys(&cluster.serving(), 1, &[""]);
+}
+
+#[test]
+fn a_resize_that_would_overfill_a_partition_is_refused() {
+    let cluster = Cluster::init("disks-share", 3).with("store", "maxmemory", "8MiB").serving();
+    let long = "v".repeat(100 << 10);
+    pipeline(&mut cluster.client(1), (0..30).map(|key| format!("SET {{tag}}{key} {long}")));
+    for more in ["", " --dry-run"] {
+        let (code, _, said) = cluster.ctl(format!("groups resize --name default --partitions 4{more}"));
+        assert!(code != Some(0) && said.contains("its share of the quota is 2 MiB"), "{said}");
+    }
+    cluster.ctl_ok("groups resize --name default --partitions 2");
+    assert_eq!(cluster.served(2, "SET {tag}more 1"), Reply::ok());
 }

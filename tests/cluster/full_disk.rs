@@ -138,6 +138,7 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     });
     let mut cluster = cluster.serving();
     let key = |number: usize| format!("{}{number}", ["", "rules:"][number % 2]);
+    assert_eq!(cluster.served(1, "SET {e}a 1"), Reply::ok());
     let value = |number: usize| format!("{number:08}").repeat(8 << 10);
     let set = |number: &usize| {
         let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
@@ -145,6 +146,13 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     };
     let count = (0..).take_while(set).count();
     (1..=4).for_each(|node| await_readiness(&cluster, node, "disk: full"));
+    (1..=4).for_each(|node| cluster.await_status(node, "/readyz", 200));
+    let Reply::Integer(keys) = cluster.served(3, "DBSIZE") else { panic!("it is a number") };
+    assert_eq!(cluster.served(2, "PEXPIRE {e}a 1"), Reply::Integer(1));
+    cluster.ask_until(3, "DBSIZE", |reply| *reply == Reply::Integer(keys - 1));
+    // PBFT logs its reads, and these would fill several segments.
+    let mut client = cluster.client(4);
+    (0..5000).for_each(|_| assert_eq!(client.served("GET rules:absent"), Reply::Bulk(None)));
     for number in [0, 1, count - 1] {
         assert!(cluster.served(2, ["GET", &key(number)]) == Reply::bulk(&value(number)), "key {number}");
     }
@@ -161,6 +169,52 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     }
     cluster.kill_all();
     drop(mounts);
+}
+
+#[test]
+fn a_resize_is_cancelled_after_another_program_has_filled_all_disks() {
+    if !is_root() {
+        return crate::skip("a full disk needs root to mount a small file system");
+    }
+    let cluster = Cluster::init("full-resize", 3);
+    let mounts = [1, 2, 3].map(|node| {
+        let small = cluster.dir.join(format!("small-{node}"));
+        std::fs::create_dir_all(&small).expect("a directory");
+        let mount = Mounted::tmpfs(&small, DISK_BYTES);
+        move_data(&cluster, node, &small);
+        mount
+    });
+    let mut cluster = cluster.serving();
+    let value = "v".repeat(4 << 10);
+    super::storage::pipeline(&mut cluster.client(1), (0..1000).map(|key| format!("SET k{key} {key}{value}")));
+    let mut resize =
+        cluster.ctl_command("groups resize --name default --partitions 4").spawn().expect("it runs");
+    let groups = || cluster.json(1, "/groups")["groups"].as_array().map_or(0, Vec::len);
+    while groups() == 1 && resize.try_wait().is_ok_and(|it| it.is_none()) {}
+    resize.kill().and_then(|()| resize.wait()).expect("it is ours");
+    assert!(1 < groups(), "the resize has begun");
+    (1..=3).for_each(|node| fill(&cluster.dir.join(format!("small-{node}/filler"))));
+    (1..=3).for_each(|node| await_readiness(&cluster, node, "disk: full"));
+    cluster.ctl_ok("members cancel");
+    await_true(|| groups() == 1, || "the new groups are dropped".into());
+    assert!(cluster.served(2, "GET k7") == Reply::bulk(&format!("7{value}")));
+    assert_eq!(cluster.served(3, "DEL k7"), Reply::Integer(1));
+    cluster.kill_all();
+    drop(mounts);
+}
+
+#[test]
+fn a_replica_is_not_moved_to_a_node_without_room_for_it() {
+    let Some((mut cluster, mount, _)) = on_a_small_disk("full-move", 3) else { return };
+    cluster.await_ctl("groups create --name big --protocol raft --prefix big: --nodes 1,2");
+    let value = "v".repeat(1 << 20);
+    (0..40).for_each(|key| assert_eq!(cluster.served(1, format!("SET big:{key} {value}")), Reply::ok()));
+    for more in ["", " --dry-run"] {
+        let (code, _, said) = cluster.ctl(format!("members add --id 3 --group big{more}"));
+        assert!(code != Some(0) && said.contains("for its new replicas, node 3 needs about"), "{said}");
+    }
+    cluster.kill_all();
+    drop(mount);
 }
 
 #[test]

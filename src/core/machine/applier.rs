@@ -84,6 +84,13 @@ impl<M: StateMachine> Applier<M> {
         self
     }
 
+    /// Makes the initial state that of `slot`.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, slot: Slot, term: Term) {
+        assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
+        (self.applied, self.term) = (slot, term);
+    }
+
     /// Puts another machine in the place of this one. It must have the same replicated state.
     pub fn map_machine<N>(self, map: impl FnOnce(M) -> N) -> Applier<N> {
         let Applier {

@@ -160,6 +160,9 @@ capabilities! {
         fn set_hosts(&mut self, _hosts: Hosts) = ();
         /// Call it before each `Input::Clock`; with `None` while too few clocks are known.
         fn set_time_bounds(&mut self, _bounds: Option<TimeBounds>) = ();
+        /// The replica has lost its state, and its snapshot is an empty one. Call it before the first step.
+        #[doc(hidden)]
+        fn begin_rebuild(&mut self) = ();
         /// Who answers the node's clients.
         fn service(&self) -> Service = Service::Local;
         /// What this replica waits for before the move in progress may end.

@@ -8,9 +8,6 @@ use std::time::Duration;
 /// The first byte of a message with requested values. Its receiver may be too far behind to know that the sender is a member.
 #[doc(hidden)]
 pub const VALUES_RESPONSE: u8 = 6;
-/// That of a request for the body of a log record, which the replica answers itself.
-#[doc(hidden)]
-pub const BODY_REQUEST: u8 = 7;
 
 /// The members of a group that have a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -190,7 +190,15 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (id, slot, idle_at) =
             (self.id, self.applier().applied(), self.last_entry.after(IDLE_BEFORE_SAVING));
         let patience_end = self.patience_end(indexing);
+        let is_damaged = self.usage.has_damaged_index.get() != 0;
+        if is_damaged {
+            self.usage.has_damaged_index.set(0);
+        }
         let Some(keyspace) = self.keyspace() else { return };
+        if is_damaged {
+            keyspace.forget_saved_indexes(None);
+            indexing.has_checkpoint = true;
+        }
         let may_use_files = indexing.files_at <= now;
         if indexing.erase != indexing.erased && may_use_files {
             let number = indexing.erase;

@@ -55,3 +55,13 @@ impl Capacity {
         })
     }
 }
+
+impl Directory {
+    /// Whether this node's only trouble is a short disk, and so many others are short that none could take its place.
+    pub(crate) fn shares_full_disk(&self) -> bool {
+        let (storage, groups) = (self.storage(), self.latest());
+        storage.disk.is_short()
+            && storage.damage.summary().is_none()
+            && groups.all.values().any(|group| group.is_member && group.usage.is_quorum_short.get() != 0)
+    }
+}

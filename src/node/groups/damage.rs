@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Default)]
 pub(crate) struct Lack {
     pub bodies: Vec<MissingBody>,
-    /// A peer's snapshot would do instead, if it has this slot and those of the bodies.
+    /// A peer's snapshot would do instead, if it has this slot and those of the bodies. An eventual replica begins anew at this slot.
     pub snapshot_from: Option<Slot>,
     /// Its own snapshots that could not be loaded, the newest first.
     pub unusable: Vec<(Slot, PathBuf)>,
@@ -76,6 +76,10 @@ impl Damage {
 
     pub fn log(&self, shard: u8) -> Arc<Health> {
         lock(&self.logs).entry(shard).or_default().clone()
+    }
+
+    pub fn logs(&self) -> Vec<Arc<Health>> {
+        lock(&self.logs).values().cloned().collect()
     }
 
     /// The damage for which a running log has stopped.

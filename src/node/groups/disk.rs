@@ -71,8 +71,11 @@ impl Disk {
 
     /// What is free beyond the reserve and the debt. `None` if the file system does not tell. Blocks.
     pub fn available_bytes(&self, data: &Path) -> Option<u64> {
+        if self.is_short() {
+            return Some(0);
+        }
         let [free, _] = space(data).filter(|_| self.free_bytes.get() != u64::MAX)?;
-        Some(if self.is_short() { 0 } else { free.saturating_sub(self.needed_bytes()) })
+        Some(free.saturating_sub(self.needed_bytes()))
     }
 
     fn needed_bytes(&self) -> u64 {

@@ -29,6 +29,12 @@ pub(crate) struct Usage {
     pub logged_bytes: Number,
     /// Unless it is 0, one is wanted of this slot or a later one.
     pub wanted_checkpoint: Number,
+    /// The log has been asked to drop what a snapshot covers, since the disk became short.
+    pub is_trimmed: Number,
+    /// The members whose disks have space are too few for a quorum.
+    pub is_quorum_short: Number,
+    /// The scrubber has found a saved index damaged, so all are to be saved again.
+    pub has_damaged_index: Number,
     /// This node's vote: its time, followed by two bits.
     alarm: Number,
     short_members: Number,

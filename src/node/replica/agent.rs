@@ -4,7 +4,6 @@
 //! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
 
 mod admin_requests;
-mod bodies;
 mod compaction;
 mod detection;
 mod hosting;
@@ -231,7 +230,6 @@ pub struct ReplicaAgent<E> {
     /// A replica that runs without a node has only the groups that it was given.
     hosting: Option<Hosting<E>>,
     switches: switching::Switches,
-    bodies: bodies::BodyRequests,
     backlogs: SortedMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
     barred: SortedMap<(GroupId, NodeId), Instant>,
@@ -303,7 +301,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             progress,
             hosting: None,
             switches: switching::Switches::default(),
-            bodies: Default::default(),
             backlogs: SortedMap::new(),
             barred: SortedMap::new(),
             effects: Effects::default(),
@@ -421,7 +418,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         count += self.take_requests(now, fresh);
         while let Some(LogFetched { job, group, records }) = self.ports.fetched.pop() {
-            if !self.take_body(job, &records) && self.shard.log_id(untagged(group)) == group {
+            if self.shard.log_id(untagged(group)) == group {
                 self.shard.fetched(now, untagged(group), job, entries(records));
             }
             count += 1;

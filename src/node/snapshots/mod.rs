@@ -12,8 +12,9 @@
 //! keeps no file open for an idle group. `snapshot_files` compresses snapshots and makes them incremental, `source` reads them back, and
 //! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas. `values` writes and
 //! collects the segments of long values, and `pull` fetches those that a received checkpoint names. `scrub` looks for damage,
-//! and `restore` repairs what a start has found.
+//! and `restore` and `bodies` repair what a start has found.
 
+mod bodies;
 mod compaction;
 mod compare;
 mod counts;
@@ -219,6 +220,7 @@ impl Keeper {
             segments: files.map(values::Segments::new),
             pulls: pull::Pulls::default(),
             prompted: RefCell::default(),
+            searches: RefCell::default(),
             write_pace: self.limits.write,
             read_pace: self.limits.read,
             options: self.options,
@@ -266,6 +268,7 @@ struct Core {
     segments: Option<values::Segments>,
     pulls: pull::Pulls,
     prompted: restore::Prompted,
+    searches: bodies::Searches,
     readers: Rc<Readers>,
     waiters: Waiters,
     comparisons: Comparisons,

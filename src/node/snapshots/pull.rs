@@ -10,6 +10,7 @@
 //! The response has the requested values one after another, from the offset on. It ends with the first that its sender lacks.
 
 use super::Core;
+use super::bodies::{BODY_REQUEST, FIND_REQUEST};
 use super::install::CHUNK_BYTES;
 use super::restore::{OFFERS_REQUEST, PIECE_REQUEST};
 use super::source::Volume;
@@ -144,14 +145,17 @@ impl Core {
     pub(super) fn take_pull_message(self: &Rc<Self>, group: GroupId, from: NodeId, message: &Bytes) -> bool {
         let mut rest = message.clone();
         match (rest.try_get_u8(), rest.try_get_u64_le()) {
-            (Ok(tag @ (REQUEST | OFFERS_REQUEST | PIECE_REQUEST)), Ok(request))
-                if self.pulls.served.get() < SERVED_MAX =>
-            {
+            (
+                Ok(tag @ (REQUEST | FIND_REQUEST | BODY_REQUEST | OFFERS_REQUEST | PIECE_REQUEST)),
+                Ok(request),
+            ) if self.pulls.served.get() < SERVED_MAX => {
                 self.pulls.served.update(|count| count + 1);
                 let core = self.clone();
                 env::detach(async move {
                     let response = match tag {
                         REQUEST => core.read_values(group, rest).await,
+                        FIND_REQUEST => core.find_bodies(group, rest).await,
+                        BODY_REQUEST => core.read_body(group, rest).await,
                         OFFERS_REQUEST => core.offers(group, rest).await,
                         _ => core.read_piece(group, rest).await,
                     };
@@ -168,7 +172,12 @@ impl Core {
                     response.bell.ring();
                 }
             }
-            (tag, _) => return matches!(tag, Ok(REQUEST | OFFERS_REQUEST | PIECE_REQUEST)),
+            (tag, _) => {
+                return matches!(
+                    tag,
+                    Ok(REQUEST | FIND_REQUEST | BODY_REQUEST | OFFERS_REQUEST | PIECE_REQUEST)
+                );
+            }
         }
         true
     }

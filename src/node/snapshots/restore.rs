@@ -5,7 +5,6 @@
 //! faulty state the same digest for it. No record is ever discarded as uncommitted: the others go on, until their state is past it.
 //!
 //! ```text
-//! 7 · request u64 · slot u64 · offset u64 · digest 32      a piece of a record's body
 //! 8 · request u64 · slot u64                               the snapshots from that slot on
 //! 9 · request u64 · slot u64 · offset u64                  a piece of one
 //! offer    slot u64 · term u64 · stamp u64 · length u64 · digest 32
@@ -20,12 +19,12 @@ use crate::events::Event;
 use crate::groups::damage::Lack;
 use crate::sync::env;
 use bytes::{Buf, BufMut, Bytes};
-use quorate_core::base::{Arrange, Digest, GroupId, NodeId, Slot, SortedMap, Stamp, Term, lock};
-use quorate_core::wire::compare::BODY_REQUEST;
+use quorate_core::base::{Arrange, Digest, GroupId, NodeId, Slot, SortedMap, Stamp, Term, level, lock};
+use quorate_core::protocol::merging::Service;
 use quorate_core::wire::hop::{Load, SnapshotId};
 use quorate_runtime::log::MissingBody;
 use quorate_store::snapshot::ranges::Indexing;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,13 +32,14 @@ use std::time::{Duration, Instant};
 pub(super) const OFFERS_REQUEST: u8 = 8;
 pub(super) const PIECE_REQUEST: u8 = 9;
 const OFFER_BYTES: usize = 64;
-/// The bodies that are fetched at a time.
-const WINDOW: usize = 4;
+/// What an eventual replica responds instead of offers.
+const HAS_STATE: u8 = 1;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Repaired replicas wait this long for others, so that one restart usually does for all.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// A replica without progress says so after this many attempts, and ever more rarely from then on.
 const WARN_AFTER: u32 = 16;
+const ATTEMPTS_BEFORE_LOSS: u32 = 2;
 /// Peers make a group take a snapshot at most this often.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(3);
 
@@ -96,6 +96,10 @@ impl Core {
         self.directory.as_ref().is_some_and(|directory| directory.storage().damage.is_suspended(group))
     }
 
+    fn is_eventual(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|it| it.class.protocol.capabilities().is_eventual())
+    }
+
     fn is_byzantine(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|it| {
             [&*it, it.earliest()].iter().any(|it| it.class.protocol.capabilities().is_byzantine())
@@ -106,8 +110,12 @@ impl Core {
         let mut bodies = lack.bodies.clone();
         bodies.arrange_by_key(|body| body.slot);
         for attempt in 1u32.. {
-            let outcome =
-                if self.is_dropped(group) { Ok(()) } else { self.attempt(group, &lack, &mut bodies).await };
+            // Beginning anew can lose writes, so the links get time to come up first.
+            let may_replace = !self.is_eventual(group) || ATTEMPTS_BEFORE_LOSS < attempt;
+            let outcome = match self.is_dropped(group) {
+                true => Ok(()),
+                false => self.attempt(group, (&lack, may_replace), &mut bodies).await,
+            };
             let Err(why) = outcome else { break };
             if WARN_AFTER <= attempt && attempt.is_power_of_two() {
                 let what = format!(
@@ -132,7 +140,7 @@ impl Core {
     async fn attempt(
         &self,
         group: GroupId,
-        lack: &Lack,
+        (lack, may_replace): (&Lack, bool),
         bodies: &mut Vec<MissingBody>,
     ) -> Result<(), String> {
         if lack.bodies.is_empty() {
@@ -148,8 +156,13 @@ impl Core {
         } else if self.fetch_bodies(group, bodies).await? {
             return Ok(());
         }
-        let from = lack.snapshot_from.ok_or("no member has sent it")?;
-        self.fetch_snapshot(group, bodies.iter().map(|body| body.slot).fold(from, Slot::max)).await?;
+        let from = lack.snapshot_from.filter(|_| may_replace).ok_or("no member has sent it")?;
+        match self.is_eventual(group) {
+            true => self.begin_anew(group, from).await?,
+            false => {
+                self.fetch_snapshot(group, bodies.iter().map(|body| body.slot).fold(from, Slot::max)).await?
+            }
+        }
         // Deltas that were based on a damaged file would be passed over at every start.
         let kept = self.shelves.borrow().get(&group).map(|shelf| shelf.paths()).unwrap_or_default();
         for (_, path) in lack.unusable.iter().filter(|(_, path)| !kept.contains(path)) {
@@ -158,54 +171,29 @@ impl Core {
         Ok(())
     }
 
-    /// Returns whether it has them all. It begins with the newest, and stops at the first that no peer sends.
-    async fn fetch_bodies(&self, group: GroupId, bodies: &mut Vec<MissingBody>) -> Result<bool, String> {
-        let source = Cell::new(0);
-        while !bodies.is_empty() {
-            let next = bodies.split_off(bodies.len().saturating_sub(WINDOW));
-            let fetched = env::join_all(next.iter().map(|it| self.fetch_body(group, it, &source))).await;
-            let (before, mut failure) = (bodies.len(), None);
-            for (missing, body) in next.into_iter().zip(fetched) {
-                let own = missing.clone();
-                match env::unblock(move || body.map(|body| own.put_back(&body))).await {
-                    Some(Ok(())) => self.count_repairs(1),
-                    other => {
-                        failure = failure.or(other.and_then(Result::err));
-                        bodies.push(missing);
-                    }
-                }
-            }
-            if before < bodies.len() {
-                return failure.map_or(Ok(false), |error| Err(format!("the log cannot be written: {error}")));
-            }
+    /// No peer has the slots of an eventual replica. So it gets an empty state, and its core copies the data from the others.
+    async fn begin_anew(&self, group: GroupId, slot: Slot) -> Result<(), String> {
+        let (peers, request) = (self.peers_of(group), numbers(&[0]));
+        let asked = peers.iter().map(|peer| self.request(group, *peer, OFFERS_REQUEST, &request));
+        if !env::join_all(asked).await.iter().flatten().any(|response| response[..] == [HAS_STATE]) {
+            return Err("no member with an intact replica at feature level 5 answers".into());
         }
-        Ok(true)
-    }
-
-    /// `source` counts the peers that have failed, so that the next body comes from one that has not.
-    async fn fetch_body(
-        &self,
-        group: GroupId,
-        missing: &MissingBody,
-        source: &Cell<usize>,
-    ) -> Option<Vec<u8>> {
-        let (peers, first) = (self.peers_of(group), source.get());
-        for turn in first..first + peers.len() {
-            let mut body = Vec::new();
-            while body.len() < missing.len as usize {
-                let request =
-                    [&numbers(&[missing.slot.0, body.len() as u64])[..], &missing.digest.0].concat();
-                match self.request(group, peers[turn % peers.len()], BODY_REQUEST, &request).await {
-                    Some(piece) if !piece.is_empty() => body.extend_from_slice(&piece),
-                    _ => break,
-                }
-            }
-            if Digest::of(&body) == missing.digest {
-                source.set(turn);
-                return Some(body);
-            }
-        }
-        None
+        let mut store = self.group(group).ok_or("the group is dropped")?.empty_store();
+        store.begin_rebuild(slot);
+        let id = store.begin_snapshot();
+        while !store.snapshot_step(usize::MAX) {}
+        let bytes = Vec::from_iter(std::iter::from_fn(|| store.snapshot_chunk())).concat();
+        let written = async {
+            let mut writer = Writer::create(&self.options.directory, id, "received", None).await?;
+            writer.append(&bytes, &self.write_pace).await?;
+            writer.complete(&self.write_pace).await?;
+            self.publish(writer).await
+        };
+        written.await.map_err(|error| format!("a snapshot cannot be written: {error}"))?;
+        self.count_repairs(1);
+        let what = "the replica begins anew from its peers; any writes that only it had are lost".into();
+        self.emit(group, Event::Warning { what });
+        Ok(())
     }
 
     async fn fetch_snapshot(&self, group: GroupId, from: Slot) -> Result<(), String> {
@@ -273,6 +261,15 @@ impl Core {
     /// The response to `OFFERS_REQUEST`. Without a snapshot that is new enough, it has the group take one.
     pub(super) async fn offers(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (from, mut out) = (Slot(request.try_get_u64_le().ok()?), Vec::new());
+        if self.is_eventual(group) {
+            let own = self.group(group)?;
+            let replication = self.directory.as_ref()?.routes().latest().fronts.replication(group)?;
+            let is_loaded = !self.is_suspended(group) && Slot::ZERO < replication.applied;
+            let has_state = is_loaded && replication.service == Service::Local;
+            return Some(Vec::from_iter(
+                (has_state && level::CAPACITY <= own.store.level.get()).then_some(HAS_STATE),
+            ));
+        }
         let is_trusted = !self.is_fenced(group) && !self.has_suspect_snapshots(group);
         let volumes = self.shelves.borrow().get(&group).map(|shelf| shelf.durable()).unwrap_or_default();
         for volume in volumes.iter().filter(|volume| is_trusted && from <= volume.id.slot) {

@@ -8,19 +8,30 @@ use super::install::CHUNK_BYTES;
 use super::rate_limit::Pace;
 use super::source::{Volume, read_exactly};
 use super::values::COLLECTED_BYTES;
+use crate::groups::Group;
+use crate::index_files::IndexFiles;
 use crate::snapshot_files::format::{self, Block, Part};
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
 use quorate_core::base::GroupId;
 use quorate_core::wire::hop::{Load, SnapshotId};
+use quorate_runtime::fs;
+use quorate_runtime::io::page_cache;
+use quorate_runtime::log::{self, Health};
+use quorate_store::SavedIndex;
 use quorate_store::values::Values;
 use std::collections::VecDeque;
 use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The rate of one shard. It is low because the log shares the disk.
 const BYTES_PER_SECOND: u64 = 8 << 20;
+const WATCH_PAUSE: Duration = Duration::from_millis(500);
+/// A damaged log waits this long for snapshots.
+const SAVE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The group that is being verified, followed by those that wait, each at most once.
 pub(super) type Queue = VecDeque<GroupId>;
@@ -32,6 +43,7 @@ impl Core {
         if interval.is_zero() {
             return;
         }
+        env::detach(self.clone().watch_log(directory.storage().damage.log(self.shard)));
         env::detach(async move {
             let (damage, pace) = (&directory.storage().damage, Pace::new(BYTES_PER_SECOND));
             loop {
@@ -49,8 +61,74 @@ impl Core {
                 for segment in core.values().map(Values::written_segments).unwrap_or_default() {
                     damage.scrubbed_bytes.add(core.scrub_values(segment, &pace).await);
                 }
+                let files = IndexFiles::of(&directory.config().node.dir, core.shard);
+                for (group, path) in env::unblock(move || files.all()).await {
+                    damage.scrubbed_bytes.add(core.scrub_index(group, path, &pace).await);
+                }
             }
         });
+    }
+
+    /// A log stops when its pass finds damage, and the next start repairs it. The states in memory are intact, so they are saved first.
+    /// That needs no peer, and keeps the writes that an eventual replica has not passed on.
+    async fn watch_log(self: Rc<Self>, log: Arc<Health>) {
+        let directory = self.directory.as_ref().expect("it scrubs");
+        let files = log::directory(&directory.config().node.dir, self.shard.into());
+        // The next start may find nothing that it needs damaged, so this file makes it report the finding.
+        let mark = directory.config().node.dir.join(format!("damaged-log-{}", self.shard));
+        if env::file::remove(mark.clone()).await.is_ok() {
+            self.report_damage("verifying the log", format!("the log in {} was damaged", files.display()));
+        }
+        while log.is_damaged.get() == 0 {
+            env::sleep(WATCH_PAUSE).await;
+        }
+        let _ = env::unblock(move || fs::File::open_or_create(&mark, 0o644).map(drop)).await;
+        let groups = directory.latest();
+        let is_saved_here = |it: &&Arc<Group>| self.schedules_snapshots(it.id) && !self.is_suspended(it.id);
+        let due = groups.hosted(self.shard).filter(is_saved_here).map(|it| (it.id, it.store.applied.get()));
+        let (mut due, began) = (Vec::from_iter(due), env::now());
+        let is_open =
+            |(id, applied): &(GroupId, u64)| self.newest_slot(*id).0 < *applied && !self.is_dropped(*id);
+        due.retain(is_open);
+        for (group, _) in &due {
+            self.hand_over(*group, Load::Wanted).await;
+        }
+        while due.iter().any(is_open) && env::since(began) < SAVE_WITHIN {
+            env::sleep(WATCH_PAUSE / 10).await;
+        }
+        log.may_stop.set(1);
+        self.wake_data_plane();
+    }
+
+    /// Returns the bytes that it has read. The index in memory is intact, so a damaged file is written again.
+    async fn scrub_index(&self, group: GroupId, path: PathBuf, pace: &Pace) -> u64 {
+        let own = path.clone();
+        // The index may have been dropped.
+        let Ok(file) = env::unblock(move || fs::File::open(&own)).await else { return 0 };
+        let (mut state, mut total) = ((file, [0; 16]), 0);
+        loop {
+            let (mut file, mut checksum) = state;
+            let verify = move || {
+                let verified = SavedIndex::verify_frame(&mut file, &mut checksum);
+                file.descriptor().into_iter().for_each(page_cache::release);
+                Ok(((file, checksum), verified?))
+            };
+            match env::unblock_apart(verify).await {
+                Ok((_, 0)) => return total,
+                Ok((next, bytes)) => {
+                    (state, total) = (next, total + bytes as u64);
+                    pace.spend(bytes).await;
+                }
+                Err(error) => {
+                    let what = format!("the saved index {} is damaged: {error}", path.display());
+                    self.report_damage("verifying an index", what);
+                    self.group(group).inspect(|group| group.usage.has_damaged_index.set(1));
+                    // That also wakes an idle group.
+                    self.hand_over(group, Load::Wanted).await;
+                    return total;
+                }
+            }
+        }
     }
 
     /// The state in memory is intact, so a damaged snapshot is replaced by a new one.

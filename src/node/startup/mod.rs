@@ -186,6 +186,7 @@ fn live(
         events.emit(Event::Stop { why: why.into() });
         finish_transactions(&directory, config.times.drain_within);
         threads.drain(&endings, config.times.drain_within);
+        threads.close_logs(&directory.storage().damage.logs());
     });
     if !signals.is_empty() {
         *next = Next::End;

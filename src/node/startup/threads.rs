@@ -20,6 +20,7 @@ use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::uring::Acceleration;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
+use quorate_runtime::log::Health;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 /// How often an orderly end looks whether it is done.
 pub(crate) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
+/// A log on a full disk may be unable to close.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
 const RING_LOCKED_BYTES: u64 = 96 << 10;
 /// The ring with which the log is read back: no sockets, and nothing that counts as locked memory.
@@ -230,6 +233,18 @@ impl Threads {
         shards.iter().for_each(|ending| ending.drain.set(1));
         let until = quorate_runtime::io::clock::monotonic().after(within);
         while shards.iter().any(|ending| ending.replica.get() == 0 || ending.clients.get() == 0)
+            && quorate_runtime::io::clock::monotonic() < until
+        {
+            self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+            std::thread::sleep(DRAIN_PAUSE);
+        }
+    }
+
+    /// Has the logs complete their mirrors, so that the next start can repair their ends too.
+    pub(crate) fn close_logs(&self, logs: &[Arc<Health>]) {
+        logs.iter().for_each(|log| log.is_closing.set(1));
+        let until = quorate_runtime::io::clock::monotonic().after(CLOSE_WITHIN);
+        while logs.iter().any(|log| log.is_closed.get() == 0)
             && quorate_runtime::io::clock::monotonic() < until
         {
             self.doorbells.iter().for_each(|doorbell| doorbell.ring());

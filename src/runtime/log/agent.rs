@@ -217,7 +217,9 @@ impl Agent for LogAgent {
             self.pass_on(completion, driver);
             done += 1;
         }
-        if !self.lingers(driver.now()) {
+        if self.log.health.is_closing.get() != 0 {
+            done += usize::from(self.log.close(driver));
+        } else if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
             let bytes = records.waiting().take(BURST_RECORDS_MAX).map(super::record::record_bytes).sum();
             let is_whole = (1..=BURST_RECORDS_MAX).contains(&records.len());

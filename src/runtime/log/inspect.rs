@@ -10,6 +10,7 @@ use super::record::{BatchHeader, Flaw, Head, Keys};
 use super::scan::{Expected, Source, Step};
 use super::superblock::{self, Copy, Superblock};
 use super::{Identity, LogError, SuperblockError, segment};
+use crate::fs::File;
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GroupId, SortedMap};
@@ -17,7 +18,6 @@ use quorate_core::catalog::Catalog;
 use quorate_core::wire::record::CATALOG_RECORDS;
 use serde::Serialize;
 use std::fmt;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -405,13 +405,13 @@ impl Files {
     pub(super) fn open(directory: &Path) -> Result<Files, LogError> {
         let io = |error| LogError::Io { file: directory.to_path_buf(), error };
         let mut files = SortedMap::new();
-        for entry in std::fs::read_dir(directory).map_err(io)? {
-            let name = entry.map_err(io)?.file_name();
+        for path in crate::fs::list(directory).map_err(io)? {
+            let name = path.file_name().unwrap_or_default();
             let number = name.to_str().and_then(|n| n.strip_suffix(".wal")).and_then(|n| n.parse().ok());
-            let is_named = |file: &u16| segment::path(directory, *file).ends_with(&name);
+            let is_named = |file: &u16| segment::path(directory, *file).ends_with(name);
             let Some(number) = number.or(archive::FILES.into_iter().find(is_named)) else { continue };
-            let file = File::open(segment::path(directory, number)).map_err(io)?;
-            let size = file.metadata().map_err(io)?.len();
+            let file = File::open(&segment::path(directory, number)).map_err(io)?;
+            let size = file.size().map_err(io)?;
             files.insert(number, (file, size));
         }
         Ok(Files { files, window: Vec::new(), at: (0, 0) })

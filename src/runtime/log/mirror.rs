@@ -1,4 +1,4 @@
-//! The *mirror*: a second copy of the log without the bodies that peers can supply. It tells which records a damaged range held.
+//! The *mirror*: a second copy of the log without the long bodies, which peers can supply. It tells which records a damaged range held.
 //!
 //! ```text
 //! file    chunk...
@@ -7,6 +7,8 @@
 //! ```
 //! Each file of the log has one in another directory. A batch is copied once it is durable, and keeps its checksums, so a stale or torn copy
 //! is recognised. Nothing waits for the copy and it is not synced: every start completes it.
+//!
+//! The first batch after an empty one is copied without delay. So a mirror that ends with an empty batch shows that the log ended there too.
 
 use super::index::Location;
 use super::record::{BATCH_HEADER, BatchHeader, Head, Keys, RECORD_HEAD, u32_at};
@@ -27,10 +29,17 @@ const DELAY: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 256 << 10;
 /// The oldest of more chunks is dropped.
 const CHUNKS_MAX: usize = 64;
+/// Shorter bodies cost little more than their headers. They include members, and the votes that a region logs for its overlay.
+pub const MIRRORED_BODY_BYTES_MAX: usize = 512;
+
+/// Whether a peer may have the body of such a record.
+pub(super) fn is_replicated(kind: u8) -> bool {
+    [RecordKind::Entry as u8, RecordKind::Value as u8].contains(&kind)
+}
 
 /// Whether the mirror lacks this body.
-pub(super) fn is_left_out(kind: u8) -> bool {
-    [RecordKind::Entry as u8, RecordKind::Value as u8].contains(&kind)
+pub(super) fn is_left_out(kind: u8, len: usize) -> bool {
+    MIRRORED_BODY_BYTES_MAX < len && is_replicated(kind)
 }
 
 /// The mirror of the log in this directory.
@@ -49,7 +58,9 @@ fn copy(batch: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&batch[..at]);
     while at < used {
         let (head, body) = (RECORD_HEAD + usize::from(batch[at + 105]), u32_at(batch, at + 92) as usize);
-        out.extend_from_slice(&batch[at..at + head + if is_left_out(batch[at + 104]) { 0 } else { body }]);
+        out.extend_from_slice(
+            &batch[at..at + head + if is_left_out(batch[at + 104], body) { 0 } else { body }],
+        );
         at += head + body;
     }
 }
@@ -73,10 +84,11 @@ impl<'a> Mirrored<'a> {
         let (mut at, mut chain) = (BATCH_HEADER, header.previous);
         for _ in 0..header.records {
             let head = Head::read(keys, rest).ok().filter(|head| head.previous == chain)?;
-            let has_body = !is_left_out(head.kind as u8);
+            let has_body = !is_left_out(head.kind as u8, head.body as usize);
             let bytes = rest.split_off(..if has_body { head.bytes() } else { head.body_at() })?;
-            (!has_body || head.fits(&bytes[head.body_at()..])).then_some(())?;
-            records.push((at, bytes));
+            let is_intact = !has_body || head.fits(&bytes[head.body_at()..]);
+            (is_intact || is_replicated(head.kind as u8)).then_some(())?;
+            records.push((at, if is_intact { bytes } else { &bytes[..head.body_at()] }));
             (at, chain) = (at + head.bytes(), head.checksum);
         }
         (chain == header.last).then_some(Mirrored { header, header_bytes, records })
@@ -162,6 +174,8 @@ pub(super) struct Mirror {
     ends: SortedMap<u16, u64>,
     open: Option<(u16, FileId)>,
     in_flight: bool,
+    /// The newest batch of the segments has records.
+    is_busy: bool,
 }
 
 impl Mirror {
@@ -187,9 +201,18 @@ impl Mirror {
         let chunk = self.chunks.back_mut().expect("one is open");
         copy(batch, &mut chunk.bytes);
         chunk.through = through;
+        let has_records = BATCH_HEADER < u32_at(batch, 104) as usize;
+        let ends_pause = through != 0 && !std::mem::replace(&mut self.is_busy, has_records) && has_records;
         if CHUNK_BYTES <= chunk.bytes.len() {
             chunk.due = now;
         }
+        if ends_pause {
+            self.hurry(now);
+        }
+    }
+
+    fn hurry(&mut self, now: Instant) {
+        self.chunks.iter_mut().for_each(|chunk| chunk.due = chunk.due.min(now));
     }
 
     pub fn forget(&mut self, file: u16) {
@@ -234,6 +257,17 @@ impl Log {
         (*end, buffer.len, mirror.in_flight) = (offset + len as u64, len, true);
         driver.submit(Op::Write { file: mirror.open?.1, offset, buffer, durable: false }, token);
         Some(())
+    }
+
+    /// Ends the log with an empty batch, and copies all of it. Returns whether it has done a step.
+    #[cold]
+    pub(super) fn close(&mut self, driver: &mut dyn Driver) -> bool {
+        let has_sealed = self.seal(driver);
+        self.mirror.iter_mut().for_each(|mirror| mirror.hurry(driver.now()));
+        if self.mirror.as_ref().is_none_or(|it| self.is_quiet() && it.chunks.is_empty() && !it.in_flight) {
+            self.health.is_closed.set(1);
+        }
+        has_sealed
     }
 
     pub(super) fn mirrored(&mut self, _: Outcome) {

@@ -70,7 +70,9 @@ pub use archive::Mark as ArchiveMark;
 pub use erase::Erasure;
 pub use error::{Fatal, LogError};
 #[doc(hidden)]
-pub use repair::{MissingBody, restore_headers};
+pub use mirror::MIRRORED_BODY_BYTES_MAX;
+#[doc(hidden)]
+pub use repair::{BodyPlace, MissingBody, has_unknown_end, restore_headers};
 pub use rewrite::bytes_max;
 #[doc(hidden)]
 pub use scrub::Health;

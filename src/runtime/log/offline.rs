@@ -59,9 +59,11 @@ pub fn salvage(
     shard: u16,
     emit: &mut dyn FnMut(Stored, Option<Digest>),
 ) -> Result<(), LogError> {
-    let Err(error) = read(data, (identity, shard), true, &mut |_, _| ()) else {
+    let mut is_whole = true;
+    let outcome = read(data, (identity, shard), true, &mut |_, lost| is_whole &= lost.is_none());
+    if outcome.is_ok() && is_whole {
         return read(data, (identity, shard), true, emit);
-    };
+    }
     // The node's own files stay as they are.
     let (log, copy) = (super::directory(data, shard), tempfile::tempdir());
     let copy = copy.map_err(|error| LogError::Io { file: std::env::temp_dir(), error })?;
@@ -71,19 +73,19 @@ pub fn salvage(
     }
     let options =
         Options { shard, ..Options::usual(super::directory(copy.path(), shard), identity, 0, true) };
-    match super::restore_headers(&options)?.is_empty() {
-        true => Err(error),
-        false => read(copy.path(), (identity, shard), true, emit),
+    if super::restore_headers(&options)?.is_empty() {
+        outcome?;
     }
+    read(copy.path(), (identity, shard), true, emit)
 }
 
 /// A block that cannot be read becomes zeros.
 fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(to)?;
+    crate::fs::create_directory(to)?;
     for path in crate::fs::list(from).unwrap_or_default() {
         let (file, mut copy) = (
             crate::fs::File::open(&path)?,
-            std::fs::File::create(to.join(path.file_name().unwrap_or_default()))?,
+            crate::fs::File::open_or_create(&to.join(path.file_name().unwrap_or_default()), 0o600)?,
         );
         let size = file.size()?;
         for at in (0..size).step_by(STEP_BYTES) {
@@ -115,7 +117,7 @@ fn read(
         {
             let body = Bytes::copy_from_slice(body);
             match head.with_body(body.clone()) {
-                Err(_) if is_salvaged && mirror::is_left_out(head.kind as u8) => {
+                Err(_) if is_salvaged && mirror::is_replicated(head.kind as u8) => {
                     emit(head.with_any_body(body), Some(head.digest));
                 }
                 stored => emit(stored?, None),

@@ -37,6 +37,14 @@ use std::io;
 /// Bodies that do not fit their digests, in entries that may yet turn out to be cut or in a snapshot. More of them are damage at once.
 const FLAWED_MAX: usize = 1024;
 
+/// The bodies that may be damaged, because the caller fetches them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repairs {
+    None,
+    LongBodies,
+    AllBodies,
+}
+
 impl Log {
     /// Recovers a shard's log, or begins it. Blocks, for about a second a gigabyte. `emit` is told what is stored, see the module.
     /// Nothing else may be in flight on the driver. All files are closed again; [`Log::start`] opens them where the log will run.
@@ -54,23 +62,25 @@ impl Log {
         history: Option<&mut History>,
         emit: &mut dyn FnMut(Stored),
     ) -> Result<Log, LogError> {
-        Log::recover_with(driver, options, (history, false), &mut |stored, _| emit(stored))
+        Log::recover_with(driver, options, (history, Repairs::None), &mut |stored, _| emit(stored))
     }
     /// Like `recover_after`, for a node that repairs itself. The log keeps a mirror, and a damaged body is no error: `emit` is told whether
     /// each is intact, and [`Log::missing_bodies`] lists the others. After an error, [`restore_headers`](super::restore_headers) may help.
+    /// Until `is_restored` says that this was tried, a damaged body that the mirror should have is an error too.
     #[doc(hidden)]
     pub fn recover_damaged(
         driver: &mut dyn Driver,
         options: Options,
-        history: &mut History,
+        (history, is_restored): (&mut History, bool),
         emit: &mut dyn FnMut(Stored, bool),
     ) -> Result<Log, LogError> {
-        Log::recover_with(driver, options, (Some(history), true), emit)
+        let repairs = if is_restored { Repairs::AllBodies } else { Repairs::LongBodies };
+        Log::recover_with(driver, options, (Some(history), repairs), emit)
     }
     fn recover_with(
         driver: &mut dyn Driver,
         options: Options,
-        (history, repairs): (Option<&mut History>, bool),
+        (history, repairs): (Option<&mut History>, Repairs),
         emit: &mut dyn FnMut(Stored, bool),
     ) -> Result<Log, LogError> {
         options.check();
@@ -91,7 +101,7 @@ impl Log {
             log.free = (1..=file_count).map(|file| Free { file, filled: false }).collect();
         }
         log.file_count = file_count;
-        if repairs
+        if repairs != Repairs::None
             && log.options.durable
             && crate::fs::create_directory(&mirror::directory(&expected.directory)).is_ok()
         {
@@ -167,7 +177,7 @@ struct Gathering<'a> {
     ends: Vec<(u64, u64)>,
     /// Records whose bodies do not fit. They are damage if they count in the end.
     flawed: SortedMap<Location, Head>,
-    /// Any body that the mirror leaves out may be flawed, and not only that of an entry.
+    /// Any body that peers may have may be flawed, and not only that of an entry.
     repairs: bool,
     refill: Option<Refill>,
     expected: &'a Expected,
@@ -212,7 +222,7 @@ impl Gathering<'_> {
     fn record(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
         let location = head.location();
         let may_be_flawed = head.kind == RecordKind::Entry && !location.is_archived()
-            || self.repairs && mirror::is_left_out(head.kind as u8);
+            || self.repairs && mirror::is_replicated(head.kind as u8);
         if self.live.is_some_and(|live| !live.contains(head)) {
             return if may_be_flawed || head.fits(body) { Ok(()) } else { Err(Flaw::Body) };
         }
@@ -243,10 +253,15 @@ fn read(
     expected: &Expected,
     keys: &Keys,
     options: &Options,
-    (history, repairs): (Option<&mut History>, bool),
+    (history, repairs): (Option<&mut History>, Repairs),
     emit: &mut dyn FnMut(Stored, bool),
 ) -> Result<Option<Recovered>, LogError> {
     let mut survey = expected.survey(keys, source)?;
+    let is_fatal = |head: &Head| match repairs {
+        Repairs::LongBodies => !mirror::is_left_out(head.kind as u8, head.body as usize),
+        other => other == Repairs::None,
+    };
+    let repairs = repairs != Repairs::None;
     if repairs {
         super::repair::hear_mirror(keys, &expected.directory, &mut survey);
     }
@@ -283,7 +298,7 @@ fn read(
     {
         return Err(LogError::Generation { log: end.generation, superblock: options.generation });
     }
-    if let Some(head) = flawed.values().find(|head| !repairs && index.is_live(head)) {
+    if let Some(head) = flawed.values().find(|head| is_fatal(head) && index.is_live(head)) {
         return Err(damaged(expected, &survey, head.location(), Flaw::Body));
     }
     if let Some(refill) = &mut refill {

@@ -1,15 +1,16 @@
-//! Repairs a log's files in place: everything but the bodies of entries from the `mirror`, and those from whoever has them.
+//! Repairs a log's files in place: everything but the long bodies of entries from the `mirror`, and those from whoever has them.
 
 use super::archive::{FILES, Mark, Tail};
 use super::index::Location;
 use super::mirror::{self, Mirrored};
-use super::record::{Head, Keys};
+use super::record::{BatchHeader, Head, Keys};
 use super::scan::Survey;
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{LogError, Options};
 use crate::fs::{self, File};
 use crate::io::driver::ALIGN;
-use quorate_core::base::{Digest, GroupId, Slot, SortedMap};
+use quorate_core::base::{Digest, GroupId, Slot, SortedMap, SortedSet};
+use quorate_core::catalog::switch::untagged;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -75,6 +76,67 @@ pub(super) fn hear_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
     for file in mirror_files(log).into_iter().filter(|file| !FILES.contains(file) && !older.contains(file)) {
         let newest = mirror::batches(keys, &read_mirror(log, file)).map(|batch| batch.header.number).max();
         survey.statements.durable_through = survey.statements.durable_through.max(newest.unwrap_or(0));
+    }
+}
+
+/// Whether batches that the mirror lacks may be gone: the log was busy when it stopped, and its end is destroyed. Blocks.
+pub fn has_unknown_end(options: &Options) -> bool {
+    let (keys, log) = (Keys::derive(&options.identity, options.shard), &options.directory);
+    let newest_in = |file: u16| {
+        let bytes = read_mirror(log, file);
+        let newest = mirror::batches(&keys, &bytes).max_by_key(|batch| batch.header.number)?;
+        Some((file, newest.header))
+    };
+    let segments = mirror_files(log).into_iter().filter(|file| !FILES.contains(file));
+    let newest = segments.filter_map(newest_in).max_by_key(|(_, header)| header.number);
+    let Some((file, last)) = newest.filter(|(_, header)| 0 < header.records) else { return false };
+    let Ok(file) = File::open(&segment::path(log, file)) else { return true };
+    let has_batch = |position: u32| {
+        let found = BatchHeader::read(&keys, &read(&file, position.into(), ALIGN).0);
+        found.is_ok_and(|(header, _)| last.number <= header.number)
+    };
+    let size = match SegmentHeader::read(&read(&file, 0, ALIGN).0) {
+        Found::Header(header) => header.bytes,
+        _ => options.segment_bytes,
+    };
+    file.size().unwrap_or(0) < size.into()
+        || !has_batch(last.position) && !has_batch(last.position + last.length)
+}
+
+/// Where a log has written a body. Its file may have been used again since.
+#[derive(Clone, Debug)]
+pub struct BodyPlace {
+    file: PathBuf,
+    offset: u64,
+    len: u32,
+}
+
+impl BodyPlace {
+    /// Finds the long bodies of a group that have these digests, in any era and whether or not the log still needs them. Blocks.
+    pub fn find(
+        (log, keys): (&Path, &Keys),
+        group: GroupId,
+        wanted: &SortedSet<Digest>,
+    ) -> Vec<(Digest, BodyPlace)> {
+        let mut found = Vec::new();
+        for file in mirror_files(log) {
+            let bytes = read_mirror(log, file);
+            let records = mirror::batches(keys, &bytes).flat_map(|batch| batch.records);
+            for head in records.filter_map(|(_, record)| Head::read(keys, record).ok()) {
+                if untagged(head.group) == group && wanted.contains(&head.digest) {
+                    let MissingBody { file, offset, len, .. } =
+                        MissingBody::of(&head, segment::path(log, file));
+                    found.push((head.digest, BodyPlace { file, offset, len }));
+                }
+            }
+        }
+        found
+    }
+
+    /// The body, if it is still there and intact. Blocks.
+    pub fn read(&self, digest: Digest) -> Option<Vec<u8>> {
+        let (body, _) = read(&File::open(&self.file).ok()?, self.offset, self.len as usize);
+        Some(body).filter(|body| Digest::of(body) == digest)
     }
 }
 

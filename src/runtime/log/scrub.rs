@@ -26,6 +26,14 @@ pub struct Health {
     pub scrubbed_bytes: Number,
     /// The damage for which the log has stopped. A start repairs it.
     pub damage: Mutex<Option<String>>,
+    /// A pass has found damage. The log goes on until `may_stop`, so that snapshots can make the damaged entries needless.
+    pub is_damaged: Number,
+    /// See `is_damaged`.
+    pub may_stop: Number,
+    /// The node stops in order. The log then takes no more records, and completes its mirror.
+    pub is_closing: Number,
+    /// It has done so.
+    pub is_closed: Number,
 }
 
 #[derive(Default)]
@@ -39,6 +47,7 @@ pub(super) struct Scrub {
     /// The length of the read in flight.
     reading: Option<u64>,
     not_before: Instant,
+    found: Option<Fatal>,
 }
 
 /// An open file can still be read after it was removed.
@@ -59,6 +68,10 @@ impl Log {
     /// Does the next step of a pass if it is due, and returns whether it was.
     #[inline]
     pub(super) fn scrub(&mut self, driver: &mut dyn Driver) -> bool {
+        if let Some(fatal) = self.scrub.found.take_if(|_| self.health.may_stop.get() != 0) {
+            self.fail(fatal);
+            return true;
+        }
         if self.scrub.next.is_none() && self.scrub.begun < self.health.scrubs_asked.get() {
             self.scrub.begun = self.health.scrubs_asked.get();
             self.scrub_from(Some(Location { segment: self.segments[0].sequence, position: 0 }));
@@ -68,6 +81,12 @@ impl Log {
             self.read_for_scrub(at, driver);
         }
         is_due
+    }
+
+    fn note_damage(&mut self, fatal: Fatal) {
+        self.scrub.found = Some(fatal);
+        self.scrub_from(None);
+        self.health.is_damaged.set(1);
     }
 
     fn scrub_from(&mut self, next: Option<Location>) {
@@ -98,7 +117,7 @@ impl Log {
             });
         };
         if at.offset() == 0 && !is_present(&self.path(file), driver) {
-            return self.fail(Fatal::Read {
+            return self.note_damage(Fatal::Read {
                 file: self.path(file),
                 offset: 0,
                 error: std::io::ErrorKind::NotFound.into(),
@@ -123,13 +142,13 @@ impl Log {
                 };
                 if let Err(flaw) = checked {
                     let offset = self.scrub.next.map_or(0, Location::offset);
-                    self.fail(Fatal::Damaged { file: self.path(file), offset, flaw });
+                    self.note_damage(Fatal::Damaged { file: self.path(file), offset, flaw });
                 }
                 self.health.scrubbed_bytes.add(len);
                 driver.release(buffer);
             }
             (Outcome::Failed { error, .. }, Some((file, _))) => {
-                self.fail(Fatal::Read { file: self.path(file), offset: at.offset(), error });
+                self.note_damage(Fatal::Read { file: self.path(file), offset: at.offset(), error });
             }
             (Outcome::Read(buffer) | Outcome::Failed { buffer: Some(buffer), .. }, None) => {
                 driver.release(buffer)

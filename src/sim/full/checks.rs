@@ -18,6 +18,7 @@ use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::limits::FRAME_BYTES_AIM;
 use quorate_core::machine::era;
 use quorate_core::wire::hop::SnapshotId;
+use quorate_node::events::Event;
 use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
 use quorate_store::snapshot::merge::is_checkpoint;
@@ -35,6 +36,7 @@ const LINEARIZABILITY: &str = "linearizability";
 const ELECTION_SAFETY: &str = "election safety";
 /// Equal digests at equal slots.
 const STATE_MACHINE_SAFETY: &str = "state machine safety";
+const COMPARISON: &str = "equal replicas agree";
 /// Who is accused has lied.
 const ACCUSATION: &str = "no correct node is accused";
 /// Every queue has a limit.
@@ -118,6 +120,18 @@ impl Checks {
             self.looked = events;
             let (liars, lenient) = (self.liars, self.lenient);
             life.report(&mut Look { index, liars, lenient, coverage });
+        }
+    }
+
+    /// Nothing corrupts a state in memory, so the nodes' own comparison of replicas must never find a difference.
+    pub(super) fn event(&self, node: usize, event: &Event) {
+        match event {
+            Event::OfGroup { event, .. } => self.event(node, event),
+            Event::StateDiverged { .. } | Event::StateDisputed { .. } => {
+                let is_excused = self.lenient || self.liars.contains(NodeId(node as u8 + 1));
+                hold!(COMPARISON, is_excused, "node {} logs {event:?}", node + 1);
+            }
+            _ => {}
         }
     }
 
@@ -295,6 +309,13 @@ mod tests {
         checks.digest(GROUP_ONE, 1, 5, 1);
         checks.digest(GROUP_ONE, 2, 6, 1);
         violates("state machine safety", || checks.digest(GROUP_ONE, 2, 5, 0));
+    }
+
+    #[test]
+    fn a_reported_divergence_is_a_violation() {
+        let event = Event::OfGroup { group: 2, event: Box::new(Event::StateDiverged { slot: 1 }) };
+        Checks::new(liars()).event(3, &event);
+        violates("equal replicas agree", || Checks::new(liars()).event(0, &event));
     }
 
     #[test]

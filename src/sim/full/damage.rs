@@ -2,14 +2,16 @@
 
 use super::disk::Disk;
 use super::faults::RESTS_AFTER_MS;
+use super::inspect::id;
 use super::node::data;
 use super::world::World;
-use quorate_core::base::{Digest, GroupId, Slot, SortedSet};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId, Slot, SortedSet};
+use quorate_core::catalog::Configuration;
 use quorate_core::catalog::switch::untagged;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::hop::RecordKind;
 use quorate_runtime::log::record::{BATCH_HEADER, BatchHeader, Keys, Records};
-use quorate_runtime::log::{self, Identity};
+use quorate_runtime::log::{self, Identity, MIRRORED_BODY_BYTES_MAX};
 use std::ops::Range;
 use std::path::PathBuf;
 
@@ -26,6 +28,8 @@ pub(super) struct Batch {
     /// Its intact ones.
     pub bodies: Vec<Body>,
     is_whole: bool,
+    /// It has records, and no batch follows it. If it is destroyed, the node cannot tell whether one did.
+    is_open_end: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,11 +51,14 @@ fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
     let read = |at: usize| {
         let (header, _) = BatchHeader::read(keys, &bytes[at..]).ok()?;
         let range = Some(at..at + header.length as usize).filter(|_| header.position as usize == at)?;
+        let next = bytes.get(range.end..).and_then(|rest| BatchHeader::read(keys, rest).ok());
+        let is_followed = next.is_some_and(|(next, _)| header.number < next.number);
         let (mut records, mut bodies, mut is_whole) =
             (Records::of(keys, header, bytes.get(range.clone())?), vec![], true);
         while let Some(Ok(found)) = records.read().inspect(|it| is_whole &= it.is_ok()) {
             let (head, fits) = (found.head, found.head.fits(found.body));
-            let is_long = matches!(head.kind, RecordKind::Entry | RecordKind::Value) && 0 < head.body;
+            let is_long = matches!(head.kind, RecordKind::Entry | RecordKind::Value)
+                && MIRRORED_BODY_BYTES_MAX < head.body as usize;
             bodies.extend((is_long && fits).then_some((head.group, head.place, head.digest)));
             is_whole &= fits;
         }
@@ -61,6 +68,7 @@ fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
             header: bytes[at..at + BATCH_HEADER].to_vec(),
             bodies,
             is_whole,
+            is_open_end: 0 < header.records && !is_followed,
         })
     };
     (0..bytes.len()).step_by(BLOCK).filter_map(read).collect()
@@ -80,16 +88,28 @@ impl World {
     /// Damages one batch of each node, if it has one that can be repaired.
     pub(super) fn damage_all(&mut self) {
         self.has_damaged_all = true;
+        // The only node of a cluster does not repair its log.
+        if self.swarm.members.is_some() && self.members.newest().nodes().len() < 3 {
+            return;
+        }
         let first = self.prng.below(self.nodes.len() as u64) as usize;
         let mut all = Vec::from_iter((0..self.nodes.len()).map(|node| self.batches(node)));
         for node in (first..all.len()).chain(0..first) {
             let others = (0..all.len()).filter(|other| *other != node && !self.is_liar(*other));
-            let copies: SortedSet<&Body> =
-                others.flat_map(|other| &all[other]).flat_map(|it| &it.bodies).collect();
-            let has_copy = |body: &Body| copies.contains(body) && self.has_one_log(body.0);
-            let fit = (0..all[node].len())
-                .filter(|at| all[node][*at].is_whole && all[node][*at].bodies.iter().all(has_copy));
-            let fit = Vec::from_iter(fit);
+            let held = others
+                .flat_map(|other| all[other].iter().flat_map(|it| &it.bodies).map(move |it| (other, it)));
+            let copies: SortedSet<&Body> = held
+                .filter(|(other, body)| self.keeps_copies(*other, body.0))
+                .map(|(_, body)| body)
+                .collect();
+            let may_lose = |body: &Body| match self.catalog().class_of(untagged(body.0)).map(|it| it.protocol)
+            {
+                Some(ProtocolKind::Eventual) => self.may_begin_anew(node, body.0),
+                _ => copies.contains(body) && self.keeps_copies(node, body.0),
+            };
+            let is_fit =
+                |batch: &Batch| batch.is_whole && !batch.is_open_end && batch.bodies.iter().all(may_lose);
+            let fit = Vec::from_iter((0..all[node].len()).filter(|at| is_fit(&all[node][*at])));
             let Some(at) = fit.get(self.prng.below(fit.len().max(1) as u64) as usize) else { continue };
             let (batch, harm) = (all[node].remove(*at), Harm::ALL[self.prng.below(4) as usize]);
             if self.is_mirrored(node, &batch) {
@@ -98,9 +118,22 @@ impl World {
         }
     }
 
-    fn has_one_log(&self, group: GroupId) -> bool {
-        let protocol = self.catalog().class_of(untagged(group)).map(|class| class.protocol);
-        protocol.is_some_and(|it| ![ProtocolKind::Eventual, ProtocolKind::Hierarchical].contains(&it))
+    /// Whether the node has a replica of a group in which a snapshot can replace entries. Other logs can drop the last copy of a body.
+    fn keeps_copies(&self, node: usize, group: GroupId) -> bool {
+        let (catalog, group) = (self.catalog(), untagged(group));
+        let Some(class) = catalog.class_of(group) else { return false };
+        let placement = catalog.placement(class);
+        let has_data = |it: &Configuration| it.members.without(it.witnesses).contains(id(node));
+        let is_host = group == GROUP_ONE || has_data(&placement.current) && has_data(placement.goal());
+        self.serves(node) && is_host && class.protocol != ProtocolKind::Hierarchical && !class.is_switching()
+    }
+
+    /// An eventual replica needs another that is intact. So only the first member of its class ever loses its own entries.
+    fn may_begin_anew(&self, node: usize, group: GroupId) -> bool {
+        let first =
+            self.common.config.catalog().class_of(group).and_then(|class| class.members.iter().next());
+        let others = (0..self.nodes.len()).filter(|other| *other != node && self.keeps_copies(*other, group));
+        first == Some(id(node)) && 2 <= others.count()
     }
 
     fn is_mirrored(&self, node: usize, batch: &Batch) -> bool {

@@ -326,7 +326,6 @@ impl Disk {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.names.keys().map(PathBuf::as_path)
     }

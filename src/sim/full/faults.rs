@@ -163,6 +163,15 @@ impl World {
         if one_in(&mut self.prng, self.swarm.damage) {
             self.damage_all();
         }
+        if one_in(&mut self.prng, self.swarm.short) {
+            let only = self.prng.chance(1, 2).then(|| self.any_node());
+            let nodes = (0..self.nodes.len()).filter(|node| only.is_none_or(|only| only == *node));
+            nodes.for_each(|node| self.assume_free_bytes(node, 0));
+            self.plan_within(3_000_000, Event::SpaceReturns);
+        }
+        if one_in(&mut self.prng, self.swarm.force) {
+            self.force_new_cluster();
+        }
         if 0 < few && one_in(&mut self.prng, flip) {
             let node = self.rotting[self.prng.below(few) as usize];
             self.rot(node, true);
@@ -180,6 +189,13 @@ impl World {
             self.take_backup();
         }
         self.restore_backup();
+    }
+    /// It holds until the node starts again.
+    pub(super) fn assume_free_bytes(&mut self, node: usize, free: u64) {
+        let Some(life) = &self.nodes[node].life else { return };
+        life.directory.storage().assume_space([free, 1 << 30]);
+        self.say_of(node, format_args!("its disk has {free} free bytes"));
+        self.nudge(node);
     }
     fn rot(&mut self, node: usize, flips: bool) {
         if self.nodes[node].life.is_none() {

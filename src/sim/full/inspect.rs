@@ -20,6 +20,8 @@ pub(super) enum Waiter {
     Bank(bank::Call),
     Counter(counters::Call),
     Eventual(eventual::Call),
+    /// With the number of a large value.
+    Large(usize),
     /// A directed scenario, which finds them in [`Calls::last`].
     Scenario,
 }
@@ -161,6 +163,9 @@ impl World {
                 Waiter::Bank(call) => self.bank.answer(call, result, self.now),
                 Waiter::Counter(call) => self.counters.answer(&call, result, self.now),
                 Waiter::Eventual(call) => self.eventual.answer(call, &result.unwrap_or_default()),
+                Waiter::Large(number) => {
+                    self.large.values[number] = result.is_ok_and(|it: Vec<String>| it == ["OK"])
+                }
                 Waiter::Scenario => self.calls.last = Some(result),
             }
         }

@@ -144,6 +144,8 @@ impl World {
         let (now, catalog) = (self.members.newest(), self.catalog());
         let rest = now.nodes().iter().filter(|other| *other != node).collect();
         self.lost().is_empty()
+            && !self.has_damaged_all
+            && self.liars.is_empty()
             && self.operators.len() == 1
             && catalog.unfinished().is_empty()
             && now.witnesses.is_empty()

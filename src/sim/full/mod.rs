@@ -25,6 +25,7 @@ mod eventual;
 mod faults;
 mod groups;
 mod inspect;
+mod large;
 mod members;
 mod messages;
 mod mix;

@@ -12,16 +12,23 @@
 //!
 //! With the fault `crash`, a third of these processes get a time at which they are killed. The operator then repeats, resumes or cancels
 //! the change. With `crash` and `partition`, nodes and regions stay down or cut off for seconds. With `delay`, single messages are lost,
-//! repeated and reordered. No node is Byzantine, and no disk loses durable data. The run adds these properties:
+//! repeated and reordered. With `bit-flip`, writes to all logs are corrupted, misdirected or lost at once (`damage`). With `disk-full`, disks
+//! also fall to their reserve. With `liars`, a Byzantine-tolerant cluster without regions has a Byzantine node. With `blackout`, a new cluster
+//! is forced from what a loss of power would leave. The nodes compare their replicas, and a class may get large values, which it evicts.
+//!
+//! The run adds these properties:
 //!
 //! - `a refusal changes nothing`: After a refusal or a dry run, the members and the catalog are as before. This is checked while nobody
 //!   else can change them.
 //! - `operations finish`: Within 120 s after the faults, no change is unfinished, and a destroyed node is replaced. A command that succeeds
 //!   has had its effect.
 //! - `backups are complete`: A backup has every write that was acknowledged before it began, apart from the gaps that it names.
+//! - `a forced cluster is complete`: It has every acknowledged write, and no part of a transaction.
+//! - `large values are whole`, and `equal replicas agree`.
 //! - `renewed keys stay`: A key of the eventual class whose renewal was acknowledged outlives its earlier deadline on every replica.
 //!
-//! Eventual writes may be lost only with a node that was destroyed or evicted, or whose removal warned of a loss or was interrupted.
+//! Eventual writes may be lost only with a node that was destroyed or evicted, or whose removal warned of a loss or was interrupted, and
+//! with a replica that had to begin anew.
 
 use super::counters::WRITE;
 use super::inspect::{id, index};
@@ -76,18 +83,39 @@ impl Swarm {
             switches: true,
             ..GroupMix::of(swarm.draw_classes(prng))
         });
-        let pbft = draw_pbft(prng, nodes, options);
+        let mut pbft = draw_pbft(prng, nodes, options);
+        swarm.draw_risks(&mut Prng::from_seed(seed.rotate_left(23) ^ 4), &mut pbft, options);
         swarm.pbft = swarm.protocol.capabilities().is_byzantine().then(|| pbft.clone());
         swarm.allow_byzantine_classes(pbft);
         swarm.configure = |config| {
             let (replace_after, cooldown) = (Duration::from_secs(3), Duration::from_secs(1));
             config.healing = Healing { mode: HealingMode::Act, replace_after, cooldown, ..Healing::OFF };
+            config.store.compare_interval = Duration::from_secs(1);
         };
         swarm
     }
 
-    /// An operation takes seconds, so faults are rarer and the load is lighter than in other runs. No disk loses data: a class may have a
-    /// single replica.
+    /// What puts stored data at risk.
+    fn draw_risks(&mut self, prng: &mut Prng, pbft: &mut Pbft, options: &Options) {
+        let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
+        (self.damage, self.short) =
+            (when(Fault::BitFlip, &[0, 0, 10, 30]), when(Fault::DiskFull, &[0, 0, 10]));
+        (self.force, self.repairs) = (when(Fault::Blackout, &[0, 10]), 0 < self.damage);
+        if self.repairs {
+            // The mirror has the short bodies.
+            self.ballast = self.ballast.max(600);
+        }
+        self.has_large_values = prng.chance(1, 4);
+        if self.has_large_values {
+            self.sizes.body_max = 72 << 10;
+        }
+        if self.protocol.capabilities().is_byzantine() && self.regions == 0 {
+            pbft.corrupt(prng, self.initial(), &Options { protocol: self.protocol, ..*options });
+        }
+    }
+
+    /// An operation takes seconds, so faults are rarer and the load is lighter than in other runs. No disk loses the last copy of
+    /// an entry.
     fn draw_faults(prng: &mut Prng, options: &Options) -> Swarm {
         let (drawn, calm) = (Swarm::draw(prng), Swarm::calm(0));
         let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
@@ -192,6 +220,7 @@ impl World {
         {
             (0..pick(&mut self.prng, &[0, 0, 0, 0, 1, 3])).for_each(|_| self.use_bank(class));
         }
+        self.send_large_value();
         self.plan_within(LOAD_US, Event::Load);
     }
 

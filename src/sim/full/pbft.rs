@@ -92,7 +92,7 @@ impl Pbft {
     }
 
     /// Draws who lies, and how.
-    fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
+    pub(super) fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
         let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
         if !is_drawn || self.faulty == 0 {
             return;

@@ -111,6 +111,12 @@ pub struct Swarm {
     pub(super) repairs: bool,
     /// The logs of all nodes are damaged at once.
     pub(super) damage: u64,
+    /// The disks of one node or of all are down to their reserve for a while.
+    pub(super) short: u64,
+    /// Whether a class gets large values, and evicts them.
+    pub(super) has_large_values: bool,
+    /// A new cluster is forced from copies of all data directories.
+    pub(super) force: u64,
     /// Which messages bypass the connections; `None` if the world does not look into the nodes.
     pub(super) carried: Option<Carried>,
     /// The chance of such a message to be lost, late or repeated, per 1,000.
@@ -209,6 +215,8 @@ impl Swarm {
         // Other damage, or a change of members, could take the last copy.
         if 0 < swarm.flip && seed % 2 == 1 && swarm.members.is_none() && 1 < swarm.nodes {
             (swarm.damage, swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (40, 0, 0, 0, 0);
+            // The mirror has the short bodies.
+            swarm.ballast = swarm.ballast.max(600);
         }
         swarm
     }
@@ -475,6 +483,9 @@ impl Swarm {
             trains: false,
             repairs: false,
             damage: 0,
+            short: 0,
+            has_large_values: false,
+            force: 0,
             carried: None,
             unreliable_per_mille: 0,
             outage: 0,
@@ -506,6 +517,8 @@ impl Swarm {
             (&mut self.slow, calm.slow),
             (&mut self.flip, calm.flip),
             (&mut self.damage, calm.damage),
+            (&mut self.short, calm.short),
+            (&mut self.force, calm.force),
             (&mut self.wear, calm.wear),
             (&mut self.misdirect, calm.misdirect),
             (&mut self.rollback, calm.rollback),

@@ -86,6 +86,8 @@ pub(super) enum Event {
     OutagesEnd,
     /// A disk works again as it should.
     DiskWell { node: usize },
+    /// The disks have more than their reserve again.
+    SpaceReturns,
     /// An operator's pause ends.
     Operator { index: usize },
     /// The next batch for a counter or an eventual group is due.
@@ -139,6 +141,8 @@ pub(super) struct Outside {
     vain_wakes: u32,
     /// Bytes may have been lost that it had acknowledged.
     pub(super) has_lied: bool,
+    /// It has finished a start, so it has a log.
+    pub(super) has_started: bool,
     /// It stays down until the outages end.
     pub(super) is_stopped: bool,
     /// It runs from an older copy of its disks.
@@ -240,6 +244,7 @@ pub struct World {
     pub(super) calls: Calls,
     pub(super) counters: Counters,
     pub(super) bank: Bank,
+    pub(super) large: super::large::Large,
     pub(super) eventual: Eventual,
     pub(super) regions: Regions,
     pub(super) clients: Vec<Client>,
@@ -289,6 +294,7 @@ impl World {
         }
         let waiting = !self.heal();
         if !waiting && self.swarm.has_operations() {
+            self.check_large_values(&self.live());
             self.check_groups(&self.live());
         }
         if let Some(backup) = self.last_backup.take() {
@@ -331,6 +337,7 @@ impl World {
             calls: Calls::default(),
             counters: Counters::default(),
             bank: Bank::default(),
+            large: Default::default(),
             eventual: Eventual::default(),
             regions: Regions::default(),
             clients: (0..swarm.clients).map(Client::new).collect(),
@@ -506,6 +513,9 @@ impl World {
             Event::Operator { index } => self.operate(index),
             Event::OutagesEnd if self.is_healing => (),
             Event::OutagesEnd => self.end_outages(),
+            Event::SpaceReturns => {
+                (0..self.nodes.len()).for_each(|node| self.assume_free_bytes(node, u64::MAX))
+            }
             Event::Load => self.send_load(),
             Event::Trainer => self.train(),
             Event::DiskWell { node } => {
@@ -536,7 +546,7 @@ impl World {
         let life = self.nodes[node].lives;
         match started {
             Some(took) => {
-                outside.vain_starts = 0;
+                (outside.vain_starts, outside.has_started) = (0, true);
                 let at = self.now + took.as_nanos() as u64 + MS;
                 self.plan(at, Event::Up { node, life });
                 self.attach_taps(node);
@@ -596,7 +606,10 @@ impl World {
         }
         let turn = self.nodes[node].turn(self.now, &mut self.prng, self.swarm.skip_per_mille);
         let logged = self.nodes[node].life.as_mut().map(|life| std::mem::take(&mut life.keeper.logged));
-        logged.iter().flatten().for_each(|event| self.say_of(node, format_args!("logs {event:?}")));
+        for event in logged.iter().flatten() {
+            self.say_of(node, format_args!("logs {event:?}"));
+            self.checks.event(node, event);
+        }
         if let (Some(groups), Some(life)) = (&mut self.groups, &self.nodes[node].life) {
             groups.follows(node, &life.directory.latest().catalog, self.checks.lenient);
         }
@@ -766,6 +779,9 @@ impl World {
         self.common.manners.accept_fails = 0;
         self.end_outages();
         self.is_healing = true;
+        if self.swarm.has_operations() {
+            self.happen(Event::SpaceReturns);
+        }
         for node in 0..self.nodes.len() {
             self.outside[node].paused_until = 0;
             self.outside[node].vain_starts = 0;

@@ -149,4 +149,6 @@ pub(crate) const FENCE: u8 = 242;
 
 pub(crate) const FIND: u8 = 243;
 
+pub(crate) const MEASURE: u8 = 248;
+
 pub(crate) const CONFLICT: &str = "CONFLICT";

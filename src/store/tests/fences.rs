@@ -3,7 +3,7 @@
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transferred, watch};
 use crate::routing::procedure::batch;
-use crate::routing::{FENCE, FIND, GET, SET};
+use crate::routing::{FENCE, FIND, GET, MEASURE, SET};
 use crate::snapshot::inspect;
 use crate::transcript::words;
 use crate::{Options, Replies, Store};
@@ -196,7 +196,7 @@ fn internal_commands_work_only_alone_in_the_log_at_level_three() {
     let mut replies = Replies::default();
     store.read(&set, &mut replies);
     assert!(replies.bytes.starts_with(b"-ERR command 'catalog' writes"));
-    for opcode in [SET, FENCE, FIND] {
+    for opcode in [SET, FENCE, FIND, MEASURE] {
         for args in [&[][..], &[&b"x"[..]], &[b"x", b"y"]] {
             assert!(apply(&mut store, batch(opcode, args).to_vec()).starts_with("-ERR"));
         }

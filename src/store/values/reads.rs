@@ -174,7 +174,11 @@ impl Values {
     /// Performs all reads that were asked for. It blocks, and is for offline tools.
     pub fn read_now(&self) {
         while let Some(read) = self.next_read() {
-            self.finish_read(read, self.files.read(read.at).as_deref().map_err(ToString::to_string));
+            let own = self.files.read(read.at).map(Bytes::from).map_err(|error| error.to_string());
+            let is_intact = own.as_ref().is_ok_and(|value| ValueDigest::of(value) == read.digest);
+            let value =
+                if is_intact { own } else { self.ask_replicas(read.group, &read.digest).map_or(own, Ok) };
+            self.finish_read(read, value.as_deref().map_err(String::clone));
         }
     }
 

@@ -67,6 +67,10 @@ impl Delivery {
         self.queues.clear();
     }
 
+    pub fn drop_held_of(&mut self, origin: NodeId) {
+        self.queues.remove(&origin);
+    }
+
     /// The next update that may enter the log.
     pub fn next(&mut self) -> Option<Packet> {
         let (vector, mut found) = (&self.vector, None);

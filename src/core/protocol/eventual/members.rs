@@ -65,11 +65,12 @@ impl Eventual {
         !self.hosts.goal.contains(self.me)
     }
     fn is_admitted(&self) -> bool {
-        self.generation == 0 || self.report.is_some_and(|report| report.is_admitted == Some(true))
+        self.generation == 0 && !self.is_rebuilding
+            || self.report.is_some_and(|report| report.is_admitted == Some(true))
     }
     /// Whether it is known that no earlier replica had this position.
     fn has_new_position(&self) -> bool {
-        !self.hosts.current.or(self.hosts.retired).contains(self.me)
+        !self.is_rebuilding && !self.hosts.current.or(self.hosts.retired).contains(self.me)
     }
     pub(super) fn has_state(&self) -> bool {
         Stage::Empty < self.transition.joined
@@ -128,7 +129,10 @@ impl Eventual {
         };
         let is_caught_up = || self.peers.linked().all(|peer| peer.was_covered_by(own));
         let stage = match () {
-            _ if self.is_admitted() || self.hosts.current.contains(self.me) => Stage::Ready,
+            _ if self.is_remembered() => Stage::Empty,
+            _ if self.is_admitted() || self.hosts.current.contains(self.me) && !self.is_rebuilding => {
+                Stage::Ready
+            }
             // Below feature level 4, the store would write when a key expires.
             _ if self.report.is_none() || !has_state() => Stage::Empty,
             _ if is_caught_up() => Stage::Ready,
@@ -137,7 +141,8 @@ impl Eventual {
         self.transition.joined = self.transition.joined.max(stage);
         let knows_counter =
             || self.has_new_position() || self.peers.iter().all(|peer| peer.was_covered_by(own));
-        let may_write = self.is_admitted() || (self.stage() == Stage::Ready && knows_counter());
+        let is_ready = self.stage() == Stage::Ready && !self.is_remembered();
+        let may_write = self.is_admitted() || (is_ready && knows_counter());
         let default = (self.generation == 0).then_some(true);
         if self.report.is_some_and(|report| report.is_admitted.or(default) != Some(may_write))
             && self.log.is_applied(self.transition.admission)

@@ -8,12 +8,14 @@
 //! - `repair`: a replica that lags fetches the difference from a peer.
 //! - `collection`: tombstones and expired keys are deleted once no host needs them.
 //! - `members`: replicas join and leave.
+//! - `rebuild`: a replica that has lost its state begins anew.
 
 mod collection;
 mod delivery;
 mod log;
 mod members;
 mod peers;
+mod rebuild;
 mod registered;
 mod repair;
 
@@ -21,6 +23,7 @@ use super::merging::{Hosts, TimeBounds};
 use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
 use crate::base::{Instant, NodeId};
 use crate::wire::crdt::control::{Control, Stage, Status, StoreReport};
+use crate::wire::crdt::reset::Reset;
 use crate::wire::crdt::{Message, Packet, Report};
 use collection::Collection;
 use delivery::Delivery;
@@ -44,6 +47,8 @@ pub struct Eventual {
     log: Log,
     time_bounds: Option<TimeBounds>,
     has_started: bool,
+    /// It has lost its state, and may not write yet.
+    is_rebuilding: bool,
     /// The store's last report; `None` until it has applied the log of earlier incarnations.
     store: Option<Report>,
     /// The rest of it; `None` below feature level 4.
@@ -142,6 +147,7 @@ impl Eventual {
 
     fn receive_from_store(&mut self, packet: Packet, out: &mut Outbox) {
         if let Some(Control::Report(report)) = Control::decode(packet.0.bytes()) {
+            self.is_rebuilding &= report.is_admitted != Some(true);
             self.report = Some(report);
             return;
         }
@@ -165,6 +171,9 @@ impl Eventual {
     }
 
     fn receive(&mut self, now: Instant, from: NodeId, packet: &Packet, out: &mut Outbox) {
+        if let Some(reset) = Reset::decode(packet.0.bytes()) {
+            return self.receive_reset(from, reset, out);
+        }
         if let Some(Control::Status(status)) = Control::decode(packet.0.bytes()) {
             return self.peers.receive_status(from, status, self.log.stamp());
         }
@@ -201,11 +210,15 @@ impl Eventual {
 
     fn on_tick(&mut self, now: Instant, out: &mut Outbox) {
         self.log.retry_fetch();
+        self.request_resets(out);
         let stage = self.stage();
         let Some(store) = self.store.as_ref().filter(|_| stage != Stage::Unknown) else { return };
         let (epoch, generation, time) = (self.hosts.epoch, self.generation.into(), self.log.applied_until());
         let own =
             Status { epoch, generation, stage, vector: store.vector.clone(), time, ..Status::default() };
+        if self.is_remembered() {
+            return;
+        }
         self.peers.send_statuses(now, &own, self.awaited(store), self.report.is_some() || 0 < epoch, out);
         if !self.has_state() && self.report.is_none() {
             return;
@@ -225,6 +238,9 @@ impl Eventual {
 
     fn has_background_work(&self) -> bool {
         let Some(store) = &self.store else { return self.log.is_replaying() };
+        if self.is_remembered() {
+            return self.awaits_resets();
+        }
         self.repair.is_some()
             || self.peers.have_work(self.awaited(store), self.delivery.vector())
             || self.collectable().is_some()

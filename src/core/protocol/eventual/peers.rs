@@ -4,7 +4,7 @@
 
 use super::TICK;
 use crate::base::canary::{self, Canary};
-use crate::base::{Instant, NodeId, NodeSet, Stamp};
+use crate::base::{Instant, NodeId, NodeSet, Slot, Stamp};
 use crate::protocol::merging::Hosts;
 use crate::protocol::{Outbox, Target};
 use crate::wire::crdt::control::{Control, Stage, Status};
@@ -55,6 +55,10 @@ pub(super) struct Peer {
     next_status: Instant,
     /// Writes that it has and this replica lacks, and when to fetch them.
     lag: Option<(VersionVector, Instant)>,
+    /// Its incarnation that has last asked to be forgotten (`rebuild`), and the end of the own log then.
+    forgotten: (u64, Slot),
+    /// Its vector when it had forgotten this replica.
+    pub at_reset: Option<VersionVector>,
 }
 
 /// What this replica needs each peer to confirm.
@@ -76,6 +80,7 @@ impl Peer {
     /// Whether `own` includes all that the peer had when it entered the epoch.
     pub fn was_covered_by(&self, own: &VersionVector) -> bool {
         self.first.as_ref().is_some_and(|first| own.covers(first))
+            && self.at_reset.iter().all(|it| own.covers(it))
     }
 }
 
@@ -89,6 +94,8 @@ impl Peers {
                     is_recognized: old.is_recognized,
                     epoch: old.epoch,
                     vector: old.vector.clone(),
+                    forgotten: old.forgotten,
+                    at_reset: old.at_reset.clone(),
                     ..new
                 },
                 None => new,
@@ -125,6 +132,33 @@ impl Peers {
     pub fn lost(&mut self, id: NodeId) {
         if let Some(peer) = self.get(id) {
             (peer.unanswered, peer.next_status) = (0, Instant::ZERO);
+        }
+    }
+
+    /// Returns whether it has forgotten the peer's state now. `last` is the end of the own log.
+    pub fn forget(&mut self, id: NodeId, boot: u64, last: Slot) -> bool {
+        let Some(peer) = self.get(id).filter(|peer| peer.forgotten.0 < boot) else { return false };
+        let Peer { generation, is_recognized, epoch, .. } = *peer;
+        // What this replica must cover can be gone with the peer's state.
+        let at_reset = peer.at_reset.as_ref().map(|_| VersionVector::default());
+        *peer = Peer {
+            id,
+            generation,
+            is_recognized,
+            epoch,
+            forgotten: (boot, last),
+            at_reset,
+            ..Peer::default()
+        };
+        true
+    }
+    pub fn forgotten_at(&self, id: NodeId, boot: u64) -> Option<Slot> {
+        self.iter().find(|peer| (peer.id, peer.forgotten.0) == (id, boot)).map(|peer| peer.forgotten.1)
+    }
+    pub fn confirm_reset(&mut self, id: NodeId, vector: VersionVector) {
+        if let Some(peer) = self.get(id).filter(|peer| peer.at_reset.is_none()) {
+            // It may have acknowledged a status that it has forgotten since.
+            (peer.acknowledged, peer.acknowledged_stage, peer.at_reset) = (0, Stage::Unknown, Some(vector));
         }
     }
 

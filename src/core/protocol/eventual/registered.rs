@@ -56,6 +56,7 @@ impl Registered for Eventual {
             transition: Default::default(),
             log: Log::recover(&replay, snapshot, me, settings.memory_mib_max)?,
             has_started: false,
+            is_rebuilding: false,
             store: None,
             report: None,
             delivery: Delivery::default(),
@@ -102,6 +103,9 @@ impl lead::Merging for Eventual {
     }
     fn set_time_bounds(&mut self, bounds: Option<TimeBounds>) {
         self.time_bounds = bounds;
+    }
+    fn begin_rebuild(&mut self) {
+        self.is_rebuilding = true;
     }
     fn service(&self) -> Service {
         self.current_service()

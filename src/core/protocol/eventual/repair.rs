@@ -119,14 +119,19 @@ impl Eventual {
         }
         let Step::AwaitSource { request, attempts, until } = &mut repair.step else { return };
         if !self.peers.is_linked(repair.source) || (*until <= now && ATTEMPTS_MAX <= *attempts) {
-            self.peers.postpone_source(now, repair.source);
-            if self.repair.take().is_some_and(|repair| repair.has_staged) {
-                self.reset_store(out);
-            }
+            let source = repair.source;
+            self.peers.postpone_source(now, source);
+            self.abandon_repair_from(source, out);
         } else if *until <= now {
             *until = now.after(ANSWER_WITHIN * (1 << *attempts));
             *attempts += 1;
             out.send(Target::One(repair.source), request.clone());
+        }
+    }
+
+    pub(super) fn abandon_repair_from(&mut self, source: NodeId, out: &mut Outbox) {
+        if self.repair.take_if(|repair| repair.source == source).is_some_and(|repair| repair.has_staged) {
+            self.reset_store(out);
         }
     }
 

@@ -16,6 +16,7 @@
 //! that restore a count do not double it.
 
 pub mod control;
+pub(crate) mod reset;
 mod vector;
 
 pub use vector::{Dot, VersionVector};

@@ -278,8 +278,8 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
     });
     let (facts, id) = (context.status.facts(), directory.config().member_id().get());
     // The event loops do not run yet while the log is recovered.
-    let is_broken =
-        facts.disk_error.is_some() || (!facts.role.is_empty() && !context.status.stalled().is_empty());
+    let is_broken = facts.disk_error.is_some() && !directory.shares_full_disk()
+        || (!facts.role.is_empty() && !context.status.stalled().is_empty());
     let approvals = Some(approvals::current(directory).await);
     let convicted = redundancy::convicted(&context.status, directory);
     let local = healing.lock();

@@ -48,7 +48,8 @@ pub(super) fn live(status: &Status) -> Response {
 
 pub(super) async fn ready(context: &Context, request: &Request) -> Response {
     let (facts, verbose) = (context.status.facts(), request.parameter("verbose").is_some());
-    let mut checks = vec![leader_known(&facts), applied(&facts, context.applied_lag_max), disk(&facts)];
+    let mut checks =
+        vec![leader_known(&facts), applied(&facts, context.applied_lag_max), disk(context, &facts)];
     if context.roster.latest().membership.witnesses.contains(NodeId(facts.node)) {
         checks.retain(|(name, _)| *name != "applied");
         let role = Err("a witness serves no clients; ?exclude=role checks only its health".to_string());
@@ -131,8 +132,11 @@ fn applied(facts: &Facts, lag_max: u64) -> Check {
     ("applied", if lag <= lag_max { Ok(fact) } else { Err(format!("{fact}, allowed lag {lag_max}")) })
 }
 
-fn disk(facts: &Facts) -> Check {
-    ("disk", facts.disk_error.clone().map_or(Ok("no error".to_string()), Err))
+/// A load balancer must still pass deletions to a cluster whose disks are all full.
+fn disk(context: &Context, facts: &Facts) -> Check {
+    let is_shared = || context.probe.groups().is_some_and(|access| access.directory.shares_full_disk());
+    let outcome = |why| if is_shared() { Ok(why) } else { Err(why) };
+    ("disk", facts.disk_error.clone().map_or(Ok("no error".to_string()), outcome))
 }
 
 type Chosen = (Arc<Groups>, Arc<Group>);

@@ -132,6 +132,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/compaction", COMPACTION, ""),
     route(Reader, Get, "/flush-delay", FLUSH_DELAY, ""),
     route(Reader, Get, "/catalog/switch", GROUPS, ""),
+    route(Reader, Get, "/catalog/sizes", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
     route(Reader, Get, "/healing/approvals", HEALING, ""),
     route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),

@@ -1,8 +1,10 @@
 //! Runs fault detection on the admin thread: gives the [`Analyst`] what the data plane has measured and what peers have sent, and
 //! publishes its report.
 //!
+//! - `damage` adds the nodes that have found damaged files.
 //! - `metrics` exports the report.
 
+mod damage;
 mod metrics;
 
 use crate::context::Context;
@@ -22,6 +24,7 @@ use std::sync::Arc;
 pub(crate) struct Driver {
     directory: Directory,
     analyst: Analyst,
+    damage: damage::DamageReports,
     metrics: Arc<Metrics>,
     events: EventSink,
     /// The version of the catalog that was last read, and whether it has a Byzantine-tolerant group.
@@ -41,6 +44,7 @@ impl Driver {
         Some(Driver {
             directory,
             analyst,
+            damage: Default::default(),
             metrics,
             events: events.clone(),
             catalog: (0, false),
@@ -65,7 +69,10 @@ impl Driver {
         let (detection, membership) = (directory.detection(), &roll.membership);
         let mut history = detection.history();
         for (from, payload) in detection.mail.take(Topic::Detection) {
-            self.analyst.receive(from.0, &payload);
+            match payload == damage::MESSAGE {
+                true => self.damage.receive(window.now, from.0),
+                false => self.analyst.receive(from.0, &payload),
+            }
         }
         for (node, score, lifetime) in detection.posted.take() {
             self.analyst.post_score(node.0, score, lifetime.as_micros() as u64);
@@ -82,9 +89,15 @@ impl Driver {
         for payload in self.analyst.step(&window, members) {
             context.send_to_peers(NodeSet(members.nodes), Topic::Detection, &payload);
         }
+        let own = &directory.storage().damage;
+        if self.damage.is_due(window.now, own.found.get(), own.summary().is_some()) {
+            self.damage.receive(window.now, members.me);
+            context.send_to_peers(NodeSet(members.nodes), Topic::Detection, &damage::MESSAGE);
+        }
         let name = |node| id_of(membership, node);
         history.add_window(&window, &name);
-        let report = self.analyst.report(&name);
+        let mut report = self.analyst.report(&name);
+        self.damage.complete(window.now, &mut report);
         self.log_changes(&report, &name);
         self.metrics.rounds.set(self.analyst.rounds());
         detection.report.put(report);

@@ -23,6 +23,7 @@ mod drain;
 pub(crate) mod edit;
 pub(crate) mod editor;
 mod executor;
+mod fit;
 mod mover;
 pub mod nodes;
 mod observe;

@@ -1,6 +1,7 @@
 //! Asks the nodes for what the planner needs. It changes nothing.
 
 use super::editor::View;
+use super::fit::fullest_partition;
 use super::nodes::{self, ANSWER_WITHIN, admins, ask_all};
 use super::planner::Observed;
 use super::readdress::relocated;
@@ -71,6 +72,10 @@ impl Control<'_> {
         let capacity = |status: &Value| serde_json::from_value(status["capacity"].clone()).ok();
         observed.capacity =
             statuses.iter().filter_map(|(node, (_, it))| Some((*node, capacity(it)?))).collect();
+        if let Request::Resize { name, partitions, replicas, .. } = request {
+            observed.fullest_partition =
+                fullest_partition(&observed, (&up, config), name, *partitions, *replicas).await;
+        }
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
             let begun = env::now();
@@ -82,6 +87,10 @@ impl Control<'_> {
                 env::sleep(PAUSE).await;
             }
             observed.region = nodes::region(&joiner.admin, config).await;
+            if observed.joiner_runs && !observed.capacity.contains_key(&joiner.id) {
+                let status = nodes::ask(&joiner.admin, "/statusz", config).await;
+                observed.capacity.extend(status.as_ref().and_then(capacity).map(|it| (joiner.id, it)));
+            }
         }
         Ok((observed, view))
     }

@@ -139,7 +139,8 @@ impl Monitor {
         let rows = self.gossip.rows(now);
         self.publish(now, self.analyse(membership, members, &rows), membership);
         removal::follow(&self.directory, membership, &self.events);
-        let report = self.follow_masters(membership, connected, facts.disk_error.is_some());
+        let has_disk_error = facts.disk_error.is_some() && !self.directory.shares_full_disk();
+        let report = self.follow_masters(membership, connected, has_disk_error);
         // Clients may be waiting for what a new report says.
         let is_news = std::mem::replace(&mut self.report, report) != report;
         if (sends || is_news) && has_heartbeats && 1 < members.len() {

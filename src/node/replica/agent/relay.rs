@@ -4,7 +4,7 @@ use super::ReplicaAgent;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::{FaultKind, Lead};
-use quorate_core::wire::compare::{BODY_REQUEST, Report, VALUES_RESPONSE};
+use quorate_core::wire::compare::{Report, VALUES_RESPONSE};
 use quorate_core::wire::forward;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, Outgoing};
@@ -15,10 +15,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let is_response = body.bytes().first() == Some(&VALUES_RESPONSE);
         let seat = self.shard.seat(group).filter(|_| !is_client(from));
         if seat.is_some_and(|seat| is_response || seat.members().contains(from)) {
-            if body.bytes().first() == Some(&BODY_REQUEST) {
-                self.read_body(group, from, body.bytes().slice(1..));
-                return;
-            }
             let report = Keep::Report(Report::Received { from, body });
             append_selected(&mut self.effects.keeps, std::iter::once((group, report)));
         }

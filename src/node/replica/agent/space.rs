@@ -2,8 +2,19 @@
 
 use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
-use quorate_core::base::{Instant, level};
+use crate::groups::Group;
+use quorate_core::base::{Instant, Slot, level};
 use quorate_core::protocol::Lead;
+
+/// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
+const ENTRIES_MAX: u64 = 128;
+
+/// Whether a group without new commands keeps entries that a checkpoint would free. Some protocols keep entries for lagging members.
+fn holds_log(group: &Group) -> bool {
+    let applied = group.store.applied.get();
+    let may_trail = 0 < applied && !group.class.protocol.capabilities().is_byzantine();
+    group.snapshot.slot.get() + ENTRIES_MAX <= applied || may_trail && group.usage.is_trimmed.get() == 0
+}
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// Tells the leaders which members' disks are short, and asks for the checkpoints that this node's disk or a peer's repair needs.
@@ -15,8 +26,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let is_untold = group.store.level.get() < level::CAPACITY && storage.disk.is_short();
             let own = is_untold.then_some(hosting.directory.config().node.id);
             self.shard.set_short_members(group.id, group.usage.short_members().or(own.into_iter().collect()));
+            if let Some(seat) = self.shard.seat(group.id) {
+                group.usage.is_quorum_short.set(seat.is_quorum_short().into());
+            }
         }
-        let is_needed = storage.disk.wants_checkpoint();
+        let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_checkpoint());
         let mut budget = MARKERS_MAX;
         let turn = hosting.last_marked;
         let [later, earlier] = [true, false]
@@ -24,7 +38,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for group in later.chain(earlier) {
             let usage = &group.usage;
             let (applied, is_saving) = (group.store.applied.get(), usage.compaction.is_saving.get() != 0);
-            if is_needed && 0 < usage.logged_bytes.get() && !is_saving && usage.wanted_checkpoint.get() == 0 {
+            if !is_short {
+                usage.is_trimmed.set(0);
+            }
+            let is_due = if 0 < usage.logged_bytes.get() { can_store } else { is_short && holds_log(group) };
+            if is_due && !is_saving && usage.wanted_checkpoint.get() == 0 {
                 usage.wanted_checkpoint.set(1);
             }
             let wanted = usage.wanted_checkpoint.get();
@@ -36,7 +54,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             {
                 let (marker, count) = toward_snapshot(group);
                 let count = count.max(wanted.saturating_sub(applied).min(GROUP_MARKERS_MAX));
-                self.shard.send_markers(now, group.id, (marker, count), None);
+                self.shard.send_markers(
+                    now,
+                    group.id,
+                    (marker, count),
+                    is_short.then_some(Slot(applied + 1)),
+                );
+                usage.is_trimmed.set(is_short.into());
                 (hosting.last_marked, budget) = (group.id, budget.saturating_sub(count));
             }
         }

@@ -186,21 +186,27 @@ fn replay_or_restore<'a>(
     shard: u8,
     driver: &mut dyn Driver,
 ) -> Result<(Log, History, Replay<'a>), RunError> {
-    let error = match replay_log(known, directory, shard, driver) {
-        Err(RunError::Log(error)) if known.repairs && is_damage(&error) => error,
+    match replay_log(known, (directory, shard), false, driver) {
+        Err(RunError::Log(error)) if known.repairs && is_damage(&error) => {}
         replayed => return replayed,
-    };
-    let (options, mut files) = (log_options(known, directory, shard), Vec::new());
-    let mut restored = Ok(());
-    driver.with_files(&mut || restored = log::restore_headers(&options).map(|changed| files = changed));
-    restored?;
-    if files.is_empty() {
-        return Err(error.into());
     }
-    let finding =
-        |file: PathBuf| format!("{} was damaged, and its headers and votes are restored", file.display());
-    lock(&directory.storage().damage.findings).extend(files.into_iter().map(finding));
-    replay_log(known, directory, shard, driver)
+    let (options, mut restored) = (log_options(known, directory, shard), Ok(Vec::new()));
+    if has_peers(known, directory) {
+        driver.with_files(&mut || {
+            // Otherwise the node could deny a vote or an entry that the mirror had not got yet.
+            if !log::has_unknown_end(&options) {
+                restored = log::restore_headers(&options);
+            }
+        });
+    }
+    let finding = |file: PathBuf| format!("{} was damaged, and is restored from its mirror", file.display());
+    lock(&directory.storage().damage.findings).extend(restored?.into_iter().map(finding));
+    replay_log(known, (directory, shard), true, driver)
+}
+
+fn has_peers(known: &Known, directory: &Directory) -> bool {
+    let stored = members::stored::read(&directory.config().node.dir);
+    known.repairs && 1 < stored.as_ref().unwrap_or(&known.charter().membership).members.len()
 }
 
 fn is_damage(error: &LogError) -> bool {
@@ -236,8 +242,8 @@ fn log_options(known: &Known, directory: &Directory, shard: u8) -> log::Options 
 
 fn replay_log<'a>(
     known: &mut Known,
-    directory: &'a Directory,
-    shard: u8,
+    (directory, shard): (&'a Directory, u8),
+    is_restored: bool,
     driver: &mut dyn Driver,
 ) -> Result<(Log, History, Replay<'a>), RunError> {
     let (options, superblock) = (log_options(known, directory, shard), &mut known.superblock);
@@ -254,7 +260,7 @@ fn replay_log<'a>(
         }
     };
     let log = match known.repairs {
-        true => Log::recover_damaged(driver, options, &mut history, &mut take),
+        true => Log::recover_damaged(driver, options, (&mut history, is_restored), &mut take),
         false => Log::recover_after(driver, options, Some(&mut history), &mut |stored| take(stored, true)),
     }?;
     if shard == 0 {
@@ -429,9 +435,14 @@ impl<'a> Loader<'a> {
         };
         let engine = match outcome {
             Ok(mut engine) => {
-                if let Some(slot) = last_missing {
-                    engine.trim_log(slot);
-                    group.usage.want_checkpoint(slot, slot);
+                if store.is_rebuilding() {
+                    engine.begin_rebuild();
+                }
+                if last_missing.is_some() {
+                    // A Raft core starts compacted up to its snapshot, and logs only a compaction that goes further.
+                    let floor = snapshot.slot.next();
+                    engine.trim_log(floor);
+                    group.usage.want_checkpoint(floor.next(), floor);
                 }
                 engine
             }
@@ -456,15 +467,13 @@ impl<'a> Loader<'a> {
     }
 
     fn has_peers(&self) -> bool {
-        let stored = members::stored::read(&self.directory.config().node.dir);
-        self.known.repairs && 1 < stored.as_ref().unwrap_or(&self.known.charter().membership).members.len()
+        has_peers(self.known, self.directory)
     }
 
-    /// Whether the group has one log, in which a peer's state can stand for entries. A witness has no state.
+    /// Whether a snapshot can stand for entries of the log. A witness has none, and a region's log has other slots than the state.
     fn may_take_snapshot(&self, group: &Group) -> bool {
         let (me, capabilities) = (self.directory.config().node.id, group.class.protocol.capabilities());
-        !capabilities.is_eventual()
-            && !capabilities.needs_regions()
+        !capabilities.needs_regions()
             && !self.directory.is_witness()
             && !group.placement.goal().witnesses.contains(me)
     }
@@ -525,9 +534,18 @@ impl<'a> Loader<'a> {
             (None, Some((.., why))) => why.clone(),
             (None, None) => format!("the snapshot of slot {slot} is missing"),
         };
-        let floor = self.log.index().group(log_id(group)).map(|it| it.floor_place()).unwrap_or_default();
-        let snapshot_from =
-            self.may_take_snapshot(group).then_some(if bodies.is_empty() { slot.max(floor) } else { floor });
+        let held = self.log.index().group(log_id(group));
+        let floor = held.map(|it| it.floor_place()).unwrap_or_default();
+        let needed = match () {
+            // Nothing of the old replica may be applied to the new one.
+            _ if group.class.protocol.capabilities().is_eventual() => {
+                let end = Slot(held.map_or(0, |it| it.places().end)).max(slot).max(floor);
+                damaged.iter().map(|(slot, ..)| *slot).fold(end, Slot::max).next()
+            }
+            _ if bodies.is_empty() => slot.max(floor),
+            _ => floor,
+        };
+        let snapshot_from = self.may_take_snapshot(group).then_some(needed);
         let unusable = damaged.into_iter().map(|(slot, path, _)| (slot, path)).collect();
         group.told.repairing.set(1);
         self.directory

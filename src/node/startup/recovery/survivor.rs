@@ -37,7 +37,7 @@ pub struct Survivor {
     skips: Skips,
     /// The records whose bodies are damaged: their groups' log ids and their slots, by the digests.
     lacking: SortedMap<Digest, (GroupId, Slot)>,
-    _lock: File,
+    _lock: Option<File>,
 }
 
 /// One group after every entry that the survivor's log holds.
@@ -57,11 +57,18 @@ pub struct Recovered {
 impl Survivor {
     /// Reads the logs of all shards, and keeps their entries in memory.
     pub fn open(config: &Resolved) -> Result<Survivor, RunError> {
+        let _lock = Some(superblock::lock(&config.node.dir)?);
+        Ok(Survivor { _lock, ..Survivor::open_unlocked(config, &Sizes::NODE)? })
+    }
+
+    /// For the simulator.
+    #[doc(hidden)]
+    pub fn open_unlocked(config: &Resolved, sizes: &Sizes) -> Result<Survivor, RunError> {
         let (data, identity) =
             (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
-        let (_lock, file) = (superblock::lock(data)?, superblock::path(data));
-        let bytes =
-            std::fs::read(&file).map_err(|error| SuperblockError::Io { file: file.clone(), error })?;
+        let file = superblock::path(data);
+        let bytes = quorate_runtime::fs::read(&file)
+            .map_err(|error| SuperblockError::Io { file: file.clone(), error })?;
         let found = superblock::judge(&file, &bytes, Some(identity))?;
         if found.membership != [0; 32] && found.membership != config.membership().0 {
             return Err(SuperblockError::Regrouped { file }.into());
@@ -72,10 +79,10 @@ impl Survivor {
             found => found.map_err(|error| RunError::Unreadable { path, error })?,
         };
         let certificates = members::charters(config)?;
-        let directory = Directory::new(config, &Sizes::NODE, certificates.last().expect("one at least"));
+        let directory = Directory::new(config, sizes, certificates.last().expect("one at least"));
         membership::restore(&directory)?;
         let (logs, lacking, skips) = (SortedMap::new(), SortedMap::new(), Skips::read(data)?);
-        let mut survivor = Survivor { directory, logs, snapshots, skips, lacking, _lock };
+        let mut survivor = Survivor { directory, logs, snapshots, skips, lacking, _lock: None };
         survivor.read_logs(&SortedMap::new())?;
         Ok(survivor)
     }

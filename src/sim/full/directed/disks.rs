@@ -4,6 +4,8 @@ use super::storage::{NODES, Run};
 use crate::full::damage::Harm;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Paxos, Pbft, Raft};
 use crate::violation::catch;
+use hdrhistogram::Histogram;
+use quorate_runtime::meter::Report;
 
 fn repairing(protocol: ProtocolName, snapshot_threshold: u64) -> Run {
     Run::with(protocol, snapshot_threshold, |swarm| swarm.repairs = true)
@@ -107,4 +109,30 @@ fn full_disks_refuse_only_what_adds_data() {
             assert_eq!(run.ask("DEL a:absent").as_deref(), Some("0"), "{protocol:?} with {free}");
         }
     }
+}
+
+/// An idle group of the same log would otherwise keep all its segments.
+#[test]
+fn a_damaged_entry_below_a_snapshot_leaves_the_log() {
+    let mut run = Run::with(Raft, 30, |swarm| (swarm.repairs, swarm.raft.snapshot_keep) = (true, 1000));
+    run.world.run_for(500);
+    let batch =
+        run.world.batches(0).into_iter().find(|batch| !batch.bodies.is_empty()).expect("it has entries");
+    run.world.stop(0);
+    run.world.damage(0, &batch, Harm::Zero);
+    run.world.end_outages();
+    run.await_repairs();
+    let mut floor = Floor(0.0);
+    run.world.nodes[0].life.as_ref().expect("it runs").report(&mut floor);
+    assert!(batch.bodies.iter().all(|(_, slot, _)| slot.0 as f64 <= floor.0), "{}", floor.0);
+}
+
+struct Floor(f64);
+
+impl Report for Floor {
+    fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: u64) {}
+    fn gauge(&mut self, name: &'static str, _: &'static str, _: &[(&'static str, &str)], value: f64) {
+        self.0 = if name == "quorate_log_floor_slot" { value } else { self.0 };
+    }
+    fn latency(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: &Histogram<u64>) {}
 }

@@ -10,7 +10,7 @@ use super::inspect::{Waiter, id, read};
 use super::world::World;
 use crate::violation::{fail, hold};
 use history::{Effect, Target};
-use quorate_core::base::{Digest, GroupId, NodeSet, Prng, SortedMap};
+use quorate_core::base::{Digest, GroupId, NodeSet, Prng, SortedMap, SortedSet};
 use quorate_core::machine::Applier;
 use quorate_core::wire::crdt::{Dot, Message, Packet};
 use quorate_store::commands::types::crdt::Statistics;
@@ -147,15 +147,24 @@ impl World {
             }
             None => draw_write(prng, &prefix, number),
         };
+        // Some batches are too long for the mirror of the log, so that damage can destroy them.
+        let repeats = if 0 < self.swarm.damage && prng.chance(1, 2) { 200 } else { 1 };
+        let add = format!("SADD {prefix}{}", format!(" {number}").repeat(repeats));
         histories[history].push(effects);
-        let commands: [&str; 3] =
-            [&format!("SMEMBERS {prefix}"), &format!("SADD {prefix} {number}"), &command];
+        let commands: [&str; 3] = [&format!("SMEMBERS {prefix}"), &add, &command];
         self.submit((node, group), &commands, None, Waiter::Eventual(Call { history, number, renews }));
     }
 
     /// After a turn of `node`, in which its stores have made these packets.
     pub(super) fn check_merges(&mut self, node: usize, packets: &[(GroupId, Packet)]) {
         let mut eventual = std::mem::take(&mut self.eventual);
+        for group in SortedSet::from_iter(eventual.histories.iter().map(|it| it.group)) {
+            // It uses the dots of its lost writes again.
+            if self.store(node, group).is_some_and(|store| store.is_rebuilding()) {
+                eventual.updates.retain(|(own, dot), _| (*own, dot.node) != (group, id(node)));
+                eventual.abandoned.insert(id(node));
+            }
+        }
         // A replay must repeat each update exactly, because some replicas have the first one.
         for (group, Packet(body)) in packets {
             if let Some(Message::Update(update)) = Message::decode(body.bytes()) {

@@ -7,6 +7,7 @@ use crate::full::node::{Common, data};
 use crate::full::{GroupMix, Swarm, World};
 use crate::violation::hold;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
+use quorate_node::control::backup::Manifest;
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::restore::{self, Seeder};
 use quorate_node::control::backup::take::Taken;
@@ -23,12 +24,20 @@ const RESTORED_NODES: usize = 4;
 
 /// What clients have been told, in the classes of the configuration.
 pub(super) struct Acknowledged {
+    pub property: &'static str,
     counters: Vec<(GroupId, String, Slot)>,
     histories: Vec<(History, Operations)>,
 }
 
+/// What a new cluster is made from.
+pub(super) enum Source {
+    File(Vec<u8>),
+    /// The snapshots of the groups that survivors had, by their old ids.
+    Survivors(Manifest, Vec<(GroupId, Vec<u8>)>),
+}
+
 pub(in crate::full) struct Backup {
-    file: Vec<u8>,
+    source: Source,
     /// The cluster to restore it into.
     swarm: Swarm,
     acknowledged: Acknowledged,
@@ -38,12 +47,12 @@ impl Acknowledged {
     pub fn check(&self, group: GroupId, store: &mut Store) {
         for (_, key, least) in self.counters.iter().filter(|(other, ..)| *other == group) {
             let found = read(store, &format!("GET {key}")).parse().unwrap_or(0);
-            hold!(COMPLETE, least.0 <= found, "{key} is restored as {found}, but was {least}");
+            hold!(self.property, least.0 <= found, "{key} is restored as {found}, but was {least}");
         }
         for (history, expected) in self.histories.iter().filter(|(history, _)| history.group == group) {
             let lost = expected & !history.check("the backup", store, 0);
             hold!(
-                COMPLETE,
+                self.property,
                 lost == 0,
                 "the acknowledged operations {lost:#b} of {} are not restored",
                 history.prefix
@@ -54,7 +63,19 @@ impl Acknowledged {
 
 impl Backup {
     fn read(&self, seeder: &Seeder, mut install: impl FnMut(GroupId, &mut Imported)) {
-        let restored = Reader::new(&self.file[..], "backup".as_ref()).and_then(|mut reader| {
+        let file = match &self.source {
+            Source::File(file) => file,
+            Source::Survivors(manifest, snapshots) => {
+                let ids = seeder.new_ids(manifest);
+                for (old, bytes) in snapshots {
+                    let mut import = seeder.import(ids[old]);
+                    let state = import.feed(bytes).and_then(|()| import.finish());
+                    install(ids[old], &mut state.expect("a store writes valid snapshots"));
+                }
+                return;
+            }
+        };
+        let restored = Reader::new(&file[..], "backup".as_ref()).and_then(|mut reader| {
             seeder.restore::<Failure>(&mut reader, &mut (), |group, mut state| {
                 install(group, &mut state);
                 Ok(())
@@ -103,23 +124,36 @@ impl World {
             self.counters.groups.iter().map(|(group, it)| (*group, it.key.clone(), it.order.invoked()));
         let histories =
             self.eventual.histories.iter().map(|history| (history.clone(), history.acknowledged()));
-        Acknowledged { counters: counters.collect(), histories: histories.collect() }
+        Acknowledged { property: COMPLETE, counters: counters.collect(), histories: histories.collect() }
     }
 
-    pub(super) fn check_backup(&mut self, taken: &Taken, file: Vec<u8>, mut acknowledged: Acknowledged) {
+    pub(super) fn check_backup(&mut self, taken: &Taken, file: Vec<u8>, acknowledged: Acknowledged) {
         let unreached: NodeSet = taken.gaps.unreached.iter().map(|gap| NodeId(gap.node as u8)).collect();
+        let missing = Vec::from_iter(taken.gaps.missing.iter().map(|group| GroupId(group.id)));
+        self.check_source((&taken.header.manifest, Source::File(file)), (unreached, &missing), acknowledged);
+    }
+
+    /// It may lack the eventual writes of the nodes in `unreached`, and the `missing` groups.
+    pub(super) fn check_source(
+        &mut self,
+        (manifest, source): (&Manifest, Source),
+        (unreached, missing): (NodeSet, &[GroupId]),
+        mut acknowledged: Acknowledged,
+    ) {
+        let property = acknowledged.property;
         for ((history, expected), now) in acknowledged.histories.iter_mut().zip(&self.eventual.histories) {
             *expected &= !now.written_at(unreached.or(self.abandoned()));
             history.clone_from(now);
         }
-        let classes = restore::definitions(&taken.header.manifest, RESTORED_NODES).expect("every class fits");
+        let classes = restore::definitions(manifest, RESTORED_NODES).expect("every class fits");
         let mut swarm = self.swarm.clone();
         swarm.heal();
         (swarm.nodes, swarm.members, swarm.regions, swarm.clients) = (RESTORED_NODES, None, 0, 0);
-        swarm.pbft.iter_mut().for_each(|pbft| pbft.faulty = 1);
+        swarm.pbft.iter_mut().for_each(|pbft| (pbft.faulty, pbft.liars) = (1, NodeSet::default()));
+        swarm.has_large_values = false;
         swarm.groups = swarm.groups.map(|mix| GroupMix {
             classes,
-            partitions: taken.header.manifest.classes[0].partitions,
+            partitions: manifest.classes[0].partitions,
             operators: 0,
             switches: false,
             ..mix
@@ -129,11 +163,11 @@ impl World {
             Seeder::new(&common.config, &common.sizes),
             quorate_core::catalog::Router::new(common.config.catalog().into()),
         );
-        let ids = seeder.new_ids(&taken.header.manifest);
+        let ids = seeder.new_ids(manifest);
         acknowledged.counters.iter_mut().for_each(|(group, key, _)| *group = router.group_of(key.as_bytes()));
         acknowledged.histories.iter_mut().for_each(|(history, _)| history.group = ids[&history.group]);
-        let backup = Backup { file, swarm, acknowledged };
-        let missing = Vec::from_iter(taken.gaps.missing.iter().map(|group| ids[&GroupId(group.id)]));
+        let backup = Backup { source, swarm, acknowledged };
+        let missing = Vec::from_iter(missing.iter().map(|group| ids[group]));
         let (mut count, mut balance) = (missing.len(), 0);
         backup.read(&seeder, |group, state| {
             let store = &mut seeder.load(group, state);
@@ -141,8 +175,8 @@ impl World {
             balance += self.bank.balance(&router, store, &missing);
             count += 1;
         });
-        hold!(COMPLETE, count == seeder.groups().count(), "it has or names only {count} groups");
-        hold!(COMPLETE, balance == 0, "it has part of a transfer: the balances add up to {balance}");
+        hold!(property, count == seeder.groups().count(), "it has or names only {count} groups");
+        hold!(property, balance == 0, "it has part of a transfer: the balances add up to {balance}");
         self.last_backup = Some(backup);
     }
 }

@@ -67,6 +67,14 @@ impl World {
     }
 
     pub(super) fn draw_command(&mut self, operator: usize) -> Option<Command> {
+        if let Some(command) = self.operators[operator]
+            .operations
+            .contains(&Operation::Quota)
+            .then(|| self.begin_eviction())
+            .flatten()
+        {
+            return Some(command);
+        }
         let now = self.members.newest().clone();
         let node =
             self.any_of(now.nodes().and(self.lost()).iter()).or_else(|| self.any_of(now.nodes().iter()))?;

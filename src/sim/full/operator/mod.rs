@@ -4,6 +4,7 @@
 mod backup;
 mod commands;
 mod draw;
+mod force;
 #[cfg(test)]
 mod tests;
 

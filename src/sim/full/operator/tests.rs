@@ -80,3 +80,37 @@ fn a_backup_without_an_acknowledged_write_is_a_violation() {
     let mut empty = world.group(0, GROUP_ONE).unwrap().empty_store();
     violates("backups are complete", || world.acknowledged().check(GROUP_ONE, &mut empty));
 }
+
+fn calm_operations(is_wanted: fn(&Swarm) -> bool) -> World {
+    let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(0).with_operations() };
+    let mut world = World::new(1, (0..1000).map(|seed| Swarm::of(seed, &options)).find(is_wanted).unwrap());
+    world.operators.iter_mut().for_each(|operator| operator.operations = &[Operation::Backup]);
+    world
+}
+
+#[test]
+fn large_values_are_evicted_and_one_that_is_lost_is_a_violation() {
+    let mut world =
+        calm_operations(|swarm| swarm.has_large_values && 1 < swarm.groups.as_ref().unwrap().classes.len());
+    world.run_for(8000);
+    world.check_large_values(&[0, 1, 2]);
+    world.large.values.push(true);
+    violates("large values are whole", || world.check_large_values(&[0, 1, 2]));
+    world.large.values.pop();
+    let evict = world.begin_eviction().unwrap();
+    world.carry_out(evict, |_| ());
+    world.run_for(2000);
+    world.check_large_values(&[0, 1, 2]);
+    assert_ne!(world.large.evicted, 0);
+}
+
+#[test]
+fn a_forced_cluster_takes_writes_and_one_without_an_acknowledged_write_is_a_violation() {
+    let mut world = calm_operations(|_| true);
+    world.run_for(3000);
+    world.force_new_cluster();
+    world.last_backup.take().unwrap().restore(1);
+    let counter = world.counters.groups.values_mut().next().unwrap();
+    counter.order.wrote(counter.order.invoked(), quorate_core::base::Slot(1 << 40));
+    violates("a forced cluster is complete", || world.force_new_cluster());
+}

@@ -311,6 +311,12 @@ impl Reader<'_> {
 }
 
 impl SavedIndex {
+    /// Checks the next frame of a file, and returns its length. The last one has none. `checksum` begins as zeros.
+    pub fn verify_frame(file: &mut dyn Read, checksum: &mut [u8; 16]) -> io::Result<usize> {
+        let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: *checksum };
+        reader.frame().inspect(|_| *checksum = reader.checksum)
+    }
+
     /// Reads and checks what [`IndexImage::write`] has written. It takes long, so call it on another thread.
     pub fn read(file: &mut dyn Read) -> io::Result<SavedIndex> {
         let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: [0; 16] };

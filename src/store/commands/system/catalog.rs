@@ -6,6 +6,7 @@
 //! | [`SET`] | catalog | `+OK` if group 1 now holds it, `+CONFLICT` if it does not directly follow the one that group 1 holds |
 //! | [`FENCE`] | catalog | `+OK` if the group now has its fences, `+CONFLICT` if it keeps others that are not older |
 //! | [`FIND`], a read | prefix, bucket u32 | the beginning of a key with the prefix, or else the next bucket, or 0 at the end |
+//! | [`MEASURE`], a read, from level 5 | partitions u32, bucket u32 | see [`measure_batch`](crate::measure_batch) |
 //! | [`IMPORT`], from level 4 | a piece of a resize | `+OK` if the group has applied it, `+CONFLICT` if an earlier one is missing |
 //!
 //! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
@@ -15,18 +16,20 @@ use crate::CommandError;
 use crate::commands::execute::write_error;
 use crate::commands::resize::target;
 use crate::commands::state::State;
-use crate::routing::{CONFLICT, FIND, GET, IMPORT, Routing, SET};
+use crate::routing::{CONFLICT, FIND, GET, IMPORT, MEASURE, Routing, SET};
+use crate::table::hidden::is_hidden;
 use crate::table::record::Record;
+use crate::table::usage;
 use quorate_core::base::{GROUP_ONE, GroupId, level};
-use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::EXAMPLE_BYTES_MAX;
+use quorate_core::catalog::{Catalog, SLOTS, key_slot};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::Replies;
 use quorate_resp::batch::Frame;
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
 
-/// One `FIND` stops at the first bucket boundary after this many keys, so that it does not delay other commands.
+/// One `FIND` or `MEASURE` stops at the first bucket boundary after this many keys, so that it does not delay other commands.
 const KEYS_PER_FIND: usize = 4096;
 
 /// Whose catalogs a group accepts. It is equal on all replicas.
@@ -51,7 +54,7 @@ pub(crate) struct Internal<'a> {
 
 enum Answer<'a> {
     Status(&'static str),
-    Catalog(Option<Vec<u8>>),
+    Bytes(Option<Vec<u8>>),
     Key(&'a [u8]),
     Bucket(usize),
 }
@@ -59,9 +62,13 @@ enum Answer<'a> {
 /// The internal command that is the whole of `batch`, if the feature level allows it.
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
-    if !matches!(batch.first(), Some(IMPORT..=FIND))
-        || level < if batch[0] == IMPORT { level::METERING } else { level::GROUPS }
-    {
+    let level_min = match *batch.first()? {
+        IMPORT => level::METERING,
+        GET..=FIND => level::GROUPS,
+        MEASURE => level::CAPACITY,
+        _ => return None,
+    };
+    if level < level_min {
         return None;
     }
     let mut frames = quorate_resp::batch::Frames::new(batch);
@@ -72,9 +79,10 @@ impl Internal<'_> {
     #[cold]
     pub fn execute(&self, state: &mut State, replies: Option<&mut Replies>) {
         let answer = match self.frame.opcode {
-            GET | FIND if replies.is_none() => return,
-            GET => Ok(Answer::Catalog(state.routing.catalog().map(|catalog| catalog.encode()))),
+            GET | FIND | MEASURE if replies.is_none() => return,
+            GET => Ok(Answer::Bytes(state.routing.catalog().map(|catalog| catalog.encode()))),
             FIND => self.find(state),
+            MEASURE => self.measure(state).map(|bytes| Answer::Bytes(Some(bytes))),
             _ if !self.may_write => Err(CommandError::WriteAmongReads("catalog")),
             IMPORT => {
                 author::admit_copy(state).and_then(|()| target::import(state, self.frame.args())).map(status)
@@ -86,8 +94,8 @@ impl Internal<'_> {
         let mut out = Writer::new(&mut replies.bytes, Version::Resp2);
         match answer {
             Ok(Answer::Status(status)) => out.simple(status),
-            Ok(Answer::Catalog(Some(bytes))) => out.bulk(&bytes),
-            Ok(Answer::Catalog(None)) => out.null(),
+            Ok(Answer::Bytes(Some(bytes))) => out.bulk(&bytes),
+            Ok(Answer::Bytes(None)) => out.null(),
             Ok(Answer::Key(key)) => out.bulk(&key[..key.len().min(EXAMPLE_BYTES_MAX)]),
             Ok(Answer::Bucket(next)) => out.integer(next as i64),
             Err(error) => write_error(replies, &error),
@@ -151,6 +159,23 @@ impl Internal<'_> {
             return Err(CommandError::Catalog("it lacks the operator's signature"));
         }
         Ok(catalog)
+    }
+
+    fn measure(&self, state: &State) -> Result<Vec<u8>, CommandError> {
+        let mut numbers = self.frame.args().filter_map(|arg| arg.try_into().ok().map(u32::from_le_bytes));
+        let partitions = numbers.next().filter(|count| (1..=SLOTS.into()).contains(count));
+        let (partitions, start) = partitions.zip(numbers.next()).ok_or(CommandError::Syntax)?;
+        let (mut sums, mut visited, mut at) = (vec![0; partitions as usize], 0, start as usize);
+        while at < state.table.bucket_count() && visited < KEYS_PER_FIND {
+            let bucket = state.table.bucket(at);
+            for record in bucket.iter().filter(|it| !is_hidden(it.key()) && !it.is_expired(state.now)) {
+                let partition = u32::from(key_slot(record.key())) * partitions / u32::from(SLOTS);
+                sums[partition as usize] += usage::size(record);
+            }
+            (visited, at) = (visited + bucket.len(), at + 1);
+        }
+        let next = if at < state.table.bucket_count() { at as u64 } else { 0 };
+        Ok([next].into_iter().chain(sums).flat_map(u64::to_le_bytes).collect())
     }
 
     fn find<'s>(&self, state: &'s State) -> Result<Answer<'s>, CommandError> {

@@ -12,6 +12,7 @@ mod drive;
 mod list;
 mod moves;
 mod resize;
+mod sizes;
 mod steps;
 
 use super::error;
@@ -41,6 +42,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         (Method::Post, "/catalog/resize") => resize::answer(access, request).await,
         (Method::Delete, path) => change::drop(access, path.strip_prefix("/groups/").unwrap_or(path)).await,
         (_, "/catalog/switch") => list::switched(&access.directory, request),
+        (_, "/catalog/sizes") => sizes::answer(access, request).await,
         (_, "/catalog") => steps::read(access).await,
         _ => list::list(&access.directory, request),
     };

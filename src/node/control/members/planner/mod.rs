@@ -52,6 +52,8 @@ pub(crate) struct Observed {
     pub added_shards: SortedMap<NodeId, u8>,
     /// Of each answering node that reports it.
     pub capacity: SortedMap<NodeId, crate::groups::capacity::Capacity>,
+    /// For a resize that might not fit: the bytes of the fullest new partition, and its share of the quota.
+    pub fullest_partition: Option<[u64; 2]>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
     /// The region that it reports.
@@ -138,6 +140,7 @@ impl Observed {
             sole_holders,
             added_shards: SortedMap::new(),
             capacity: SortedMap::new(),
+            fullest_partition: None,
             joiner_runs: true,
             region,
             next_keys,
@@ -229,6 +232,16 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
         Request::Cancel => builder.operate(queue::cancel(observed, options)?)?,
         // They change no members, and `switch` and `drain` plan them.
         Request::Switch(..) | Request::Drain { .. } => (),
+    }
+    if matches!(
+        request,
+        Request::Add(..)
+            | Request::Replace(..)
+            | Request::Remove(_)
+            | Request::Class(..)
+            | Request::Rebalance
+    ) {
+        builder.check_new_replicas()?;
     }
     Ok(builder.into_plan())
 }

@@ -54,6 +54,33 @@ pub fn run(seed: u64) -> Outcome {
     }
 }
 
+/// Node 1 loses its replica again and again, while the others write and delete. Returns how often it began anew.
+#[cfg(test)]
+fn rebuild(seed: u64) -> usize {
+    let prng = &mut Prng::from_seed(seed);
+    let size = 3 + prng.below(2) as usize;
+    let mut swarm = swarm(size);
+    (swarm.repairs, swarm.raft.snapshot_threshold, swarm.power_of_ten) = (true, 10, 7);
+    (swarm.split, swarm.crash, swarm.unreliable_per_mille) = (200, prng.below(60), prng.below(200));
+    let (world, mut count, mut was_rebuilding) = (&mut World::new(seed, swarm), 0, false);
+    for number in 0..OPERATIONS {
+        world.run_for(prng.below(400));
+        world.write_eventual(prng.below(size as u64) as usize, GROUP);
+        let is_rebuilding = world.store(0, GROUP).map_or(was_rebuilding, |store| store.is_rebuilding());
+        count += usize::from(!std::mem::replace(&mut was_rebuilding, is_rebuilding) && is_rebuilding);
+        if number % 48 == 47 {
+            world.crash(0, false);
+            let shelf = &mut world.nodes[0].shelf;
+            let own = shelf.paths().filter(|path| path.to_string_lossy().contains("snapshot-2-"));
+            Vec::from_iter(own.map(std::path::Path::to_owned)).iter().for_each(|path| shelf.remove(path));
+        }
+    }
+    world.calm();
+    world.run_for(10_000);
+    converge(world);
+    count
+}
+
 /// The runs of the gate, which find each canary of the eventual class.
 pub fn runs() {
     let outcomes: Vec<Outcome> = (0..12).map(run).collect();

@@ -60,3 +60,13 @@ fn a_repair_ends_although_a_round_trip_brings_more_writes_than_an_answer_holds()
     }
     converge(world);
 }
+
+#[test]
+fn a_replica_that_loses_its_snapshots_begins_anew_and_all_converge() {
+    let seeds = std::env::var("QUORATE_EVENTUAL_SEEDS").map_or(6, |text| text.parse().expect("a number"));
+    let counts = Vec::from_iter((0..seeds).map(|seed| {
+        crate::violation::catch(|| rebuild(seed))
+            .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
+    }));
+    assert!(counts.len() <= counts.iter().sum(), "{counts:?}");
+}

@@ -88,6 +88,7 @@ impl Replica {
         self.stored_clock = self.clock;
         self.vector = VersionVector::decode(&mut meta).unwrap_or_default();
         self.is_admitted = meta.first().map(|flag| *flag != 0);
+        self.is_rebuilding = meta.get(1).is_some();
         let before = self.vector.total().saturating_sub(1);
         for entry in reader.tree(ITEMS).iter() {
             let item = Item::decode(entry.value);
@@ -214,6 +215,7 @@ impl Replica {
         meta.put_u64_le(self.clock);
         self.vector.encode(&mut meta);
         meta.extend(self.is_admitted.map(u8::from));
+        meta.extend(self.is_rebuilding.then_some(1));
         editor(state).set_meta(&meta);
     }
 

@@ -12,7 +12,7 @@ pub(crate) fn join(state: &mut State, other: &State) {
     let Some(theirs) = other.crdt.as_ref().map(|replica| &replica.vector) else { return };
     with_replica(state, |replica, state| {
         // A merge can write. No node has position 0, so a replica that is merged later cannot hold other writes with the same dots.
-        (replica.me, replica.is_admitted) = (NodeId(0), None);
+        (replica.me, replica.is_admitted, replica.is_rebuilding) = (NodeId(0), None, false);
         for (name, item) in all_items(other) {
             let dots: SmallVec<[_; 2]> = item.dots().collect();
             for version in item.0 {

@@ -74,6 +74,8 @@ pub(crate) struct Replica {
     wrongly_expired: Vec<(Vec<u8>, Dot)>,
     /// The last `Control::Admit`.
     is_admitted: Option<bool>,
+    /// It has lost an earlier state, and has not been admitted since.
+    pub(crate) is_rebuilding: bool,
     /// The vector before the own writes that are not yet sent, and their changes.
     unsent: Option<(VersionVector, Vec<u8>)>,
     job: Option<repair::Job>,
@@ -106,6 +108,7 @@ impl Replica {
             hidden: Default::default(),
             wrongly_expired: Vec::new(),
             is_admitted: None,
+            is_rebuilding: false,
             unsent: None,
             job: None,
             reported: Report::default(),
@@ -162,6 +165,13 @@ fn with_replica<T>(state: &mut State, body: impl FnOnce(&mut Replica, &mut State
     let result = body(&mut replica, state);
     state.crdt = Some(replica);
     Some(result)
+}
+
+pub(crate) fn begin_rebuild(state: &mut State) {
+    with_replica(state, |replica, state| {
+        (replica.is_admitted, replica.is_rebuilding) = (Some(false), true);
+        replica.write_meta(state);
+    });
 }
 
 /// Prefetches what writes to these keys will read besides their records.

@@ -71,6 +71,7 @@ impl Replica {
             None => match Control::decode(packet) {
                 Some(Control::Admit(is_admitted)) => {
                     self.is_admitted = Some(is_admitted);
+                    self.is_rebuilding &= !is_admitted;
                     self.write_meta(state);
                 }
                 Some(Control::Reclaim { horizon, stable }) => self.reclaim(state, horizon, &stable),

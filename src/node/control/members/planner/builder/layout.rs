@@ -1,16 +1,16 @@
 //! The plans that change the partitions of a class, or spread its replicas.
 
-use super::Builder;
+use super::{Builder, Observed};
 use crate::control::members::balance::{heir, plan_replicas};
 use crate::control::members::resize::check_not_resizing;
 use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::{ClassChange, Failure, Kind, Step, Trust, stages};
 use crate::groups::capacity::Share;
 use crate::identity::members::plan::position_of;
-use quorate_core::base::{GROUP_ONE, NodeSet};
-use quorate_core::catalog::Class;
+use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::resize::{Phase, Size};
-use quorate_core::wire::members::MemberId;
+use quorate_core::catalog::{Catalog, Class};
+use quorate_core::wire::members::{MemberId, Membership};
 
 impl Builder<'_> {
     /// `None` keeps a number, and 0 replicas put every partition on all nodes.
@@ -69,6 +69,15 @@ impl Builder<'_> {
 
     /// The old groups stay until the new ones have all keys.
     fn check_capacity(&self, class: &Class, sizes: [Size; 2]) -> Result<(), Failure> {
+        if let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes) {
+            return Err(Failure::usage(format!(
+                "a new partition of the class {} would hold {} MiB, but its share of the quota is {} MiB; raise the quota with `quorate ctl \
+                 groups quota`, or choose fewer partitions",
+                class.name,
+                bytes.div_ceil(1 << 20),
+                share >> 20
+            )));
+        }
         let hosts = self.catalog.candidates(class, &self.nodes).without(self.nodes.witnesses);
         let all = Vec::from_iter(self.observed.capacity.iter().filter(|(node, _)| hosts.contains(**node)));
         let [before, after] = sizes.map(|size| size.replicas.map_or(hosts.len() as u64, u64::from).max(1));
@@ -84,6 +93,40 @@ impl Builder<'_> {
             Some((id, lack)) => Err(Failure::usage(format!(
                 "a resize copies the class {}; for that, node {id} {lack}; add more, or delete keys",
                 class.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Each node must have room for the replicas that the plan gives it.
+    pub fn check_new_replicas(&self) -> Result<(), Failure> {
+        let Observed { catalog, membership, capacity, .. } = self.observed;
+        let holders = |catalog: &Catalog, set: &Class, nodes: &Membership| match set.first_group {
+            GROUP_ONE => nodes.nodes().without(nodes.witnesses),
+            _ => catalog.placement(set).goal().members.without(catalog.placement(set).goal().witnesses),
+        };
+        let mut needs = SortedMap::<NodeId, Share>::new();
+        for (set, old) in self.catalog.active().filter_map(|it| Some((it, catalog.class_of(it.first_group)?)))
+        {
+            let before = holders(catalog, old, membership);
+            let Some((node, source)) = before.iter().find_map(|node| Some((node, capacity.get(&node)?)))
+            else {
+                continue;
+            };
+            let hosted =
+                catalog.sets_of(old).iter().filter(|it| holders(catalog, it, membership).contains(node));
+            let (share, count) =
+                (source.share(&old.name), hosted.map(|it| u64::from(it.partitions)).sum::<u64>().max(1));
+            for node in holders(&self.catalog, set, &self.nodes).without(before).iter() {
+                let need = needs.entry(node).or_default();
+                need.bytes += share.bytes / count * u64::from(set.partitions);
+                need.ram_bytes += share.ram_bytes / count * u64::from(set.partitions);
+            }
+        }
+        match needs.into_iter().find_map(|(node, need)| Some((node, capacity.get(&node)?.lack_for(need)?))) {
+            Some((node, lack)) => Err(Failure::usage(format!(
+                "for its new replicas, node {} {lack}; add more, or delete keys",
+                self.nodes.id_at(node)
             ))),
             None => Ok(()),
         }

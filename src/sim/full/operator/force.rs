@@ -1,0 +1,78 @@
+//! `quorate force-new-cluster`, on what a loss of power would leave of all correct nodes. The old cluster goes on.
+
+use super::backup::Source;
+use crate::full::World;
+use crate::full::disk::Disk;
+use crate::full::inspect::id;
+use crate::full::node::data;
+use crate::violation::fail;
+use quorate_core::base::GroupId;
+use quorate_node::control::backup::Manifest;
+use quorate_node::control::backup::merge::snapshot_of;
+use quorate_node::error::RunError;
+use quorate_node::sizes::Sizes;
+use quorate_node::startup::recovery::survivor::{Survivor, describe};
+use quorate_node::startup::recovery::transactions::OpenTransactions;
+use quorate_runtime::config::Resolved;
+use std::path::{Path, PathBuf};
+
+/// With all nodes as survivors, it has every acknowledged write, and no part of a transaction.
+const COMPLETE: &str = "a forced cluster is complete";
+
+type Snapshots = Vec<(GroupId, Vec<u8>)>;
+
+fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots), RunError> {
+    let survivors = configs.iter().map(|config| Survivor::open_unlocked(config, sizes));
+    let mut survivors = survivors.collect::<Result<Vec<_>, _>>()?;
+    Survivor::complete_each_other(&mut survivors)?;
+    let ((manifest, _), mut snapshots) = (describe(&survivors)?, Vec::new());
+    let open = OpenTransactions::settle(&survivors, &manifest)?;
+    for (group, _) in manifest.groups() {
+        let state = open.recover(&survivors, group)?;
+        snapshots.extend(state.map(|(it, _)| (group, Vec::from_iter(snapshot_of(it.store)).concat())));
+    }
+    Ok((manifest, snapshots))
+}
+
+impl World {
+    /// Copies a node's files to a directory of its own on `to`, and returns its configuration for that.
+    fn copy_node(&mut self, node: usize, to: &mut Disk) -> Resolved {
+        let home = PathBuf::from(format!("node-{}", node + 1));
+        let moved = |path: &Path| home.join(path.strip_prefix(data()).unwrap_or(path));
+        for mut disk in [self.nodes[node].disk().clone(), self.nodes[node].shelf.clone()] {
+            disk.lose_power([].into_iter(), &mut self.prng);
+            for path in disk.paths() {
+                to.put_whole(&moved(path), &disk.readable_content(path)).expect("it has no limit");
+            }
+        }
+        let mut config = self.common.of(node);
+        (config.node.key_file, config.node.charter_file) =
+            (moved(&config.node.key_file), moved(&config.node.charter_file));
+        config.node.dir = home;
+        config
+    }
+
+    pub(in crate::full) fn force_new_cluster(&mut self) {
+        let mut acknowledged = self.acknowledged();
+        acknowledged.property = COMPLETE;
+        let members = self.members.newest().nodes().without(self.members.destroyed).without(self.liars);
+        let nodes = Vec::from_iter(
+            (0..self.nodes.len())
+                .filter(|node| members.contains(id(*node)) && self.outside[*node].has_started),
+        );
+        if nodes.is_empty() {
+            return;
+        }
+        self.say_of_network(format_args!("a new cluster is forced from copies of {} nodes", nodes.len()));
+        let mut disk = Disk::default();
+        let configs = Vec::from_iter(nodes.iter().map(|node| self.copy_node(*node, &mut disk)));
+        let (manifest, snapshots) = disk
+            .with_files(|| recover(&configs, &self.common.sizes))
+            .unwrap_or_else(|error| fail(COMPLETE, format_args!("{error}")));
+        self.check_source(
+            (&manifest, Source::Survivors(manifest.clone(), snapshots)),
+            (self.liars, &[]),
+            acknowledged,
+        );
+    }
+}
