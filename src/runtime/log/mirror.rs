@@ -143,8 +143,10 @@ impl Refill {
             at.segment == self.last.segment || at.epoch().is_some_and(|it| Some(it) == self.last.epoch())
         };
         let own = batches(keys, &old).map(|batch| batch.location()).filter(is_own);
-        let is_complete =
-            own.fold((0, None), |(count, _), at| (count + 1, Some(at))) == (self.count, Some(self.last));
+        let (count, last) = own.fold((0, None), |(count, _), at| (count + 1, Some(at)));
+        // The end of a segment can be destroyed, which shows only when the next is read.
+        let has_more = !self.last.is_archived() && Some(self.last) < last;
+        let is_complete = has_more || (count, last) == (self.count, Some(self.last));
         let write = || {
             fs::create_directory(&directory(log))?;
             let mut file = fs::File::open_or_create(&path, 0o666)?;

@@ -177,10 +177,10 @@ impl Log {
     }
     /// By how many bytes the segments exceed their budget.
     fn excess(&self) -> u64 {
-        let budget = segments_budget(self.index.usage().in_segments, self.options.segment_bytes);
-        // On a short disk the log cannot grow into its slack.
-        let unusable = if self.room_max.get() == u64::MAX { 0 } else { SLACK_SEGMENTS - 1 };
-        let budget = budget - unusable * u64::from(self.options.segment_bytes);
+        let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
+        // On a short disk the log cannot grow into its slack, but only a small copy is worth the space that it takes.
+        let is_tight = self.room_max.get() != u64::MAX && live <= segment / 4;
+        let budget = if is_tight { 2 * segment } else { segments_budget(live, self.options.segment_bytes) };
         (self.needed_bytes() - self.archive_bytes()).saturating_sub(budget)
     }
     fn step_bytes(&self) -> u64 {

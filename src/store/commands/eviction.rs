@@ -325,6 +325,10 @@ pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize
     {
         let uploaded = state.entry.eviction.staged_bytes.saturating_sub(staged_weight(state)) as usize;
         evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
+        // A snapshot lacks what is still to be collected, so a replica that loads one would not hold the chunks of the victims.
+        if state.entry.eviction.checks_fit {
+            collect::step(state);
+        }
     }
     state.entry.eviction = Policy { policy: state.entry.eviction.policy, ..Policy::default() };
 }

@@ -71,6 +71,23 @@ fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
     }
 }
 
+#[test]
+fn a_replica_that_restarts_after_a_large_value_was_evicted_stays_equal() {
+    let mut first = cache_at(level::CAPACITY, Eviction::AllRandom);
+    for key in 0..20u8 {
+        let set = |reference: &[u8]| batch::encode(Op::Set, &[&[key], reference]);
+        for body in upload_for(&vec![key; 100_000], &[0; 8], set) {
+            let bytes = snapshot(&mut first);
+            let empty = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(0b10));
+            let mut second = load_into(empty, id_of(&bytes).unwrap(), [bytes]);
+            let entry = entry_after(&first, first.stamp(), body);
+            [&mut first, &mut second].into_iter().for_each(|store| _ = store.apply(&entry, None));
+            assert_eq!(first.digest(), second.digest(), "key {key}");
+        }
+    }
+    assert!(first.len() < 11);
+}
+
 /// A cache that is about 80 % full of keys that expire.
 fn filled(level: u64, eviction: Eviction) -> Store {
     let mut store = cache_at(level, eviction);

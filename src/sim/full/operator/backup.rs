@@ -145,7 +145,9 @@ impl World {
             *expected &= !now.written_at(unreached.or(self.abandoned()));
             history.clone_from(now);
         }
-        let classes = restore::definitions(manifest, RESTORED_NODES).expect("every class fits");
+        let mut classes = restore::definitions(manifest, RESTORED_NODES).expect("every class fits");
+        // A cache is restored without its policy, and would refuse writes.
+        classes.iter_mut().filter(|_| self.large.may_evict).for_each(|class| class.memory_max = None);
         let mut swarm = self.swarm.clone();
         swarm.heal();
         (swarm.nodes, swarm.members, swarm.regions, swarm.clients) = (RESTORED_NODES, None, 0, 0);

@@ -60,7 +60,7 @@ impl World {
             (0..self.nodes.len())
                 .filter(|node| members.contains(id(*node)) && self.outside[*node].has_started),
         );
-        if nodes.is_empty() {
+        if self.outside[..self.swarm.initial()].iter().any(|it| !it.has_started) {
             return;
         }
         self.say_of_network(format_args!("a new cluster is forced from copies of {} nodes", nodes.len()));
