@@ -439,3 +439,29 @@ fn a_resize_that_would_overfill_a_partition_is_refused() {
     cluster.ctl_ok("groups resize --name default --partitions 2");
     assert_eq!(cluster.served(2, "SET {tag}more 1"), Reply::ok());
 }
+
+#[test]
+fn the_fixture_of_the_mirror_restores_all_but_the_long_bodies() {
+    use quorate_runtime::log::{Identity, offline};
+    let scratch = Scratch::new("disks-mirror");
+    std::fs::create_dir(scratch.path().join("headers")).expect("it is ours");
+    std::fs::write(scratch.path().join("headers/0001.headers"), include_bytes!("disks/0001.headers"))
+        .expect("it is ours");
+    let cluster = 0x824f8d30dac341e41379c70f4d319120u128.to_be_bytes();
+    let (identity, mut found) = (Identity { cluster, node: quorate_core::base::NodeId(1) }, Vec::new());
+    let mut note = |stored: quorate_core::wire::hop::Stored, lost: Option<_>| {
+        let is_short = stored.body.bytes().ends_with(b"kept");
+        found.extend(lost.map(|_| "long").or(is_short.then_some("short")));
+    };
+    offline::salvage(scratch.path(), identity, 0, &mut note).expect("it is restored");
+    assert_eq!(found, ["short", "long"]);
+}
+
+#[test]
+fn the_fixture_of_a_member_file_overrides_the_configuration() {
+    let cluster = Cluster::init("disks-member", 3);
+    std::fs::write(cluster.data_dir(3).join("member.toml"), include_str!("disks/member.toml"))
+        .expect("it is ours");
+    let (_, said) = cluster.configured(3, "config show").printed();
+    assert!(said.lines().any(|line| line.split_whitespace().take(2).eq(["node.id", "4"])), "{said}");
+}

@@ -248,6 +248,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
             || self.comparing.blocks_entries()
             || self.is_switching()
+            // Until it is written, the log cannot be reused.
+            || shared.directory.as_ref().is_some_and(|(directory, _)| directory.storage().disk.is_short())
             || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);

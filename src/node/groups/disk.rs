@@ -108,10 +108,12 @@ impl Disk {
         [state_bytes, debt]: [u64; 2],
     ) -> Ballast {
         let reserve = ballast.max((size / SHARE).min(SHARE_BYTES_MAX)) + state_bytes;
+        // Fast writes add to it until they are refused.
+        let expected_debt = debt + debt / 4;
         // If another program has taken the space for the debt, refusing writes would not bring it back.
         let margin = match self.is_short() {
-            true => reserve / 4 + debt,
-            false if debt <= free + held => debt,
+            true => reserve / 4 + expected_debt,
+            false if debt <= free + held => expected_debt,
             false => 0,
         };
         let is_short = free + held < reserve + ballast + margin;
@@ -175,10 +177,10 @@ mod tests {
             (disk.wants_checkpoint(), disk.is_short())
         };
         assert_eq!(
-            [4, 80, 81, 180].map(&mut at),
+            [4, 80, 81, 144].map(&mut at),
             [(false, false), (false, false), (true, false), (true, false)]
         );
         assert_eq!(at(300), (false, false), "another program has taken the space");
-        assert_eq!([181, 300, 175].map(&mut at), [(true, true), (false, true), (true, false)]);
+        assert_eq!([145, 300, 140].map(&mut at), [(true, true), (false, true), (true, false)]);
     }
 }

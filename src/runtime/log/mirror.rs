@@ -110,51 +110,67 @@ pub(super) fn batches<'a>(keys: &'a Keys, file: &'a [u8]) -> impl Iterator<Item 
     })
 }
 
-/// Completes the mirror while recovery reads the log.
+/// The copy of the batches that recovery has read from one file.
 #[derive(Default)]
-pub(super) struct Refill {
-    /// The file that is being read, the copy of its batches so far, and their number.
+struct FileCopy {
     file: u16,
     bytes: Vec<u8>,
     count: usize,
     last: Location,
+    /// It has a batch that a loss of power could still take from the log.
+    is_doubtful: bool,
+}
+
+/// Completes the mirror while recovery reads the log.
+#[derive(Default)]
+pub(super) struct Refill {
+    /// Those that are not written yet. The last is being read.
+    copies: Vec<FileCopy>,
     /// Where the next chunk of each file goes.
     ends: SortedMap<u16, u64>,
 }
 
 impl Refill {
     pub fn begin(&mut self, keys: &Keys, log: &Path, file: u16) {
-        self.end(keys, log);
-        (self.file, self.count) = (file, 0);
+        if let Some(copy) = self.copies.pop_if(|copy| !copy.is_doubtful) {
+            self.write(keys, log, &copy);
+        }
+        self.copies.push(FileCopy { file, ..FileCopy::default() });
     }
-    pub fn add_batch(&mut self, header: &BatchHeader, bytes: &[u8]) {
-        copy(bytes, &mut self.bytes);
-        self.count += 1;
-        self.last = Location { segment: header.segment, position: header.position };
+    pub fn add_batch(&mut self, header: &BatchHeader, bytes: &[u8], durable_through: u64) {
+        let own = self.copies.last_mut().expect("a file has begun");
+        copy(bytes, &mut own.bytes);
+        own.count += 1;
+        own.last = Location { segment: header.segment, position: header.position };
+        own.is_doubtful = !own.last.is_archived() && durable_through < header.number;
     }
-    /// Call it when the whole file was read. A failure leaves the log without a second copy, as it was.
+    /// Call it once all that was read is durable.
     pub fn end(&mut self, keys: &Keys, log: &Path) {
-        let (bytes, path) = (std::mem::take(&mut self.bytes), path(log, self.file));
+        std::mem::take(&mut self.copies).iter().for_each(|copy| self.write(keys, log, copy));
+    }
+    /// A failure leaves the log without a second copy, as it was.
+    fn write(&mut self, keys: &Keys, log: &Path, FileCopy { file, bytes, count, last, .. }: &FileCopy) {
         if bytes.is_empty() {
             return;
         }
+        let path = path(log, *file);
         let old = fs::read(&path).unwrap_or_default();
         let is_own = |at: &Location| {
-            at.segment == self.last.segment || at.epoch().is_some_and(|it| Some(it) == self.last.epoch())
+            at.segment == last.segment || at.epoch().is_some_and(|it| Some(it) == last.epoch())
         };
         let own = batches(keys, &old).map(|batch| batch.location()).filter(is_own);
-        let (count, last) = own.fold((0, None), |(count, _), at| (count + 1, Some(at)));
+        let found = own.fold((0, None), |(count, _), at| (count + 1, Some(at)));
         // The end of a segment can be destroyed, which shows only when the next is read.
-        let has_more = !self.last.is_archived() && Some(self.last) < last;
-        let is_complete = has_more || (count, last) == (self.count, Some(self.last));
+        let has_more = !last.is_archived() && Some(*last) < found.1;
+        let is_complete = has_more || found == (*count, Some(*last));
         let write = || {
             fs::create_directory(&directory(log))?;
             let mut file = fs::File::open_or_create(&path, 0o666)?;
-            file.write_all(&bytes).and_then(|()| file.set_len(bytes.len() as u64))?;
+            file.write_all(bytes).and_then(|()| file.set_len(bytes.len() as u64))?;
             file.sync_all()
         };
         let len = if !is_complete && write().is_ok() { bytes.len() } else { old.len() };
-        self.ends.insert(self.file, len.next_multiple_of(ALIGN) as u64);
+        self.ends.insert(*file, len.next_multiple_of(ALIGN) as u64);
     }
 }
 
@@ -248,6 +264,13 @@ impl Log {
     fn write_chunk(&mut self, driver: &mut dyn Driver) -> Option<()> {
         let (token, mirror) = (self.token(MIRROR), self.mirror.as_mut()?);
         let Chunk { file, is_first, bytes, .. } = mirror.chunks.pop_front()?;
+        if is_first && self.room_max.get() != u64::MAX {
+            // The copies grow with the share of short records, so a short disk gets back those that nothing needs.
+            for free in &self.free {
+                let _ = fs::File::open_or_create(&path(&self.options.directory, free.file), 0o666)
+                    .and_then(|it| it.set_len(0));
+            }
+        }
         if mirror.open.is_none_or(|(open, _)| open != file) {
             mirror.close(driver);
             let options = OpenOptions { create: true, write: true, direct: true };

@@ -88,9 +88,10 @@ impl Log {
         let directory = options.directory.clone();
         let expected = Expected { directory, identity: options.identity, shard: options.shard };
         let mut files = Files::open(driver, &expected)?;
-        let recovered = read(&mut files, &expected, &keys, &options, (history, repairs), emit);
-        if let Ok(Some(found)) = &recovered {
+        let mut recovered = read(&mut files, &expected, &keys, &options, (history, repairs), emit);
+        if let Ok(Some(found)) = &mut recovered {
             files.repair(&expected, found, &options)?;
+            found.refill.iter_mut().for_each(|refill| refill.end(&keys, &expected.directory));
         }
         let file_count = files.close();
         let mut log = match recovered? {
@@ -189,7 +190,7 @@ struct Gathering<'a> {
 
 impl Visitor for Gathering<'_> {
     fn end_batch(&mut self, header: &BatchHeader, bytes: &[u8]) {
-        self.refill.iter_mut().for_each(|refill| refill.add_batch(header, bytes));
+        self.refill.iter_mut().for_each(|refill| refill.add_batch(header, bytes, self.durable_through));
     }
 
     fn step(&mut self, step: Step<'_>) -> Result<(), Flaw> {
@@ -288,7 +289,7 @@ fn read(
     gathering.begin_file(mark.file());
     let archive = expected.walk_archive(keys, source, mark, &mut gathering)?;
     let end = expected.walk_with(keys, source, &survey, &mut gathering)?;
-    let Gathering { mut index, mut segments, doubtful, ends, flawed, mut refill, .. } = gathering;
+    let Gathering { mut index, mut segments, doubtful, ends, flawed, refill, .. } = gathering;
     let Some(end) = end else {
         let begun = options.established;
         return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
@@ -300,9 +301,6 @@ fn read(
     }
     if let Some(head) = flawed.values().find(|head| is_fatal(head) && index.is_live(head)) {
         return Err(damaged(expected, &survey, head.location(), Flaw::Body));
-    }
-    if let Some(refill) = &mut refill {
-        refill.end(keys, &expected.directory);
     }
     check_dense(expected, &survey, &index)?;
     if let Some(history) = history {

@@ -178,9 +178,12 @@ impl Log {
     /// By how many bytes the segments exceed their budget.
     fn excess(&self) -> u64 {
         let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
-        // On a short disk the log cannot grow into its slack, but only a small copy is worth the space that it takes.
-        let is_tight = self.room_max.get() != u64::MAX && live <= segment / 4;
-        let budget = if is_tight { 2 * segment } else { segments_budget(live, self.options.segment_bytes) };
+        // On a short disk the log cannot grow into its slack, and a large copy would take the space that checkpoints need.
+        let budget = match self.room_max.get() {
+            u64::MAX => segments_budget(live, self.options.segment_bytes),
+            _ if live <= segment / 4 => 2 * segment,
+            _ => u64::MAX,
+        };
         (self.needed_bytes() - self.archive_bytes()).saturating_sub(budget)
     }
     fn step_bytes(&self) -> u64 {

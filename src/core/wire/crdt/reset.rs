@@ -35,3 +35,21 @@ impl Reset {
         from.0.is_empty().then_some(reset)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::hex::to_hex;
+
+    #[test]
+    fn the_format_is_fixed_and_no_prefix_of_a_packet_decodes() {
+        let done = Reset::Done(2, VersionVector::parse("1:5").expect("it is valid"));
+        for (reset, hex) in
+            [(Reset::Request(2), "0f0200000000000000"), (done, "10020000000000000001010500000000000000")]
+        {
+            let Packet(body) = reset.packet();
+            assert_eq!((to_hex(body.bytes()).as_str(), Reset::decode(body.bytes())), (hex, Some(reset)));
+            assert!((0..body.len()).all(|cut| Reset::decode(&body.bytes()[..cut]).is_none()));
+        }
+    }
+}
