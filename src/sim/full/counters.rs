@@ -114,7 +114,7 @@ impl World {
         let command = format!("{} {}", if mode.is_some() { "GET" } else { "INCR" }, counter.key);
         let call = Call { node, group, mode, began: self.now, floor };
         // Nothing is promised to the clients of a Byzantine node.
-        let waiter = if self.is_liar(node) { Waiter::Scenario } else { Waiter::Counter(call) };
+        let waiter = if self.is_liar(node) { Waiter::Nobody } else { Waiter::Counter(call) };
         self.submit((node, owner), &[&command], mode, waiter);
     }
 }

@@ -24,6 +24,7 @@ pub(super) enum Waiter {
     Large(usize),
     /// A directed scenario, which finds them in [`Calls::last`].
     Scenario,
+    Nobody,
 }
 
 type Answered = (Waiter, Result<Replies, Failure>);
@@ -166,6 +167,7 @@ impl World {
                 Waiter::Large(number) => {
                     self.large.values[number] = result.is_ok_and(|it: Vec<String>| it == ["OK"])
                 }
+                Waiter::Nobody => {}
                 Waiter::Scenario => self.calls.last = Some(result),
             }
         }

@@ -84,7 +84,7 @@ impl World {
         self.large.values.push(false);
         let mut batches = upload(&key, number).into_iter().peekable();
         while let Some(batch) = batches.next() {
-            let waiter = if batches.peek().is_some() { Waiter::Scenario } else { Waiter::Large(number) };
+            let waiter = if batches.peek().is_some() { Waiter::Nobody } else { Waiter::Large(number) };
             self.submit_batch((node, group), batch, None, waiter);
         }
     }

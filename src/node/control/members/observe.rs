@@ -8,15 +8,34 @@ use super::readdress::relocated;
 use super::remote::Remote;
 use super::survey::{Survey, Target};
 use super::{Control, Edit, Failure, Kind, PAUSE, Request, patiently};
+use crate::groups::capacity::Capacity;
 use crate::sync::env::{self, Client};
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::Class;
-use quorate_core::wire::members::Membership;
+use quorate_core::wire::members::{Member, Membership};
+use quorate_runtime::config::Resolved;
 use serde_json::Value;
 use std::time::Duration;
 
 /// A node that was started just before the command gets this long to answer.
 const STARTS_WITHIN: Duration = Duration::from_secs(2);
+
+fn capacity(status: &Value) -> Option<Capacity> {
+    serde_json::from_value(status["capacity"].clone()).ok()
+}
+
+async fn observe_joiner(observed: &mut Observed, joiner: &Member, may_start: bool, config: &Resolved) {
+    let begun = env::now();
+    while may_start && observed.joiner_runs && nodes::ask(&joiner.admin, "/members", config).await.is_none() {
+        observed.joiner_runs = env::since(begun) < STARTS_WITHIN;
+        env::sleep(PAUSE).await;
+    }
+    observed.region = nodes::region(&joiner.admin, config).await;
+    if observed.joiner_runs && !observed.capacity.contains_key(&joiner.id) {
+        let status = nodes::ask(&joiner.admin, "/statusz", config).await;
+        observed.capacity.extend(status.as_ref().and_then(capacity).map(|it| (joiner.id, it)));
+    }
+}
 
 impl Control<'_> {
     pub(super) async fn observe(
@@ -69,7 +88,6 @@ impl Control<'_> {
             .iter()
             .filter_map(|(node, (_, status))| Some((*node, u8::try_from(status["shards"].as_u64()?).ok()?)));
         observed.added_shards = shards.filter(|(_, count)| used < *count).collect();
-        let capacity = |status: &Value| serde_json::from_value(status["capacity"].clone()).ok();
         observed.capacity =
             statuses.iter().filter_map(|(node, (_, it))| Some((*node, capacity(it)?))).collect();
         if let Request::Resize { name, partitions, replicas, .. } = request {
@@ -78,19 +96,7 @@ impl Control<'_> {
         }
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
-            let begun = env::now();
-            while may_start
-                && observed.joiner_runs
-                && nodes::ask(&joiner.admin, "/members", config).await.is_none()
-            {
-                observed.joiner_runs = env::since(begun) < STARTS_WITHIN;
-                env::sleep(PAUSE).await;
-            }
-            observed.region = nodes::region(&joiner.admin, config).await;
-            if observed.joiner_runs && !observed.capacity.contains_key(&joiner.id) {
-                let status = nodes::ask(&joiner.admin, "/statusz", config).await;
-                observed.capacity.extend(status.as_ref().and_then(capacity).map(|it| (joiner.id, it)));
-            }
+            observe_joiner(&mut observed, joiner, may_start, config).await;
         }
         Ok((observed, view))
     }

@@ -157,6 +157,13 @@ fn log_id(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
 
+/// A Raft core starts compacted up to its snapshot, and logs only a compaction that goes further.
+fn drop_covered_log(group: &Group, engine: &mut Engine, snapshot: Slot) {
+    let floor = snapshot.next();
+    engine.trim_log(floor);
+    group.usage.want_checkpoint(floor.next(), floor);
+}
+
 fn begin_recovery(group: &Group) -> Recovery {
     Recovery::new(group.class.protocol, group.protocol_settings())
 }
@@ -398,8 +405,7 @@ impl<'a> Loader<'a> {
             group.keeps_previous_snapshot(),
         );
         let snapshot = snapshots.last().map(|(id, _)| *id).unwrap_or_default();
-        let applier: &Applier<Keyspace> = store.borrow();
-        let state = applier.era();
+        let state = Borrow::<Applier<Keyspace>>::borrow(&store).era();
         // A replica has entered an era with its first snapshot or record there.
         let group = if recoveries.contains_key(&log_id(group)) { group } else { group.in_era(state.number) };
         let era = group.class.era.number;
@@ -439,10 +445,7 @@ impl<'a> Loader<'a> {
                     engine.begin_rebuild();
                 }
                 if last_missing.is_some() {
-                    // A Raft core starts compacted up to its snapshot, and logs only a compaction that goes further.
-                    let floor = snapshot.slot.next();
-                    engine.trim_log(floor);
-                    group.usage.want_checkpoint(floor.next(), floor);
+                    drop_covered_log(group, &mut engine, snapshot.slot);
                 }
                 engine
             }

@@ -5,7 +5,7 @@ use crate::full::eventual::{History, Operations};
 use crate::full::inspect::{index, read};
 use crate::full::node::{Common, data};
 use crate::full::{GroupMix, Swarm, World};
-use crate::violation::hold;
+use crate::violation::{fail, hold};
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
 use quorate_node::control::backup::Manifest;
 use quorate_node::control::backup::file::Reader;
@@ -24,7 +24,8 @@ const RESTORED_NODES: usize = 4;
 
 /// What clients have been told, in the classes of the configuration.
 pub(super) struct Acknowledged {
-    pub property: &'static str,
+    /// Reports the violation of a property.
+    pub violate: fn(String) -> !,
     counters: Vec<(GroupId, String, Slot)>,
     histories: Vec<(History, Operations)>,
 }
@@ -47,16 +48,18 @@ impl Acknowledged {
     pub fn check(&self, group: GroupId, store: &mut Store) {
         for (_, key, least) in self.counters.iter().filter(|(other, ..)| *other == group) {
             let found = read(store, &format!("GET {key}")).parse().unwrap_or(0);
-            hold!(self.property, least.0 <= found, "{key} is restored as {found}, but was {least}");
+            if found < least.0 {
+                (self.violate)(format!("{key} is restored as {found}, but was {least}"));
+            }
         }
         for (history, expected) in self.histories.iter().filter(|(history, _)| history.group == group) {
             let lost = expected & !history.check("the backup", store, 0);
-            hold!(
-                self.property,
-                lost == 0,
-                "the acknowledged operations {lost:#b} of {} are not restored",
-                history.prefix
-            );
+            if lost != 0 {
+                (self.violate)(format!(
+                    "the acknowledged operations {lost:#b} of {} are not restored",
+                    history.prefix
+                ));
+            }
         }
     }
 }
@@ -124,7 +127,8 @@ impl World {
             self.counters.groups.iter().map(|(group, it)| (*group, it.key.clone(), it.order.invoked()));
         let histories =
             self.eventual.histories.iter().map(|history| (history.clone(), history.acknowledged()));
-        Acknowledged { property: COMPLETE, counters: counters.collect(), histories: histories.collect() }
+        let violate: fn(String) -> ! = |what| fail(COMPLETE, format_args!("{what}"));
+        Acknowledged { violate, counters: counters.collect(), histories: histories.collect() }
     }
 
     pub(super) fn check_backup(&mut self, taken: &Taken, file: Vec<u8>, acknowledged: Acknowledged) {
@@ -140,7 +144,7 @@ impl World {
         (unreached, missing): (NodeSet, &[GroupId]),
         mut acknowledged: Acknowledged,
     ) {
-        let property = acknowledged.property;
+        let violate = acknowledged.violate;
         for ((history, expected), now) in acknowledged.histories.iter_mut().zip(&self.eventual.histories) {
             *expected &= !now.written_at(unreached.or(self.abandoned()));
             history.clone_from(now);
@@ -177,8 +181,11 @@ impl World {
             balance += self.bank.balance(&router, store, &missing);
             count += 1;
         });
-        hold!(property, count == seeder.groups().count(), "it has or names only {count} groups");
-        hold!(property, balance == 0, "it has part of a transfer: the balances add up to {balance}");
+        if count != seeder.groups().count() {
+            violate(format!("it has or names only {count} groups"));
+        } else if balance != 0 {
+            violate(format!("it has part of a transfer: the balances add up to {balance}"));
+        }
         self.last_backup = Some(backup);
     }
 }

@@ -54,7 +54,7 @@ impl World {
 
     pub(in crate::full) fn force_new_cluster(&mut self) {
         let mut acknowledged = self.acknowledged();
-        acknowledged.property = COMPLETE;
+        acknowledged.violate = |what| fail(COMPLETE, format_args!("{what}"));
         let members = self.members.newest().nodes().without(self.members.destroyed).without(self.liars);
         let nodes = Vec::from_iter(
             (0..self.nodes.len())
