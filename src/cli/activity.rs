@@ -4,6 +4,7 @@ use super::exit::{Exit, Failure};
 use quorate_node::status::Client;
 use quorate_node::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
 use quorate_node::status::threads::ThreadTime;
+use quorate_node::status::usage::Usage;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::meter::Stage;
@@ -28,6 +29,7 @@ pub(crate) struct Sample {
     pub overview: Overview,
     /// By member id. Nodes of release 0.2.0 report none.
     pub threads: BTreeMap<u32, Vec<ThreadTime>>,
+    pub usage: Usage,
     /// The JSON of `GET /suspects`, or null.
     pub detection: Value,
 }
@@ -66,9 +68,15 @@ fn ask(address: &str) -> Result<Sample, ClientError> {
         |error| ClientError::Foreign { address: address.into(), why: format!("/overview: {error}") };
     let mut body: Value = serde_json::from_str(&client.get("/overview")?.body).map_err(foreign)?;
     let threads = body.get_mut("threads").and_then(|threads| serde_json::from_value(threads.take()).ok());
+    let usage = body.get_mut("usage").and_then(|usage| serde_json::from_value(usage.take()).ok());
     let overview = serde_json::from_value(body).map_err(foreign)?;
     let detection = client.get("/suspects").ok().and_then(|reply| serde_json::from_str(&reply.body).ok());
-    Ok(Sample { overview, threads: threads.unwrap_or_default(), detection: detection.unwrap_or_default() })
+    Ok(Sample {
+        overview,
+        usage: usage.unwrap_or_default(),
+        threads: threads.unwrap_or_default(),
+        detection: detection.unwrap_or_default(),
+    })
 }
 
 /// For each node that answered, its summary with counters and `uptime` that cover only the window.

@@ -523,18 +523,21 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     let answering =
         answers.iter().filter_map(|(address, answer)| Some((address.clone(), answer.as_ref().ok()?)));
     let (addresses, facts): (Vec<String>, Vec<&Facts>) = answering.unzip();
-    let mut redundancy =
-        Redundancy::ask(&addresses, group.and(facts.first()).map(|facts| facts.class.as_str()));
+    let class = group.and(facts.first()).map(|facts| facts.class.as_str());
+    let mut redundancy = Redundancy::ask(&addresses, class);
     warnings.append(&mut redundancy.warnings);
+    let sample = crate::activity::Sampler(addresses.clone()).sample().unwrap_or_default();
+    warnings.extend(sample.usage.warnings.iter().cloned());
     let view = partition::merged(facts.iter().copied());
     let text = text + &partition::section(view.as_ref()) + &redundancy.section();
+    let text = text + &crate::usage::section(&sample, class);
     let unfinished = members::report::unfinished(addresses.iter().zip(facts));
     let text = text + &members::report::unfinished_section(&unfinished);
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
         || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings,
-                  "unfinished": unfinished, "classes": redundancy.classes}),
+                  "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.usage}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),

@@ -57,6 +57,7 @@ mod systemd;
 pub mod tls;
 mod top;
 mod tune;
+mod usage;
 mod users;
 pub mod verify;
 pub mod version;

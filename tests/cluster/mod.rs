@@ -3,6 +3,7 @@
 mod adapt;
 mod backup;
 mod bench;
+mod capacity;
 mod clients;
 mod clocks;
 mod commands;

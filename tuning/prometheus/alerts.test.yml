@@ -40,6 +40,13 @@ tests:
       - { series: 'quorate_clock_skew_seconds{node="1"}', values: 0x4 -3x15 }
       - { series: 'quorate_log_disk_full{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_replicas_suspended{node="1"}', values: 0x4 1x15 }
+      - { series: 'quorate_disk_free_bytes{node="1"}', values: 50x4 5x15 }
+      - { series: 'quorate_disk_size_bytes{node="1"}', values: 100x20 }
+      - { series: 'quorate_class_fullest_partition_ratio{node="1",class="chat"}', values: 0.5x4 0.9x15 }
+      - { series: 'quorate_class_fullest_partition_ratio{node="1",class="cache"}', values: 1x20 }
+      - { series: 'quorate_class_evicts{node="1",class="chat"}', values: 0x20 }
+      - { series: 'quorate_class_evicts{node="1",class="cache"}', values: 1x20 }
+      - { series: 'quorate_class_commands_refused_total{node="1",class="chat"}', values: 0x4 1+1x15 }
       - { series: 'quorate_log_buffered{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_stalls_total{node="1"}', values: 0x4 1+1x15 }
       - { series: 'quorate_stage_seconds_bucket{node="1",stage="sync",le="0.01"}', values: 0+10x4 40x15 }
@@ -77,6 +84,9 @@ tests:
           - { labels: '{alertname="QuorateFollowerBehind"}', value: 1 }
           - { labels: '{alertname="QuorateClockWrong"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskNearlyFull"}', value: 1 }
+          - { labels: '{alertname="QuorateClassNearlyFull"}', value: 1 }
+          - { labels: '{alertname="QuorateClassRefusesWrites"}', value: 1 }
           - { labels: '{alertname="QuorateDiskDamaged"}', value: 1 }
           - { labels: '{alertname="QuorateNoDirectIO"}', value: 1 }
           - { labels: '{alertname="QuorateLogStalls"}', value: 1 }

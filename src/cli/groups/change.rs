@@ -16,6 +16,7 @@ use quorate_node::control::members::survey::Survey;
 use quorate_node::sync::env::block_on;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
+use std::io::IsTerminal;
 
 pub(super) fn run(
     (request, replicas): (Request, Option<u8>),
@@ -28,6 +29,11 @@ pub(super) fn run(
         matches!(&request, Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let survey = target.survey(adds_byzantine, access)?;
     let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
+    if let Request::Drop(name) = &request
+        && std::io::stderr().is_terminal()
+    {
+        output.progress()(&crate::usage::describe_deletion(&survey.addresses, name));
+    }
     let mut witnesses = NodeSet::default();
     if matches!(request, Request::Create(_)) {
         check_not_rotating(&survey.catalog)?;

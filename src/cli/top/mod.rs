@@ -5,6 +5,7 @@ mod threads;
 use super::activity::{Activity, Sample, Sampler, parse_window, rate, row, show_seconds};
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
+use super::usage;
 use clap::Args;
 use quorate_node::status::overview::{ClassTotals, GroupView, Histogram, MemberView, Summary};
 use quorate_runtime::meter::Stage;
@@ -73,7 +74,7 @@ pub(crate) fn run(args: &TopArgs, addresses: &[String], output: Output) -> Resul
         }
     });
     let shown = ratatui::try_init().and_then(|mut terminal| show(&mut terminal, first, &samples));
-    ratatui::restore();
+    let _ = ratatui::try_restore();
     shown.map_err(|error| Failure::new(Exit::Io, format!("cannot use the terminal ({error}); pass --once")))
 }
 
@@ -86,6 +87,9 @@ fn show(
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, stop.clone())?;
     }
+    // Reading spins for ever once the terminal has closed, so the loop must not wait for it.
+    let (sender, events) = mpsc::sync_channel(1);
+    std::thread::spawn(move || while sender.send(event::read()).is_ok() {});
     let (mut view, mut history, mut scroll) = (View::of(&first, &first), VecDeque::new(), 0usize);
     let mut recent = VecDeque::from([first]);
     while !stop.load(Ordering::Relaxed) {
@@ -102,9 +106,7 @@ fn show(
         }
         scroll = scroll.min(view.groups.len().saturating_sub(2));
         terminal.draw(|frame| view.draw(frame, &history, scroll))?;
-        if event::poll(KEYS_EVERY)?
-            && let Event::Key(key) = event::read()?
-        {
+        if let Some(Event::Key(key)) = events.recv_timeout(KEYS_EVERY).ok().transpose()? {
             match key.code {
                 KeyCode::Char('q') | KeyCode::Esc => break,
                 KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => break,
@@ -136,7 +138,7 @@ fn to_json(earlier: &Sample, later: &Sample) -> Value {
         "threads": threads.0, "busiest_thread": threads.busiest(),
         "writes_per_second": activity.rate(|node| node.writes), "reads_per_second": activity.rate(|node| node.reads),
         "nodes": later.overview.members.iter().map(node).collect::<Vec<_>>(), "groups": later.overview.groups,
-        "stages": Stage::ALL.map(stage), "warnings": warnings(later),
+        "stages": Stage::ALL.map(stage), "usage": later.usage, "warnings": warnings(later),
     })
 }
 
@@ -188,6 +190,7 @@ fn warnings(sample: &Sample) -> Vec<String> {
             summary.iter().flat_map(|node| &node.warnings).map(|warning| format!("node {id}: {warning}")),
         );
     }
+    warnings.extend(sample.usage.warnings.iter().cloned());
     warnings
 }
 
@@ -208,25 +211,40 @@ fn node_row(sample: &Sample, member: &MemberView, node: Option<&Summary>) -> Vec
             format!("{} MiB", node.resident_bytes >> 20),
         ]
     }));
+    let usage = sample.usage.nodes.get(&member.id).filter(|_| node.is_some());
+    cells.extend(usage.into_iter().flat_map(|it| [usage::disk(it), it.version.clone(), it.host.clone()]));
     cells
 }
 
-fn class_row(activity: &Activity, name: &str) -> Vec<String> {
+/// The commands per second that the quota of a class refuses.
+fn refusals([earlier, later]: [&Sample; 2], activity: &Activity, name: &str) -> f64 {
+    let total = |sample: &Sample, id| sample.usage.nodes.get(id)?.refused.get(name).copied();
+    let added = |id| total(later, id).unwrap_or(0).saturating_sub(total(earlier, id).unwrap_or(0));
+    activity.0.iter().fold(0.0, |sum, (id, node)| sum + rate(node, added(id)))
+}
+
+fn class_row(samples: [&Sample; 2], activity: &Activity, name: &str) -> Vec<String> {
     let of =
         |node: &Summary| node.classes.iter().find(|class| class.name == name).cloned().unwrap_or_default();
     let total = |count: fn(ClassTotals) -> u64| activity.rate(|node| count(of(node)));
     let mut latency = Histogram::default();
     activity.0.values().for_each(|node| latency.merge(&of(node).latency));
     let (batches, failed) = (total(|class| class.batches), total(|class| class.failed));
-    let available = match 0.0 < batches + failed {
-        true => format!("{:.2} %", 100.0 * (1.0 - failed / batches.max(failed))),
+    let (commands, refused) = (total(|class| class.commands), refusals(samples, activity, name));
+    let served = |all: f64, lost: f64| if 0.0 < lost { 1.0 - lost / all.max(lost) } else { 1.0 };
+    let available = match 0.0 < batches + failed + refused {
+        true => format!("{:.2} %", 100.0 * served(batches, failed) * served(commands + refused, refused)),
         false => "-".into(),
     };
+    let usage = samples[1].usage.classes.iter().find(|class| class.name == name);
     vec![
         name.into(),
-        format!("{:.0}", total(|class| class.commands)),
+        format!("{commands:.0}"),
         available,
         show_seconds(latency.quantile(0.99)),
+        format!("{refused:.0}"),
+        or_dash(usage.map(|class| class.keys)),
+        usage.map_or("-".into(), usage::fullest),
     ]
 }
 
@@ -247,8 +265,10 @@ impl View {
     fn of(earlier: &Sample, later: &Sample) -> View {
         let (overview, activity) = (&later.overview, Activity::between(&earlier.overview, &later.overview));
         let (writes, reads) = (activity.rate(|node| node.writes), activity.rate(|node| node.reads));
-        let mut nodes =
-            vec![row(["NODE", "STATE", "ROLE", "LEADS", "LAG", "WRITES/S", "READS/S", "CLIENTS", "MEMORY"])];
+        let mut nodes = vec![row([
+            "NODE", "STATE", "ROLE", "LEADS", "LAG", "WRITES/S", "READS/S", "CLIENTS", "MEMORY", "DISK",
+            "VERSION", "HOST",
+        ])];
         nodes.extend(
             overview.members.iter().map(|member| node_row(later, member, activity.0.get(&member.id))),
         );
@@ -259,8 +279,9 @@ impl View {
             stages.push(vec![stage.name().into(), mean, p50, p99]);
         }
         let names: BTreeSet<&str> = overview.groups.iter().map(|group| group.class.as_str()).collect();
-        let mut classes = vec![row(["CLASS", "CMDS/S", "AVAILABLE", "COMMIT P99"])];
-        classes.extend(names.into_iter().map(|name| class_row(&activity, name)));
+        let mut classes =
+            vec![row(["CLASS", "CMDS/S", "AVAILABLE", "COMMIT P99", "REFUSED/S", "KEYS", "QUOTA USED"])];
+        classes.extend(names.into_iter().map(|name| class_row([earlier, later], &activity, name)));
         let mut groups = vec![row(["GROUP", "CLASS", "PROTOCOL", "LEADER", "NODE:LAG"])];
         groups.extend(overview.groups.iter().map(|group| group_row(later, group)));
         let (node, count) = (overview.node, overview.group_count);
@@ -343,12 +364,7 @@ fn draw_table(
     (table, scroll): (&Table, usize),
     is_unwell: impl Fn(usize) -> bool,
 ) {
-    // A cell with a line break would shift the rows.
-    let flat: Table = table
-        .iter()
-        .map(|row| row.iter().map(|cell| cell.replace(char::is_control, "?")).collect())
-        .collect();
-    let text = columns(&flat);
+    let text = columns(table);
     let shown = text.lines().enumerate().filter(|(row, _)| *row == 0 || scroll < *row);
     let styled = shown.map(|(row, line)| match row {
         0 => Line::styled(line, Modifier::BOLD),
@@ -381,7 +397,12 @@ mod tests {
             "2": [thread(0, "idle", 0.0), thread(1, "lo\ng", 0.75)],
         });
         let threads = serde_json::from_value(threads).unwrap();
-        Sample { overview: serde_json::from_value(overview).unwrap(), threads, detection }
+        Sample {
+            overview: serde_json::from_value(overview).unwrap(),
+            threads,
+            detection,
+            ..Sample::default()
+        }
     }
 
     #[test]

@@ -109,6 +109,14 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
+    /// Counts a command that the quota of a group refuses, and returns its error.
+    #[cold]
+    pub(super) fn refuse_as_full<T: From<&'static str>>(&mut self, group: quorate_core::base::GroupId) -> T {
+        self.counters.refused_memory += 1;
+        self.fronts.statistics().count_refusal(group);
+        "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise it with `quorate ctl groups set-quota`.".into()
+    }
+
     pub fn new(options: Options, view: View) -> Desk {
         Desk {
             secret: options.password.as_ref().map(|p| hash_password(p.as_bytes())),

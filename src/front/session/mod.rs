@@ -392,7 +392,6 @@ impl Session {
     }
 }
 
-pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";

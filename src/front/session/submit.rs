@@ -1,7 +1,7 @@
 //! Adds a command to the read batch or the write batch of its group, by the ordering rules of `front`, and plans its reply.
 
 use super::groups::Handle;
-use super::{Burst, Desk, OUT_OF_MEMORY, Session, Stop, upload};
+use super::{Burst, Desk, Session, Stop, upload};
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
@@ -77,8 +77,7 @@ impl Session {
         let (group, newest) = (&desk.groups[handle], &mut self.in_flight.sequence.newest);
         self.partition.last_read.note_class(group, is_read, is_part);
         if group.is_full_by(cost.growth) {
-            desk.counters.refused_memory += 1;
-            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
+            return Err(Refusal::Error(desk.refuse_as_full(desk.groups[handle].id.group())));
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
             self.enter_read_batch(desk, (handle, op, mode), (bytes, reply), burst)?;

@@ -8,7 +8,7 @@
 
 use super::groups::Handle;
 use super::named::warn_of_retry;
-use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission};
+use super::{Burst, Desk, Refusal, Session, Stop, Submission};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::outcome::Kind as Road;
@@ -257,8 +257,7 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         if group.is_full_by(cost.growth) {
-            desk.counters.refused_memory += 1;
-            return Err(Refusal::Error(OUT_OF_MEMORY.into()));
+            return Err(Refusal::Error(desk.refuse_as_full(group.id.group())));
         }
         let layout = Layout::of(op, self.flags(), args, is_full).map_err(Refusal::Error)?;
         let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();

@@ -179,6 +179,11 @@ impl Fronts {
     pub(crate) fn has_cold_values(&self) -> bool {
         self.statistics.storage.get().is_some_and(|storage| storage.has_cold_values())
     }
+    /// By group, the commands that the front ends have refused because of its quota.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> quorate_core::base::SortedMap<GroupId, u64> {
+        self.statistics.refusals()
+    }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics
     }

@@ -157,6 +157,8 @@ fn run(
 ) {
     let data = context.probe.groups().map(|access| access.directory.config().node.dir.clone());
     context.own.extend(data.map(|dir| Arc::new(super::routes::diagnostics::Resources(dir)) as _));
+    let directory = context.probe.groups().map(|access| access.directory.clone());
+    context.own.extend(directory.map(|directory| Arc::new(super::console::UsageMetrics(directory)) as _));
     let serve = async move {
         let bind = |(ServiceOptions { address, limits }, guard)| {
             let bound = Listener::bind(address).map(|(listener, bound)| (bound, (listener, limits, guard)));
@@ -171,6 +173,7 @@ fn run(
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {
             env::detach(super::console::record_history(context.clone()));
+            env::detach(super::console::watch_quotas(context.clone()));
             env::detach(serve_guarded(listener, context, counts, limits, guard));
         }
         // Whoever waits for the start may be gone; then so is the wish for a service.

@@ -27,5 +27,5 @@ pub use directory::{Directory, Groups, Rejection};
 pub use group::{Group, amendment};
 pub use handover::Handover;
 pub(crate) use handover::Start;
-pub(crate) use per_class::PerClass;
+pub(crate) use per_class::{CLASSES_MAX, PerClass};
 pub(crate) use replicas::Replicas;

@@ -5,7 +5,7 @@ use quorate_core::catalog::Catalog;
 use std::ops::Range;
 
 /// Only this many of the oldest classes have metrics, which bounds the number of series.
-const CLASSES_MAX: usize = 32;
+pub(crate) const CLASSES_MAX: usize = 32;
 
 struct Row<T> {
     groups: Range<u32>,

@@ -21,12 +21,13 @@ struct Class {
     /// By `KINDS`.
     submitted: [u64; 2],
     failed: [u64; 2],
+    refused: u64,
     commit_nanos: Histogram<u64>,
 }
 
 impl Default for Class {
     fn default() -> Class {
-        Class { submitted: [0; 2], failed: [0; 2], commit_nanos: timings::unallocated() }
+        Class { submitted: [0; 2], failed: [0; 2], refused: 0, commit_nanos: timings::unallocated() }
     }
 }
 
@@ -106,6 +107,7 @@ impl ClassMetrics {
         let is_outage = !matches!(why, Failure::OutOfMemory | Failure::Witness);
         if let Some(class) = self.classes.of(group) {
             class.failed[kind] += u64::from(is_outage);
+            class.refused += u64::from(why == Failure::OutOfMemory);
         }
     }
 
@@ -118,6 +120,8 @@ impl ClassMetrics {
                 let help = "Batches of this node's clients that failed because their group was unavailable.";
                 to.counter("quorate_class_batches_failed_total", help, &labels, class.failed[index]);
             }
+            let help = "Commands of this node's clients that were refused because of the quota, before replication. A batch that a leader refuses counts as one.";
+            to.counter("quorate_class_commands_refused_total", help, &[("class", name)], class.refused);
             let help =
                 "Time from the submission of a write batch until this node knows that it is committed.";
             to.latency("quorate_class_commit_seconds", help, &[("class", name)], &class.commit_nanos);

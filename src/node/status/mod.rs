@@ -9,6 +9,7 @@ pub(crate) mod model_quality;
 pub mod overview;
 pub mod snapshot_requests;
 pub mod threads;
+pub mod usage;
 
 use crate::observations::{Connectivity, Reports};
 use crate::sync::env;

@@ -214,6 +214,7 @@ pub(crate) struct State {
     /// The threads that came with each summary.
     pub(crate) threads: SortedMap<NodeId, Vec<ThreadTime>>,
     pub(crate) storage: SortedMap<NodeId, Option<StorageTotals>>,
+    pub(crate) usage: SortedMap<NodeId, Option<super::usage::NodeUsage>>,
     /// The groups that each node led at its last summary.
     pub(crate) leads: SortedMap<NodeId, Vec<u32>>,
     /// By member id.

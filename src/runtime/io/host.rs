@@ -95,6 +95,11 @@ impl Host {
     }
 }
 
+/// The name of this host.
+pub fn name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
 /// Synced writes of the probe, each of a block of its own.
 const SYNCED_WRITES: u64 = 64;
 

@@ -30,6 +30,20 @@ fn every_alert_is_silent_when_all_is_well_and_fires_on_its_cause() {
     }
 }
 
+#[test]
+fn every_alert_links_to_a_section_of_the_manual() {
+    for rule in RULES.split("- alert: ").skip(1) {
+        let link = rule.lines().find_map(|line| line.trim().strip_prefix("runbook: "));
+        let (file, anchor) = link.and_then(|link| link.split_once('#')).expect(rule);
+        let page = std::fs::read_to_string(format!("{}/{file}", env!("CARGO_MANIFEST_DIR"))).expect(file);
+        let mut headings = page.lines().filter_map(|line| line.strip_prefix("##"));
+        let anchor_of = |title: &str| {
+            title.trim_start_matches(['#', ' ']).to_lowercase().replace(',', "").replace(' ', "-")
+        };
+        assert!(headings.any(|title| anchor_of(title) == anchor), "{file} has no section {anchor}");
+    }
+}
+
 struct Prometheus {
     _process: Process,
     address: String,

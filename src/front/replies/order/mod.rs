@@ -209,7 +209,9 @@ pub(crate) fn failure_text(why: Failure) -> &'static str {
         Failure::DiskFull => {
             "-OVERLOADED the disk is full; writes are refused until space is freed, reads still work\r\n"
         }
-        Failure::OutOfMemory => "-OOM command not allowed when used memory > 'maxmemory'.\r\n",
+        Failure::OutOfMemory => {
+            "-OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise it with `quorate ctl groups set-quota`.\r\n"
+        }
         Failure::Indeterminate => {
             "-INDETERMINATE the outcome is unknown: the command may or may not have taken effect; \
              read before you send it again\r\n"

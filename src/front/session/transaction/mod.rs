@@ -12,7 +12,7 @@ use super::groups::{FIRST, Handle};
 use super::local::{self, pubsub};
 use super::route::{CROSS_TRANSACTION, owner};
 use super::upload::is_large;
-use super::{Burst, Desk, OUT_OF_MEMORY, Refusal, Session, Stop, Submission, Taken};
+use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::Destination;
 use crate::batching::gather::Cost;
@@ -196,8 +196,7 @@ impl Session {
                     queue.group = Some(group.id);
                 }
                 if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
-                    desk.counters.refused_memory += 1;
-                    Err(OUT_OF_MEMORY.to_string())
+                    Err(desk.refuse_as_full(group.id.group()))
                 } else {
                     self.push(desk, op as u8, args.from(1))
                 }

@@ -1,13 +1,13 @@
 //! Builds this node's [`Summary`], and the [`Overview`] of all members. It runs only on request, so an unwatched cluster pays nothing.
 
 use super::peers;
-use crate::admin::routes;
 use crate::context::Context;
 use crate::groups::{Group, Groups};
 use crate::status::groups;
 use crate::status::overview::{
     ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
 };
+use crate::status::usage::Usage;
 use quorate_core::base::{Arrange, GROUP_ONE, NodeId, SortedMap};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
@@ -36,6 +36,10 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let threads = Value::from_iter(threads);
     let storage = peers::state(context).storage.clone();
     let storage = Value::from_iter(all.iter().map(|(node, id)| (id.to_string(), json!(storage.get(node)))));
+    let usage = peers::state(context).usage.clone();
+    let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
+    let usage =
+        json!(Usage::of(answered.filter_map(|(node, id)| Some((*id, usage.get(node)?.clone()?))).collect()));
     let mut members: Vec<_> =
         all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);
@@ -52,7 +56,7 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let fields = serde_json::to_string(&overview).expect("plain data");
     let operations = json!(groups.catalog.unfinished());
     let body = format!(
-        "{{\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},{}\n",
+        "{{\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},\"usage\":{usage},{}\n",
         &fields[1..]
     );
     Response { status: 200, content_type: "application/json", body }
@@ -89,7 +93,7 @@ fn view(group: &Group, membership: &Membership, leads: &SortedMap<NodeId, Vec<u3
     }
 }
 
-pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
+pub(super) fn summary(context: &Context, groups: &Groups, figures: &Figures) -> Summary {
     let progress = |group: &Arc<Group>| ReplicaProgress {
         group: group.id.0,
         commit: group.told.commit.get(),
@@ -97,7 +101,7 @@ pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
     };
     let replicas = shown(groups).filter(|group| group.is_member).map(progress).collect();
     let facts = groups::facts(&context.status, groups, groups.first());
-    let (figures, roll) = (routes::node::figures(context), context.roster.latest());
+    let roll = context.roster.latest();
     let id = |node: u8| id_of(&roll.membership, NodeId(node));
     let total = |name| figures.total(name, &[]) as u64;
     let stage = |stage: Stage| StageTotals {
@@ -125,7 +129,7 @@ pub(super) fn summary(context: &Context, groups: &Groups) -> Summary {
         writes: total("quorate_write_commands_total"),
         reads: total("quorate_read_commands_total") + total("quorate_read_commands_in_log_total"),
         stages: Stage::ALL.map(stage).into(),
-        classes: classes.into_iter().map(|name| class(&figures, name)).collect(),
+        classes: classes.into_iter().map(|name| class(figures, name)).collect(),
         replicas,
     }
 }

@@ -4,16 +4,19 @@
 //! - `collect` answers `GET /overview`, and `peers` gets the other members' parts over the peer links.
 //! - `history` keeps the last hour.
 //! - `quality` takes the model-quality figures that applications report.
+//! - `usage` measures how full the classes and the disk are.
 
 mod collect;
 mod history;
 mod peers;
 mod quality;
+mod usage;
 
 pub(super) use collect::overview;
 pub(super) use history::{history, record_history};
 pub(super) use peers::serve_peers;
 pub(super) use quality::record_quality;
+pub(super) use usage::{UsageMetrics, watch_quotas};
 
 use quorate_runtime::http::message::{Request, Response};
 

@@ -9,6 +9,7 @@ use crate::groups::Directory;
 use crate::observations::Topic;
 use crate::status::overview::{State, StorageTotals, Summary};
 use crate::status::threads::ThreadTime;
+use crate::status::usage::NodeUsage;
 use crate::sync::env;
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level, lock};
 use quorate_front::{StorageFigures, StorageSource};
@@ -24,6 +25,7 @@ const LEADS: u8 = 3;
 const REPLY_BYTES_MAX: usize = 16 << 10;
 /// So many threads take about a quarter of a reply.
 const THREADS_KEPT: usize = 32;
+const SETS_KEPT: usize = 16;
 /// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// How long a request waits for the peers. Later replies serve the next one.
@@ -41,21 +43,26 @@ struct Reply {
     threads: Vec<ThreadTime>,
     #[serde(default)]
     storage: Option<StorageTotals>,
+    #[serde(default)]
+    usage: Option<NodeUsage>,
 }
 
 impl Reply {
     fn own(context: &Context, directory: &Directory) -> Reply {
-        let summary = collect::summary(context, &directory.latest());
+        let figures = crate::admin::routes::node::figures(context);
+        let summary = collect::summary(context, &directory.latest(), &figures);
+        let usage = Some(super::usage::of_node(directory, &figures));
         let StorageFigures { cache_bytes, disk_bytes, cache_hits, cold_reads, .. } =
             directory.storage().figures();
         let storage = Some(StorageTotals { cache_bytes, disk_bytes, cache_hits, cold_reads });
-        Reply { summary, threads: context.status.threads.published(), storage }
+        Reply { summary, threads: context.status.threads.published(), storage, usage }
     }
 
     fn keep(self, state: &mut State, from: NodeId, now: std::time::Instant) {
         state.received.insert(from, (now, self.summary));
         state.threads.insert(from, self.threads);
         state.storage.insert(from, self.storage);
+        state.usage.insert(from, self.usage);
     }
 }
 
@@ -145,7 +152,12 @@ fn encode_reply(mut reply: Reply) -> Vec<u8> {
         if bytes.len() <= REPLY_BYTES_MAX {
             return bytes;
         }
-        let Reply { summary, threads, .. } = &mut reply;
+        let Reply { summary, threads, usage, .. } = &mut reply;
+        // The other members of a replica set report it too.
+        if let Some(usage) = usage.as_mut().filter(|it| SETS_KEPT < it.sets.len()) {
+            usage.sets.truncate(usage.sets.len() / 2);
+            continue;
+        }
         let has_lists =
             !(summary.classes.is_empty() && summary.evidence.is_empty() && summary.warnings.is_empty());
         if THREADS_KEPT < threads.len() || !has_lists {
@@ -176,10 +188,10 @@ mod tests {
         let summary = Summary { boot: 2, role, unlinked: vec![3], evidence, ..Summary::default() };
         assert_eq!(
             decode_reply(fixture),
-            Some(Reply { summary: summary.clone(), threads: Vec::new(), storage: None })
+            Some(Reply { summary: summary.clone(), threads: Vec::new(), storage: None, usage: None })
         );
         let thread = |thread| ThreadTime { thread, cpu_seconds: thread.into(), ..ThreadTime::default() };
-        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)], storage: None };
+        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)], storage: None, usage: None };
         let bytes = encode_reply(reply.clone());
         assert_eq!(decode_reply(&bytes).as_ref(), Some(&reply));
         assert_eq!(

@@ -49,6 +49,12 @@ export const NONE = "–";
 /** @type {(value: number | undefined) => string} */
 export const count = (value) => (value === undefined ? NONE : Math.round(value).toLocaleString("en-US"));
 
+/** @type {(bytes: number) => string} */
+export function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${Number((bytes / 1024 ** power).toPrecision(3))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
 /** @type {(seconds: number | undefined) => string} */
 export function duration(seconds) {
   if (seconds === undefined) return NONE;

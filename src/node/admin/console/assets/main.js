@@ -61,6 +61,8 @@ function update(sample) {
   show("tiles", ...panels.tiles(sample, activity));
   show("partition", ...panels.partition(overview));
   show("operations", ...panels.operations(overview));
+  show("quotas", panels.quotas(overview, activity));
+  show("hosts", panels.hosts(overview));
   show("history", ...lastHour(hour.answer));
   show("chord", chord(sample));
   show("legend", ...legend());

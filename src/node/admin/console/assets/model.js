@@ -49,8 +49,9 @@ export function activityOf(window, latest) {
   /** @type {Activity} */
   const activity = { nodes: new Map(), stages: new Map(), classes: new Map() };
   for (const { id, summary: now } of latest.members) {
-    const before = window.map((overview) => summaryOf(overview, id)).find((summary) => summary?.boot === now?.boot);
-    if (!now || !before || now.uptime <= before.uptime) continue;
+    const first = window.find((overview) => summaryOf(overview, id)?.boot === now?.boot);
+    const before = first && summaryOf(first, id);
+    if (!now || !first || !before || now.uptime <= before.uptime) continue;
     const rate = (/** @type {number} */ value, earlier = 0) => Math.max(0, value - earlier) / (now.uptime - before.uptime);
     activity.nodes.set(id, { writes: rate(now.writes, before.writes), reads: rate(now.reads, before.reads) });
     for (const { name, latency } of now.stages) {
@@ -59,10 +60,11 @@ export function activityOf(window, latest) {
     }
     for (const totals of now.classes) {
       const earlier = before.classes.find(({ name }) => name === totals.name);
-      const all = activity.classes.get(totals.name) ?? { commands: 0, batches: 0, failed: 0, latency: [] };
+      const all = activity.classes.get(totals.name) ?? { commands: 0, batches: 0, failed: 0, refused: 0, latency: [] };
       all.commands += rate(totals.commands, earlier?.commands);
       all.batches += rate(totals.batches, earlier?.batches);
       all.failed += rate(totals.failed, earlier?.failed);
+      all.refused += rate(latest.usage.nodes[id]?.refused[totals.name] ?? 0, first.usage.nodes[id]?.refused[totals.name]);
       addCounts(all.latency, totals.latency.counts, earlier?.latency.counts);
       activity.classes.set(totals.name, all);
     }

@@ -1,13 +1,29 @@
 // The tiles, tables and lists of the page.
 
-import { NONE, badge, count, counted, duration, empty, html, table, time } from "./dom.js";
+import { NONE, badge, count, counted, duration, empty, html, size, table, time } from "./dom.js";
 import { LABELS, addCounts, lagOf, linkState, nodeState, quantile, sum, summaryOf } from "./model.js";
 
-/** @import { Activity, Group, Overview, Sample, Suspicion } from "./types" */
+/** @import { Activity, ClassRates, Group, Overview, Sample, Suspicion } from "./types" */
 
-/** @type {(batches: number, failed: number) => string} */
-const availability = (batches, failed) =>
-  batches + failed > 0 ? `${Math.floor(1e4 * (1 - failed / Math.max(batches, failed))) / 100} %` : NONE;
+/** A partition or a disk that is this full causes a warning. */
+const NEARLY_FULL = 0.9;
+
+/**
+ * The share of batches that did not fail, times the share of commands that no quota refused.
+ * @type {(classes: ClassRates[]) => number | undefined}
+ */
+function availability(classes) {
+  const total = (/** @type {Exclude<keyof ClassRates, "latency">} */ name) => sum(classes.map((rates) => rates[name]));
+  const served = (/** @type {number} */ all, /** @type {number} */ lost) => (lost > 0 ? 1 - lost / Math.max(all, lost) : 1);
+  const [batches, failed, refused] = [total("batches"), total("failed"), total("refused")];
+  return batches + failed + refused > 0 ? served(batches, failed) * served(total("commands") + refused, refused) : undefined;
+}
+
+/** @type {(ratio: number | undefined, decimals?: number) => string} */
+const percent = (ratio, decimals = 0) => (ratio === undefined ? NONE : `${Math.floor(ratio * 10 ** (2 + decimals)) / 10 ** decimals} %`);
+
+/** @type {(ratio: number, mayBeFull?: boolean) => Element | string} */
+const fullness = (ratio, mayBeFull = false) => (ratio >= NEARLY_FULL && !mayBeFull ? badge("alert", `! ${percent(ratio)}`) : percent(ratio));
 
 /** @type {(name: string) => string} */
 const words = (name) => name.replaceAll(/[-_]/g, " ");
@@ -28,6 +44,7 @@ export function verdict(sample) {
   if (unwell.length > 0) return badge("alert", `! ${unwell.length} of ${counted(members.length, "node")} not healthy`);
   if (links.length > 0) return badge("alert", `! ${counted(links.length, "faulty link")}`);
   if (violations(sample.overview) > 0) return badge("alert", "! Safety violations were found");
+  if (sample.overview.usage.warnings.length > 0) return badge("alert", "! A class or a disk is nearly full");
   if (members.some(({ summary }) => summary?.warnings.length)) return badge("warning", "! There are warnings");
   return badge("healthy", "✓ All nodes are healthy");
 }
@@ -37,7 +54,7 @@ export function tiles(sample, activity) {
   const { overview, healing } = sample;
   const [nodes, classes] = [[...activity.nodes.values()], [...activity.classes.values()]];
   const latency = classes.reduce((total, totals) => addCounts(total, totals.latency), /** @type {number[]} */ ([]));
-  const [batches, failed] = [sum(classes.map((totals) => totals.batches)), sum(classes.map((totals) => totals.failed))];
+  const available = availability(classes);
   const healthy = overview.members.filter((member) => nodeState(sample, member) === "healthy").length;
   const [writes, reads] = [sum(nodes.map((node) => node.writes)), sum(nodes.map((node) => node.reads))];
   /** @type {(title: string, value: string, note: string, isAlarm?: boolean) => Element} */
@@ -48,7 +65,7 @@ export function tiles(sample, activity) {
     tile("Healthy nodes", `${healthy} of ${overview.members.length}`, counted(overview.group_count, "group"), healthy < overview.members.length),
     tile("Commands per second", nodes.length > 0 ? count(writes + reads) : NONE, `${count(writes)} of them writes`),
     tile("Commit latency, p50", percentile(0.5), `p99 ${percentile(0.99)}`),
-    tile("Availability", availability(batches, failed), "of batches, last five seconds", failed > 0),
+    tile("Availability", percent(available, 2), "last five seconds", (available ?? 1) < 1),
     tile("Safety violations", count(violations(overview)), "since the nodes started", violations(overview) > 0),
     tile("Self-healing", healing?.state ?? NONE, healing ? `mode ${healing.mode}, ${counted(healing.spares.length, "spare")}` : "not available", healing?.state === "escalate"),
   ];
@@ -122,6 +139,7 @@ export function suspects({ overview, detection, healing }) {
     ...(detection?.workers ?? []).map((its) => suspect(`worker ${its.worker}`, its, `model ${its.model}, `)),
     ...(detection?.clients ?? []).map((its) => suspect(`client ${its.client}`, its, `${its.address}, `)),
     ...warnings,
+    ...overview.usage.warnings.map((warning) => finding(badge("alert", "! capacity"), html("p", {}, warning))),
   ];
   if (!detection?.active) all.push(empty("Fault detection is not running. It is switched off, or the cluster is below feature level 3."));
   return all.length > 0 ? all : [empty("No node, link, worker or client is suspected.")];
@@ -137,9 +155,33 @@ export function classes({ overview, tolerance }, activity) {
     const title = html("span", {}, html("strong", {}, name), html("small", {}, ` ${group ? `${group.prefix}*` : ""}`), html("br"), html("small", {}, (group ?? copies)?.protocol ?? ""));
     const head = [title, redundancy];
     if (!totals) return head;
-    return [...head, count(totals.commands), availability(totals.batches, totals.failed), duration(quantile(totals.latency, overview.bounds, 0.99))];
+    return [...head, count(totals.commands), percent(availability([totals]), 2), duration(quantile(totals.latency, overview.bounds, 0.99))];
   });
   return table([["Class and keys"], ["Redundancy"], ["Commands/s", "number"], ["Available", "number"], ["Commit p99", "number"]], rows);
+}
+
+/** @type {(overview: Overview, activity: Activity) => Element} */
+export function quotas({ usage }, activity) {
+  const rows = usage.classes.map(({ name, keys, bytes, quota_bytes, partitions, fullest_partition, fullest_ratio, evicts }) => [
+    html("span", {}, html("strong", {}, name), html("small", {}, evicts ? " evicts" : "")),
+    count(keys),
+    size(bytes),
+    quota_bytes > 0 ? size(quota_bytes) : "none",
+    quota_bytes > 0 ? html("span", {}, html("small", {}, partitions > 1 ? `partition ${fullest_partition} ` : ""), fullness(fullest_ratio, evicts)) : NONE,
+    count(activity.classes.get(name)?.refused),
+  ]);
+  return table([["Class"], ["Keys", "number"], ["Size", "number"], ["Quota", "number"], ["Fullest", "number"], ["Refused/s", "number"]], rows);
+}
+
+/** @param {Overview} overview */
+export function hosts({ members, usage }) {
+  const rows = members.map(({ id }) => {
+    const [head, node] = [html("strong", {}, String(id)), usage.nodes[id]];
+    if (!node) return [head];
+    const disk = node.disk_size_bytes > 0 ? [fullness(1 - node.disk_free_bytes / node.disk_size_bytes), size(node.disk_free_bytes)] : [];
+    return [head, node.host, node.version, ...disk];
+  });
+  return table([["Node"], ["Host"], ["Version"], ["Disk used", "number"], ["Disk free", "number"]], rows);
 }
 
 /** @param {Overview} overview */

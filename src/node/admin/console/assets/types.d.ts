@@ -17,9 +17,14 @@ export interface Partition {
   unreachable: number[]; has_quorum: boolean; monitors: string[]; queued_writes: number;
 }
 export interface Storage { cache_bytes: number; disk_bytes: number; cache_hits: number; cold_reads: number }
+export interface ClassUsage {
+  name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_partition: number; fullest_ratio: number; evicts: boolean;
+}
+export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number> }
+export interface Usage { classes: ClassUsage[]; nodes: Record<string, NodeUsage>; warnings: string[] }
 export interface Overview {
   node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
-  operations: string[]; storage: Record<string, Storage | null>;
+  operations: string[]; storage: Record<string, Storage | null>; usage: Usage;
 }
 
 export interface Suspicion { score: number; cause: string; since: number; explanation: string }
@@ -45,10 +50,11 @@ export interface History { columns: string[]; nodes: { id: number; points: (numb
 export interface Sample { overview: Overview; tolerance: Tolerance | null; detection: Detection | null; healing: Healing | null; audit: { entries: AuditEntry[] } | null }
 
 /** Rates are per second. */
+export interface ClassRates { commands: number; batches: number; failed: number; refused: number; latency: number[] }
 export interface Activity {
   nodes: Map<number, { writes: number; reads: number }>;
   stages: Map<string, number[]>;
-  classes: Map<string, { commands: number; batches: number; failed: number; latency: number[] }>;
+  classes: Map<string, ClassRates>;
 }
 export interface Point { at: number; writes: number; reads: number }
 export type NodeState = "healthy" | "suspect" | "compromised" | "isolated" | "unreachable" | "silent";

@@ -1,0 +1,69 @@
+//! How full the classes and disks are, as `ctl status`, `ctl top` and `ctl groups drop` show it.
+
+use crate::activity::{Sample, Sampler, row};
+use crate::output::columns;
+use indicatif::HumanBytes;
+use quorate_node::status::usage::{ClassUsage, NodeUsage};
+
+fn percent(ratio: f64) -> String {
+    format!("{:.0} %", (100.0 * ratio).floor())
+}
+
+/// The share of its quota that the fullest partition of a class has used.
+pub(crate) fn fullest(class: &ClassUsage) -> String {
+    match class.partitions {
+        _ if class.quota_bytes == 0 => "-".into(),
+        1 => percent(class.fullest_ratio),
+        _ => format!("{} (partition {})", percent(class.fullest_ratio), class.fullest_partition),
+    }
+}
+
+pub(crate) fn disk(node: &NodeUsage) -> String {
+    node.disk_ratio().map_or("-".into(), percent)
+}
+
+/// The tables of `ctl status`, for one class or all. Empty if no node reports its usage.
+pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str>) -> String {
+    if usage.nodes.is_empty() {
+        return String::new();
+    }
+    let mut classes = vec![row(["CLASS", "KEYS", "SIZE", "QUOTA", "FULLEST", "REFUSED"])];
+    for class in usage.classes.iter().filter(|class| only.is_none_or(|name| class.name == name)) {
+        let refused = usage.nodes.values().filter_map(|node| node.refused.get(&class.name));
+        classes.push(vec![
+            class.name.clone(),
+            class.keys.to_string(),
+            HumanBytes(class.bytes).to_string(),
+            if class.quota_bytes == 0 { "none".into() } else { HumanBytes(class.quota_bytes).to_string() },
+            fullest(class),
+            refused.fold(0_u64, |sum, count| sum.saturating_add(*count)).to_string(),
+        ]);
+    }
+    let mut hosts = vec![row(["NODE", "HOST", "VERSION", "DISK USED", "DISK FREE"])];
+    for member in &overview.members {
+        let cells = match usage.nodes.get(&member.id) {
+            Some(node) => {
+                vec![
+                    node.host.clone(),
+                    node.version.clone(),
+                    disk(node),
+                    HumanBytes(node.disk_free_bytes).to_string(),
+                ]
+            }
+            None => row([if member.summary.is_some() { "-" } else { "no answer" }]),
+        };
+        hosts.push([vec![member.id.to_string()], cells].concat());
+    }
+    format!("\nusage:\n{}\nhosts:\n{}", columns(&classes), columns(&hosts))
+}
+
+/// Says what dropping a class deletes.
+pub(crate) fn describe_deletion(addresses: &[String], name: &str) -> String {
+    let classes = Sampler(addresses.to_vec()).sample().unwrap_or_default().usage.classes;
+    match classes.iter().find(|class| class.name == name) {
+        Some(class) => {
+            format!("deleting the class {name} with {} keys ({})", class.keys, HumanBytes(class.bytes))
+        }
+        None => format!("deleting the class {name} with all its keys"),
+    }
+}

@@ -1,0 +1,63 @@
+//! A class that fills up shows in `ctl status`, `ctl top`, the metrics and the audit trail.
+
+use super::harness::{Cluster, Reply, Run, await_some, await_true};
+use serde_json::Value;
+
+/// Writes values of 20 kB until one is refused, and returns how many were stored.
+fn fill(cluster: &Cluster, prefix: &str) -> u64 {
+    let (mut client, value) = (cluster.client(1), "v".repeat(20_000));
+    let reply =
+        (0..1000).map(|n| (n, client.ask(format!("SET {prefix}{n} {value}")))).find(|(_, it)| !it.is_ok());
+    let (count, refusal) = reply.expect("the quota is reached");
+    assert!(refusal.is_error("OOM"), "{refusal:?}");
+    count
+}
+
+fn await_class(cluster: &Cluster, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    let classes = || cluster.ctl("status").1["usage"]["classes"].as_array().cloned().unwrap_or_default();
+    let find = || classes().into_iter().find(|class| class["name"] == name && is_wanted(class));
+    await_some(find, || format!("{:?}", classes()))
+}
+
+#[test]
+fn a_full_partition_is_named_with_its_cure_while_a_node_is_down() {
+    let mut cluster = Cluster::init("capacity", 3).serving();
+    cluster
+        .ctl_ok("groups create --name chat --protocol raft --prefix chat: --partitions 4 --maxmemory 8MiB");
+    cluster.ctl_ok("groups create --name cache --protocol raft --prefix cache:");
+    cluster.ctl_ok("groups set-quota --name cache --maxmemory 1MiB --maxmemory-policy allkeys-lru");
+    assert!(!cluster.ctl_ok("status")["warnings"].to_string().contains("quota"));
+    cluster.kill(3);
+    let value = "v".repeat(20_000);
+    (0..100).for_each(|n| assert_eq!(cluster.served(1, format!("SET cache:{n} {value}")), Reply::ok()));
+    assert_eq!(cluster.served(1, "EXISTS chat:{ann}0"), Reply::Integer(0));
+    let keys = fill(&cluster, "chat:{ann}");
+    let refuse = || cluster.ask(1, format!("SET chat:{{ann}}more {value}"));
+    await_true(|| refuse().is_error_with("ctl groups set-quota"), || format!("{:?}", refuse()));
+
+    let chat = await_class(&cluster, "chat", |class| class["keys"] == keys);
+    assert_eq!((&chat["quota_bytes"], &chat["partitions"]), (&(8 << 20).into(), &4.into()));
+    let warning = format!("partition {} of the class chat has used 9", chat["fullest_partition"]);
+    let status = cluster.ctl_command("status").printed().1;
+    assert!(status.contains(&warning) && !status.contains("class cache has"), "{status}");
+    assert!(status.contains(env!("CARGO_PKG_VERSION")), "{status}");
+    assert!(cluster.ctl_command("top --once").printed().1.contains(&warning));
+    assert_eq!(cluster.metric_with(1, "class_quota_bytes", "chat"), f64::from(8 << 20));
+    assert!(0.0 < cluster.metric_with(1, "class_commands_refused_total", "chat"));
+    let trail = || cluster.ctl("audit list").1.to_string();
+    await_true(|| trail().contains("class_full") && trail().contains(&warning), trail);
+
+    cluster.ctl_ok("groups set-quota --name chat --maxmemory 64MiB");
+    await_class(&cluster, "chat", |class| class["quota_bytes"] == 64 << 20);
+    assert!(!cluster.ctl_command("status").printed().1.contains("of its quota"));
+}
+
+#[test]
+fn the_first_change_of_a_cluster_with_replica_sets_may_be_its_quota() {
+    let flags = ["--replicas", "2", "--partitions", "3", "--maxmemory", "2MiB"];
+    let cluster = Cluster::init_flags("capacity-sets", 3, &flags).serving();
+    assert_eq!(cluster.served(1, "EXISTS {a}0"), Reply::Integer(0));
+    let before = fill(&cluster, "{a}");
+    cluster.ctl_ok("groups set-quota --name default --maxmemory 16MiB");
+    assert!(4 * before < fill(&cluster, "{a}"));
+}
