@@ -3,6 +3,8 @@
 //! A [`Process`] is a node, a proxy or a native client. Each prints one line on its standard output when it is ready.
 
 use super::error::LoadError;
+use quorate_runtime::config::knobs::{Kind, Knob};
+use quorate_runtime::config::{Layers, Origin};
 use quorate_runtime::io::backend;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader};
@@ -46,6 +48,7 @@ pub fn init(
 pub fn node_command(program: &Path, config: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(["start", "--config"]).arg(config).arg("--stop-with-stdin").stdin(Stdio::piped());
+    foreign_variables(config).iter().for_each(|name| _ = command.env_remove(name));
     if backend::refusal().is_some() {
         backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
         command.env(backend::VARIABLE, "epoll");
@@ -53,6 +56,27 @@ pub fn node_command(program: &Path, config: &Path) -> Command {
     // In its own process group, so that Ctrl-C in the terminal reaches only the parent.
     command.process_group(0);
     command
+}
+
+/// The variables that give one node its addresses or identity, as those of the container image do. A sole node keeps them if they are valid.
+fn foreign_variables(config: &Path) -> Vec<String> {
+    let variables = std::env::vars_os();
+    let variables =
+        variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let Ok(mut layers) = Layers::from_file(config) else { return Vec::new() };
+    if layers.add_environment(variables).is_err()
+        || layers.resolve().is_ok_and(|it| it.cluster.members.len() == 1)
+    {
+        return Vec::new();
+    }
+    let is_of_one_node = |knob: &&Knob| {
+        knob.kind == Kind::Address || ["node.id", "node.dir", "node.key_file"].contains(&knob.key)
+    };
+    let variable = |knob: &Knob| match &layers.settings.get(knob.key)?.origin {
+        Origin::Environment(name) => Some(name.clone()),
+        _ => None,
+    };
+    layers.all().map(|(knob, ..)| knob).filter(is_of_one_node).filter_map(variable).collect()
 }
 
 /// Why a process did not become ready.

@@ -1,71 +1,123 @@
-//! Bundles: small tar archives that hold the files of one node, of the operator, or of a bug report.
+//! Bundles: tar archives that hold the files of one node, of the operator, or of a bug report.
 
 use crate::exit::Failure;
 use crate::files::{NodeLayout, OPERATOR_TOKEN, make_dir};
 use quorate_runtime::config::Layers;
-use std::io::{self, Read};
+use quorate_runtime::fs as durable;
+use std::fs::File;
+use std::io::{self, BufWriter, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 pub(crate) const DIRECTORY: &str = "bundles";
 /// The configuration in the operator's bundle.
 pub(crate) const CLUSTER: &str = "cluster.toml";
-const BYTES_MAX: u64 = 64 << 20;
+/// Of a bundle that is read, this much stays in memory.
+const MEMORY_BYTES_MAX: u64 = 16 << 20;
+/// The configuration is always read into memory.
+const CONFIG_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) struct Entry {
     pub path: PathBuf,
     pub mode: u32,
-    /// `None` for a directory.
-    pub content: Option<Vec<u8>>,
+    pub content: Content,
+}
+
+pub(crate) enum Content {
+    Directory,
+    Bytes(Vec<u8>),
+    /// The bytes are in this file.
+    File(PathBuf),
+}
+
+impl Content {
+    /// Its size, and its bytes.
+    pub fn open(&self) -> io::Result<(u64, Box<dyn Read + '_>)> {
+        Ok(match self {
+            Content::Directory => (0, Box::new(io::empty())),
+            Content::Bytes(bytes) => (bytes.len() as u64, Box::new(&bytes[..])),
+            Content::File(path) => (path.metadata()?.len(), Box::new(File::open(path)?)),
+        })
+    }
 }
 
 pub(crate) fn write(path: &Path, entries: &[Entry]) -> Result<(), Failure> {
     let pack = || {
-        let mut archive = tar::Builder::new(Vec::new());
+        let mut archive = tar::Builder::new(BufWriter::new(durable::stage(path, &[], 0o600)?));
         for Entry { path, mode, content } in entries {
-            let (mut header, bytes) = (tar::Header::new_gnu(), content.as_deref().unwrap_or_default());
-            header.set_entry_type(if content.is_some() {
-                tar::EntryType::Regular
-            } else {
-                tar::EntryType::Directory
+            let (mut header, (size, bytes)) = (tar::Header::new_gnu(), content.open()?);
+            header.set_entry_type(match content {
+                Content::Directory => tar::EntryType::Directory,
+                _ => tar::EntryType::Regular,
             });
-            header.set_size(bytes.len() as u64);
+            header.set_size(size);
             header.set_mode(*mode);
             header.set_uid(0);
             header.set_gid(0);
             header.set_mtime(quorate_runtime::io::clock::wall().0 / 1000);
             archive.append_data(&mut header, path, bytes)?;
         }
-        quorate_runtime::fs::replace(path, archive.into_inner()?, 0o600)
+        let staged = archive.into_inner()?.into_inner()?;
+        staged.as_file().sync_all()?;
+        durable::publish(staged, path).map(drop)
     };
     pack().map_err(|error| Failure::io(path, "write it", &error))
 }
 
-pub(crate) fn read(path: &Path) -> Result<Vec<Entry>, Failure> {
+pub(crate) fn is_config(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "toml") && path.components().count() == 1
+}
+
+/// What does not fit in memory goes to synced files in the directory `spool`, which the caller removes.
+pub(crate) fn read(path: &Path, spool: &Path) -> Result<Vec<Entry>, Failure> {
     let source: Box<dyn Read> = match path == Path::new("-") {
         true => Box::new(io::stdin()),
-        false => Box::new(std::fs::File::open(path).map_err(|error| Failure::io(path, "read it", &error))?),
+        false => Box::new(File::open(path).map_err(|error| Failure::io(path, "read it", &error))?),
     };
-    let mut archive = tar::Archive::new(source.take(BYTES_MAX));
-    let unpack = |entry: io::Result<tar::Entry<_>>| {
-        let (mut entry, mut bytes) = (entry?, Vec::new());
-        let (path, kind) = (
-            PathBuf::from_iter(entry.path()?.components().filter(|it| *it != Component::CurDir)),
-            entry.header().entry_type(),
+    let (mut archive, mut entries, mut room) = (tar::Archive::new(source), Vec::new(), MEMORY_BYTES_MAX);
+    let invalid = |_| not_a_bundle(path);
+    for entry in archive.entries().map_err(invalid)? {
+        let mut entry = entry.map_err(invalid)?;
+        let name = PathBuf::from_iter(
+            entry.path().map_err(invalid)?.components().filter(|it| *it != Component::CurDir),
         );
+        let (kind, size, mode) =
+            (entry.header().entry_type(), entry.size(), entry.header().mode().map_err(invalid)? & 0o755);
         let is_plain = (kind.is_file() || kind.is_dir())
-            && path.components().all(|it| matches!(it, Component::Normal(_)));
-        if !is_plain || entry.read_to_end(&mut bytes)? as u64 != entry.size() {
-            return Err(io::ErrorKind::InvalidData.into());
+            && name.components().all(|it| matches!(it, Component::Normal(_)));
+        let (copied, content) = match () {
+            _ if !is_plain => return Err(not_a_bundle(path)),
+            _ if kind.is_dir() => (0, Content::Directory),
+            _ if size <= room || is_config(&name) && size <= CONFIG_BYTES_MAX => {
+                let mut bytes = Vec::new();
+                room = room.saturating_sub(size);
+                (entry.read_to_end(&mut bytes).map_err(invalid)? as u64, Content::Bytes(bytes))
+            }
+            _ => {
+                make_dir(spool)?;
+                let file = spool.join(entries.len().to_string());
+                let copied = copy_new(&mut entry, &file, mode);
+                (copied.map_err(|error| Failure::io(&file, "write it", &error))?, Content::File(file))
+            }
+        };
+        if copied != size {
+            return Err(not_a_bundle(path));
         }
-        Ok(Entry { path, mode: entry.header().mode()? & 0o755, content: kind.is_file().then_some(bytes) })
-    };
-    archive.entries().and_then(|entries| entries.map(unpack).collect()).map_err(|_| not_a_bundle(path))
+        entries.push(Entry { path: name, mode, content });
+    }
+    Ok(entries)
+}
+
+/// Writes and syncs a file that must not exist, and returns its size.
+pub(crate) fn copy_new(from: &mut dyn Read, to: &Path, mode: u32) -> io::Result<u64> {
+    let mut file = durable::write_new(to, &[], mode)?;
+    let copied = io::copy(from, &mut file)?;
+    file.sync_all().map(|()| copied)
 }
 
 pub(crate) fn not_a_bundle(path: &Path) -> Failure {
     Failure::usage(format!(
-        "{} is not a whole bundle; copy it again from the directory {DIRECTORY} that `quorate init --hosts` wrote",
+        "{} is not a whole bundle; copy it again from the directory {DIRECTORY} that `quorate init` or `restore` wrote",
         path.display()
     ))
 }
@@ -74,7 +126,7 @@ pub(crate) fn not_a_bundle(path: &Path) -> Failure {
 fn gather(dir: &Path, path: &Path, entries: &mut Vec<Entry>) -> Result<(), Failure> {
     let (Ok(name), Ok(metadata)) = (path.strip_prefix(dir), path.metadata()) else { return Ok(()) };
     let unreadable = |error| Failure::io(path, "read it", &error);
-    let content = metadata.is_file().then(|| std::fs::read(path)).transpose().map_err(unreadable)?;
+    let content = if metadata.is_file() { Content::File(path.into()) } else { Content::Directory };
     entries.push(Entry { path: name.into(), mode: metadata.permissions().mode() & 0o777, content });
     let inner =
         if metadata.is_dir() { quorate_runtime::fs::list(path).map_err(unreadable)? } else { Vec::new() };
@@ -123,7 +175,8 @@ pub(crate) fn of_operator(
         named_by(&first.config, &["node.dir", "node.key_file", "tls.cert_file", "tls.key_file"], &further)?;
     entries.last_mut().into_iter().for_each(|config| config.path = CLUSTER.into());
     let token = quorate_core::base::hex::to_hex(&quorate_runtime::io::entropy::random_bytes()) + "\n";
-    entries.insert(0, Entry { path: "agent.token".into(), mode: 0o600, content: Some(token.into()) });
+    entries
+        .insert(0, Entry { path: "agent.token".into(), mode: 0o600, content: Content::Bytes(token.into()) });
     save(&first.config, Path::new("operator"), &entries)
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn collect(
     let file = |name: String, text: String| Entry {
         path: Path::new("quorate-debug").join(name),
         mode: 0o644,
-        content: Some(text.into()),
+        content: bundle::Content::Bytes(text.into()),
     };
     // The log needs the admin token.
     let access = Access { read_token: token.or(Access::current().read_token), ..Access::current() };

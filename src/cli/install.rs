@@ -2,7 +2,7 @@
 //!
 //! It never overwrites keys or data, and can be repeated: the configuration is written last, and a node that has one is left as it is.
 
-use crate::bundle::{self, CLUSTER, Entry, quoted};
+use crate::bundle::{self, CLUSTER, Content, Entry, quoted};
 use crate::exit::{Exit, Failure};
 use crate::files::{make_dir, sync_dir};
 use crate::output::Output;
@@ -24,7 +24,7 @@ const PACKAGED_UNITS: [&str; 2] =
 
 #[derive(Args, Debug)]
 pub(crate) struct InstallArgs {
-    /// A bundle from `quorate init --hosts`, or - for standard input
+    /// A bundle from `quorate init --hosts` or `restore --hosts`, or - for standard input
     bundle: PathBuf,
     /// Put everything into this directory, without a service [default: /etc/quorate and /var/lib/quorate, which needs root]
     #[arg(long, value_name = "DIR")]
@@ -37,14 +37,24 @@ pub(crate) struct InstallArgs {
     no_start: bool,
 }
 
+/// Holds the large files of a bundle until all of it has arrived.
+struct Spool(PathBuf);
+
+impl Drop for Spool {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
 pub(crate) fn run(args: &InstallArgs, output: Output) -> Result<(), Failure> {
-    let mut entries = bundle::read(&args.bundle)?;
-    let is_config =
-        |it: &Entry| it.path.extension().is_some_and(|it| it == "toml") && it.path.components().count() == 1;
-    let mut config =
-        entries.remove(entries.iter().position(is_config).ok_or_else(|| bundle::not_a_bundle(&args.bundle))?);
-    let (name, is_node) =
-        (config.path.with_extension("").display().to_string(), config.path != Path::new(CLUSTER));
+    let [configs, data] = [CONFIGS, DATA].map(|default| args.dir.as_deref().unwrap_or(Path::new(default)));
+    let spool = Spool(data.join(format!("install-{}.partial", std::process::id())));
+    let mut entries = bundle::read(&args.bundle, &spool.0)?;
+    let config = entries.iter().position(|it| bundle::is_config(&it.path)).map(|at| entries.remove(at));
+    let Some(Entry { path, mode, content: Content::Bytes(text) }) = config else {
+        return Err(bundle::not_a_bundle(&args.bundle));
+    };
+    let (name, is_node) = (path.with_extension("").display().to_string(), path != Path::new(CLUSTER));
     if !is_node && (args.dir.is_none() || args.run) {
         return Err(Failure::usage(
             "this is the operator's bundle, which has no node and does not belong on one; pass only --dir DIR",
@@ -53,19 +63,14 @@ pub(crate) fn run(args: &InstallArgs, output: Output) -> Result<(), Failure> {
     if args.dir.is_none() && !Path::new("/proc/self").metadata().is_ok_and(|it| it.uid() == 0) {
         return Err(Failure::usage("installing a service needs root; use sudo, or pass --dir DIR"));
     }
-    let [configs, data] = [CONFIGS, DATA].map(|default| args.dir.as_deref().unwrap_or(Path::new(default)));
-    let (file, mut text) = (
-        configs.join(&config.path),
-        String::from_utf8_lossy(&config.content.unwrap_or_default()).into_owned(),
-    );
+    let (file, mut text) = (configs.join(&path), String::from_utf8_lossy(&text).into_owned());
     if args.dir.is_none() {
         text = text.replace(&format!("\ndir = \"{name}\"\n"), &format!("\ndir = \"{DATA}/{name}\"\n"));
     }
     let cluster = |layers: Layers| layers.settings.get("cluster.id").map(|it| it.text.clone());
-    let (wanted, is_new) = (cluster(Layers::from_text(&text, &config.path)?), !file.exists());
+    let (wanted, is_new) = (cluster(Layers::from_text(&text, &path)?), !file.exists());
     if is_new {
-        config.content = Some(text.into());
-        entries.push(config);
+        entries.push(Entry { path, mode, content: Content::Bytes(text.into()) });
         entries
             .iter_mut()
             .for_each(|it| it.path = if it.path.starts_with(&name) { data } else { configs }.join(&it.path));
@@ -73,6 +78,7 @@ pub(crate) fn run(args: &InstallArgs, output: Output) -> Result<(), Failure> {
     } else if cluster(Layers::from_file(&file)?) != wanted {
         return Err(in_the_way(&file));
     }
+    drop(spool);
     let own =
         std::env::current_exe().map_err(|error| Failure::io(Path::new("quorate"), "find it", &error))?;
     let next = match args.dir {
@@ -103,21 +109,33 @@ fn in_the_way(path: &Path) -> Failure {
     ))
 }
 
+fn holds(path: &Path, content: &Content) -> bool {
+    let hash = |content: &Content| {
+        Some(blake3::Hasher::new().update_reader(content.open().ok()?.1).ok()?.finalize())
+    };
+    match content {
+        Content::Directory => path.is_dir(),
+        _ => hash(&Content::File(path.into())).is_some_and(|found| Some(found) == hash(content)),
+    }
+}
+
 fn unpack(entries: &[Entry]) -> Result<(), Failure> {
-    if let Some(other) =
-        entries.iter().find(|it| it.path.exists() && std::fs::read(&it.path).ok() != it.content)
-    {
+    if let Some(other) = entries.iter().find(|it| it.path.exists() && !holds(&it.path, &it.content)) {
         return Err(in_the_way(&other.path));
     }
     for Entry { path, mode, content } in entries.iter().filter(|it| !it.path.exists()) {
         make_dir(durable::parent(path))?;
         match content {
-            Some(bytes) => drop(
-                durable::write_new(path, bytes, *mode)
-                    .map_err(|error| Failure::io(path, "write it", &error))?,
-            ),
-            None => make_dir(path).and_then(|()| sync_dir(durable::parent(path)))?,
+            Content::Directory => make_dir(path)?,
+            // It fails between file systems.
+            Content::File(spooled) if durable::rename_unsynced(spooled, path).is_ok() => {}
+            _ => {
+                let copied =
+                    content.open().and_then(|(_, mut bytes)| bundle::copy_new(&mut bytes, path, *mode));
+                copied.map_err(|error| Failure::io(path, "write it", &error))?;
+            }
         }
+        sync_dir(durable::parent(path))?;
     }
     Ok(())
 }

@@ -63,7 +63,7 @@ pub(super) fn run_in(
     };
     let next = warnings.iter().fold(next, |text, warning| format!("{text}\n\nWarning: {warning}."));
     output.print(
-        || format!("created node {id} with the configuration {config}\n\n{next}"),
+        || format!("created node {id} with the configuration {config}\nIt listens on {} (clients), {} (peers) and {} (admin).\n\n{next}", node.client, node.peer, node.admin),
         || json!({"id": id, "position": node.id.0, "config": node.config, "client": node.client, "peer": node.peer, "admin": node.admin, "warnings": warnings}),
     );
     Ok(())

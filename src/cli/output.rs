@@ -43,7 +43,7 @@ pub fn put(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-/// Columns as wide as their widest cell, two spaces apart.
+/// Columns as wide as their widest cell, two spaces apart. A control character in a cell would shift the rows, and becomes `?`.
 pub fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widest = |column: usize| {
@@ -51,7 +51,10 @@ pub fn columns(rows: &[Vec<String>]) -> String {
     };
     let widths: Vec<usize> = (0..count).map(widest).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| format!("{:<width$}", cell.replace(char::is_control, "?")));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
@@ -81,5 +84,6 @@ mod tests {
         let rows = [vec!["node".into(), "address".into()], vec!["10".into(), "x".into()]];
         assert_eq!(columns(&rows), "node  address\n10    x\n");
         assert_eq!(columns(&[]), "");
+        assert_eq!(columns(&[vec!["a\nb".into(), "c".into()]]), "a?b  c\n");
     }
 }

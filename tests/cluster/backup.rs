@@ -230,13 +230,65 @@ fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_i
         "All data of 2 groups is lost",
     );
     let layout = json(here, &format!("restore --from b {flags}"));
-    assert!(layout["warnings"].to_string().contains("eviction policy allkeys-lru"), "{layout}");
     assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
     let cluster = serve(cluster, &layout);
     ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 1, prefix));
     let far = json(&cluster.dir, "ctl --config node-1.toml groups list")["groups"][4].clone();
     assert_eq!((&far["name"], &far["maxmemory"]), (&"far".into(), &(4 << 20).into()));
     json(&cluster.dir, "ctl --config node-1.toml groups create --name new --protocol raft --prefix new:");
+    let value = "v".repeat(100_000);
+    let has_policy = || cluster.group(2, "far")["maxmemory_applied"] == true;
+    await_true(has_policy, || cluster.group(2, "far").to_string());
+    (0..120).for_each(|n| assert_eq!(cluster.served(2, format!("SET far:large-{n} {value}")), Reply::ok()));
+    cluster.ctl_ok("groups set-quota --name far --maxmemory 2MiB --maxmemory-policy noeviction");
+    assert!(cluster.ask(2, format!("SET far:more {value}")).is_error("OOM"));
+}
+
+#[test]
+fn a_restored_cluster_keeps_zero_trust_with_its_users_and_rules_and_its_quota() {
+    let flags = ["--zero-trust", "--clients", "2", "--maxmemory", "77MiB", "--group", "rules:pbft:rules:"];
+    let (scratch, mut cluster) =
+        (Scratch::new("backup-trust"), Cluster::init_flags("backup-trust", 4, &flags).serving());
+    assert_eq!(cluster.start_client(64).client().served("SET rules:a 1"), Reply::ok());
+    cluster.ctl_ok("trust acl SETUSER app on >secret ~* +@all");
+    cluster.ctl_ok("trust client --id 65 -- ~rules:own ~harness:* +@all");
+    cluster.ctl_ok(format!("backup --to {}", scratch.path().join("b").display()));
+    let flags = cluster.retire(&scratch.path().join("old"));
+    assert_eq!(json(scratch.path(), &format!("restore --from b {flags}"))["zero_trust"], true);
+    let cluster = cluster.serving();
+
+    assert!(cluster.ask(1, "SET rules:a forged").is_error("NOPERM"));
+    assert_eq!(cluster.group(1, "rules")["maxmemory"], 77 << 20);
+    let outside = cluster.start_client(65);
+    let mut client = outside.client();
+    assert_eq!(client.served("AUTH app secret"), Reply::ok());
+    assert_eq!(client.served("INCR rules:own"), Reply::Integer(1));
+    assert!(client.ask("INCR rules:a").is_error_with("client-65"));
+    assert_eq!(cluster.start_client(64).client().served("INCR rules:a"), Reply::Integer(2));
+    cluster.ctl_ok("trust acl SETUSER app <secret >other");
+    assert!(cluster.ask(2, "AUTH app secret").is_error("WRONGPASS"));
+}
+
+#[test]
+fn a_restored_node_is_installed_from_a_bundle_that_holds_its_data() {
+    let (scratch, mut cluster) = (Scratch::new("backup-bundle"), Cluster::init("backup-bundle", 1).serving());
+    let here = scratch.path();
+    fill(&cluster, "k");
+    cluster.ctl_ok(format!("backup --to {}", here.join("b").display()));
+    let port = cluster.base_port();
+    cluster.retire(&here.join("old"));
+    let restored =
+        json(here, &format!("restore --from b --dir new --hosts 127.0.0.1 --same-ports --base-port {port}"));
+    assert_eq!(restored["bundles"].as_array().map(Vec::len), Some(2));
+
+    let whole = fs::read(here.join("new/bundles/node-1.tar")).unwrap();
+    assert!(64 << 20 < whole.len(), "a log segment has 64 MiB");
+    fs::write(here.join("cut.tar"), &whole[..40 << 20]).unwrap();
+    refused(here, "install cut.tar --dir cut", 2, "not a whole bundle");
+    assert!(files(&here.join("cut")).is_empty());
+    json(here, &format!("install new/bundles/node-1.tar --dir {}", cluster.dir.display()));
+    cluster.edit(1, "client", |client| drop(client.remove("password_file")));
+    check_filled(&cluster.serving(), 1, "k");
 }
 
 #[test]

@@ -90,3 +90,17 @@ fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused
     assert_eq!(unsafe { libc::kill(demo.id() as i32, libc::SIGINT) }, 0);
     assert_eq!(demo.wait().expect("it ends").code(), Some(0));
 }
+
+#[test]
+fn the_nodes_of_a_demonstration_ignore_the_addresses_of_the_container_image() {
+    let (base, mut command) = (free_base(3), quorate());
+    command
+        .args(["demo", "--nodes", "3", "--base-port", &base.to_string()])
+        .stdin(Stdio::null())
+        .stderr(Stdio::null());
+    for (name, offset) in [("CLIENT", 1), ("PEER", 101), ("ADMIN", 201)] {
+        command.env(format!("QUORATE_{name}__LISTEN"), format!("127.0.0.1:{}", base + offset));
+    }
+    let _demo = Process::spawn(command).expect("quorate runs");
+    assert_eq!(type_in(&format!("redis-cli -p {} SET a 1", base + 3)), Reply::ok());
+}

@@ -303,3 +303,15 @@ fn fill_a_plaintext_port(threads: i64) {
     assert!(strangers.iter_mut().all(|stranger| stranger.reply().is_err()));
     assert!(cluster.client(1).reply().unwrap().is_error("ERR max number of clients"));
 }
+
+#[test]
+fn rotating_all_keys_renews_the_certificate_of_a_spare() {
+    let mut cluster = started(Cluster::init_flags("tls-spare", 2, &["--tls"]));
+    let config = cluster.join(3);
+    cluster.start_prepared(3, |command| _ = command.arg("--standby"));
+    let served = |cluster: &Cluster| reader(cluster, 3, None).certificate().ok().flatten();
+    let first = await_some(|| served(&cluster), || cluster.stderr(3));
+    ok(&cluster, &format!("ctl -c node-1.toml members add --member {config} --role spare"));
+    assert!(ok(&cluster, "ctl -c node-1.toml keys rotate --all").contains("certificate of spare 3 expires"));
+    assert!(served(&cluster).is_some_and(|now| now != first));
+}

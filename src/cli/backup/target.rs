@@ -3,6 +3,7 @@
 //! It is built in a subdirectory and moved into place when it is complete, so that no node can start with a part of the data.
 
 use super::progress::Progress;
+use crate::bundle;
 use crate::exit::Failure;
 use crate::files::sync_dir;
 use crate::init::regions::RegionNames;
@@ -38,6 +39,9 @@ pub(super) struct TargetArgs {
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
     #[arg(long, value_name = "HOST", num_args = 1..)]
     hosts: Vec<String>,
+    /// Give every host the ports of node 1
+    #[arg(long, requires = "hosts")]
+    same_ports: bool,
     /// PBFT and HoneyBadger: number of Byzantine nodes to tolerate [default: as before with as many nodes, else (nodes - 1) / 3]
     #[arg(long = "f", value_name = "F")]
     faulty: Option<usize>,
@@ -75,7 +79,9 @@ impl TargetArgs {
             rest.is_some_and(|number| number.parse::<u32>().is_ok())
         };
         let is_of_cluster = |name: &String| {
-            [PARTIAL, "admin.token", "operator.key", "client.password", "superblock"].contains(&name.as_str())
+            [PARTIAL, "admin.token", "operator.key", "operator.token", "client.password", "superblock"]
+                .contains(&name.as_str())
+                || name == bundle::DIRECTORY && !self.hosts.is_empty()
                 || tls::is_file_of_tls(name)
                 || is_numbered(name, "node-")
                 || is_numbered(name, "client-")
@@ -118,14 +124,16 @@ impl<'a> Target<'a> {
             init.faulty = init.faulty.or(Some(default_class.faulty.into()));
         }
         let mut groups = definitions(manifest, init.nodes)?;
-        let usual = init::maxmemory_for_disk(&init)?;
+        let usual = locations.maxmemory().map_or_else(|| init::maxmemory_for_disk(&init), Ok)?;
         if default_class.maxmemory.is_some() {
             // That quota becomes `store.maxmemory`, which the other classes must not inherit.
             groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or(Some(usual)));
         }
         let regions = args.keep_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let topology = Topology {
-            has_same_ports: false,
+            has_same_ports: args.same_ports,
+            is_restored: true,
+            policies: locations.new_policies(manifest, usual),
             // One name for each node, because regions may have come to differ in size.
             regions: regions.transpose()?.map(RegionNames),
             groups,
@@ -135,21 +143,10 @@ impl<'a> Target<'a> {
             token_key: None,
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
+        let (init, topology) = init::with_trust(&init, &topology, locations.has_trust_rules());
         init::check(&init, &topology)?;
-        let mut warnings: Vec<_> =
-            hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
-        if locations.has_regions() && !args.keep_regions {
-            warnings.push(
-                "the old cluster had regions and the new one has none; --keep-regions keeps them".into(),
-            );
-        }
-        warnings.extend(
-            locations
-                .policies
-                .iter()
-                .map(|policy| format!("the old cluster had {policy}; set it again once the new one runs")),
-        );
-        Ok(Target { manifest, init, topology, warnings })
+        let warnings = hosts::warnings(&names).into_iter().chain(args.security.warning(&names));
+        Ok(Target { manifest, init, topology, warnings: warnings.chain(losses(args, locations)).collect() })
     }
 
     pub fn nodes(&self) -> usize {
@@ -195,12 +192,23 @@ impl<'a> Target<'a> {
     pub fn print(&self, layout: &Layout, done: &str, fields: Value, output: Output) -> Result<(), Failure> {
         let first = layout.first_config()?;
         let (catalog, shards) = (first.catalog(), first.cluster.shards);
+        // The cluster is complete without its bundles, which take as much space again.
+        let written = (!self.init.hosts.is_empty()).then(|| hosts::write_bundles(layout)).transpose();
+        let mut warnings = self.warnings.clone();
+        let (bundles, deployment) = written
+            .unwrap_or_else(|why| {
+                let _ = fs::remove_dir_all(layout.dir.join(bundle::DIRECTORY));
+                warnings.push(format!("there are no bundles, so copy each node's files to its host: {why}"));
+                None
+            })
+            .unwrap_or_default();
         output.print(
             || {
                 format!(
-                    "{done}\n{}\nThe id, the keys and the admin token are new, and all other settings have their defaults.{}",
+                    "{done}\n{}\nThe id, the keys and the admin token are new, and all other settings have their defaults.{}{}",
                     layout.to_text(&topology::to_text(&catalog, shards)) + &self.init.security.advice(&layout.dir),
-                    super::warning_lines(&self.warnings)
+                    if deployment.is_empty() { String::new() } else { format!("\n{}", deployment.trim_end()) },
+                    super::warning_lines(&warnings)
                 )
             },
             || {
@@ -208,13 +216,26 @@ impl<'a> Target<'a> {
                 topology::add_to_json(&mut json, &catalog, shards);
                 json["ca_file"] = json!(first.tls.as_ref().map(|tls| &tls.ca_file));
                 json["read_token_file"] = json!(first.admin.read_token_file);
-                (json["old_cluster"], json["warnings"]) = (json!(self.manifest.cluster), json!(self.warnings));
+                (json["old_cluster"], json["warnings"]) = (json!(self.manifest.cluster), json!(warnings));
+                json["bundles"] = json!(bundles);
                 fields.as_object().into_iter().flatten().for_each(|(name, value)| json[name] = value.clone());
                 json
             },
         );
         Ok(())
     }
+}
+
+/// What the old cluster had and the new one lacks.
+fn losses(args: &TargetArgs, locations: &Locations) -> impl Iterator<Item = String> {
+    let regions = "the old cluster had regions and the new one has none; --keep-regions keeps them";
+    let trust = "the old cluster had zero trust, but its release did not record the rules; run `quorate ctl trust enable` \
+                 and set them again before clients connect";
+    let all = [
+        (locations.has_regions() && !args.keep_regions, regions),
+        (locations.has_zero_trust() && !locations.has_trust_rules(), trust),
+    ];
+    all.into_iter().filter(|(is_lost, _)| *is_lost).map(|(_, text)| text.into())
 }
 
 /// Moves the configuration files last, because a node cannot start without one.

@@ -212,6 +212,12 @@ pub(super) fn run(
         }
         Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
         Some(GroupsAsk::Create(args)) => {
+            if args.prefix.contains(['*', '?']) {
+                eprintln!(
+                    "quorate: warning: the prefix is not a pattern, so the class gets only the keys that begin with exactly {:?}",
+                    args.prefix
+                );
+            }
             let definition = Definition {
                 name: args.name.clone(),
                 protocol: args.protocol,

@@ -111,7 +111,7 @@ pub(crate) fn inherit_ports(node: &mut NodeLayout, members: &[quorate_runtime::c
 }
 
 /// Returns their paths, and the next commands.
-pub(super) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {
+pub(crate) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {
     let mut paths = layout.nodes.iter().map(bundle::of_node).collect::<Result<Vec<_>, _>>()?;
     let installs =
         String::from_iter(layout.nodes.iter().zip(&paths).map(|(node, path)| bundle::command(node, path)));

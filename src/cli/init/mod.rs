@@ -365,7 +365,11 @@ impl Plan {
     fn check(&self) -> Result<(), Failure> {
         for place in 0..self.layout.nodes.len() {
             let config = self.layers(place)?.resolve().map_err(Topology::blame)?;
-            if self.topology.token_key.is_some() && !config.catalog().has_byzantine_group() {
+            // A restored cluster keeps zero trust, also if its last such class was dropped.
+            if self.topology.token_key.is_some()
+                && !self.topology.is_restored
+                && !config.catalog().has_byzantine_group()
+            {
                 let names = ProtocolKind::names_with(Capabilities::is_byzantine);
                 return Err(Failure::usage(format!(
                     "--zero-trust needs a Byzantine-tolerant class; choose {names} with --protocol or --group"

@@ -4,6 +4,7 @@ use super::regions::{self, RegionNames};
 use crate::exit::Failure;
 use crate::output::columns;
 use clap::Args;
+use quorate_core::base::hex::to_hex;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::sets::{check_replicas, spread};
@@ -46,6 +47,11 @@ pub(crate) struct Topology {
     pub token_key: Option<SigningKey>,
     #[arg(skip)]
     pub has_same_ports: bool,
+    #[arg(skip)]
+    pub is_restored: bool,
+    /// The bytes of `cluster.policies`.
+    #[arg(skip)]
+    pub policies: Option<Vec<u8>>,
 }
 
 impl Topology {
@@ -60,6 +66,8 @@ impl Topology {
             maxmemory: None,
             token_key: None,
             has_same_ports: false,
+            is_restored: false,
+            policies: cluster.regions.policies(),
         }
     }
 
@@ -92,7 +100,13 @@ impl Topology {
         let numbers = [("shards", self.shards.map(u32::from)), ("partitions", self.partitions)];
         let line =
             |(key, value): (&str, Option<u32>)| Some(format!("{key} = {}\n", value.filter(|n| *n != 1)?));
-        numbers.into_iter().filter_map(line).chain(self.groups.iter().map(groups::to_toml)).collect()
+        let policies = self.policies.iter().map(|bytes| format!("policies = \"{}\"\n", to_hex(bytes)));
+        numbers
+            .into_iter()
+            .filter_map(line)
+            .chain(policies)
+            .chain(self.groups.iter().map(groups::to_toml))
+            .collect()
     }
 
     /// Names the flag instead of a line in a configuration file that has not been written.

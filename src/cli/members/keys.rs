@@ -2,6 +2,7 @@
 
 use super::{HowArgs, Session, located, member_id, report};
 use crate::exit::{Exit, Failure};
+use crate::healing;
 use crate::operator_key::read_key;
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
@@ -156,6 +157,7 @@ impl Rotation<'_> {
         let renewed = expiry
             .map_or(self.unrenewed().into(), |expiry| format!("; their new certificates expire on {expiry}"));
         let summary = format!("all {} nodes have new keys; their old ones are revoked{renewed}", ids.len());
+        let summary = if self.args.how.dry_run { summary } else { summary + &self.renew_spares()? };
         Ok(Outcome { summary, ..outcome })
     }
 
@@ -167,6 +169,25 @@ impl Rotation<'_> {
                 format!("node {id} has new keys, but its certificate was not renewed: {}", why.message);
             Failure::new(why.exit, message)
         })
+    }
+
+    /// A spare whose certificate has expired could not take over. Returns a line for each.
+    fn renew_spares(&self) -> Result<String, Failure> {
+        if self.config.tls.is_none() {
+            return Ok(String::new());
+        }
+        let (token, ca_key) = (self.args.how.token(self.config)?, self.args.ca_key.as_deref());
+        let members = self.session.members()?.members;
+        let state = healing::state(&Vec::from_iter(members.iter().map(|it| it.admin.clone())))?;
+        let renew = |spare: &serde_json::Value| {
+            let (id, address) = (&spare["id"], spare["admin"].as_str().unwrap_or_default());
+            match crate::tls::renew_node(self.config, address, &token, ca_key) {
+                Ok(None) => String::new(),
+                Ok(Some(expiry)) => format!("\nthe new certificate of spare {id} expires on {expiry}"),
+                Err(why) => format!("\nwarning: the certificate of spare {id} was not renewed: {why}"),
+            }
+        };
+        Ok(healing::spares(&state).iter().map(renew).collect())
     }
 
     fn unrenewed(&self) -> &'static str {

@@ -130,8 +130,8 @@ pub enum ChangeError {
     )]
     Level { level: u64 },
     #[error(
-        "keys with the prefix {prefix:?} exist, for example \"{}\"; delete them first, or choose another prefix",
-        .example.escape_ascii()
+        "keys with the prefix {prefix:?} exist, for example {}; delete them first, or choose another prefix",
+        super::database::describe(.example)
     )]
     KeysExist { prefix: String, example: Vec<u8> },
     #[error("there is no class named {0:?}; `quorate ctl groups list` shows the names")]

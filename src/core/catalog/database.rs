@@ -16,6 +16,14 @@ pub fn split(key: &[u8]) -> (&[u8], u8) {
     }
 }
 
+/// A stored key as messages name it.
+pub fn describe(key: &[u8]) -> String {
+    match split(key) {
+        (name, 0) => format!("\"{}\"", name.escape_ascii()),
+        (name, database) => format!("\"{}\" in database {database}", name.escape_ascii()),
+    }
+}
+
 /// The name that clients know a stored key by.
 #[inline]
 pub fn name(key: &[u8]) -> &[u8] {

@@ -45,8 +45,8 @@ impl Catalog {
         if sets.len() == 1 {
             return changed;
         }
-        // Each move raises an epoch, and so the version.
-        let (mut held, mut version) = ([0; 256], changed.map_or(1, |quota| quota.version));
+        // Each move raises an epoch, and so the version. The initial quota has version 1, so a change has a higher one.
+        let (mut held, mut version) = ([0; 256], 1 + changed.map_or(0, |quota| quota.version));
         for set in sets {
             let current = &self.placement(set).current;
             version = version.saturating_add(current.epoch);

@@ -12,10 +12,11 @@
 
 use super::operation::{OPERATIONS_MAX, Operation};
 use super::policy::Policy;
+use super::regions::Regions;
 use super::resize::Resize;
 use super::rotations::Rotations;
 use super::{Catalog, quotas};
-use crate::base::GroupId;
+use crate::base::{GROUP_ONE, GroupId};
 use crate::machine::quota::Quota;
 use crate::wire::members::array;
 use std::collections::BTreeMap;
@@ -54,6 +55,38 @@ impl Catalog {
     /// Its optional parts. Fill one only from feature level 4, because older releases cannot read them.
     pub fn sections_mut(&mut self) -> &mut Sections {
         &mut self.regions.1
+    }
+}
+
+/// A configuration keeps `cluster.policies` here: the sections that a restored cluster begins with.
+#[doc(hidden)]
+impl Regions {
+    /// The eviction policies, and what zero trust has beside its key. `None` if there is nothing of either.
+    pub fn policies(&self) -> Option<Vec<u8>> {
+        let policy =
+            self.1.policy.as_deref().map(|it| Policy { token_key: Default::default(), ..it.clone() });
+        let policy = policy.filter(|it| *it != Policy::new(GROUP_ONE, Default::default())).map(Box::new);
+        let (sections, mut out) =
+            (Sections { quotas: self.1.quotas.clone(), policy, ..Sections::default() }, Vec::new());
+        sections.put(&mut out);
+        (out != [END]).then_some(out)
+    }
+
+    /// Takes the result of `policies`. `None` if the bytes are something else, or need a token key that is not set.
+    pub fn with_policies(mut self, bytes: &[u8]) -> Option<Regions> {
+        let Sections { quotas, policy, .. } = Sections::take(&mut &*bytes)?;
+        if let Some(policy) = policy {
+            let token_key = self.token_key()?;
+            self.1.policy = Some(Box::new(Policy { first_group: GROUP_ONE, token_key, ..*policy }));
+        }
+        self.1.quotas = quotas.into_iter().filter(|(_, quota)| quota.version == 0).collect();
+        (self.policies()? == bytes).then_some(self)
+    }
+
+    pub fn of_sections(sections: Sections) -> Regions {
+        let mut regions = Regions::default();
+        regions.1 = sections;
+        regions
     }
 }
 

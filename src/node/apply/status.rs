@@ -182,7 +182,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.progress.due.set(due.map_or(u64::MAX, |deadline| deadline.0));
         self.progress.settled.set(applier.sessions().last(shared.own));
         self.progress.level.set(applier.level());
-        applier.quota().iter().for_each(|quota| self.applied_quota.set(quota.version));
+        applier.quota().iter().for_each(|quota| self.applied_quota.set(quota.version.saturating_add(1)));
         machine.publish(&self.status);
         // Such a core collects an entry's packets when it sees the slot, and the entry's work makes them.
         let is_unfinished = self.working.is_some() && machine.has_own_log();

@@ -68,7 +68,7 @@ pub struct Group {
     pub(super) regions: Vec<NodeSet>,
     /// Its quota in the catalog, if that has changed.
     pub(crate) quota: Option<Quota>,
-    /// The version of the quota that its state has.
+    /// The version of the quota that its state has, plus one; 0 while it has none.
     pub(crate) applied_quota: Number,
     pub(crate) usage: super::storage::Usage,
     /// Whether it was created in a zero-trust cluster.
@@ -230,7 +230,7 @@ impl Group {
     }
     /// Whether this node's replica enforces the catalog's quota, or a later one.
     pub(crate) fn has_applied_quota(&self) -> bool {
-        self.quota.is_none_or(|quota| quota.version <= self.applied_quota.get())
+        self.quota.is_none_or(|quota| quota.version < self.applied_quota.get())
     }
     /// Its `times.write_wait` and `times.answer_within`.
     pub(crate) fn waits(&self) -> (Duration, Duration) {

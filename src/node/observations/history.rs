@@ -95,13 +95,20 @@ fn table<T>(
     std::iter::once(format!("time_ms,observer,{columns}\n")).chain(lines).collect()
 }
 
+/// A spreadsheet would run a cell that begins like a formula, even in quotes, so that gets an apostrophe.
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('"', "\"\""))
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
+    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_cell_is_a_formula() {
+        assert_eq!(["=1+1", " @a", "-2", "a=1"].map(quoted), ["\"'=1+1\"", "\"' @a\"", "\"'-2\"", "\"a=1\""]);
+    }
 
     #[test]
     fn old_rows_are_dropped_and_keys_are_quoted() {

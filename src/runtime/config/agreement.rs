@@ -33,6 +33,7 @@ impl Resolved {
             self.cluster.groups.iter().for_each(|group| group.locality.put(&mut settings));
         }
         settings.extend(self.cluster.regions.token_key().into_iter().flat_map(|key| key.0));
+        settings.extend(self.cluster.regions.policies().into_iter().flatten());
         self.cluster.dealings.iter().for_each(|dealing| settings.extend_from_slice(dealing.bytes()));
         Fingerprint::of(&settings)
     }

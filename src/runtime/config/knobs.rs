@@ -139,6 +139,12 @@ pub const KNOBS: &[Knob] = &[
         "The initial public key of `operator.token`, which `quorate init --zero-trust` writes. Do not add or edit it later. Must be equal on all nodes.",
     ),
     knob(
+        "cluster.policies",
+        Text,
+        Derived("none"),
+        "The eviction policies and zero-trust rules that `quorate restore` took from the old cluster. Do not add or edit it later. Must be equal on all nodes.",
+    ),
+    knob(
         "cluster.dealings",
         Text,
         Derived("none"),

@@ -10,6 +10,7 @@ use super::origin::Origin;
 use super::process::*;
 use super::{ConfigError, address, text_file, units};
 use quorate_core::base::{Arrange, NodeId, level};
+use quorate_core::catalog::regions::Regions;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::Capabilities;
@@ -483,6 +484,7 @@ impl Layers {
         let token_key = self.token_key(operator, initial_level)?;
         let regions =
             regions.with_initial_shards((initial < shards).then_some(initial)).with_token_key(token_key);
+        let regions = self.with_policies(regions)?;
         self.checked_post_quantum(Cluster {
             id,
             members,
@@ -542,6 +544,17 @@ impl Layers {
             ));
         }
         Ok(token_key)
+    }
+
+    fn with_policies(&self, regions: Regions) -> Result<Regions, ConfigError> {
+        const KEY: &str = "cluster.policies";
+        let Some(text) = self.text(KEY) else { return Ok(regions) };
+        quorate_core::base::hex::from_hex(text.trim())
+            .and_then(|bytes| regions.with_policies(&bytes))
+            .ok_or_else(|| {
+                let limit = "it is not what `quorate restore` wrote, or cluster.zero_trust is missing".into();
+                self.bad(KEY, limit, "copy both from another node's configuration")
+            })
     }
 
     fn public_key(&self, name: &'static str) -> Result<Option<VerifyingKey>, ConfigError> {

@@ -191,11 +191,7 @@ pub struct GroupReport {
 
 /// Reads a data directory's superblock. Fails as a start would, but for whose it is.
 pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
-    let file = superblock::path(data);
-    let bytes = std::fs::read(&file).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() },
-        _ => SuperblockError::Io { file: file.clone(), error },
-    })?;
+    let (file, bytes) = read_superblock(data)?;
     let Superblock { identity, generation, established, .. } = superblock::judge(&file, &bytes, None)?;
     let found = superblock::copies(&bytes);
     let copies = found.map(|copy| match copy {
@@ -209,9 +205,17 @@ pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
 }
 /// Whose data directory it is.
 pub fn identity(data: &Path) -> Result<Identity, SuperblockError> {
-    let file = superblock::path(data);
-    let bytes = std::fs::read(&file).map_err(|error| SuperblockError::Io { file: file.clone(), error })?;
+    let (file, bytes) = read_superblock(data)?;
     superblock::judge(&file, &bytes, None).map(|s| s.identity)
+}
+
+fn read_superblock(data: &Path) -> Result<(PathBuf, Vec<u8>), SuperblockError> {
+    let file = superblock::path(data);
+    match std::fs::read(&file) {
+        Ok(bytes) => Ok((file, bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(SuperblockError::Missing { file }),
+        Err(error) => Err(SuperblockError::Io { file, error }),
+    }
 }
 
 /// Reads and checks a shard's log in a data directory. `progress` is told how many bytes of how many are done, `tell` everything that

@@ -63,7 +63,10 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
         sizes: sizes.filter(|(_, bytes)| 0 < *bytes).collect(),
         disputed: context.status.facts().disputed_groups.iter().copied().collect(),
     };
-    let reply = SurveyReply { survey, locations: Locations::of(&groups.catalog, &roll.membership) };
+    let reply = SurveyReply {
+        survey,
+        locations: Locations::of(directory.config(), &groups.catalog, &roll.membership),
+    };
     Response {
         status: 200,
         content_type: "application/json",

@@ -1,8 +1,12 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
 
-use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
-use quorate_core::catalog::regions::{Locality, region_name};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId, NodeId, SortedMap};
+use quorate_core::catalog::policy::{Policy, Writers};
+use quorate_core::catalog::regions::{Locality, Regions, region_name};
+use quorate_core::catalog::sections::Sections;
 use quorate_core::catalog::{Catalog, Class, GROUPS_MAX};
+use quorate_core::limits::NODES_MAX;
+use quorate_core::machine::quota::{Eviction, Quota};
 use quorate_core::protocol::{Capabilities, ProtocolKind};
 use quorate_core::wire::members::Membership;
 use quorate_runtime::config::Resolved;
@@ -43,9 +47,29 @@ pub struct Locations {
     nodes: Vec<(u8, u32, Option<String>)>,
     /// The classes that are restricted to regions, by name.
     classes: SortedMap<String, ClassRegions>,
-    /// What a new cluster cannot begin with, in words for the operator.
+    /// The eviction policies and zero trust, in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<String>,
+    /// The setting `store.maxmemory`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    maxmemory: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    trust: Option<Trust>,
+}
+
+/// The parts of a [`Policy`] that hold in a new cluster too.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Trust {
+    healing: Option<u8>,
+    users: [[u8; 32]; 2],
+    /// By the rank of the native client, because a new cluster numbers them without gaps.
+    rules: Vec<(u8, Vec<u8>)>,
+}
+
+const ZERO_TRUST: &str = "zero trust";
+
+fn describe_eviction(eviction: Eviction, class: &str) -> String {
+    format!("the eviction policy {} for the class {class:?}", eviction.name())
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -56,7 +80,7 @@ struct ClassRegions {
 }
 
 impl Locations {
-    pub(crate) fn of(catalog: &Catalog, membership: &Membership) -> Locations {
+    pub(crate) fn of(config: &Resolved, catalog: &Catalog, membership: &Membership) -> Locations {
         let nodes = membership.nodes().iter();
         let nodes =
             nodes.map(|at| (at.0, membership.id_at(at).get(), catalog.regions.of(at).map(String::from)));
@@ -65,12 +89,55 @@ impl Locations {
             (class.name.clone(), ClassRegions { regions, witness_region, leader_region })
         });
         let caches = catalog.active().filter(|class| catalog.eviction(class) != Default::default());
-        let mut policies = Vec::from_iter(caches.map(|class| {
-            format!("the eviction policy {} for the class {:?}", catalog.eviction(class).name(), class.name)
-        }));
+        let mut policies =
+            Vec::from_iter(caches.map(|class| describe_eviction(catalog.eviction(class), &class.name)));
         policies.dedup();
-        policies.extend(catalog.policy().map(|_| "zero trust".into()));
-        Locations { nodes: nodes.collect(), classes: classes.collect(), policies }
+        policies.extend(catalog.policy().map(|_| ZERO_TRUST.into()));
+        let trust = catalog.policy().map(|policy| {
+            let clients = (0..).zip(&membership.clients);
+            let rules =
+                clients.filter_map(|(rank, it)| Some((rank, policy.writers.rules.get(&it.id)?.clone())));
+            Trust { healing: policy.healing, users: policy.users.map(|it| it.0), rules: rules.collect() }
+        });
+        let maxmemory = Some(config.store.maxmemory);
+        Locations { nodes: nodes.collect(), classes: classes.collect(), policies, maxmemory, trust }
+    }
+    /// The old `store.maxmemory`. Backups of 0.2.0 lack it.
+    pub fn maxmemory(&self) -> Option<u64> {
+        self.maxmemory
+    }
+    /// Whether the old cluster had zero trust.
+    pub fn has_zero_trust(&self) -> bool {
+        self.policies.iter().any(|policy| policy == ZERO_TRUST)
+    }
+    /// Whether the signed users and the rules of zero trust are recorded. Backups of 0.2.0 lack them.
+    pub fn has_trust_rules(&self) -> bool {
+        self.trust.is_some()
+    }
+    /// The value of `cluster.policies` for the new cluster. `maxmemory` is the quota of a class that has none of its own.
+    pub fn new_policies(&self, manifest: &Manifest, maxmemory: u64) -> Option<Vec<u8>> {
+        let (mut sections, mut first_group) = (Sections::default(), GROUP_ONE);
+        for set in &manifest.classes {
+            let mut all = Eviction::ALL.into_iter().map(|(eviction, _)| eviction);
+            let eviction = all.find(|it| self.policies.contains(&describe_eviction(*it, &set.name)));
+            if let Some(eviction) = eviction.filter(|_| manifest.sets_of(set)[0] == *set) {
+                let bytes = set.maxmemory.unwrap_or(maxmemory);
+                sections.quotas.insert(first_group, Quota { version: 0, bytes, eviction });
+            }
+            first_group.0 += set.partitions;
+        }
+        sections.policy = self.trust.as_ref().map(|Trust { healing, users, rules }| {
+            let id = |rank: u8| NodeId((NODES_MAX as u8 + 1).saturating_add(rank));
+            let rules = rules.iter().map(|(rank, rules)| (id(*rank), rules.clone())).collect();
+            let (writers, users) = (Writers { rules, ..Writers::default() }, users.map(Digest));
+            Box::new(Policy {
+                healing: *healing,
+                users,
+                writers,
+                ..Policy::new(GROUP_ONE, Default::default())
+            })
+        });
+        Regions::of_sections(sections).policies()
     }
     /// Whether any node has a region.
     pub fn has_regions(&self) -> bool {

@@ -9,15 +9,15 @@ use super::poll::{Answers, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{Failure, Kind, Progress};
 use crate::sync::env::{self, Client};
-use quorate_core::base::NodeSet;
 use quorate_core::base::hex::from_hex;
+use quorate_core::base::{Arrange, NodeSet, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
 use quorate_core::crypto::SigningKey;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Correct nodes differ while another change commits or a client writes, so a step is tried this often.
@@ -37,6 +37,8 @@ pub struct Driver {
     pub(super) operator: Option<Arc<dyn Operator>>,
     pub(super) wait: Duration,
     pub(super) progress: Progress,
+    /// The addresses that answered the last step. They are asked first, so that a silent node delays only one step.
+    pub(super) answered: Mutex<Vec<String>>,
 }
 
 impl Driver {
@@ -50,7 +52,7 @@ impl Driver {
     ) -> Driver {
         let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
         let operator = operator.map(|key| Arc::new(key) as Arc<dyn Operator>);
-        Driver { addresses, nodes, needed, token, operator, wait, progress }
+        Driver { addresses, nodes, needed, token, operator, wait, progress, answered: Mutex::default() }
     }
 
     /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
@@ -138,9 +140,12 @@ impl Driver {
     pub(super) async fn step(&self, path: &str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
         let mut attempts = 0;
         loop {
+            let (mut addresses, answered) = (self.addresses.clone(), lock(&self.answered).clone());
+            addresses.arrange_by_key(|address| !answered.contains(address));
             let ask = |address| self.post(address, path, &body, self.wait);
             let is_enough = |answers: &Answers| answers.agreed(self.needed, fields).is_some();
-            let answers = poll(&self.addresses, self.needed, Duration::ZERO, ask, is_enough).await;
+            let answers = poll(&addresses, self.needed, Duration::ZERO, ask, is_enough).await;
+            *lock(&self.answered) = answers.values.iter().map(|(address, _)| address.clone()).collect();
             attempts += 1;
             match answers.agreed(self.needed, fields) {
                 Some(answer) => return Ok(answer.clone()),

@@ -317,7 +317,16 @@ impl<'a> Executor<'a> {
         }
         let needed = if self.operator.is_some() { (now.members.len() - 1) / 3 + 1 } else { 1 };
         let (token, operator) = (token.clone(), self.operator.clone());
-        Driver { addresses, nodes: now.nodes(), needed, token, operator, wait: *wait, progress: *progress }
+        Driver {
+            addresses,
+            nodes: now.nodes(),
+            needed,
+            token,
+            operator,
+            wait: *wait,
+            progress: *progress,
+            answered: Default::default(),
+        }
     }
 
     fn client(&self, address: &str) -> Client {

@@ -53,8 +53,10 @@ impl Resizer<'_> {
     pub async fn run(&mut self, name: &str, size: Option<Size>) -> Result<(), Failure> {
         let (mut failures, nodes_changed, mut paused) =
             (Vec::<String>::new(), self.catalog.nodes_changed, None);
+        let mut longest_pause = Duration::ZERO;
         for _ in 0..32 * ATTEMPTS_MAX {
             let Some(resize) = self.catalog.resize().cloned() else {
+                longest_pause = longest_pause.max(paused.take().map(env::since).unwrap_or_default());
                 let class = active_class(self.catalog, name)?;
                 let Some(size) = size.filter(|size| !self.catalog.has_size(class, *size)) else {
                     self.driver.announce(self.catalog).await;
@@ -80,7 +82,10 @@ impl Resizer<'_> {
             let next = match resize.phase {
                 Phase::Switched => {
                     let pause = paused.take().map(|since| {
-                        format!("; commands waited for at most {} ms", env::since(since).as_millis())
+                        format!(
+                            "; commands waited for at most {} ms",
+                            env::since(since).max(longest_pause).as_millis()
+                        )
                     });
                     self.driver.progress(&format!("the new groups serve{}", pause.unwrap_or_default()));
                     self.driver.announce(self.catalog).await;

@@ -282,7 +282,7 @@ pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunErro
     let membership = changed.map_or(&stored.membership, |(_, membership)| membership);
     Ok((
         Manifest::of(survivors[0].directory.config(), &catalog, membership),
-        Locations::of(&catalog, membership),
+        Locations::of(survivors[0].directory.config(), &catalog, membership),
     ))
 }
 
