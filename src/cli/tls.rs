@@ -5,7 +5,7 @@ mod setup;
 
 pub(crate) use connect::{BenchSecurity, ConnectArgs, install_for, without_scheme};
 pub use setup::Security;
-pub(crate) use setup::{Joining, is_file_of_tls};
+pub(crate) use setup::{Joining, is_file_of_tls, replace_authority};
 
 use crate::exit::{Exit, Failure};
 use crate::files::{make_dir, sync_dir, write_new};

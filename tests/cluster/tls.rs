@@ -315,3 +315,47 @@ fn rotating_all_keys_renews_the_certificate_of_a_spare() {
     assert!(ok(&cluster, "ctl -c node-1.toml keys rotate --all").contains("certificate of spare 3 expires"));
     assert!(served(&cluster).is_some_and(|now| now != first));
 }
+
+#[test]
+fn a_cluster_that_is_restored_as_deployed_serves_its_old_clients() {
+    let flags = ["--tls", "--hosts", "127.0.0.1,127.0.0.1,127.0.0.1"];
+    let cluster = Cluster::init_flags("tls-deployed", 3, &flags).with("times", "drain_within", "7s");
+    cluster.set(2, "client", "deferred_bytes_max", "3MiB");
+    let mut cluster = started(cluster);
+    let (old_client, password) =
+        (connector(&cluster, None), std::fs::read_to_string(cluster.dir.join("client.password")).unwrap());
+    let answer = |cluster: &Cluster, command| {
+        let mut client = open(&old_client, &cluster.clients[2]).unwrap();
+        assert_eq!(ask(&mut client, &format!("AUTH {}", password.trim())).unwrap(), "+OK");
+        ask(&mut client, command).unwrap()
+    };
+    assert_eq!(answer(&cluster, "INCR visits"), ":1");
+    cluster.kill(3);
+    eventually(&cluster, "ctl -c node-1.toml backup --to b");
+
+    let scratch = quorate_runtime::io::scratch::Scratch::new("tls-deployed");
+    let (here, old) = (scratch.path(), scratch.path().join("old"));
+    cluster.retire(&old);
+    assert!(!String::from_utf8_lossy(&std::fs::read(old.join("b")).unwrap()).contains(password.trim()));
+    let run = |words: &str| quorate().current_dir(here).args(words.split(' ')).printed();
+    let (code, said) = run(
+        "restore --from old/b --dir new --as-deployed --ca-key old/ca.key --password-file old/client.password",
+    );
+    assert!(code == Some(0) && !said.contains("is new"), "{said}");
+    for node in 1..=3 {
+        let (code, said) =
+            run(&format!("install new/bundles/node-{node}.tar --dir {}", cluster.dir.display()));
+        assert_eq!(code, Some(0), "{said}");
+    }
+    let cluster = started(cluster);
+    assert_eq!(answer(&cluster, "INCR visits"), ":2");
+    let setting = |node, section: &str, key: &str| {
+        cluster.config(node)[section].get(key).and_then(|it| it.as_str().map(String::from))
+    };
+    assert_eq!(setting(3, "times", "drain_within").as_deref(), Some("7s"));
+    assert_eq!(
+        [1, 2, 3].map(|node| setting(node, "client", "deferred_bytes_max")),
+        [None, Some("3MiB".into()), None]
+    );
+    assert!(run("restore --from old/b --dir other --as-deployed").1.contains("the CA is new"));
+}

@@ -3,6 +3,7 @@
 //! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_node::control::backup` does their work.
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
 
+mod deployed;
 pub mod force;
 pub(crate) mod progress;
 pub mod restore;

@@ -1,6 +1,7 @@
 //! `quorate restore`: makes a new cluster from a backup.
 
 use super::count;
+use super::deployed::{Deployed, DeployedArgs};
 use super::progress::Progress;
 use super::target::{Target, TargetArgs};
 use super::verify::{Contents, open, verify};
@@ -19,13 +20,17 @@ pub struct RestoreArgs {
     from: PathBuf,
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    deployed: DeployedArgs,
 }
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     args.target.check_unused()?;
     let mut reader = open(&args.from)?;
     let (manifest, started) = (reader.header.manifest.clone(), show_time(reader.header.started_ms));
-    let mut target = Target::new(&args.target, &manifest, &reader.header.locations, manifest.nodes().len())?;
+    let locations = reader.header.locations.clone();
+    let deployed = Deployed::new(&args.deployed, &manifest, &locations)?;
+    let mut target = Target::new((&args.target, deployed), &manifest, &locations, manifest.nodes().len())?;
     let (Contents { end, gaps, .. }, mut keys) = (verify(&args.from, output)?, 0);
     target.warnings.extend(gaps.warnings(&manifest));
     let layout = target.write(output, |cluster| {

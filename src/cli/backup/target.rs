@@ -2,6 +2,7 @@
 //!
 //! It is built in a subdirectory and moved into place when it is complete, so that no node can start with a part of the data.
 
+use super::deployed::Deployed;
 use super::progress::Progress;
 use crate::bundle;
 use crate::exit::Failure;
@@ -63,6 +64,7 @@ pub(super) struct Target<'a> {
     manifest: &'a Manifest,
     init: InitArgs,
     topology: Topology,
+    deployed: Option<Deployed<'a>>,
     pub warnings: Vec<String>,
 }
 
@@ -81,7 +83,6 @@ impl TargetArgs {
         let is_of_cluster = |name: &String| {
             [PARTIAL, "admin.token", "operator.key", "operator.token", "client.password", "superblock"]
                 .contains(&name.as_str())
-                || name == bundle::DIRECTORY && !self.hosts.is_empty()
                 || tls::is_file_of_tls(name)
                 || is_numbered(name, "node-")
                 || is_numbered(name, "client-")
@@ -98,12 +99,13 @@ impl TargetArgs {
 
 impl<'a> Target<'a> {
     pub fn new(
-        args: &TargetArgs,
+        (args, deployed): (&TargetArgs, Option<Deployed<'a>>),
         manifest: &'a Manifest,
         locations: &Locations,
         default_nodes: usize,
     ) -> Result<Target<'a>, Failure> {
-        let default_nodes = if args.keep_regions { manifest.nodes().len() } else { default_nodes };
+        let keeps_regions = args.keep_regions || deployed.is_some() && locations.has_regions();
+        let default_nodes = if keeps_regions { manifest.nodes().len() } else { default_nodes };
         let default_class = &manifest.classes[0];
         let mut init = InitArgs {
             base_port: args.base_port,
@@ -115,6 +117,7 @@ impl<'a> Target<'a> {
             segment_bytes: args.segment_bytes.clone(),
             ..InitArgs::of(&args.dir, args.nodes.unwrap_or(default_nodes))
         };
+        deployed.iter().for_each(|deployed| deployed.shape(&mut init));
         if args.nodes.is_some() {
             hosts::check_count(&init)?;
         }
@@ -129,10 +132,11 @@ impl<'a> Target<'a> {
             // That quota becomes `store.maxmemory`, which the other classes must not inherit.
             groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or(Some(usual)));
         }
-        let regions = args.keep_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
-        let topology = Topology {
+        let regions = keeps_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
+        let mut topology = Topology {
             has_same_ports: args.same_ports,
             is_restored: true,
+            addresses: Vec::new(),
             policies: locations.new_policies(manifest, usual),
             // One name for each node, because regions may have come to differ in size.
             regions: regions.transpose()?.map(RegionNames),
@@ -143,10 +147,13 @@ impl<'a> Target<'a> {
             token_key: None,
             shards: Some(args.shards.unwrap_or(manifest.shards)),
         };
+        deployed.iter().for_each(|deployed| deployed.place(&mut topology));
         let (init, topology) = init::with_trust(&init, &topology, locations.has_trust_rules());
         init::check(&init, &topology)?;
-        let warnings = hosts::warnings(&names).into_iter().chain(args.security.warning(&names));
-        Ok(Target { manifest, init, topology, warnings: warnings.chain(losses(args, locations)).collect() })
+        let warnings = hosts::warnings(&names).into_iter().chain(init.security.warning(&names));
+        let warnings = warnings.chain(losses(keeps_regions, locations));
+        let warnings = warnings.chain(deployed.iter().flat_map(Deployed::warnings)).collect();
+        Ok(Target { manifest, init, topology, deployed, warnings })
     }
 
     pub fn nodes(&self) -> usize {
@@ -180,6 +187,7 @@ impl<'a> Target<'a> {
     ) -> Result<(), Failure> {
         let layout =
             init::create_exactly(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
+        self.deployed.iter().try_for_each(|deployed| deployed.apply(&layout))?;
         let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
         let nodes = layout.nodes.iter().map(config).collect::<Result<_, _>>()?;
         let mut cluster = NewCluster::open(nodes)?.with_cache(crate::settings::cache_bytes()?);
@@ -188,26 +196,38 @@ impl<'a> Target<'a> {
         Ok(cluster.finish(|| progress.step())?)
     }
 
+    fn write_bundles(&self, layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {
+        let directory = layout.dir.join(bundle::DIRECTORY);
+        if self.init.hosts.is_empty() {
+            return Ok(Default::default());
+        } else if directory.exists() {
+            return Err(Failure::usage(format!("{} exists", directory.display())));
+        }
+        hosts::write_bundles(layout).inspect_err(|_| drop(fs::remove_dir_all(&directory)))
+    }
+
     /// Prints the cluster as `init` does, after the line `done`. `fields` are added to the JSON object.
     pub fn print(&self, layout: &Layout, done: &str, fields: Value, output: Output) -> Result<(), Failure> {
         let first = layout.first_config()?;
         let (catalog, shards) = (first.catalog(), first.cluster.shards);
-        // The cluster is complete without its bundles, which take as much space again.
-        let written = (!self.init.hosts.is_empty()).then(|| hosts::write_bundles(layout)).transpose();
         let mut warnings = self.warnings.clone();
-        let (bundles, deployment) = written
-            .unwrap_or_else(|why| {
-                let _ = fs::remove_dir_all(layout.dir.join(bundle::DIRECTORY));
-                warnings.push(format!("there are no bundles, so copy each node's files to its host: {why}"));
-                None
-            })
-            .unwrap_or_default();
+        // The cluster is complete without its bundles, which take as much space again.
+        let (bundles, deployment) = self.write_bundles(layout).unwrap_or_else(|why| {
+            warnings.push(format!("there are no bundles, so copy each node's files to its host: {why}"));
+            Default::default()
+        });
         output.print(
             || {
                 format!(
-                    "{done}\n{}\nThe id, the keys and the admin token are new, and all other settings have their defaults.{}{}",
-                    layout.to_text(&topology::to_text(&catalog, shards)) + &self.init.security.advice(&layout.dir),
-                    if deployment.is_empty() { String::new() } else { format!("\n{}", deployment.trim_end()) },
+                    "{done}\n{}\nThe id, the keys and the admin token are new{}.{}{}",
+                    layout.to_text(&topology::to_text(&catalog, shards))
+                        + &self.init.security.advice(&layout.dir),
+                    if self.deployed.is_some() { "" } else { ", and all other settings have their defaults" },
+                    if deployment.is_empty() {
+                        String::new()
+                    } else {
+                        format!("\n{}", deployment.trim_end())
+                    },
                     super::warning_lines(&warnings)
                 )
             },
@@ -227,12 +247,12 @@ impl<'a> Target<'a> {
 }
 
 /// What the old cluster had and the new one lacks.
-fn losses(args: &TargetArgs, locations: &Locations) -> impl Iterator<Item = String> {
+fn losses(keeps_regions: bool, locations: &Locations) -> impl Iterator<Item = String> {
     let regions = "the old cluster had regions and the new one has none; --keep-regions keeps them";
     let trust = "the old cluster had zero trust, but its release did not record the rules; run `quorate ctl trust enable` \
                  and set them again before clients connect";
     let all = [
-        (locations.has_regions() && !args.keep_regions, regions),
+        (locations.has_regions() && !keeps_regions, regions),
         (locations.has_zero_trust() && !locations.has_trust_rules(), trust),
     ];
     all.into_iter().filter(|(is_lost, _)| *is_lost).map(|(_, text)| text.into())

@@ -1,5 +1,6 @@
 //! `quorate init --hosts`: which host each node runs on, and what is doubtful about that.
 
+use super::topology::Topology;
 use super::{InitArgs, Layout};
 use crate::bundle;
 use crate::exit::Failure;
@@ -72,15 +73,21 @@ pub(super) fn layouts(
     dir: &Path,
     count: usize,
     args: &InitArgs,
-    has_same_ports: bool,
+    Topology { has_same_ports, addresses, .. }: &Topology,
 ) -> Result<Vec<NodeLayout>, Failure> {
     let mut nodes: Vec<NodeLayout> = Vec::new();
     for id in 1..=count as u8 {
         let mut node = NodeLayout::new(dir, id, args);
-        if let Some(first) = nodes.first().filter(|_| has_same_ports) {
+        if let Some(first) = nodes.first().filter(|_| *has_same_ports) {
             take_ports(&mut node, [&first.client, &first.peer, &first.admin]);
         }
-        if nodes.iter().any(|other| other.client.eq_ignore_ascii_case(&node.client)) {
+        let given = addresses.get(nodes.len()).into_iter().flatten();
+        for (own, given) in [&mut node.client, &mut node.peer, &mut node.admin].into_iter().zip(given) {
+            if !given.is_empty() {
+                own.clone_from(given);
+            }
+        }
+        if *has_same_ports && nodes.iter().any(|other| other.client.eq_ignore_ascii_case(&node.client)) {
             return Err(Failure::usage(format!(
                 "--same-ports would put two nodes on {}; name each host once, or leave the flag out",
                 node.client
@@ -119,11 +126,14 @@ pub(crate) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), F
         &layout.nodes[0],
         layout.clients.iter().map(|it| it.key_file.clone()).chain(layout.operator_file.clone()),
     )?;
+    let password = Some(layout.dir.join("client.password")).filter(|file| file.exists());
     let text = format!(
-        "\nClients log in with the password in {}.\n\n\
+        "{}\n\
          Next, install and start each node as a systemd service. Its bundle has only the secrets that it needs:\n{installs}\n\
          Then unpack the operator's bundle, and check the cluster:\n  quorate install {} --dir ops\n  quorate ctl status --config ops/{}\n",
-        layout.dir.join("client.password").display(),
+        password
+            .map(|file| format!("\nClients log in with the password in {}.\n", file.display()))
+            .unwrap_or_default(),
         bundle::quoted(&operator),
         bundle::CLUSTER
     );

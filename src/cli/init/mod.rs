@@ -326,7 +326,7 @@ impl Plan {
         entropy.fill(&mut cluster.0);
         let dir =
             std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
-        let nodes = hosts::layouts(&dir, count, args, topology.has_same_ports)?;
+        let nodes = hosts::layouts(&dir, count, args, &topology)?;
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
         let operator_file = Some(args.operator_key.clone().unwrap_or_else(|| operator_file(&dir)));

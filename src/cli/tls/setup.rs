@@ -8,6 +8,7 @@ use crate::exit::{Exit, Failure};
 use crate::files::{NodeLayout, write_new};
 use clap::Args;
 use quorate_runtime::config::{ClientCerts, Resolved, is_local};
+use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::tls::Authority;
@@ -121,6 +122,25 @@ impl Security {
              The CA key {key} issues certificates. Nodes do not need it, so move it to a safe place.\n"
         )
     }
+}
+
+/// Gives a new cluster the CA with this key instead of its own, and issues its nodes' certificates again.
+pub(crate) fn replace_authority(dir: &Path, nodes: &[NodeLayout], key: &Path) -> Result<(), Failure> {
+    let [cert, crl] = [CA_CERT, CA_CRL].map(|name| key.with_file_name(name));
+    let authority = Authority::open(&cert, key)?;
+    let read =
+        |file: &Path| durable::read_to_string(file).map_err(|error| Failure::io(file, "read it", &error));
+    let revocations = if crl.exists() { read(&crl)? } else { authority.empty_revocations()? };
+    for (name, text, mode) in
+        [(CA_CERT, read(&cert)?, 0o644), (CA_KEY, read(key)?, 0o600), (CA_CRL, revocations, 0o644)]
+    {
+        let file = dir.join(name);
+        durable::replace(&file, text, mode).map_err(|error| Failure::io(&file, "write it", &error))?;
+    }
+    for file in nodes.iter().flat_map(|node| files_of(dir, &stem(node))) {
+        durable::remove(&file).map_err(|error| Failure::io(&file, "remove it", &error))?;
+    }
+    nodes.iter().try_for_each(|node| issue(&authority, dir, node.id.0.into(), node))
 }
 
 /// A node that joins the cluster of `config`, and protects itself like the node of that configuration.

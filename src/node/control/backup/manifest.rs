@@ -1,5 +1,6 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
 
+use super::deployment::Deployment;
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, NodeId, SortedMap};
 use quorate_core::catalog::policy::{Policy, Writers};
 use quorate_core::catalog::regions::{Locality, Regions, region_name};
@@ -55,6 +56,8 @@ pub struct Locations {
     maxmemory: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
+    #[serde(default, skip_serializing_if = "is_unknown")]
+    pub(super) deployment: Deployment,
 }
 
 /// The parts of a [`Policy`] that hold in a new cluster too.
@@ -64,6 +67,10 @@ struct Trust {
     users: [[u8; 32]; 2],
     /// By the rank of the native client, because a new cluster numbers them without gaps.
     rules: Vec<(u8, Vec<u8>)>,
+}
+
+fn is_unknown(deployment: &Deployment) -> bool {
+    *deployment == Deployment::default()
 }
 
 const ZERO_TRUST: &str = "zero trust";
@@ -99,8 +106,19 @@ impl Locations {
                 clients.filter_map(|(rank, it)| Some((rank, policy.writers.rules.get(&it.id)?.clone())));
             Trust { healing: policy.healing, users: policy.users.map(|it| it.0), rules: rules.collect() }
         });
-        let maxmemory = Some(config.store.maxmemory);
-        Locations { nodes: nodes.collect(), classes: classes.collect(), policies, maxmemory, trust }
+        let (maxmemory, deployment) = (Some(config.store.maxmemory), Deployment::of(config, membership));
+        Locations {
+            nodes: nodes.collect(),
+            classes: classes.collect(),
+            policies,
+            maxmemory,
+            trust,
+            deployment,
+        }
+    }
+    /// The addresses and settings of the nodes.
+    pub fn deployment(&self) -> &Deployment {
+        &self.deployment
     }
     /// The old `store.maxmemory`. Backups of 0.2.0 lack it.
     pub fn maxmemory(&self) -> Option<u64> {

@@ -2,9 +2,10 @@
 //!
 //! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
 //! - [`restore`] turns old states into those of a new cluster.
-//! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, and its [`Gaps`].
+//! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, its [`deployment`] and its [`Gaps`].
 //! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
 
+pub mod deployment;
 pub mod file;
 pub mod gaps;
 pub mod manifest;

@@ -55,6 +55,7 @@ struct Answers {
     surveys: Vec<(String, Survey)>,
     /// One for each of `surveys`.
     locations: Vec<Locations>,
+    settings: Vec<(u8, quorate_core::base::SortedMap<String, String>)>,
     errors: Vec<ClientError>,
 }
 
@@ -132,7 +133,10 @@ impl Answers {
         let mut answers = Answers { asked: addresses.len(), ..Answers::default() };
         for (address, reply) in addresses.into_iter().zip(replies) {
             match reply {
-                Ok(SurveyReply { survey, locations }) => {
+                Ok(SurveyReply { survey, mut locations }) => {
+                    // They differ among the nodes, unlike the rest.
+                    let own = std::mem::take(&mut locations.deployment.settings).remove(&survey.node);
+                    answers.settings.extend(own.map(|own| (survey.node, own)));
                     answers.surveys.push((address.clone(), survey));
                     answers.locations.push(locations);
                 }
@@ -162,7 +166,9 @@ impl Answers {
             **one != Locations::default()
                 && needed.min(all.len()) <= all.iter().filter(|other| *other == one).count()
         };
-        all.iter().copied().find(is_confirmed).cloned().unwrap_or_default()
+        let mut locations = all.iter().copied().find(is_confirmed).cloned().unwrap_or_default();
+        locations.deployment.settings = super::deployment::confirmed_settings(&self.settings, needed);
+        locations
     }
 
     /// The number of equal answers that include a correct node's. It uses the median size, which one node cannot choose.

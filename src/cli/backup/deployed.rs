@@ -1,0 +1,128 @@
+//! `quorate restore --as-deployed`: gives the new cluster the addresses, settings, CA and password of the old one.
+
+use crate::exit::Failure;
+use crate::init::topology::Topology;
+use crate::init::{InitArgs, Layout};
+use clap::Args;
+use quorate_node::control::backup::deployment::Deployment;
+use quorate_node::control::backup::{Locations, Manifest};
+use quorate_runtime::fs as durable;
+use std::path::{Path, PathBuf};
+
+const PASSWORD: &str = "client.password";
+
+#[derive(Args, Debug, Default)]
+pub(super) struct DeployedArgs {
+    /// Give the nodes the hosts, ports, regions, settings and TLS that they had
+    #[arg(long, conflicts_with_all = ["nodes", "hosts", "base_port", "same_ports", "segment_bytes"])]
+    pub as_deployed: bool,
+    /// Issue the certificates with this CA, so that clients keep trusting it; ca.crt and ca.crl are read from beside it
+    #[arg(long, value_name = "FILE", requires = "as_deployed")]
+    ca_key: Option<PathBuf>,
+    /// Keep the client password that is in this file
+    #[arg(long, value_name = "FILE", requires = "as_deployed")]
+    password_file: Option<PathBuf>,
+}
+
+/// The old cluster's deployment, and what the operator has kept of it.
+pub(super) struct Deployed<'a> {
+    args: &'a DeployedArgs,
+    old: &'a Deployment,
+    /// The positions of the old nodes, in the order of the new ones.
+    positions: &'a [u8],
+    password: Option<Vec<u8>>,
+}
+
+impl<'a> Deployed<'a> {
+    /// `None` without `--as-deployed`.
+    pub fn new(
+        args: &'a DeployedArgs,
+        manifest: &'a Manifest,
+        locations: &'a Locations,
+    ) -> Result<Option<Deployed<'a>>, Failure> {
+        if !args.as_deployed {
+            return Ok(None);
+        }
+        let (old, positions) = (locations.deployment(), manifest.nodes());
+        if !positions.iter().all(|position| old.addresses.contains_key(position)) {
+            let cure = "leave out --as-deployed, and pass --hosts, --base-port and --tls";
+            return Err(Failure::usage(format!(
+                "this backup does not record how its cluster was deployed; {cure}"
+            )));
+        }
+        let read = |file: &PathBuf| durable::read(file).map_err(|error| Failure::io(file, "read it", &error));
+        let password = args.password_file.as_ref().map(read).transpose()?;
+        Ok(Some(Deployed { args, old, positions, password }))
+    }
+
+    fn has_password(&self) -> bool {
+        self.old.has_password || self.password.is_some()
+    }
+
+    /// Changes what `init` is to write.
+    pub fn shape(&self, init: &mut InitArgs) {
+        let host = |position| {
+            let [_, peer, _] = &self.old.addresses[position];
+            peer.rsplit_once(':').map_or("", |(host, _)| host).to_owned()
+        };
+        init.hosts = self.positions.iter().map(host).collect();
+        if !self.has_password() && init.hosts.iter().all(|host| host == "127.0.0.1") {
+            init.hosts.clear();
+        }
+        init.security.tls |= self.old.tls || self.args.ca_key.is_some();
+        init.security.post_quantum |= self.old.post_quantum;
+    }
+
+    pub fn place(&self, topology: &mut Topology) {
+        topology.addresses =
+            self.positions.iter().map(|position| self.old.addresses[position].clone()).collect();
+    }
+
+    /// What applications must change.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let all = [
+            (
+                self.old.tls && self.args.ca_key.is_none(),
+                "the CA is new, so clients need the new ca.crt; --ca-key keeps the old one",
+            ),
+            (
+                self.old.has_password && self.password.is_none(),
+                "the client password is new; --password-file keeps the old one",
+            ),
+        ];
+        all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into())
+    }
+
+    /// Edits the files that `init` has written.
+    pub fn apply(&self, layout: &Layout) -> Result<(), Failure> {
+        if let Some(key) = &self.args.ca_key {
+            crate::tls::replace_authority(&layout.dir, &layout.nodes, key)?;
+        }
+        let file = layout.dir.join(PASSWORD);
+        let written = match &self.password {
+            Some(password) => durable::replace(&file, password, 0o600),
+            None if !self.has_password() && file.exists() => durable::remove(&file),
+            None => Ok(()),
+        };
+        written.map_err(|error| Failure::io(&file, "write it", &error))?;
+        layout.nodes.iter().zip(self.positions).try_for_each(|(node, old)| self.configure(&node.config, *old))
+    }
+
+    fn configure(&self, file: &Path, position: u8) -> Result<(), Failure> {
+        let text = durable::read_to_string(file).map_err(|error| Failure::io(file, "read it", &error))?;
+        let mut config: toml::Table = text.parse().expect("init writes valid TOML");
+        config.remove("placement");
+        if !self.has_password() {
+            config.remove("client");
+        }
+        for (name, value) in self.old.settings_of(position) {
+            let Some((section, key)) = name.split_once('.') else { continue };
+            let section = config.entry(section).or_insert_with(|| toml::Table::new().into());
+            let value = value.parse::<bool>().map_or_else(|_| value.into(), toml::Value::from);
+            section.as_table_mut().and_then(|section| section.insert(key.into(), value));
+        }
+        let head = "# Written by `quorate restore`. Run `quorate config show --config FILE` on this file to list all settings.";
+        durable::replace(file, format!("{head}\n\n{config}"), 0o644)
+            .map_err(|error| Failure::io(file, "write it", &error))
+    }
+}

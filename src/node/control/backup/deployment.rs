@@ -1,0 +1,96 @@
+//! [`Deployment`]: where the nodes of a cluster listen and how they are set up, for `restore --as-deployed`. It holds no secret.
+
+use quorate_core::base::{SortedMap, lock};
+use quorate_core::wire::members::Membership;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::config::knobs::{self, Kind};
+use serde::{Deserialize, Serialize};
+
+type Settings = SortedMap<String, String>;
+
+/// Backups of 0.2.0 have none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Deployment {
+    /// The client, peer and admin address of each node, by position.
+    pub addresses: SortedMap<u8, [String; 3]>,
+    /// Whether clients and admin endpoints use TLS.
+    pub tls: bool,
+    /// Whether the keys are post-quantum.
+    pub post_quantum: bool,
+    /// Whether clients need the configured password.
+    pub has_password: bool,
+    /// The settings that differ from their defaults, by position, of the nodes that have answered.
+    pub(super) settings: SortedMap<u8, Settings>,
+}
+
+/// Whether a setting holds in a new cluster too. Identities, files, secrets and the layout of the groups are made anew.
+fn is_kept(key: &str) -> bool {
+    let is_new = ["node.id", "node.shards", "group.protocol", "group.f", "store.maxmemory"].contains(&key);
+    let is_plain = knobs::find(key).is_some_and(|knob| !knob.secret && knob.kind != Kind::Path);
+    is_plain && !is_new && !key.starts_with("cluster.")
+}
+
+impl Deployment {
+    pub(super) fn of(config: &Resolved, membership: &Membership) -> Deployment {
+        let addresses = membership
+            .members
+            .iter()
+            .map(|it| (it.id.0, [&it.client, &it.peer, &it.admin].map(String::clone)));
+        let settings =
+            lock(&crate::status::SETTINGS).iter().filter(|(key, _)| is_kept(key)).cloned().collect();
+        Deployment {
+            addresses: addresses.collect(),
+            tls: config.tls.is_some(),
+            post_quantum: config.cluster.post_quantum,
+            has_password: config.client.password.is_some(),
+            settings: [(config.node.id.0, settings)].into_iter().collect(),
+        }
+    }
+
+    /// The settings of a node. One that did not answer gets those that all others share.
+    pub fn settings_of(&self, position: u8) -> Vec<(&str, &str)> {
+        let own = self.settings.get(&position);
+        let is_shared = |key, value| self.settings.values().all(|other| other.get(key) == Some(value));
+        let all = own.or(self.settings.values().next()).into_iter().flatten();
+        let kept = all.filter(|(key, value)| is_kept(key) && (own.is_some() || is_shared(*key, *value)));
+        kept.map(|(key, value)| (key.as_str(), value.as_str())).collect()
+    }
+}
+
+/// Joins the nodes' reports. A value counts only if `needed` of them have it, so that faulty nodes cannot choose one.
+pub(super) fn confirmed_settings(reports: &[(u8, Settings)], needed: usize) -> SortedMap<u8, Settings> {
+    let is_confirmed = |key: &String, value: &String| {
+        needed.min(reports.len()) <= reports.iter().filter(|(_, other)| other.get(key) == Some(value)).count()
+    };
+    let confirmed =
+        |own: &Settings| own.clone().into_iter().filter(|(key, value)| is_confirmed(key, value)).collect();
+    reports.iter().map(|(position, own)| (*position, confirmed(own))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_single_node_chooses_a_setting_and_no_backup_sets_a_path_or_a_secret() {
+        let report = |position, insecure: &str| {
+            let all = [
+                ("client.insecure", insecure),
+                ("raft.heartbeat", "20ms"),
+                ("node.dir", "/"),
+                ("client.password", "x"),
+            ];
+            (position, all.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect())
+        };
+        let reports = [report(1, "true"), report(2, "false"), report(3, "false")];
+        let of =
+            |needed| Deployment { settings: confirmed_settings(&reports, needed), ..Deployment::default() };
+        let heartbeat = ("raft.heartbeat", "20ms");
+        assert_eq!(of(1).settings_of(1), [("client.insecure", "true"), heartbeat]);
+        assert_eq!(of(1).settings_of(4), [heartbeat]);
+        assert_eq!(of(2).settings_of(1), [heartbeat]);
+        assert_eq!(of(2).settings_of(2), [("client.insecure", "false"), heartbeat]);
+    }
+}
