@@ -88,7 +88,9 @@ fn kill_when_mirrored(cluster: &mut Cluster) {
             let last = log.chunks(BLOCK).rfind(|block| block.iter().any(|byte| *byte != 0));
             let header = &last.expect("it is in use")[..128];
             let copies = files(&cluster.data_dir(node).join("headers"), "");
-            copies.first().is_some_and(|copy| read(copy).windows(header.len()).any(|it| it == header))
+            let is_empty = header[104..108] == (header.len() as u32).to_le_bytes();
+            is_empty
+                && copies.first().is_some_and(|copy| read(copy).windows(header.len()).any(|it| it == header))
         };
         await_true(is_copied, || format!("node {node} copies its headers"));
     }
@@ -237,6 +239,7 @@ fn the_only_node_of_a_region_repairs_its_log_and_snapshots_from_other_regions() 
 fn a_node_whose_log_has_lost_an_unknown_end_does_not_start() {
     let mut cluster = Cluster::init("disks-end", 3).serving();
     write_keys(&cluster, &[""]);
+    await_keys(&cluster, 3, &[""]);
     kill_when_mirrored(&mut cluster);
     let (log, copy) = (first_segment(&cluster, 3), files(&cluster.data_dir(3).join("headers"), "").remove(0));
     let last = std::fs::read(&log)

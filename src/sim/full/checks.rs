@@ -24,8 +24,9 @@ use quorate_runtime::meter::Report;
 use quorate_store::snapshot::merge::is_checkpoint;
 use quorate_store::snapshot::ranges::Indexing;
 
-/// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting.
-const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1;
+/// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting, the
+/// scrubber's read and the mirror's write.
+const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1 + 1 + 1;
 /// Steps of the search for a history's order, after which it is left undecided.
 const STEPS_MAX: u64 = 4_000_000;
 /// Events between two looks at what agents count.
