@@ -56,6 +56,14 @@ fn await_write(cluster: &Cluster, node: usize) {
     cluster.ask_until(node, "SET again 1", Reply::is_ok);
 }
 
+fn move_to_small_disk(cluster: &Cluster, node: usize) -> Mounted {
+    let small = cluster.dir.join(format!("small-{node}"));
+    std::fs::create_dir_all(&small).expect("a directory");
+    let mount = Mounted::tmpfs(&small, DISK_BYTES);
+    move_data(cluster, node, &small);
+    mount
+}
+
 #[test]
 fn without_direct_writes_the_log_is_buffered_says_so_and_is_read_back() {
     if !is_root() {
@@ -129,13 +137,7 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
         return crate::skip("a full disk needs root to mount a small file system");
     }
     let cluster = Cluster::init_flags("full-all", 4, &["--group", "rules:pbft:rules:"]);
-    let mounts = [1, 2, 3, 4].map(|node| {
-        let small = cluster.dir.join(format!("small-{node}"));
-        std::fs::create_dir_all(&small).expect("a directory");
-        let mount = Mounted::tmpfs(&small, DISK_BYTES);
-        move_data(&cluster, node, &small);
-        mount
-    });
+    let mounts = [1, 2, 3, 4].map(|node| move_to_small_disk(&cluster, node));
     let mut cluster = cluster.serving();
     let key = |number: usize| format!("{}{number}", ["", "rules:"][number % 2]);
     assert_eq!(cluster.served(1, "SET {e}a 1"), Reply::ok());
@@ -177,13 +179,7 @@ fn a_resize_is_cancelled_after_another_program_has_filled_all_disks() {
         return crate::skip("a full disk needs root to mount a small file system");
     }
     let cluster = Cluster::init("full-resize", 3);
-    let mounts = [1, 2, 3].map(|node| {
-        let small = cluster.dir.join(format!("small-{node}"));
-        std::fs::create_dir_all(&small).expect("a directory");
-        let mount = Mounted::tmpfs(&small, DISK_BYTES);
-        move_data(&cluster, node, &small);
-        mount
-    });
+    let mounts = [1, 2, 3].map(|node| move_to_small_disk(&cluster, node));
     let mut cluster = cluster.serving();
     let value = "v".repeat(4 << 10);
     super::storage::pipeline(&mut cluster.client(1), (0..1000).map(|key| format!("SET k{key} {key}{value}")));

@@ -13,7 +13,8 @@
 //! With the fault `crash`, a third of these processes get a time at which they are killed. The operator then repeats, resumes or cancels
 //! the change. With `crash` and `partition`, nodes and regions stay down or cut off for seconds. With `delay`, single messages are lost,
 //! repeated and reordered. With `bit-flip`, writes to all logs are corrupted, misdirected or lost at once (`damage`). With `disk-full`, disks
-//! also fall to their reserve. With `liars`, a Byzantine-tolerant cluster without regions has a Byzantine node. With `blackout`, a new cluster
+//! also fall to their reserve. If Byzantine faults are on, a Byzantine-tolerant cluster without regions has one faulty node.
+//! If cluster-wide crashes are on, a new cluster
 //! is forced from what a loss of power would leave. The nodes compare their replicas, and a class may get large values, which it evicts.
 //!
 //! The run adds these properties:
