@@ -218,6 +218,11 @@ impl Store {
     pub fn is_rebuilding(&self) -> bool {
         self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.is_rebuilding)
     }
+    /// Whether an eventual replica has merged this write.
+    #[doc(hidden)]
+    pub fn has_write(&self, dot: quorate_core::wire::crdt::Dot) -> bool {
+        self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.writes().contains(dot))
+    }
     /// Leaves a partly read snapshot to be freed by `drop_step`.
     pub fn discard(&mut self, loading: Loading) {
         self.0.abort_restore(loading.0);

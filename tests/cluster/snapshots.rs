@@ -51,8 +51,9 @@ fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
 /// Writes until every running node has taken another snapshot, and changes only one small key.
 pub fn take_snapshots(cluster: &Cluster) {
     let mut client = cluster.client(cluster.await_leader());
-    let (padding, applied) =
-        ("p".repeat(4 << 10), cluster.metric(cluster.await_leader(), "store_applied_slot"));
+    // The metric of that slot is up to a second old.
+    let applied = cluster.json(cluster.await_leader(), "/groups")["groups"][0]["applied"].as_f64();
+    let (padding, applied) = ("p".repeat(4 << 10), applied.expect("the leader has a replica"));
     for node in cluster.running() {
         work_until(cluster, node, "snapshot_slot", applied + 20.0, || {
             for _ in 0..10 {
@@ -169,9 +170,7 @@ fn a_damaged_base_is_found_and_replaced_while_the_node_runs() {
     let newest = snapshot_files::newest(&cluster.data_dir(1).join("snapshots"), GROUP_ONE).unwrap().unwrap();
     let base = Reader::open(&newest.path).unwrap().parts().last().unwrap().path.clone();
     std::fs::File::options().write(true).open(&base).unwrap().write_all_at(b"damage", 100).unwrap();
-    // `take_snapshots` alone can be content with a snapshot from before the damage, because the applied slot is reported once a second.
-    let next = cluster.metric(1, "snapshot_slot") + 1.0;
-    work_until(&cluster, 1, "snapshot_slot", next, || take_snapshots(&cluster));
+    take_snapshots(&cluster);
     cluster.await_log(1, "verifying a snapshot");
     await_true(|| !base.exists(), || "a full snapshot replaces the chain".to_string());
     cluster.restart(1);

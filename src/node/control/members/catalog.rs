@@ -35,6 +35,8 @@ pub struct Driver {
     pub needed: usize,
     pub(super) token: Token,
     pub(super) operator: Option<Arc<dyn Operator>>,
+    /// Whether the catalog needed signatures when the command began.
+    pub(super) was_signed: bool,
     pub(super) wait: Duration,
     pub(super) progress: Progress,
     /// The addresses that answered the last step. They are asked first, so that a silent node delays only one step.
@@ -52,12 +54,28 @@ impl Driver {
     ) -> Driver {
         let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
         let operator = operator.map(|key| Arc::new(key) as Arc<dyn Operator>);
-        Driver { addresses, nodes, needed, token, operator, wait, progress, answered: Mutex::default() }
+        let was_signed = survey.is_signed;
+        Driver {
+            addresses,
+            nodes,
+            needed,
+            token,
+            operator,
+            was_signed,
+            wait,
+            progress,
+            answered: Mutex::default(),
+        }
     }
 
     /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
     /// whether that is `next`.
     pub async fn commit(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
+        // The command has neither the key nor the checks that such a cluster needs.
+        if !self.was_signed && self.operator.is_none() && current.needs_signature(current) {
+            let message = "another command has added a Byzantine-tolerant class meanwhile; repeat this one";
+            return Err(Failure::new(Kind::ServerError, message));
+        }
         if current.needs_signature(&next) {
             sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
         }

@@ -269,7 +269,7 @@ impl<'a> Executor<'a> {
             match queued_writes(&status) {
                 count if 0 < count && !accepts_loss && self.control.wait <= env::since(begun) => {
                     let message = format!(
-                        "node {id} holds {count} queued writes that have not run; reconnect or restart it, or pass --accept-data-loss to discard them"
+                        "node {id} holds {count} queued writes that have not run; reconnect or restart it, or pass --accept-data-loss to risk them"
                     );
                     return Err(Failure::new(Kind::Unhealthy, message));
                 }
@@ -322,6 +322,7 @@ impl<'a> Executor<'a> {
             nodes: now.nodes(),
             needed,
             token,
+            was_signed: operator.is_some(),
             operator,
             wait: *wait,
             progress: *progress,

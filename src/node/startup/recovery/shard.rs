@@ -8,6 +8,7 @@ use crate::groups::{Directory, Group, Groups, Replicas, Start};
 use crate::identity::keys::Secrets;
 use crate::identity::members;
 use crate::replica::agent::Logged;
+use crate::snapshot_files::fences::Mark;
 use crate::snapshot_files::{Found, KEEP_NONE};
 use crate::value_files::{self, ValueFiles};
 use quorate_core::base::incarnation::History;
@@ -22,6 +23,7 @@ use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind, Reconfiguration};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::{RecordKind, SnapshotId, Stored};
 use quorate_runtime::config::Durability;
+use quorate_runtime::fs;
 use quorate_runtime::io::{Driver, Entropy};
 use quorate_runtime::log::superblock::Superblock;
 use quorate_runtime::log::{self, Log, LogError, MissingBody};
@@ -108,7 +110,8 @@ pub fn boot_shard(
     let mut loader = Loader::new((directory, shard), (&log, driver.now()), known, replicas, entropy, files)?;
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());
     for group in groups.hosted(shard) {
-        let (first, found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
+        let (first, mut found) = (loader.snapshots.len(), found.remove(&group.id).unwrap_or_default());
+        loader.is_discarded = discard(&place, group.id, &mut found).map_err(unreadable)?;
         let replica = loader.finish(group, &mut replay.recoveries, found);
         recovered.push(replica.map_err(|error| in_group(group.id, error))?);
         replay.restore_ready(group);
@@ -140,6 +143,18 @@ pub fn boot_shard(
         logged,
     };
     Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
+}
+
+/// Deletes the snapshots of a group that `snapshots::discard` has marked, and returns whether it has.
+fn discard(directory: &std::path::Path, group: GroupId, found: &mut Vec<Found>) -> std::io::Result<bool> {
+    let mark = Mark::Discard.path_of(directory, group);
+    if !fs::exists(&mark) {
+        return Ok(false);
+    }
+    found.drain(..).try_for_each(|file| fs::remove(&file.path))?;
+    fs::sync_directory(directory)?;
+    fs::remove(&mark)?;
+    fs::sync_directory(directory).map(|()| true)
 }
 
 fn open_values(directory: &Directory, shard: u8) -> Result<ValueFiles, RunError> {
@@ -356,6 +371,8 @@ struct Loader<'a> {
     snapshots: Vec<(SnapshotId, PathBuf)>,
     passed_over: Vec<String>,
     logged: Logged,
+    /// Of the group that is being loaded.
+    is_discarded: bool,
 }
 
 impl<'a> Loader<'a> {
@@ -385,6 +402,7 @@ impl<'a> Loader<'a> {
             snapshots,
             passed_over,
             logged,
+            is_discarded: false,
         };
         loader.values.iter().for_each(|files| files.values.unlists_on_failure.set(loader.has_peers().into()));
         Ok(loader)
@@ -427,7 +445,7 @@ impl<'a> Loader<'a> {
         let start =
             || if state.number < era { Start::default() } else { Start::of(snapshot, store.borrow()) };
         let bodies = self.missing.remove(&log_id(group)).unwrap_or_default();
-        let covered = Some(start().id).filter(|_| self.may_take_snapshot(group));
+        let covered = Some(start().id).filter(|_| self.directory.may_take_snapshot(group));
         let last_missing = bodies.iter().map(|body| body.slot).max();
         let outcome = match last_missing {
             Some(slot) if covered.is_none_or(|snapshot| snapshot.slot < slot) => Err(slot),
@@ -471,14 +489,6 @@ impl<'a> Loader<'a> {
 
     fn has_peers(&self) -> bool {
         has_peers(self.known, self.directory)
-    }
-
-    /// Whether a snapshot can stand for entries of the log. A witness has none, and a region's log has other slots than the state.
-    fn may_take_snapshot(&self, group: &Group) -> bool {
-        let (me, capabilities) = (self.directory.config().node.id, group.class.protocol.capabilities());
-        !capabilities.needs_regions()
-            && !self.directory.is_witness()
-            && !group.placement.goal().witnesses.contains(me)
     }
 
     /// A Paxos replica keeps the values below its snapshot for others, so it must forget those that are damaged.
@@ -535,6 +545,7 @@ impl<'a> Loader<'a> {
                 bodies.len()
             ),
             (None, Some((.., why))) => why.clone(),
+            (None, None) if self.is_discarded => "it was discarded to make room".into(),
             (None, None) => format!("the snapshot of slot {slot} is missing"),
         };
         let held = self.log.index().group(log_id(group));
@@ -548,13 +559,12 @@ impl<'a> Loader<'a> {
             _ if bodies.is_empty() => slot.max(floor),
             _ => floor,
         };
-        let snapshot_from = self.may_take_snapshot(group).then_some(needed);
+        let snapshot_from = self.directory.may_take_snapshot(group).then_some(needed);
         let unusable = damaged.into_iter().map(|(slot, path, _)| (slot, path)).collect();
         group.told.repairing.set(1);
-        self.directory
-            .storage()
-            .damage
-            .suspend(group.id, Lack { bodies, snapshot_from, unusable, what, ..Lack::default() });
+        let is_discarded = self.is_discarded && bodies.is_empty();
+        let lack = Lack { bodies, snapshot_from, unusable, what, is_discarded, ..Lack::default() };
+        self.directory.storage().damage.suspend(group.id, lack);
         Ok(())
     }
 

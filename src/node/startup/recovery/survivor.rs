@@ -173,6 +173,11 @@ impl Survivor {
         self.directory.config().member_id().get()
     }
 
+    /// Whether the entry in this slot is damaged here, and no other survivor has it.
+    fn lacks(&self, id: GroupId, slot: Slot) -> bool {
+        self.lacking.values().any(|(log, lost)| (untagged(*log), *lost) == (id, slot))
+    }
+
     /// The group, if this node holds its data.
     fn group(&self, id: GroupId) -> Option<Arc<Group>> {
         let group = self.directory.latest().all.get(&id).filter(|group| group.is_member)?.clone();
@@ -261,7 +266,7 @@ impl Replica {
 }
 
 /// The entry without its messages to forget one of these transactions, if it has any.
-fn without_forgets(entry: &Entry, kept: &SortedSet<Id>) -> Option<Entry> {
+pub(crate) fn without_forgets(entry: &Entry, kept: &SortedSet<Id>) -> Option<Entry> {
     let body = Some(entry.body.bytes()).filter(|body| !kept.is_empty() && body.first() == Some(&OPCODE))?;
     let is_left_out = |it: &Scoped<'_>| {
         Message::decode(&it.frame).is_some_and(|it| it.verb == Verb::Forget && kept.contains(&it.id))
@@ -299,7 +304,7 @@ pub(super) fn combine_keeping(
     id: GroupId,
     kept: &SortedSet<Id>,
 ) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
-    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
+    let (mut errors, mut warnings, mut cuts) = (Vec::new(), Vec::new(), Vec::new());
     let known =
         survivors.iter().filter_map(|it| Some((it.directory.latest().catalog.version, it.group(id)?)));
     let Some((_, newest)) = known.max_by_key(|(version, _)| *version) else { return Ok(None) };
@@ -320,8 +325,14 @@ pub(super) fn combine_keeping(
         Some((survivor, replica))
     });
     let combined = if is_eventual {
-        let replayed =
-            loaded.map(|(survivor, replica)| (replica.replay(&survivor.skips, kept), vec![survivor.id()]));
+        let replayed = loaded.map(|(survivor, replica)| {
+            let (recovered, node) = (replica.replay(&survivor.skips, kept), survivor.id());
+            let next = recovered.store.applied().next();
+            if survivor.lacks(id, next) {
+                cuts.push(format!("the log of node {node} is damaged in slot {next} of group {id}, so later writes that only it had are lost"));
+            }
+            (recovered, vec![node])
+        });
         replayed.reduce(|(first, nodes), (second, node)| {
             let (store, unusable) = (merged(first.store, second.store), first.unusable + second.unusable);
             (Recovered { committed: store.applied(), store, unusable, ..first }, [nodes, node].concat())
@@ -331,9 +342,9 @@ pub(super) fn combine_keeping(
         newest.map(|(holder, replica)| replay_best_log(survivors, holder, replica, kept))
     };
     let Some((recovered, nodes)) = combined else { return errors.into_iter().next().map_or(Ok(None), Err) };
-    let (next, lacking) =
-        (recovered.store.applied().next(), survivors.iter().flat_map(|it| it.lacking.values()));
-    if lacking.into_iter().any(|(log, slot)| (untagged(*log), *slot) == (id, next)) {
+    let next = recovered.store.applied().next();
+    warnings.append(&mut cuts);
+    if !is_eventual && survivors.iter().any(|it| it.lacks(id, next)) {
         warnings.push(format!("the entry in slot {next} of group {id} is damaged on every survivor, so it and all later ones are lost"));
     }
     warnings.extend(errors.iter().map(|error| format!("a replica was skipped: {error}")));

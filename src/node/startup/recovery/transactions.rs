@@ -8,7 +8,8 @@ use super::survivor::{Recovered, Survivor, combine_keeping};
 use crate::control::backup::Manifest;
 use crate::error::RunError;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, NodeId, SortedMap, SortedSet};
+use quorate_core::base::{GroupId, Latest, NodeId, SortedMap, SortedSet};
+use quorate_front::shared::routes::Routes;
 use quorate_front::{Settlement, settle_offline};
 use quorate_resp::coordination::Id;
 
@@ -30,19 +31,33 @@ fn send(recovered: &mut Recovered, message: &[u8]) -> quorate_core::machine::Rep
 impl OpenTransactions {
     /// Reads the groups of all classes with partitions. It changes no file.
     pub fn settle(survivors: &[Survivor], manifest: &Manifest) -> Result<OpenTransactions, RunError> {
+        let newest = survivors.iter().map(|it| &it.directory).max_by_key(|it| it.latest().catalog.version);
+        let partitions =
+            manifest.groups().filter(|(_, class)| 1 < manifest.partitions_of(class)).map(|(group, _)| group);
+        OpenTransactions::settle_with(
+            partitions,
+            newest.expect("there is a survivor").routes(),
+            |group, kept| Ok(combine_keeping(survivors, group, kept)?.map(|(recovered, _)| recovered)),
+        )
+    }
+
+    /// `recover` returns a group's state in which it remembers the given transactions.
+    pub(crate) fn settle_with<E>(
+        partitions: impl Iterator<Item = GroupId>,
+        routes: Latest<Routes>,
+        recover: impl Fn(GroupId, &SortedSet<Id>) -> Result<Option<Recovered>, E>,
+    ) -> Result<OpenTransactions, E> {
         let mut open = SortedMap::new();
-        for (group, _) in manifest.groups().filter(|(_, class)| 1 < class.partitions) {
-            if let Some((mut recovered, _)) = combine_keeping(survivors, group, &SortedSet::new())? {
+        for group in partitions {
+            if let Some(mut recovered) = recover(group, &SortedSet::new())? {
                 open.extend(keyspace(&mut recovered).open_transactions());
             }
         }
         let mut all = OpenTransactions { ids: open.keys().copied().collect(), ..OpenTransactions::default() };
-        let mut states = SortedMap::new();
+        let (mut states, mut counts) = (SortedMap::new(), [0; 2]);
         for group in open.values().flatten().collect::<SortedSet<_>>() {
-            states.extend(all.recover(survivors, *group)?.map(|(recovered, _)| (*group, recovered)));
+            states.extend(recover(*group, &all.ids)?.map(|recovered| (*group, recovered)));
         }
-        let newest = survivors.iter().map(|it| &it.directory).max_by_key(|it| it.latest().catalog.version);
-        let (routes, mut counts) = (newest.expect("there is a survivor").routes(), [0; 2]);
         for (id, groups) in open {
             let mut call = |group: GroupId, message: Bytes| {
                 let replies = send(states.get_mut(&group)?, &message);
@@ -67,6 +82,16 @@ impl OpenTransactions {
         Ok(all)
     }
 
+    /// The transactions that a state must remember for `finish`.
+    pub(crate) fn ids(&self) -> &SortedSet<Id> {
+        &self.ids
+    }
+
+    pub(crate) fn finish(&self, recovered: &mut Recovered) {
+        let messages = self.messages.get(&recovered.store.group());
+        messages.into_iter().flatten().for_each(|message| _ = send(recovered, message));
+    }
+
     /// Like [`combine`](super::survivor::combine), with the transactions settled.
     pub fn recover(
         &self,
@@ -74,9 +99,7 @@ impl OpenTransactions {
         group: GroupId,
     ) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
         let mut found = combine_keeping(survivors, group, &self.ids)?;
-        if let Some((recovered, _)) = &mut found {
-            self.messages.get(&group).into_iter().flatten().for_each(|message| _ = send(recovered, message));
-        }
+        found.iter_mut().for_each(|(recovered, _)| self.finish(recovered));
         Ok(found)
     }
 }

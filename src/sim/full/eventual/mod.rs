@@ -168,8 +168,15 @@ impl World {
         // A replay must repeat each update exactly, because some replicas have the first one.
         for (group, Packet(body)) in packets {
             if let Some(Message::Update(update)) = Message::decode(body.bytes()) {
-                let first = *eventual.updates.entry((*group, update.last)).or_insert(body.digest());
-                hold!(MERGE, first == body.digest(), "two different updates end at {:?}", update.last);
+                let first = eventual.updates.entry((*group, update.last)).or_insert(body.digest());
+                // A node that was removed while it was away, and has joined again, reuses the dots that no member took from it.
+                let mut others = (0..self.nodes.len()).filter(|other| *other != node);
+                let is_merged = |other| self.store(other, *group).is_some_and(|it| it.has_write(update.last));
+                if *first != body.digest() && eventual.abandoned.contains(id(node)) && !others.any(is_merged)
+                {
+                    *first = body.digest();
+                }
+                hold!(MERGE, *first == body.digest(), "two different updates end at {:?}", update.last);
             }
         }
         for (number, history) in eventual.histories.iter_mut().enumerate() {

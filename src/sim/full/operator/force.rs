@@ -6,7 +6,7 @@ use crate::full::disk::Disk;
 use crate::full::inspect::id;
 use crate::full::node::data;
 use crate::violation::fail;
-use quorate_core::base::GroupId;
+use quorate_core::base::{GroupId, NodeSet};
 use quorate_node::control::backup::Manifest;
 use quorate_node::control::backup::merge::snapshot_of;
 use quorate_node::error::RunError;
@@ -14,6 +14,7 @@ use quorate_node::sizes::Sizes;
 use quorate_node::startup::recovery::survivor::{Survivor, describe};
 use quorate_node::startup::recovery::transactions::OpenTransactions;
 use quorate_runtime::config::Resolved;
+use quorate_store::{HashKey, Options, Store};
 use std::path::{Path, PathBuf};
 
 /// With all nodes as survivors, it has every acknowledged write, and no part of a transaction.
@@ -21,17 +22,28 @@ const COMPLETE: &str = "a forced cluster is complete";
 
 type Snapshots = Vec<(GroupId, Vec<u8>)>;
 
-fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots), RunError> {
+/// The set has the nodes whose eventual writes the command names as lost.
+fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots, NodeSet), RunError> {
     let survivors = configs.iter().map(|config| Survivor::open_unlocked(config, sizes));
     let mut survivors = survivors.collect::<Result<Vec<_>, _>>()?;
     Survivor::complete_each_other(&mut survivors)?;
     let ((manifest, _), mut snapshots) = (describe(&survivors)?, Vec::new());
     let open = OpenTransactions::settle(&survivors, &manifest)?;
+    let mut warnings = Vec::new();
     for (group, _) in manifest.groups() {
+        // No member of a new class may have heard of it yet. It is then empty, and is checked as that.
+        let empty = || Store::new(Options { group, key: HashKey([0; 16]), bucket_bits: 1 });
         let state = open.recover(&survivors, group)?;
-        snapshots.extend(state.map(|(it, _)| (group, Vec::from_iter(snapshot_of(it.store)).concat())));
+        warnings.extend(state.iter().flat_map(|(it, _)| it.warnings.clone()));
+        let store = state.map_or_else(empty, |(it, _)| it.store);
+        snapshots.push((group, Vec::from_iter(snapshot_of(store)).concat()));
     }
-    Ok((manifest, snapshots))
+    let is_named = |config: &&Resolved| {
+        warnings
+            .iter()
+            .any(|it| it.starts_with(&format!("the log of node {} is damaged", config.member_id())))
+    };
+    Ok((manifest, snapshots, configs.iter().filter(is_named).map(|config| config.node.id).collect()))
 }
 
 impl World {
@@ -66,12 +78,12 @@ impl World {
         self.say_of_network(format_args!("a new cluster is forced from copies of {} nodes", nodes.len()));
         let mut disk = Disk::default();
         let configs = Vec::from_iter(nodes.iter().map(|node| self.copy_node(*node, &mut disk)));
-        let (manifest, snapshots) = disk
+        let (manifest, snapshots, cut) = disk
             .with_files(|| recover(&configs, &self.common.sizes))
             .unwrap_or_else(|error| fail(COMPLETE, format_args!("{error}")));
         self.check_source(
             (&manifest, Source::Survivors(manifest.clone(), snapshots)),
-            (self.liars, &[]),
+            (self.liars.or(cut), &[]),
             acknowledged,
         );
     }
