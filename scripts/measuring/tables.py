@@ -163,19 +163,12 @@ def soak(cases: list[Case], runs: Runs) -> str:
         ("Rounds of client libraries", ", ".join(libraries) or "not measured: needs the client libraries"),
         ("Last backup, restored", f"{restored['lost']:,} lost of {restored['acknowledged']:,} recorded writes"),
     ]
-    ledgers = [[name, f"{one['sent']:,}", f"{one['acknowledged']:,}", f"{one['gap_seconds_max']:.1f} s"] for name, one in report["ledgers"].items()]
-    operations = [[name, *(str(one[count]) for count in ("done", "disturbed", "repeated"))] for name, one in report["operations"].items()]
-    rows = []
-    for node in report["nodes"]:
-        row = [f"{node['id']}, {node['note']}" if node["note"] else str(node["id"])]
-        for sizes in (node["memory"], node["disk"]):
-            row += [", ".join(rounded(size / 1e6) for size in sizes["late_medians"]) + " MB", f"{rounded(sizes['peak'] / 1e6)} MB"]
-        rows.append([*row, f"{sum(node['lost'].values()):,}", f"`{node['digest'][:8]}`"])
-    head = ["Node", "Memory in the second half", "Peak memory", "Disk in the second half", "Peak disk", "Lost writes", "Digest"]
-    parts = [
-        markdown(["Figure", "Value"], facts),
-        markdown(["Ledger", "Writes sent", "Acknowledged", "Longest gap"], ledgers),
-        markdown(["Operation", "Done", "Met a fault", "Repeated"], operations),
-        markdown(head, rows),
+    ledgers, nodes, operations = report["ledgers"].values(), report["nodes"], report["operations"].values()
+    done, disturbed, repeated = (sum(one[count] for one in operations) for count in ("done", "disturbed", "repeated"))
+    memory, disk = (rounded(max(node[kind]["peak"] for node in nodes) / 1e6) for kind in ("memory", "disk"))
+    facts += [
+        ("Longest stall of a ledger", f"{max(one['gap_seconds_max'] for one in ledgers):.1f} s"),
+        ("Operations", f"{done}, of which {disturbed} met a fault and {repeated} were repeated"),
+        ("Peak of a node", f"{memory} MB of memory, {disk} MB of disk"),
     ]
-    return "\n".join(parts)
+    return markdown(["Figure", "Value"], facts)

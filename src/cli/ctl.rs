@@ -107,8 +107,14 @@ enum Ask {
         #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
-    /// Write a backup of all groups to a file while the cluster serves
-    Backup(BackupArgs),
+    /// Write a backup of all groups to a file while the cluster serves, or control the continuous backup
+    #[command(subcommand_negates_reqs = true)]
+    Backup {
+        #[command(subcommand)]
+        what: Option<groups::backup::BackupAsk>,
+        #[command(flatten)]
+        file: Option<BackupArgs>,
+    },
     /// Erase deleted and overwritten data from the files of all members, and free its space
     ///
     /// The cluster serves meanwhile. Backups are not changed. Exits with 5, and names the members, if some did not finish.
@@ -219,7 +225,11 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::ResetDefaultUser { token_file } => {
             crate::users::reset_default(&nodes.addresses, &nodes.token(token_file.as_ref())?, output)
         }
-        Ask::Backup(what) => {
+        Ask::Backup { what: Some(what), .. } => {
+            groups::backup::run(what, &nodes.target(args), |file| nodes.token(file), output)
+        }
+        Ask::Backup { what: None, file } => {
+            let what = file.as_ref().expect("--to is required without a subcommand");
             let token = nodes.token(what.token_file.as_ref())?;
             take::run(what, &nodes.addresses, nodes.config.as_ref(), &token, output)
         }

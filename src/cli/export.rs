@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
-use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_core::base::{Digest, GROUP_ONE, GroupId};
 use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::{Manifest, Progress as _};
@@ -15,10 +15,11 @@ use quorate_node::startup::recovery::queued::QueuedWrites;
 use quorate_node::startup::recovery::survivor::describe;
 use quorate_node::startup::recovery::transactions::OpenTransactions;
 use quorate_node::value_files::ValueFiles;
-use quorate_resp::rdb::{CRC, write};
+use quorate_resp::rdb::{CRC, Key, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_store::snapshot::import::{Import, Imported, RedisPart};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -52,28 +53,14 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
     let destination = BackupArgs::file(args.to.clone(), args.force);
     let partial = destination.create_partial()?;
     let unwritable = |error| destination.unwritable(error);
-    let (mut file, mut checksum) = (BufWriter::new(partial.reopen().map_err(unwritable)?), CRC.digest());
-    let put = &mut |bytes: &[u8]| {
-        checksum.update(bytes);
-        file.write_all(bytes).map_err(unwritable)
-    };
-    put(write::FILE_HEAD)?;
-    let mut converter = Converter {
-        put,
-        directory: durable::parent(&args.to),
-        report: Report::default(),
-        indexes: Vec::new(),
-        has_json: false,
-        has_field_deadlines: false,
-        ambiguous: Vec::new(),
-    };
+    let mut converter = Converter::new(partial.reopen().map_err(unwritable)?, &args.to)?;
     match (&args.class, &args.from) {
         (Some(class), _) => converter.read_survivors(&args.survivor, class, output)?,
         (None, Some(backup)) => converter.read_backup(verify::open(backup)?, output)?,
         (None, None) => converter.read_backup(args.take_backup(output)?, output)?,
     }
-    let Converter { put, mut report, mut indexes, has_json, has_field_deadlines, ambiguous, .. } = converter;
-    put(write::FILE_END)?;
+    converter.finish()?;
+    let Converter { mut report, indexes, has_json, has_field_deadlines, ambiguous, .. } = converter;
     report.notes.extend(has_json.then(|| "It has JSON documents, so Redis needs its JSON module.".into()));
     report.notes.extend(
         has_field_deadlines.then(|| "It has hash fields that expire, so it needs Redis 7.4 or newer.".into()),
@@ -81,19 +68,16 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
     report.notes.extend(ambiguous.iter().map(|key| {
         format!("warning: Redis 8.8.0 and Valkey 9.1.0 crash on the stream {key}, which has a string of 16,378 or 2,097,146 bytes; load the file into an earlier release, or delete that entry.")
     }));
-    // An alias needs its index.
-    indexes.sort_by_key(|line| !line.to_ascii_uppercase().starts_with("\"FT.CREATE"));
-    file.write_all(&checksum.finalize().to_le_bytes())
-        .and_then(|()| file.flush())
-        .and_then(|()| file.get_ref().sync_all())
-        .map_err(unwritable)?;
+    let line = |words: &Words| {
+        Vec::from_iter(words.iter().map(|word| format!("\"{}\"", word.escape_ascii()))).join(" ") + "\n"
+    };
     if !indexes.is_empty() {
         let path = PathBuf::from(format!("{}.indexes", args.to.display()));
         report.notes.push(format!("Create the indexes with `redis-cli < {}`.", path.display()));
         let destination = BackupArgs::file(path, args.force);
         let mut partial = destination.create_partial()?;
         partial
-            .write_all(indexes.concat().as_bytes())
+            .write_all(String::from_iter(indexes.iter().map(line)).as_bytes())
             .and_then(|()| partial.as_file().sync_all())
             .map_err(unwritable)?;
         destination.publish(partial)?;
@@ -120,21 +104,118 @@ impl ExportArgs {
     }
 }
 
+type Words = Vec<Vec<u8>>;
+
+/// The one class that is converted.
+pub(crate) struct Selection<'a> {
+    class: &'a str,
+    /// It takes the place of the class's prefix.
+    prefix: Option<&'a str>,
+    /// The hashes of its keys, if they keep their prefix.
+    keys: HashSet<[u8; 16]>,
+}
+
+impl<'a> Selection<'a> {
+    pub fn new(class: &'a str, prefix: Option<&'a str>) -> Selection<'a> {
+        Selection { class, prefix, keys: HashSet::new() }
+    }
+
+    fn hash(key: &Key) -> [u8; 16] {
+        let digest = Digest::of(&[&[key.database as u8], &key.name[..]].concat());
+        *digest.0.first_chunk().expect("it has 32 bytes")
+    }
+
+    pub fn has(&self, key: &Key) -> bool {
+        self.keys.contains(&Selection::hash(key))
+    }
+
+    fn take(&mut self, key: &mut Key, old_prefix: &str) {
+        match self.prefix {
+            Some(prefix) => drop(key.name.splice(..old_prefix.len(), prefix.bytes())),
+            None => _ = self.keys.insert(Selection::hash(key)),
+        }
+    }
+}
+
+/// Writes one class of a backup to a new RDB file. Returns what it has left out, and the commands that create the indexes.
+pub(crate) fn convert_class<'a>(
+    reader: Reader<BufReader<File>>,
+    selection: &mut Selection<'a>,
+    to: &'a Path,
+    output: Output,
+) -> Result<(Report, Vec<Words>), Failure> {
+    let file = File::create_new(to).map_err(|error| Failure::io(to, "create it", &error))?;
+    let mut converter = Converter::new(file, to)?;
+    converter.selection = Some(Selection::new(selection.class, selection.prefix));
+    converter.read_backup(reader, output)?;
+    converter.finish()?;
+    *selection = converter.selection.take().expect("it was set");
+    Ok((converter.report, converter.indexes))
+}
+
+struct RdbFile<'a> {
+    file: BufWriter<File>,
+    path: &'a Path,
+    checksum: Option<crc::Digest<'static, u64, crc::Table<16>>>,
+}
+
+impl RdbFile<'_> {
+    fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.checksum.iter_mut().for_each(|checksum| checksum.update(bytes));
+        self.file.write_all(bytes).map_err(|error| Failure::io(self.path, "write it", &error))
+    }
+}
+
 /// Writes the keys of one group after another.
 struct Converter<'a> {
-    put: &'a mut dyn FnMut(&[u8]) -> Result<(), Failure>,
+    out: RdbFile<'a>,
+    selection: Option<Selection<'a>>,
     /// Where the values of a large group wait.
     directory: &'a Path,
     report: Report,
-    /// The lines that create the indexes.
-    indexes: Vec<String>,
+    /// The commands that create the indexes.
+    indexes: Vec<Words>,
     has_json: bool,
     has_field_deadlines: bool,
     /// The first keys with `write::Value::has_ambiguous_trailer`.
     ambiguous: Vec<String>,
 }
 
-impl Converter<'_> {
+impl<'a> Converter<'a> {
+    /// `path` is the name that `file` has in the end.
+    fn new(file: File, path: &'a Path) -> Result<Converter<'a>, Failure> {
+        let mut out = RdbFile { file: BufWriter::new(file), path, checksum: Some(CRC.digest()) };
+        out.put(write::FILE_HEAD)?;
+        let (selection, report, indexes, has_json, has_field_deadlines, ambiguous) = Default::default();
+        Ok(Converter {
+            out,
+            selection,
+            directory: durable::parent(path),
+            report,
+            indexes,
+            has_json,
+            has_field_deadlines,
+            ambiguous,
+        })
+    }
+
+    fn finish(&mut self) -> Result<(), Failure> {
+        // An alias needs its index.
+        self.indexes.sort_by_key(|words| !words[0].eq_ignore_ascii_case(b"FT.CREATE"));
+        self.out.put(write::FILE_END)?;
+        let checksum = self.out.checksum.take().map_or(0, |it| it.finalize());
+        self.out.put(&checksum.to_le_bytes())?;
+        let RdbFile { file, path, .. } = &mut self.out;
+        file.flush()
+            .and_then(|()| file.get_ref().sync_all())
+            .map_err(|error| Failure::io(path, "write it", &error))
+    }
+
+    fn is_selected(&self, manifest: &Manifest, group: u32) -> bool {
+        let has_group = |name| manifest.groups().any(|(id, class)| id.0 == group && class.name == name);
+        self.selection.as_ref().is_none_or(|it| has_group(it.class))
+    }
+
     /// The directory must outlive the state.
     fn import(&self, group: GroupId) -> Result<(Import<'static>, TempDir), Failure> {
         let scratch = tempfile::tempdir_in(self.directory).map_err(|error| self.unwritable(&error))?;
@@ -150,6 +231,10 @@ impl Converter<'_> {
         let manifest = reader.header.manifest.clone();
         let mut progress = Progress::new("converting groups", manifest.groups().count(), output);
         while let Some(group) = reader.next_group()? {
+            if !self.is_selected(&manifest, group.0) {
+                reader.read_group(|_| Ok::<(), String>(()))?;
+                continue;
+            }
             let (mut import, _scratch) = self.import(group)?;
             reader.read_group(|bytes| {
                 progress.add_bytes(bytes.len());
@@ -158,7 +243,17 @@ impl Converter<'_> {
             self.convert(&manifest, group, import.finish().map_err(|why| reader.invalid_group(group, why))?)?;
             progress.step();
         }
-        for warning in reader.gaps().warnings(&manifest) {
+        let mut gaps = reader.gaps().clone();
+        gaps.missing.retain(|group| self.is_selected(&manifest, group.id));
+        gaps.unreached
+            .retain(|it| self.selection.as_ref().is_none_or(|selection| selection.class == it.name));
+        if let Some(missing) = gaps.missing.first().filter(|_| self.selection.is_some()) {
+            return Err(Failure::new(
+                Exit::CheckFailed,
+                format!("the backup lacks group {}: {}; use another backup", missing.id, missing.reason),
+            ));
+        }
+        for warning in gaps.warnings(&manifest) {
             self.report.add("possibly missing from the backup", warning);
         }
         Ok(())
@@ -200,13 +295,14 @@ impl Converter<'_> {
 
     fn convert(&mut self, manifest: &Manifest, group: GroupId, mut state: Imported) -> Result<(), Failure> {
         state.write_values().map_err(|error| self.unwritable(&error))?;
-        let Converter { put, report, indexes, has_json, has_field_deadlines, ambiguous, .. } = self;
+        let Converter { out, selection, report, indexes, has_json, has_field_deadlines, ambiguous, .. } =
+            self;
         // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
         // The key whose parts are being written.
         let mut current = None;
         state.stream_to_redis(|part| {
-            let (key, kind, value) = match part {
+            let (mut key, kind, value) = match part {
                 RedisPart::Key(key) => key,
                 RedisPart::More(value) => {
                     let Some(key) = &current else { return Ok(()) };
@@ -214,7 +310,7 @@ impl Converter<'_> {
                         ambiguous.push(show(key));
                         ambiguous.dedup();
                     }
-                    return put(value.as_bytes());
+                    return out.put(value.as_bytes());
                 }
             };
             current = None;
@@ -224,26 +320,29 @@ impl Converter<'_> {
             let is_served = classes.max_by_key(|class| class.prefix.len()).is_some_and(|class| {
                 Some(&class.prefix) == prefix && (group != GROUP_ONE || class.first_group == group.0)
             });
+            if let Some((selection, prefix)) = selection.as_mut().zip(prefix).filter(|_| is_served) {
+                selection.take(&mut key, prefix);
+            }
             match value {
                 _ if !is_served => {}
                 Some(value) => {
                     *has_field_deadlines |= value.has_field_deadlines();
-                    put(&value.record(&key))?;
+                    out.put(&value.record(&key))?;
                     report.keys += 1;
                     *has_json |= kind == "ReJSON-RL";
                     current = Some(key);
+                }
+                None if selection.is_some() => {
+                    _ = report.add(&format!("a {kind} returns only with `quorate restore`"), show(&key))
                 }
                 None => _ = report.add(&format!("Redis has no type {kind}"), show(&key)),
             }
             Ok(())
         })?;
         for words in state.index_commands() {
-            let line = Vec::from_iter(words.iter().map(|word| format!("\"{}\"", word.escape_ascii())))
-                .join(" ")
-                + "\n";
-            if !indexes.contains(&line) {
+            if !indexes.contains(&words) {
                 report.indexes += usize::from(words[0].eq_ignore_ascii_case(b"FT.CREATE"));
-                indexes.push(line);
+                indexes.push(words);
             }
         }
         Ok(())

@@ -17,6 +17,7 @@ use quorate_import::report::{NAMES_MAX, Report};
 use quorate_import::target::Target;
 use quorate_import::values::{GEO_SET, Pass};
 use quorate_node::control::backup::Progress as _;
+use quorate_node::control::members::survey;
 use quorate_runtime::tls::{Connector, Trust};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -35,18 +36,8 @@ pub(crate) struct ImportArgs {
     /// A client certificate for the source, with its key in the same file
     #[arg(long, value_name = "FILE")]
     from_cert: Option<PathBuf>,
-    /// Any node's configuration file, which gives addresses, TLS and the password
-    #[arg(long, short, env = "QUORATE_CONFIG", value_name = "FILE", required_unless_present = "to")]
-    config: Option<PathBuf>,
-    /// Write to this node or `quorate client` [default: the members in --config]
-    #[arg(long, value_name = "URL")]
-    to: Option<String>,
-    /// Log in to the cluster as this user
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
-    /// The password for the cluster
-    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
     /// Keep copying what changes, until Ctrl-C
     #[arg(long)]
     follow: bool,
@@ -59,13 +50,30 @@ pub(crate) struct ImportArgs {
     /// Write nothing; say whether the data fits, what would be left out, and which of the source's commands the cluster lacks
     #[arg(long)]
     dry_run: bool,
+}
+
+/// How to reach the cluster as a client.
+#[derive(Args, Debug)]
+pub(crate) struct ClusterArgs {
+    /// Any node's configuration file, which gives addresses, TLS and the password
+    #[arg(long, short, env = "QUORATE_CONFIG", value_name = "FILE", required_unless_present = "to")]
+    config: Option<PathBuf>,
+    /// Write to this node or `quorate client` [default: the members in --config]
+    #[arg(long, value_name = "URL")]
+    to: Option<String>,
+    /// Log in to the cluster as this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// The password for the cluster
+    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
+    password: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
 pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
     let (start, live) = (Instant::now(), args.source()?.map(Live::connect).transpose()?);
-    let mut target = Target::connect(args.servers()?, output.progress())?;
+    let mut target = Target::connect(args.cluster.servers()?, output.progress())?;
     if args.dry_run {
         target.begin_comparison();
         target.capacity = Some(dry_run::capacity(args, &mut target)?);
@@ -96,10 +104,16 @@ pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn import_file(args: &ImportArgs, target: &mut Target, output: Output) -> Result<(), Failure> {
-    let (start, path) = (Instant::now(), Path::new(&args.from));
+    let path = Path::new(&args.from);
     if args.dry_run {
         return file::read(path, Pass::Measure, target, Progress::new("measuring keys", 0, output)).map(drop);
     }
+    copy_file(path, target, output)
+}
+
+/// Copies an RDB file, and compares both sides.
+pub(crate) fn copy_file(path: &Path, target: &mut Target, output: Output) -> Result<(), Failure> {
+    let start = Instant::now();
     let keys = file::read(path, Pass::Validate, target, Progress::new("checking keys", 0, output))?;
     file::read(path, Pass::Copy, target, Progress::new("copying keys", keys, output))?;
     begin_comparison(target, start, output);
@@ -154,8 +168,19 @@ impl ImportArgs {
             ..server
         }))
     }
+}
 
-    fn servers(&self) -> Result<Vec<Server>, Failure> {
+impl ClusterArgs {
+    /// The catalog, as the admin endpoints in `--config` report it.
+    pub fn catalog(&self) -> Result<quorate_core::catalog::Catalog, Failure> {
+        let config =
+            crate::settings::read(self.config.as_ref().ok_or_else(|| Failure::usage("pass --config FILE"))?)?;
+        self.connect.install(Some(&config), false)?;
+        let target = survey::Target { addresses: &crate::ctl::present(&config), config: Some(&config) };
+        Ok(survey::Survey::ask_before(&target, false, std::time::Duration::from_secs(60))?.catalog)
+    }
+
+    pub fn servers(&self) -> Result<Vec<Server>, Failure> {
         let config =
             self.config.as_deref().filter(|_| self.to.is_none()).map(crate::settings::read).transpose()?;
         let (mut server, wants_tls) =

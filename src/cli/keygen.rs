@@ -24,16 +24,29 @@ pub(super) struct KeygenArgs {
     /// Add an ML-DSA-65 key, for a cluster created with --post-quantum; its seed is in FILE even with --pkcs11
     #[arg(long)]
     post_quantum: bool,
+    /// Create a key that a continuous backup can be encrypted to, in the format of age
+    #[arg(long, conflicts_with_all = ["node", "pkcs11", "post_quantum"])]
+    backup: bool,
 }
 
 pub(super) fn run(
-    KeygenArgs { file, node, pkcs11, post_quantum }: &KeygenArgs,
+    KeygenArgs { file, node, pkcs11, post_quantum, backup }: &KeygenArgs,
     output: Output,
 ) -> Result<(), Failure> {
     let path = std::path::absolute(file).map_err(|e| Failure::io(file, "resolve the path", &e))?;
     if path.exists() {
         let message = format!("{} exists, and keygen never overwrites; choose another file", file.display());
         return Err(Failure::usage(message));
+    }
+    if *backup {
+        let (text, public) = quorate_node::control::backup::continuous::new_identity();
+        write_new(&path, &text, 0o600).and_then(|()| path.parent().map_or(Ok(()), sync_dir))?;
+        let advice = "Keep it away from the cluster; without it no backup can be restored. Pass this to `quorate ctl backup start`:";
+        output.print(
+            || format!("wrote the private key to {}\n{advice}\n  --encrypt-to {public}", file.display()),
+            || json!({"key_file": path, "public_key": public}),
+        );
+        return Ok(());
     }
     let token = pkcs11.as_deref().map(Uri::parse).transpose();
     let token = token.map_err(|error| Failure::usage(error.to_string()))?;

@@ -103,6 +103,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     if args.stop_with_stdin {
         stop_with_stdin()?;
     }
+    crate::backup::node::await_data(&config, output);
     if may_rejoin && rejoin::prepare(&config, file, output)? {
         (layers, config) = (args.settings.layers()?, args.settings.resolve()?);
     }

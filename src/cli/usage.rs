@@ -54,7 +54,12 @@ pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str
         };
         hosts.push([vec![member.id.to_string()], cells].concat());
     }
-    format!("\nusage:\n{}\nhosts:\n{}", columns(&classes), columns(&hosts))
+    let backup = usage
+        .backup
+        .plan
+        .as_ref()
+        .map(|_| format!("\nbackup:\n{}\n", crate::groups::backup::summary(&usage.backup)));
+    format!("\nusage:\n{}\nhosts:\n{}{}", columns(&classes), columns(&hosts), backup.unwrap_or_default())
 }
 
 /// Says what dropping a class deletes.

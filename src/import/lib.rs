@@ -10,9 +10,10 @@ mod fields;
 pub mod follow;
 pub mod indexes;
 pub mod info;
-pub mod link;
 pub mod live;
 pub mod report;
 pub mod source;
 pub mod target;
 pub mod values;
+
+pub use quorate_node::control::link;

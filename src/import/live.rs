@@ -4,7 +4,7 @@ use super::info::Info;
 use super::link::{Link, Reply, Server, encode, malformed};
 use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
-use quorate_node::control::members::{self, Failure};
+use quorate_node::control::members::Failure;
 use quorate_resp::database;
 use quorate_resp::rdb::{Input, Key};
 use quorate_resp::read::{Item, Kind};
@@ -265,39 +265,30 @@ impl Live {
         progress: Progress<'_>,
         found: Found<'_>,
     ) -> Result<(), Failure> {
-        let (sizes, mut total) = (self.sizes()?, 0);
-        // Below feature level 4, or for a user without SELECT, there is one database.
-        let count = if target.ask(1, &[b"PING"]).is_ok() { database::COUNT as u64 } else { 1 };
-        for database in Vec::from_iter((0..count).filter(|it| self.is_chosen(*it))) {
-            let size = target.ask(database, &[b"DBSIZE"])?.number().unwrap_or(0);
-            total += size;
-
-            let mut cursor = (0 < size).then(|| b"0".to_vec());
-            while let Some(at) = cursor {
-                let page = target.ask(database, &[b"SCAN", &at, b"COUNT", b"10000"])?.ok();
-                let page = page.map_err(|error| Failure {
-                    kind: members::Kind::ServerError,
-                    message: format!("cannot list the cluster's keys: {error}"),
-                })?;
-                let (names, mut bytes, is_used) =
-                    (page.at(1).items(), Vec::new(), sizes.contains_key(&database));
-                if is_used {
-                    names.iter().for_each(|name| encode(&mut bytes, &[b"EXISTS", name.text()]));
-                    self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
-                }
-                for name in names {
-                    let key = || Rc::new(Key { database, name: name.text().into(), deadline: None });
-                    match is_used.then(|| self.key_reply()).transpose()? {
-                        Some(Err(text)) => found(target, key(), Some(&text)),
-                        Some(Ok(reply)) if !reply.is("0") => {}
-                        _ => found(target, key(), None),
-                    }
-                }
-                progress(total, names.len(), 0);
-                cursor = next_cursor(&page);
+        let (sizes, mut total, mut counted) = (self.sizes()?, 0, None);
+        target.scan(b"*", &mut |target, database, names| {
+            if !self.is_chosen(database) {
+                return Ok(());
             }
-        }
-        target.flush()
+            if counted.replace(database) != Some(database) {
+                total += target.ask(database, &[b"DBSIZE"])?.number().unwrap_or(0);
+            }
+            let (mut bytes, is_used) = (Vec::new(), sizes.contains_key(&database));
+            if is_used {
+                names.iter().for_each(|name| encode(&mut bytes, &[b"EXISTS", name.text()]));
+                self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
+            }
+            for name in names {
+                let key = || Rc::new(Key { database, name: name.text().into(), deadline: None });
+                match is_used.then(|| self.key_reply()).transpose()? {
+                    Some(Err(text)) => found(target, key(), Some(&text)),
+                    Some(Ok(reply)) if !reply.is("0") => {}
+                    _ => found(target, key(), None),
+                }
+            }
+            progress(total, names.len(), 0);
+            Ok(())
+        })
     }
 }
 
@@ -308,6 +299,6 @@ fn concerns_key(error: &str) -> bool {
         || error.starts_with("ASK")
 }
 
-fn next_cursor(page: &Reply) -> Option<Vec<u8>> {
+pub(crate) fn next_cursor(page: &Reply) -> Option<Vec<u8>> {
     Some(page.at(0).text().to_vec()).filter(|cursor| !matches!(&cursor[..], b"0" | b""))
 }

@@ -3,7 +3,7 @@
 use super::capacity::Capacity;
 use super::link::{Link, Reply, Server, TIMEOUT, encode};
 use super::report::{Report, show};
-use quorate_node::control::members::Failure;
+use quorate_node::control::members::{Failure, Kind};
 use quorate_resp::rdb::Key;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -133,6 +133,29 @@ impl Target {
                 Ok(reply) => return Ok(reply),
             }
         }
+    }
+
+    /// Passes on the names that match a pattern, in pages and with their database.
+    pub fn scan<E: From<Failure>>(
+        &mut self,
+        pattern: &[u8],
+        visit: &mut impl FnMut(&mut Target, u64, &[Reply]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        // Below feature level 4, or for a user without SELECT, there is one database.
+        let count = if self.ask(1, &[b"PING"]).is_ok() { quorate_resp::database::COUNT as u64 } else { 1 };
+        for database in 0..count {
+            let mut cursor = (self.ask(database, &[b"DBSIZE"])?.number() != Some(0)).then(|| b"0".to_vec());
+            while let Some(at) = cursor {
+                let page = self.ask(database, &[b"SCAN", &at, b"MATCH", pattern, b"COUNT", b"10000"])?.ok();
+                let page = page.map_err(|error| Failure {
+                    kind: Kind::ServerError,
+                    message: format!("cannot list the cluster's keys: {error}"),
+                })?;
+                visit(self, database, page.at(1).items())?;
+                cursor = super::live::next_cursor(&page);
+            }
+        }
+        Ok(self.flush()?)
     }
 
     pub fn write(&mut self, key: &Rc<Key>, command: &str, args: &[&[u8]]) {

@@ -7,7 +7,7 @@
 //! A row is written once its value is durable, and checkpoints name only values whose rows are. So a start reads just the index files, and
 //! skips any row that fails its checksum. That covers the segment's number too.
 
-use quorate_core::base::SortedSet;
+use quorate_core::base::{GroupId, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs::{self, File};
 use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, ValueDigest, Values};
@@ -21,6 +21,7 @@ const CHECKED_BYTES: usize = ROW_BYTES + 4;
 const STORED_ROW_BYTES: usize = CHECKED_BYTES + 8;
 /// Segments have at least this size, or that of the log's.
 const SEGMENT_BYTES: u64 = 16 << 20;
+const BLOCK_BYTES: u64 = 4096;
 /// An offline tool keeps at most this many bytes of a group's long values in memory.
 const OFFLINE_CACHE_BYTES: u64 = 64 << 20;
 /// The status with which commands end that a file or the disk has failed.
@@ -227,6 +228,49 @@ impl ValueFiles {
         Ok(())
     }
 
+    /// The bytes of the values that the indexes of these segments list.
+    pub(crate) fn bytes_by_group(&self, segments: &[u32]) -> io::Result<SortedMap<GroupId, u64>> {
+        let mut bytes = SortedMap::new();
+        for segment in segments {
+            for (_, row) in self.rows(*segment)? {
+                *bytes.entry(row.group).or_default() += u64::from(row.len);
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Frees the blocks of a segment's dead and moved values, which takes no space. Their rows go first, or a start would find them.
+    pub(crate) fn punch(&self, segment: u32) -> io::Result<()> {
+        let path = self.folder.path(segment, "index");
+        let index = unless_missing(fs::read(&path))?;
+        let decoded = index.as_chunks().0.iter().map(|bytes| decode_row(segment, bytes)).enumerate();
+        let (numbers, rows): (Vec<_>, Vec<_>) = decoded.filter_map(|(at, row)| Some((at, row?))).unzip();
+        let Some(kept) = self.values.sift(segment, &rows).filter(|_| !rows.is_empty()) else { return Ok(()) };
+        let (index, file) =
+            (File::open_or_create(&path, 0o666)?, File::open_or_create(&self.path(segment), 0o666)?);
+        let (mut holes, mut first, mut start, size) = (Vec::new(), 0, 0, file.size()?);
+        let end_of = |row: usize| u64::from(rows[row].0.offset) + u64::from(rows[row].0.len);
+        for next in (0..rows.len()).filter(|row| kept[*row]).chain([rows.len()]) {
+            if first < next {
+                let zeros = vec![0; (numbers[next - 1] + 1 - numbers[first]) * STORED_ROW_BYTES];
+                index.write_all_at(&zeros, (numbers[first] * STORED_ROW_BYTES) as u64)?;
+            }
+            let end = rows.get(next).map_or(end_of(rows.len() - 1), |(at, _)| at.offset.into());
+            holes.push((
+                u64::next_multiple_of(start, BLOCK_BYTES)..end.min(size) / BLOCK_BYTES * BLOCK_BYTES,
+                first < next,
+            ));
+            (first, start) = (next + 1, end_of(next.min(rows.len() - 1)));
+        }
+        index.sync_all()?;
+        holes.retain(|(hole, _)| !hole.is_empty());
+        for (hole, _) in holes.iter().filter(|(_, is_new)| *is_new) {
+            file.punch_hole(hole.start, hole.end - hole.start)?;
+        }
+        self.values.punched(segment, holes.iter().map(|(hole, _)| hole.end - hole.start).sum());
+        Ok(())
+    }
+
     /// Deletes a segment whose live values are durable elsewhere.
     pub(crate) fn delete(&self, segment: u32) -> io::Result<()> {
         let remove = |extension| unless_missing(fs::remove(&self.folder.path(segment, extension)));
@@ -238,9 +282,37 @@ impl ValueFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::base::GroupId;
     use quorate_core::base::hex::to_hex;
     use quorate_runtime::io::scratch::Scratch;
+
+    #[test]
+    fn holes_free_dead_values_and_keep_those_whose_new_copies_are_not_durable() {
+        let scratch = Scratch::new("value-holes");
+        let (files, group) = (ValueFiles::new(scratch.path(), 0, SEGMENT_BYTES), GroupId(7));
+        let values = [1, 2, 3, 4].map(|byte| vec![byte; 10_000]);
+        let digests = values.each_ref().map(|value| ValueDigest::of(value));
+        digests.iter().zip(&values).for_each(|(digest, value)| files.values.put(group, digest, value));
+        files.values.write_now(true).unwrap();
+        let listed = || Vec::from_iter(files.rows(1).unwrap().into_iter().map(|(at, _)| at.offset));
+        for dead in [1, 2] {
+            files.values.retire(group, Default::default(), &digests[dead..=dead]);
+            files.values.release(9);
+            assert_eq!(files.values.segments_to_punch(), [1]);
+            files.punch(1).unwrap();
+        }
+        assert_eq!((listed(), files.values.space().bytes), (vec![0, 30_000], 40_000 - 4 * BLOCK_BYTES));
+        assert!(files.values.segments_to_punch().is_empty());
+        assert_eq!(fs::read(&files.path(1)).unwrap()[3 << 12..7 << 12], [0; 4 << 12]);
+        files.values.segments_with_garbage();
+        files.relocate(&files.rows(1).unwrap()[..1]).unwrap();
+        files.punch(1).unwrap();
+        assert_eq!(listed(), [0, 30_000]);
+        files.values.write_now(true).and_then(|()| files.punch(1)).unwrap();
+        assert_eq!(listed(), [30_000]);
+        [0, 3]
+            .into_iter()
+            .for_each(|at| assert_eq!(files.values.get(group, &digests[at]).unwrap(), values[at]));
+    }
 
     #[test]
     fn the_index_keeps_its_format_and_a_torn_row_is_skipped() {

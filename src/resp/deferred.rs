@@ -17,6 +17,8 @@ use bytes::{Buf, BufMut};
 pub const BATCH_WRITES_MAX: usize = 64;
 /// The longest write that can be queued, in its batch encoding.
 pub const WRITE_BYTES_MAX: usize = 256 << 10;
+/// Set in `Head::floor` when a member submits the write of a removed node. It counts from feature level 5 on.
+pub const HANDED_OVER: u64 = 1 << 63;
 const HEAD_BYTES: usize = 41;
 
 /// What decides whether a queued write runs.

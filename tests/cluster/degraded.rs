@@ -276,3 +276,28 @@ fn healing_keeps_a_node_that_may_have_queued_writes_behind_a_split() {
     assert_eq!(outcome(&mut client, &receipt).0, "applied");
     assert_eq!(insist(&mut cluster.client(1), "GET visits"), Reply::bulk("1"));
 }
+
+#[test]
+fn a_node_that_was_removed_during_a_split_hands_over_its_queued_writes() {
+    let Some(network) = Network::make(5) else { return };
+    let flags = ["--partitions", "2", "--group", "rules:pbft:rules:"];
+    let mut cluster = Cluster::start_apart("handover", 5, &network, &flags);
+    await_whole(&cluster);
+    assert_eq!(insist(&mut cluster.client(5), "ACL SETUSER app on >password ~* +@all"), Reply::ok());
+    let (mut minority, mut dismissed) = (deferring(&cluster, 5), deferring(&cluster, 5));
+    assert_eq!(dismissed.call("AUTH app password"), Reply::ok());
+    network.part(&[5], &[1, 2, 3, 4]);
+    await_view(&cluster, 5, &json!({"has_quorum": false}));
+    let keys = ["a", "b", "c", "rules:a"];
+    (0..400).for_each(|index| drop(defer(&mut minority, &format!("INCR {}", keys[index % 4]))));
+    (0..3).for_each(|_| drop(defer(&mut minority, &format!("APPEND large {}", "x".repeat(260_000)))));
+    defer(&mut dismissed, "SET forbidden 1");
+    assert_eq!(insist(&mut cluster.client(1), "ACL SETUSER app off"), Reply::ok());
+    cluster.await_ctl("members remove --id 5 --accept-data-loss");
+    network.mend();
+    cluster.await_exit(5);
+    let mut client = cluster.client(1);
+    assert_eq!(keys.map(|key| insist(&mut client, &format!("GET {key}")).text()), ["100"; 4]);
+    assert_eq!(insist(&mut client, "STRLEN large"), Reply::Integer(780_000));
+    assert_eq!(insist(&mut client, "EXISTS forbidden"), Reply::Integer(0));
+}

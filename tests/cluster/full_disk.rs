@@ -146,9 +146,27 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
         let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
         cluster.ask_until(1, ["SET", &key(*number), &value(*number)], is_final).is_ok()
     };
-    let count = (0..).take_while(set).count();
-    (1..=4).for_each(|node| await_readiness(&cluster, node, "disk: full"));
-    (1..=4).for_each(|node| cluster.await_status(node, "/readyz", 200));
+    // Writes stop once two disks are short, and resume if a checkpoint frees one. So another program tops up the others.
+    let mut count = 0;
+    let are_all_full = || {
+        count += (count..).take_while(set).count();
+        let is_ready_and_full = |node: &usize| {
+            cluster
+                .http_get(*node, "/readyz?verbose")
+                .is_some_and(|it| it.0 == 200 && it.1.contains("disk: full"))
+        };
+        let others = Vec::from_iter((1..=4).filter(|node| !is_ready_and_full(node)));
+        let has_room = |node: &&usize| {
+            cluster.poll(**node, "/statusz")["capacity"]["disk_available_bytes"].as_u64() > Some(0)
+        };
+        for node in others.iter().filter(has_room) {
+            let filler = cluster.dir.join(format!("small-{node}/filler"));
+            let mut filler = std::fs::File::options().create(true).append(true).open(filler).expect("ours");
+            std::io::Write::write_all(&mut filler, &[1; 64 << 10]).expect("there is a reserve");
+        }
+        others.is_empty()
+    };
+    await_true(are_all_full, || "all nodes are full, and ready".into());
     let Reply::Integer(keys) = cluster.served(3, "DBSIZE") else { panic!("it is a number") };
     assert_eq!(cluster.served(2, "PEXPIRE {e}a 1"), Reply::Integer(1));
     cluster.ask_until(3, "DBSIZE", |reply| *reply == Reply::Integer(keys - 1));
@@ -171,6 +189,71 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     }
     cluster.kill_all();
     drop(mounts);
+}
+
+/// The others go on until the third node is stuck. Then they replace the data by other data, which fits only in its place.
+fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
+    if !is_root() {
+        return crate::skip("a full disk needs root to mount a small file system");
+    }
+    let cluster = Cluster::init_flags(name, nodes, flags);
+    let mount = move_to_small_disk(&cluster, 3);
+    let mut cluster =
+        cluster.with("raft", "snapshot_threshold_bytes", "8MiB").with("raft", "snapshot_keep", 0).serving();
+    let value = |number: usize| format!("{number:08}").repeat(8 << 10);
+    let set = |number: usize| {
+        _ = cluster.ask_until(1, ["SET", &format!("k{number}"), &value(number)], Reply::is_ok)
+    };
+    (0..300).for_each(set);
+    cluster.ctl_ok("compact");
+    fill(&cluster.dir.join("small-3/filler"));
+    await_readiness(&cluster, 3, "disk: full");
+    (300..1400).for_each(set);
+    for number in 0..1250 {
+        assert_eq!(cluster.served(1, format!("DEL k{number}")), Reply::Integer(1));
+    }
+    // It waits for the node that is stuck, and fails when that starts again.
+    let mut compact = cluster.ctl_command("compact").spawn().expect("it runs");
+    cluster.await_log(3, "the disk is too full for this replica to catch up");
+    await_readiness(&cluster, 3, "disk: no error");
+    await_write(&cluster, 3);
+    assert!(cluster.served(3, "GET k1399") == Reply::bulk(&value(1399)));
+    assert!(!cluster.stderr(3).contains("disk_damage"), "{}", cluster.stderr(3));
+    cluster.kill(2);
+    await_write(&cluster, 3);
+    compact.kill().and_then(|()| compact.wait()).expect("it is ours");
+    cluster.kill_all();
+    drop(mount);
+}
+
+#[test]
+fn a_raft_node_that_the_data_has_outgrown_returns_once_it_fits_again() {
+    outgrow_one_disk("outgrown-raft", &["--partitions", "2"], 3);
+}
+
+#[test]
+fn a_pbft_node_that_the_data_has_outgrown_returns_once_it_fits_again() {
+    outgrow_one_disk("outgrown-pbft", &["--protocol", "pbft"], 4);
+}
+
+#[test]
+fn with_a_node_down_writes_stop_at_the_reserve_of_the_smaller_disk() {
+    let Some((mut cluster, mount, _)) = on_a_small_disk("full-down", 3) else { return };
+    cluster.kill(2);
+    let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
+    let set = |key: &usize| {
+        cluster
+            .ask_until(1, ["SET", &format!("k{key}"), &format!("{key:08}").repeat(8 << 10)], is_final)
+            .is_ok()
+    };
+    for key in 0..(0..).take_while(set).count() {
+        assert_eq!(cluster.served(1, format!("DEL k{key}")), Reply::Integer(1));
+    }
+    cluster.ctl("compact");
+    await_readiness(&cluster, 3, "disk: no error");
+    await_write(&cluster, 3);
+    cluster.kill_all();
+    drop(mount);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod clients;
 mod clocks;
 mod commands;
 #[cfg(feature = "canaries")]
+mod continuous;
 mod crash_loop;
 mod dealing;
 mod degraded;

@@ -85,6 +85,9 @@ spec:
             - {name: QUORATE_ADMIN__TOKEN_FILE, value: /run/secrets/shared/admin.token}
             - {name: QUORATE_ADMIN__READ_TOKEN_FILE, value: /run/secrets/shared/read.token}
             - {name: QUORATE_CLIENT__PASSWORD_FILE, value: /run/secrets/shared/client.password}
+          # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, for a continuous backup in a bucket.
+          envFrom:
+            - secretRef: {name: quorate-backup, optional: true}
           ports:
             - {name: client, containerPort: 7001}
             - {name: peer, containerPort: 7101}

@@ -47,6 +47,8 @@ tests:
       - { series: 'quorate_class_evicts{node="1",class="chat"}', values: 0x20 }
       - { series: 'quorate_class_evicts{node="1",class="cache"}', values: 1x20 }
       - { series: 'quorate_class_commands_refused_total{node="1",class="chat"}', values: 0x4 1+1x15 }
+      - { series: 'quorate_backup_age_seconds{node="1"}', values: 2x4 400x15 }
+      - { series: 'quorate_backup_gaps{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_buffered{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_stalls_total{node="1"}', values: 0x4 1+1x15 }
       - { series: 'quorate_stage_seconds_bucket{node="1",stage="sync",le="0.01"}', values: 0+10x4 40x15 }
@@ -87,6 +89,8 @@ tests:
           - { labels: '{alertname="QuorateDiskNearlyFull"}', value: 1 }
           - { labels: '{alertname="QuorateClassNearlyFull"}', value: 1 }
           - { labels: '{alertname="QuorateClassRefusesWrites"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupOld"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupGap"}', value: 1 }
           - { labels: '{alertname="QuorateDiskDamaged"}', value: 1 }
           - { labels: '{alertname="QuorateNoDirectIO"}', value: 1 }
           - { labels: '{alertname="QuorateLogStalls"}', value: 1 }

@@ -66,6 +66,16 @@ groups:
         annotations:
           summary: "Class {{ $labels.class }} is full, and refuses writes with -OOM."
           runbook: docs/operating/runbooks.md#a-class-is-full
+      - alert: QuorateBackupOld
+        expr: min by (job) (quorate_backup_age_seconds) > 300
+        annotations:
+          summary: "The continuous backup lacks the writes of more than five minutes."
+          runbook: docs/operating/runbooks.md#the-backup-is-old-or-has-a-gap
+      - alert: QuorateBackupGap
+        expr: max by (job) (delta(quorate_backup_gaps[1h])) > 0
+        annotations:
+          summary: "The continuous backup has got a gap in the last hour."
+          runbook: docs/operating/runbooks.md#the-backup-is-old-or-has-a-gap
       - alert: QuorateDiskDamaged
         expr: quorate_replicas_suspended > 0 or increase(quorate_disk_damage_total[1h]) > 0
         annotations:

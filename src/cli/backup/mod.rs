@@ -2,16 +2,21 @@
 //!
 //! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_node::control::backup` does their work.
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
+//! - `class` and `node`: `restore-class` and `restore-node`. `source` opens the backup for all three kinds of restore.
 
+pub(crate) mod class;
 mod deployed;
 pub mod force;
+pub(crate) mod node;
 pub(crate) mod progress;
 pub mod restore;
+mod source;
 pub mod take;
 mod target;
 pub mod verify;
 
 use crate::output::columns;
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 /// The most rows of a table in text output. JSON has all.
 const ROWS_MAX: usize = 100;
@@ -23,7 +28,18 @@ fn table(head: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -> Str
     if more == 0 { table } else { format!("{table}and {more} more, which `-o json` lists\n") }
 }
 
-fn warning_lines(warnings: &[String]) -> String {
+/// Removes a file or a directory if the command is interrupted.
+fn remove_on_signal(path: &std::path::Path) {
+    let Ok(mut signals) = signal_hook::iterator::Signals::new([SIGINT, SIGTERM]) else { return };
+    let path = path.to_owned();
+    std::thread::spawn(move || {
+        let signal = signals.forever().next()?;
+        let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
+        signal_hook::low_level::emulate_default_handler(signal).ok()
+    });
+}
+
+pub(crate) fn warning_lines(warnings: &[String]) -> String {
     warnings.iter().map(|warning| format!("\nWarning: {warning}.")).collect()
 }
 

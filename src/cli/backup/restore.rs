@@ -2,22 +2,28 @@
 
 use super::count;
 use super::deployed::{Deployed, DeployedArgs};
+use super::node::Pending;
 use super::progress::Progress;
+use super::source::{MomentArgs, SourceArgs};
 use super::target::{Target, TargetArgs};
 use super::verify::{Contents, open, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use quorate_node::control::backup::show_time;
+use quorate_runtime::fs as durable;
 use serde_json::json;
-use std::path::PathBuf;
 
 /// The arguments of `restore`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The file that `ctl backup` wrote
-    #[arg(long, value_name = "FILE")]
-    from: PathBuf,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    moment: MomentArgs,
+    /// Write only the configurations and keys; each host then fetches its data with `quorate restore-node`
+    #[arg(long)]
+    without_data: bool,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
@@ -26,12 +32,27 @@ pub struct RestoreArgs {
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     args.target.check_unused()?;
-    let mut reader = open(&args.from)?;
+    let source = args.source.open(
+        (args.moment, durable::parent(&args.target.dir)),
+        &|_, _| !args.without_data,
+        output,
+    )?;
+    let mut reader = open(&source.path)?;
     let (manifest, started) = (reader.header.manifest.clone(), show_time(reader.header.started_ms));
     let locations = reader.header.locations.clone();
     let deployed = Deployed::new(&args.deployed, &manifest, &locations)?;
     let mut target = Target::new((&args.target, deployed), &manifest, &locations, manifest.nodes().len())?;
-    let (Contents { end, gaps, .. }, mut keys) = (verify(&args.from, output)?, 0);
+    target.warnings.extend(source.warnings.iter().cloned());
+    if args.without_data {
+        let moment = MomentArgs { until: Some(reader.header.started_ms), ..args.moment };
+        let layout = target.write_without_data(&Pending { cluster: manifest.cluster.clone(), moment })?;
+        let done = format!(
+            "restored cluster {} as of {started}; each node waits for `quorate restore-node` on its host",
+            manifest.cluster
+        );
+        return target.print(&layout, &done, json!({ "started": started }), output);
+    }
+    let (Contents { end, gaps, .. }, mut keys) = (verify(&source.path, output)?, 0);
     target.warnings.extend(gaps.warnings(&manifest));
     let layout = target.write(output, |cluster| {
         cluster.seeder().restore(
@@ -47,7 +68,7 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         }
         Err(Failure::new(
             Exit::Io,
-            format!("{} changed while it was read; repeat the command", args.from.display()),
+            format!("{} changed while it was read; repeat the command", source.path.display()),
         ))
     })?;
     let done = format!("restored {} of cluster {}, as of {started}", count(keys, "key"), manifest.cluster);

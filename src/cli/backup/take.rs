@@ -14,7 +14,6 @@ use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
-use signal_hook::consts::{SIGINT, SIGTERM};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::ToSocketAddrs;
@@ -119,14 +118,7 @@ impl BackupArgs {
             .tempfile_in(self.directory());
         let partial = partial
             .map_err(|error| Failure::io(self.directory(), "create a file in it", &error.kind().into()))?;
-        if let Ok(mut signals) = signal_hook::iterator::Signals::new([SIGINT, SIGTERM]) {
-            let path = partial.path().to_owned();
-            std::thread::spawn(move || {
-                let signal = signals.forever().next()?;
-                let _ = std::fs::remove_file(path);
-                signal_hook::low_level::emulate_default_handler(signal).ok()
-            });
-        }
+        super::remove_on_signal(partial.path());
         Ok(partial)
     }
 

@@ -16,7 +16,7 @@ use clap::Args;
 use quorate_node::control::backup::restore::{definitions, keep_regions};
 use quorate_node::control::backup::{Locations, Manifest, Progress as _};
 use quorate_node::startup::new_cluster::NewCluster;
-use quorate_runtime::config::Layers;
+use quorate_runtime::config::{Layers, Resolved};
 use quorate_runtime::fs as durable;
 use serde_json::{Value, json};
 use std::fs;
@@ -30,7 +30,7 @@ const PARTIAL: &str = "restore.partial";
 pub(super) struct TargetArgs {
     /// Directory of the new cluster; created if missing
     #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    pub dir: PathBuf,
     /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT or HoneyBadger classes]
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
@@ -166,10 +166,23 @@ impl<'a> Target<'a> {
         output: Output,
         fill: impl FnOnce(&mut NewCluster) -> Result<(), Failure>,
     ) -> Result<Layout, Failure> {
+        self.write_with(|nodes| {
+            let mut cluster = NewCluster::open(nodes)?.with_cache(crate::settings::cache_bytes()?);
+            fill(&mut cluster)?;
+            let mut progress = Progress::new("writing the logs of nodes", self.nodes(), output);
+            Ok(cluster.finish(|| progress.step())?)
+        })
+    }
+
+    pub fn write_without_data(&self, pending: &super::node::Pending) -> Result<Layout, Failure> {
+        self.write_with(|nodes| nodes.iter().try_for_each(|node| pending.write(node)))
+    }
+
+    fn write_with(&self, fill: impl FnOnce(Vec<Resolved>) -> Result<(), Failure>) -> Result<Layout, Failure> {
         let (dir, partial, is_new) = (&self.init.dir, self.init.dir.join(PARTIAL), !self.init.dir.exists());
         crate::files::make_dir(dir)?;
         fs::create_dir(&partial).map_err(|error| Failure::io(&partial, "create it", &error))?;
-        if let Err(failure) = self.build(&partial, output, fill) {
+        if let Err(failure) = self.build(&partial, fill) {
             let _ = fs::remove_dir_all(&partial);
             let _ = is_new && fs::remove_dir(dir).is_ok();
             return Err(failure);
@@ -182,18 +195,13 @@ impl<'a> Target<'a> {
     fn build(
         &self,
         partial: &Path,
-        output: Output,
-        fill: impl FnOnce(&mut NewCluster) -> Result<(), Failure>,
+        fill: impl FnOnce(Vec<Resolved>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let layout =
             init::create_exactly(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
         self.deployed.iter().try_for_each(|deployed| deployed.apply(&layout))?;
         let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
-        let nodes = layout.nodes.iter().map(config).collect::<Result<_, _>>()?;
-        let mut cluster = NewCluster::open(nodes)?.with_cache(crate::settings::cache_bytes()?);
-        fill(&mut cluster)?;
-        let mut progress = Progress::new("writing the logs of nodes", self.nodes(), output);
-        Ok(cluster.finish(|| progress.step())?)
+        fill(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)
     }
 
     fn write_bundles(&self, layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {

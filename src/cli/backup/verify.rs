@@ -2,12 +2,13 @@
 
 use super::progress::Progress;
 use super::{count, table, warning_lines};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use indicatif::HumanBytes;
 use quorate_core::base::GroupId;
 use quorate_core::base::hex::to_hex;
+use quorate_node::control::backup::continuous::{self, Destination, Verified};
 use quorate_node::control::backup::file::{Header, Position, Reader};
 use quorate_node::control::backup::{ClassShape, Gaps, Progress as _, show_time};
 use quorate_store::snapshot::inspect::{Inspection, Summary};
@@ -20,8 +21,13 @@ use std::path::{Path, PathBuf};
 /// The arguments of `inspect backup`.
 #[derive(Args, Debug)]
 pub struct VerifyArgs {
-    /// The file that `ctl backup` wrote
+    /// The file that `ctl backup` wrote, or the directory or s3:// URL of a continuous backup
     file: PathBuf,
+    #[command(flatten)]
+    keys: super::source::KeyArgs,
+    /// List when a continuous backup's log has this command, like FLUSHALL
+    #[arg(long, value_name = "COMMAND")]
+    find: Option<String>,
 }
 
 /// What an intact backup holds.
@@ -33,9 +39,53 @@ pub(super) struct Contents {
 }
 
 pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
+    if Destination::is_named_by(&args.file) {
+        return verify_continuous(args, output);
+    } else if args.find.is_some() {
+        return Err(Failure::usage("only a continuous backup has a log; leave out --find"));
+    }
     let contents = verify(&args.file, output)?;
     output.print(|| contents.to_text(&args.file), || contents.to_json(&args.file));
     Ok(())
+}
+
+fn verify_continuous(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
+    let (destination, identities) = args.keys.open(&args.file)?;
+    let progress = &mut Progress::new("verifying objects", 0, output);
+    let verified =
+        continuous::verify((&destination, &identities), args.find.as_deref().map(str::trim), progress)?;
+    let Verified { cluster, spans, checkpoints, bytes, is_encrypted, damaged, found, .. } = &verified;
+    let text = || {
+        let state = [
+            if damaged.is_empty() { "intact" } else { "damaged" },
+            if *is_encrypted { ", encrypted" } else { "" },
+        ]
+        .concat();
+        let spans = table(&["restorable from", "to"], spans.iter().map(|span| span.map(show_time).into()));
+        let row = |it: &continuous::Found| {
+            vec![show_time(it.time_ms), it.group.to_string(), it.key.clone().unwrap_or_default()]
+        };
+        let found = args
+            .find
+            .as_ref()
+            .map(|name| format!("\n{}", table(&[name, "group", "key"], found.iter().rev().map(row))));
+        let (place, size, checkpoints) =
+            (args.file.display(), HumanBytes(*bytes), count(*checkpoints, "checkpoint"));
+        format!(
+            "{place}: {state}, {size}, {checkpoints} of cluster {cluster}\n\n{spans}{}{}",
+            found.unwrap_or_default(),
+            warning_lines(damaged)
+        )
+    };
+    output.print(text, || json!(verified));
+    let cure = "restore only the times that are listed, and run `quorate ctl backup stop` and `start` for new checkpoints";
+    match damaged.len() {
+        0 => Ok(()),
+        number => Err(Failure::new(
+            Exit::CheckFailed,
+            format!("{} cannot be used; {cure}", count(number, "object")),
+        )),
+    }
 }
 
 /// What `quorate inspect backup` checks, without output.
@@ -132,7 +182,6 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::exit::Exit;
     use quorate_runtime::io::scratch::Scratch;
 
     #[test]

@@ -72,6 +72,12 @@ enum Command {
     ///
     /// Exits with 7 if the file is damaged.
     Restore(backup::restore::RestoreArgs),
+    /// Copy one class from a backup into a running cluster, under another prefix or in its place
+    ///
+    /// Exits with 7 if anything is left out, such as a model.
+    RestoreClass(backup::class::ClassArgs),
+    /// Fetch this host's share of a backup, after `restore --without-data`
+    RestoreNode(backup::node::NodeArgs),
     /// Create a new cluster from a survivor's data, after a quorum is lost for good
     ForceNewCluster(backup::force::ForceArgs),
     /// Copy a Redis or Valkey server, or an RDB file, into a cluster; exit 7 if anything is left out
@@ -236,6 +242,8 @@ impl Cli {
                 }
             }
             Command::Install(args) => crate::install::run(args, self.output),
+            Command::RestoreClass(args) => backup::class::run(args, self.output),
+            Command::RestoreNode(args) => backup::node::run(args, self.output),
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),
             Command::Import(args) => crate::import::run(args, self.output),

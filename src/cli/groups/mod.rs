@@ -1,11 +1,12 @@
 //! `quorate ctl groups`: lists, creates and drops groups, and changes their protocols, quotas and partitions.
 //!
 //! - `adapt` is `quorate ctl adapt`, which prepares switches.
-//! - `trust` is `quorate ctl trust`.
+//! - `trust` is `quorate ctl trust`, and `backup` controls the continuous backup.
 //! - `list` merges the nodes' reports.
 //! - `change` drives a change step by step and signs each version, because no node has the operator's key.
 
 pub(super) mod adapt;
+pub(super) mod backup;
 mod change;
 mod layout;
 pub(super) mod list;

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 /// Without a configuration there is no admin endpoint, and the totals of the node at `--to` stand for one partition.
 pub(super) fn capacity(args: &ImportArgs, target: &mut Target) -> Result<Capacity, Failure> {
-    let partitions = match args.config.as_deref().map(crate::settings::read).transpose()? {
+    let partitions = match args.cluster.config.as_deref().map(crate::settings::read).transpose()? {
         Some(config) => {
-            args.connect.install(Some(&config), false)?;
+            args.cluster.connect.install(Some(&config), false)?;
             let groups = crate::groups::list::merged(&crate::ctl::present(&config))?;
             groups.iter().filter(|group| group["state"] == "active").map(partition).collect()
         }

@@ -306,7 +306,9 @@ impl Catalog {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
         let has_client =
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
-        if moves_by_era
+        if self.sections().backup.is_some() {
+            level::CAPACITY
+        } else if moves_by_era
             || self.classes.iter().any(has_client)
             || self.owners().count() < self.classes.len()
             || *self.sections() != Default::default()

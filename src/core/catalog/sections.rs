@@ -8,6 +8,7 @@
 //! tag 4     resize
 //! tag 5     count u8 · (first group u32 · shards u8)...
 //! tag 6     policy
+//! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5
 //! ```
 
 use super::operation::{OPERATIONS_MAX, Operation};
@@ -28,6 +29,9 @@ const ROTATIONS: u8 = 3;
 const RESIZE: u8 = 4;
 const SHARDS: u8 = 5;
 const POLICY: u8 = 6;
+const BACKUP: u8 = 7;
+/// The longest plan of a continuous backup.
+pub const BACKUP_BYTES_MAX: usize = 2048;
 
 /// The optional parts of a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,12 +49,20 @@ pub struct Sections {
     pub shards: Vec<(GroupId, u8)>,
     /// Present in a zero-trust cluster.
     pub policy: Option<Box<Policy>>,
+    /// Present while a continuous backup runs. Only the nodes interpret it.
+    pub backup: Option<String>,
 }
 
 impl Catalog {
     /// Its optional parts.
     pub fn sections(&self) -> &Sections {
         &self.regions.1
+    }
+    /// The next version, unsigned, with this plan of a continuous backup. It may have `BACKUP_BYTES_MAX` bytes.
+    pub fn with_backup(&self, plan: Option<String>) -> Catalog {
+        let mut next = self.successor();
+        next.sections_mut().backup = plan;
+        next
     }
     /// Its optional parts. Fill one only from feature level 4, because older releases cannot read them.
     pub fn sections_mut(&mut self) -> &mut Sections {
@@ -118,6 +130,10 @@ impl Sections {
             out.push(POLICY);
             policy.put(out);
         }
+        if let Some(plan) = &self.backup {
+            out.push(BACKUP);
+            out.extend((plan.len() as u16).to_le_bytes().into_iter().chain(plan.bytes()));
+        }
         out.push(END);
     }
 
@@ -136,6 +152,11 @@ impl Sections {
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
                 [POLICY] => sections.policy = Some(Box::new(Policy::take(bytes)?)),
+                [BACKUP] => {
+                    let length = Some(u16::from_le_bytes(array(bytes)?).into())
+                        .filter(|it| *it <= BACKUP_BYTES_MAX)?;
+                    sections.backup = Some(str::from_utf8(bytes.split_off(..length)?).ok()?.into());
+                }
                 [SHARDS] => {
                     for _ in 0..array::<1>(bytes)?[0] {
                         let (first, least) = (

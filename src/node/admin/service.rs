@@ -4,6 +4,7 @@ use super::guard::Guard;
 use super::listener::Listener;
 use super::server::{Counts, Limits, serve_guarded};
 use crate::context::Context;
+use crate::control::backup::continuous;
 use crate::control::{detection, leader_regions};
 use crate::error::ServiceError;
 use crate::events::{Event, EventSink};
@@ -158,6 +159,9 @@ fn run(
     let data = context.probe.groups().map(|access| access.directory.config().node.dir.clone());
     context.own.extend(data.map(|dir| Arc::new(super::routes::diagnostics::Resources(dir)) as _));
     let directory = context.probe.groups().map(|access| access.directory.clone());
+    context
+        .own
+        .extend(directory.clone().map(|directory| Arc::new(continuous::agent::Metrics(directory)) as _));
     context.own.extend(directory.map(|directory| Arc::new(super::console::UsageMetrics(directory)) as _));
     let serve = async move {
         let bind = |(ServiceOptions { address, limits }, guard)| {
@@ -174,6 +178,7 @@ fn run(
         if let Some((listener, limits, guard)) = endpoint {
             env::detach(super::console::record_history(context.clone()));
             env::detach(super::console::watch_quotas(context.clone()));
+            env::detach(continuous::agent::run(context.clone()));
             env::detach(serve_guarded(listener, context, counts, limits, guard));
         }
         // Whoever waits for the start may be gone; then so is the wish for a service.

@@ -8,8 +8,10 @@
 use super::Observable;
 use super::hosted::Hosted;
 use crate::groups::captures::{KEY_SUFFIX, MARKER_BYTES, Outlet, Piece, Waiting};
+use crate::groups::unshipped::Budget;
 use quorate_core::base::{Digest, Term};
 use quorate_core::machine::Applier;
+use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_store::{CopyStep, ExportStep};
 use std::borrow::BorrowMut;
@@ -36,13 +38,21 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
     }
 
+    /// An eventual group has no common log, so only its checkpoints are shipped.
+    #[inline(never)]
+    pub(super) fn record_for_backup(&self, entry: &Entry, budget: &Budget) {
+        if !self.is_eventual {
+            self.usage.unshipped.record(entry, budget);
+        }
+    }
+
     #[cold]
     fn begin_capture(&mut self, marker_hash: Digest, is_entry: bool) {
         let is_due = |one: &Waiting| one.marker_hash == marker_hash && (is_entry || !one.needs_entry);
         let Some(capture) = M::captures(&self.status).and_then(|all| all.take(is_due)) else { return };
         let is_copy = |one: &Waiting| matches!(one.outlet, Outlet::Copy(..));
         if let Outlet::Backup(sender, _) = &capture.outlet
-            && self.exporting.iter().any(|other| !is_copy(other) && other.is_wanted())
+            && self.exporting.iter().any(|other| !is_copy(other) && other.is_wanted() && !other.yields)
         {
             let _ = sender.try_send(Piece::Failed("another backup is reading the group".into()));
             return;

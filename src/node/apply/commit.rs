@@ -182,6 +182,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             .count_entry(entry.body.len(), entry.body.bytes().first() == Some(&coordination::OPCODE));
         self.counts.count_entry(admission);
         self.comparing.count_entry(&entry);
+        if let Some(budget) = &shared.backup_budget {
+            self.record_for_backup(&entry, budget);
+        }
         self.capture_at_marker(entry.body.bytes(), true);
         if let Some(marker) =
             Marker::of(entry.origin, entry.sequence).filter(|_| admission == Admission::Applied)

@@ -9,7 +9,9 @@ use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
 use super::{ApplyAgent, Observable, Ports};
+use crate::control::backup::continuous::Plan;
 use crate::groups::status::StoreStatus;
+use crate::groups::unshipped::Budget;
 use crate::groups::{Directory, Group, Groups};
 use crate::index_files::IndexFiles;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
@@ -59,6 +61,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         }
         hosted.fence = group.told.repairing.clone();
         (hosted.applied_quota, hosted.usage) = (group.applied_quota.clone(), group.usage.clone());
+        hosted.is_eventual = group.class.protocol.capabilities().is_eventual();
+        hosted.usage.disk_news = self.directory.storage().disk.news.clone();
         hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().fronts);
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
@@ -179,6 +183,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn reconcile(&mut self) {
         let Some(follower) = &mut self.follower else { return };
         self.shared.commands.follow(&follower.groups.catalog);
+        let used = follower.directory.storage().unshipped_bytes.clone();
+        self.shared.backup_budget =
+            Plan::of(&follower.groups.catalog).map(|plan| Budget { used, limit: plan.buffer_bytes });
         let gone: Vec<GroupId> =
             self.groups.keys().copied().filter(|id| follower.hosted(*id).is_none()).collect();
         for id in gone {

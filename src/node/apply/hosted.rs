@@ -36,6 +36,7 @@ pub(super) struct Hosted<M: Observable, S> {
     /// See `Group::applied_quota`.
     pub applied_quota: Number,
     pub usage: Usage,
+    pub is_eventual: bool,
     /// With the number of their compaction.
     pub remains: Option<Box<(u64, quorate_store::Remains)>>,
     pub place: Place,
@@ -83,6 +84,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             fence: Number::default(),
             applied_quota: Number::default(),
             usage: Usage::default(),
+            is_eventual: false,
             remains: None,
             place: Place::default(),
             backlog: Backlog::default(),

@@ -78,6 +78,8 @@ pub(super) struct Shared {
     pub catalogs: Option<CatalogOffers>,
     pub forwarder: Option<Forwarder>,
     pub tracker: Option<ShardTracker>,
+    /// Set while a continuous backup runs.
+    pub backup_budget: Option<crate::groups::unshipped::Budget>,
     /// At most one for each entry that the tracker knows.
     pub warnings: Vec<String>,
     /// The highest feature level of a group.
@@ -123,6 +125,7 @@ impl Shared {
             catalogs: None,
             forwarder: None,
             tracker: None,
+            backup_budget: None,
             warnings: Vec::new(),
             level_max: 0,
             superseded_by: None,

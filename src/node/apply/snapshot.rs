@@ -224,6 +224,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
         self.prefetches.long_bytes_max = 0;
+        let long_bytes = self.keyspace().map_or(0, |keyspace| keyspace.long_bytes());
+        self.usage.saved_long_bytes.set(long_bytes);
         if self.usage.wanted_checkpoint.get() <= self.applier().applied().0 {
             self.usage.wanted_checkpoint.set(0);
         }

@@ -6,5 +6,7 @@ pub mod backup;
 pub(crate) mod detection;
 pub mod healing;
 pub(crate) mod leader_regions;
+#[allow(missing_docs)]
+pub mod link;
 pub mod members;
 pub(crate) mod partition;

@@ -57,6 +57,13 @@ impl Capacity {
 }
 
 impl Directory {
+    /// Whether a snapshot can stand for entries of the log. A witness has none, and a region's log has other slots than the state.
+    pub(crate) fn may_take_snapshot(&self, group: &super::Group) -> bool {
+        !group.class.protocol.capabilities().needs_regions()
+            && !self.is_witness()
+            && !group.placement.goal().witnesses.contains(self.config().node.id)
+    }
+
     /// Whether this node's only trouble is a short disk, and so many others are short that none could take its place.
     pub(crate) fn shares_full_disk(&self) -> bool {
         let (storage, groups) = (self.storage(), self.latest());

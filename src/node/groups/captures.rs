@@ -48,6 +48,8 @@ pub(crate) struct Waiting {
     pub(crate) marker_hash: Digest,
     /// Only a log entry counts. Otherwise a faulty member that knows the marker could send it to a lagging replica as a local read.
     pub(crate) needs_entry: bool,
+    /// It ends when another backup wants the group.
+    pub(crate) yields: bool,
     pub(crate) outlet: Outlet,
     reader: Weak<()>,
 }
@@ -76,7 +78,7 @@ impl Capture {
             Ok(piece) => Some(piece),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => {
-                Some(Piece::Failed("the replica was removed or stopped".into()))
+                Some(Piece::Failed("the replica was removed or stopped, or another backup reads it".into()))
             }
         }
     }
@@ -85,10 +87,18 @@ impl Capture {
 impl Captures {
     /// Waits for the marker with this hash. Each admin connection has at most one capture of a group, which bounds the list.
     pub(crate) fn arm(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
+        self.arm_backup(marker_hash, needs_entry, false)
+    }
+    /// The same for the continuous backup, which gives way to an operator's.
+    pub(crate) fn arm_yielding(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
+        self.arm_backup(marker_hash, needs_entry, true)
+    }
+    fn arm_backup(&self, marker_hash: Digest, needs_entry: bool, yields: bool) -> Capture {
         let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
         self.waiting().push(Waiting {
             marker_hash,
             needs_entry,
+            yields,
             outlet: Outlet::Backup(sender, None),
             reader: Arc::downgrade(&reader),
         });
@@ -101,6 +111,7 @@ impl Captures {
         self.waiting().push(Waiting {
             marker_hash,
             needs_entry: true,
+            yields: false,
             outlet,
             reader: Arc::downgrade(&reader),
         });

@@ -22,6 +22,8 @@ pub(crate) struct Lack {
     pub unusable: Vec<(Slot, PathBuf)>,
     /// For the operator.
     pub what: String,
+    /// The node has deleted the replica's snapshots itself, for lack of space.
+    pub is_discarded: bool,
     /// It has arrived.
     pub is_repaired: Number,
 }
@@ -53,7 +55,8 @@ impl Default for Damage {
 
 impl Damage {
     pub fn suspend(&self, group: GroupId, lack: Lack) {
-        lock(&self.findings).push(format!("{}; group {group} waits for its repair from peers", lack.what));
+        let finding = format!("{}; group {group} waits for its repair from peers", lack.what);
+        lock(&self.findings).extend((!lack.is_discarded).then_some(finding));
         lock(&self.suspended).insert(group, Arc::new(lack));
     }
 
@@ -71,7 +74,8 @@ impl Damage {
         let (group, lack) = suspended.first_key_value()?;
         let more =
             if 1 < suspended.len() { format!(" and {} more", suspended.len() - 1) } else { String::new() };
-        Some(format!("damaged, and group {group}{more} waits for a peer with an intact copy: {}", lack.what))
+        let state = if lack.is_discarded { "being refilled" } else { "damaged" };
+        Some(format!("{state}, and group {group}{more} waits for a peer with an intact copy: {}", lack.what))
     }
 
     pub fn log(&self, shard: u8) -> Arc<Health> {

@@ -178,6 +178,12 @@ impl Directory {
     pub(crate) fn unlogged(&self) -> &Unlogged {
         &self.0.unlogged
     }
+    /// The membership that has removed this node, if it knows of one.
+    pub(crate) fn removal(&self) -> Option<quorate_core::wire::members::Membership> {
+        let roll = self.roster().latest();
+        let membership = self.unlogged().removal.get().unwrap_or(&roll.membership);
+        crate::identity::members::has_removed(self.config(), membership).then(|| membership.clone())
+    }
     /// The node's suspicions, and its messages from the admin threads of other nodes.
     pub fn detection(&self) -> &Detection {
         &self.0.detection

@@ -18,6 +18,8 @@ const BALLAST: &str = "ballast";
 /// The reserve is one part in so many of the file system, up to `SHARE_BYTES_MAX`.
 const SHARE: u64 = 50;
 const SHARE_BYTES_MAX: u64 = 1 << 30;
+/// Fast writes take this much between two ordinary looks at the disk.
+const NEAR_BYTES_MIN: u64 = 256 << 20;
 /// The room that the logs report on a short disk. It is too little for batches that add data.
 pub(crate) const SHORT_ROOM: u64 = (BATCH_BYTES_MAX + MIB) as u64;
 
@@ -39,6 +41,8 @@ pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
 pub(crate) struct Disk {
     /// The most free space that the logs may report.
     pub log_room_max: Number,
+    /// Rises when a group learns that other members are short than before.
+    pub news: Number,
     free_bytes: Number,
     reserve_bytes: Number,
     debt_bytes: Number,
@@ -60,7 +64,8 @@ fn space(data: &Path) -> Option<[u64; 2]> {
 impl Default for Disk {
     fn default() -> Disk {
         let [log_room_max, free_bytes] = [(); 2].map(|()| Number::new(u64::MAX));
-        Disk { log_room_max, free_bytes, reserve_bytes: Number::default(), debt_bytes: Number::default() }
+        let (news, reserve_bytes, debt_bytes) = Default::default();
+        Disk { log_room_max, news, free_bytes, reserve_bytes, debt_bytes }
     }
 }
 
@@ -78,13 +83,17 @@ impl Disk {
         Some(free.saturating_sub(self.needed_bytes()))
     }
 
+    pub fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes.get()
+    }
+
     fn needed_bytes(&self) -> u64 {
         self.reserve_bytes.get() + self.debt_bytes.get()
     }
 
     /// Whether writes could soon make it short.
     pub fn is_nearly_short(&self) -> bool {
-        !self.is_short() && self.free_bytes.get() / 8 < self.needed_bytes()
+        !self.is_short() && self.free_bytes.get() / 8 < self.needed_bytes().max(NEAR_BYTES_MIN / 8)
     }
 
     /// Whether to take checkpoints now. On a short disk they free the log and what was deleted. Before that, they keep the log from

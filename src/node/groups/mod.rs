@@ -22,6 +22,7 @@ pub mod status;
 pub mod storage;
 pub mod token_key;
 pub mod triggers;
+pub(crate) mod unshipped;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::{Group, amendment};

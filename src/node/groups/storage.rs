@@ -23,6 +23,8 @@ pub(crate) struct Usage {
     pub resident_bytes: Number,
     /// The bytes that the cache could hold.
     pub long_bytes: Number,
+    /// `long_bytes` when the last checkpoint began.
+    pub saved_long_bytes: Number,
     pub has_cold_values: Number,
     pub compaction: super::compaction::Steps,
     /// The bytes of the commands since the last checkpoint that is written.
@@ -35,9 +37,12 @@ pub(crate) struct Usage {
     pub is_quorum_short: Number,
     /// The scrubber has found a saved index damaged, so all are to be saved again.
     pub has_damaged_index: Number,
+    pub unshipped: super::unshipped::Unshipped,
     /// This node's vote: its time, followed by two bits.
     alarm: Number,
     short_members: Number,
+    /// The store's copy has the node's `Disk::news` here.
+    pub disk_news: Number,
 }
 
 impl Usage {
@@ -47,7 +52,10 @@ impl Usage {
     }
     pub fn set_alarms(&self, own: Alarm, short_members: NodeSet) {
         self.alarm.set(own.at.0 << 2 | u64::from(own.lacks.disk) << 1 | u64::from(own.lacks.memory));
-        self.short_members.set(short_members.0);
+        if self.short_members() != short_members {
+            self.short_members.set(short_members.0);
+            self.disk_news.add(1);
+        }
     }
     pub fn alarm(&self) -> Alarm {
         let packed = self.alarm.get();
@@ -63,6 +71,9 @@ impl Usage {
 pub struct Storage {
     pub(crate) disk: Disk,
     pub(crate) damage: Damage,
+    /// The continuous backup while it runs, and the memory of the entries that wait for it.
+    pub(crate) shipping: Mutex<std::sync::Weak<crate::control::backup::continuous::agent::Shipping>>,
+    pub(crate) unshipped_bytes: Number,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
     cache_bytes: Number,
     ram_bytes: Number,
@@ -74,8 +85,19 @@ pub struct Storage {
 impl Storage {
     pub(super) fn new() -> Storage {
         let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| Number::new(limit.load(Relaxed)));
-        let (disk, damage, shards, resident_bytes, has_cold_values) = Default::default();
-        Storage { disk, damage, shards, cache_bytes, ram_bytes, resident_bytes, has_cold_values }
+        let (disk, damage, shipping, unshipped_bytes, shards, resident_bytes, has_cold_values) =
+            Default::default();
+        Storage {
+            disk,
+            damage,
+            shipping,
+            unshipped_bytes,
+            shards,
+            cache_bytes,
+            ram_bytes,
+            resident_bytes,
+            has_cold_values,
+        }
     }
 
     /// Replaces the limits of the process for this node.
@@ -112,7 +134,7 @@ impl Storage {
         let share = fair_share(self.cache_limit(), wanted.into_values().collect());
         for files in shards.values() {
             files.values.cache_bytes.set(share);
-            files.values.is_disk_short.set(self.disk.is_short().into());
+            files.values.set_disk_short(self.disk.is_short());
         }
         self.is_full()
     }

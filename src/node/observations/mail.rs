@@ -29,6 +29,14 @@ pub enum Topic {
     Adapt = 5,
 }
 
+/// The number of the continuous backup's reports. `Topic` is released, so it cannot get another variant.
+const BACKUP: u8 = 6;
+
+/// The body of a message with a report of the continuous backup.
+pub(crate) fn wrap_backup_report(payload: &[u8]) -> Body {
+    Body::new([&[BACKUP], payload].concat().into())
+}
+
 impl Topic {
     const ALL: [Topic; 6] =
         [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition, Topic::Adapt];
@@ -49,7 +57,7 @@ impl Topic {
 /// The received messages of each topic.
 #[derive(Default)]
 pub struct Mail {
-    inboxes: [Inbox; Topic::ALL.len()],
+    inboxes: [Inbox; BACKUP as usize + 1],
 }
 
 #[derive(Default)]
@@ -72,7 +80,23 @@ impl Mail {
 
     /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
     pub(crate) fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
-        let inbox = &self.inboxes[topic as usize];
+        self.queue(from, topic as u8, payload);
+    }
+
+    /// Queues a message without a `Topic`, if it is a report of the continuous backup.
+    pub(crate) fn deliver_other(&self, from: NodeId, body: &Body) {
+        if let Some(payload) = body.bytes().strip_prefix(&[BACKUP]).filter(|it| it.len() <= PAYLOAD_BYTES_MAX)
+        {
+            self.queue(from, BACKUP, payload);
+        }
+    }
+
+    pub(crate) fn take_backup_reports(&self) -> Vec<(NodeId, Vec<u8>)> {
+        std::mem::take(&mut *lock(&self.inboxes[usize::from(BACKUP)].waiting))
+    }
+
+    fn queue(&self, from: NodeId, number: u8, payload: &[u8]) {
+        let inbox = &self.inboxes[usize::from(number)];
         let mut waiting = lock(&inbox.waiting);
         let mut own = waiting.iter().enumerate().filter(|(_, (sender, _))| *sender == from);
         if let Some((oldest, _)) = own.next()

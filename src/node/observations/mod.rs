@@ -6,6 +6,7 @@ mod mail;
 mod monitors;
 mod sides;
 
+pub(crate) use mail::wrap_backup_report;
 pub use mail::{Mail, Topic};
 pub(crate) use monitors::Reports;
 pub use sides::{Connectivity, CutLink, Observation, Side};

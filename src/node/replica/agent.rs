@@ -255,6 +255,8 @@ pub struct ReplicaAgent<E> {
     /// See `Log::must_sync`.
     must_sync: Number,
     room_seen: u64,
+    /// `Disk::news`, and its value when it was last read.
+    disk_news: (Number, u64),
     draining: bool,
     /// When the followers' progress was last published.
     followers_at: Option<Instant>,
@@ -316,6 +318,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             durable_seen: 0,
             counted: 0,
             room_seen: u64::MAX,
+            disk_news: Default::default(),
             draining: false,
             followers_at: None,
             probes: Vec::new(),
@@ -361,13 +364,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.count_durable(now, durable);
             count += 1;
         }
-        let room = self.heard.room.get();
-        if self.room_seen != room {
-            self.room_seen = room;
-            self.shard.room(room);
-            count += 1;
-        }
-        count += self.host(now) + self.hear_stores(now);
+        count += self.hear_disks(now, wall) + self.host(now) + self.hear_stores(now);
         let changed = self.hear_links(now);
         count += changed + self.monitor(now, wall, 0 < changed);
         if !self.draining && self.heard.drain.get() != 0 {

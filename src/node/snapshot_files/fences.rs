@@ -11,6 +11,8 @@ pub(crate) enum Mark {
     Fence,
     /// `GROUP.copy`: it has installed a peer's snapshot of the slot, and no comparison has confirmed its state since.
     Copy,
+    /// `GROUP.discard`, which is empty: the next start deletes the group's snapshots.
+    Discard,
 }
 
 impl Mark {
@@ -18,6 +20,7 @@ impl Mark {
         match self {
             Mark::Fence => ".fence",
             Mark::Copy => ".copy",
+            Mark::Discard => ".discard",
         }
     }
 
@@ -27,6 +30,12 @@ impl Mark {
 
     pub(crate) fn write(self, directory: &Path, group: GroupId, slot: Slot) -> io::Result<()> {
         fs::replace(&self.path_of(directory, group), format!("{slot}\n").as_bytes(), 0o600)
+    }
+
+    /// Like `write`, for a disk that has no block left.
+    pub(crate) fn touch(self, directory: &Path, group: GroupId) -> io::Result<()> {
+        fs::File::open_or_create(&self.path_of(directory, group), 0o600)?.sync_all()?;
+        fs::sync_directory(directory)
     }
 
     /// The marked groups. A file that cannot be read still marks its group.

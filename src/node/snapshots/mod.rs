@@ -12,12 +12,13 @@
 //! keeps no file open for an idle group. `snapshot_files` compresses snapshots and makes them incremental, `source` reads them back, and
 //! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas. `values` writes and
 //! collects the segments of long values, and `pull` fetches those that a received checkpoint names. `scrub` looks for damage,
-//! and `restore` and `bodies` repair what a start has found.
+//! and `restore` and `bodies` repair what a start has found. `discard` frees a disk on which a replica is stuck.
 
 mod bodies;
 mod compaction;
 mod compare;
 mod counts;
+mod discard;
 mod gather;
 #[cfg(test)]
 mod gather_tests;
@@ -250,6 +251,7 @@ impl Keeper {
         core.tend_compactions();
         core.tend_suspended();
         core.tend_scrubs();
+        core.tend_full_disk();
         core.resume_copies();
         core.resume_fences(self.fences).await;
         let other = core.clone();

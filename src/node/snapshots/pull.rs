@@ -11,6 +11,7 @@
 
 use super::Core;
 use super::bodies::{BODY_REQUEST, FIND_REQUEST};
+use super::discard::SIZE_REQUEST;
 use super::install::CHUNK_BYTES;
 use super::restore::{OFFERS_REQUEST, PIECE_REQUEST};
 use super::source::Volume;
@@ -31,6 +32,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const REQUEST: u8 = 5;
+const REQUESTS: [u8; 6] = [REQUEST, FIND_REQUEST, BODY_REQUEST, OFFERS_REQUEST, PIECE_REQUEST, SIZE_REQUEST];
 /// The requests that one transfer has outstanding, and that a shard serves at a time.
 const WINDOW: usize = 8;
 const SERVED_MAX: usize = 16;
@@ -145,10 +147,7 @@ impl Core {
     pub(super) fn take_pull_message(self: &Rc<Self>, group: GroupId, from: NodeId, message: &Bytes) -> bool {
         let mut rest = message.clone();
         match (rest.try_get_u8(), rest.try_get_u64_le()) {
-            (
-                Ok(tag @ (REQUEST | FIND_REQUEST | BODY_REQUEST | OFFERS_REQUEST | PIECE_REQUEST)),
-                Ok(request),
-            ) if self.pulls.served.get() < SERVED_MAX => {
+            (Ok(tag), Ok(request)) if REQUESTS.contains(&tag) && self.pulls.served.get() < SERVED_MAX => {
                 self.pulls.served.update(|count| count + 1);
                 let core = self.clone();
                 env::detach(async move {
@@ -157,6 +156,7 @@ impl Core {
                         FIND_REQUEST => core.find_bodies(group, rest).await,
                         BODY_REQUEST => core.read_body(group, rest).await,
                         OFFERS_REQUEST => core.offers(group, rest).await,
+                        SIZE_REQUEST => core.snapshot_size(group),
                         _ => core.read_piece(group, rest).await,
                     };
                     if let Some(bytes) = response {
@@ -172,12 +172,7 @@ impl Core {
                     response.bell.ring();
                 }
             }
-            (tag, _) => {
-                return matches!(
-                    tag,
-                    Ok(REQUEST | FIND_REQUEST | BODY_REQUEST | OFFERS_REQUEST | PIECE_REQUEST)
-                );
-            }
+            (tag, _) => return tag.is_ok_and(|tag| REQUESTS.contains(&tag)),
         }
         true
     }

@@ -100,7 +100,7 @@ impl Core {
         self.group(group).is_some_and(|it| it.class.protocol.capabilities().is_eventual())
     }
 
-    fn is_byzantine(&self, group: GroupId) -> bool {
+    pub(super) fn is_byzantine(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|it| {
             [&*it, it.earliest()].iter().any(|it| it.class.protocol.capabilities().is_byzantine())
         })

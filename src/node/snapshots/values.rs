@@ -1,14 +1,13 @@
 //! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
 
 use super::Core;
-use crate::groups::Directory;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use crate::value_files::ValueFiles;
 use glommio::sync::Semaphore;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_store::values::Values;
+use quorate_store::values::{Location, Row, Values};
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,6 +19,8 @@ const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(8);
 const RELEASED_AT_ONCE: usize = 512;
 /// The bytes of a segment that are collected at a time.
 pub(super) const COLLECTED_BYTES: u32 = 4 << 20;
+/// On a short disk, a segment is collected in so many steps, each of which gives its space back before the next.
+const SHORT_STEPS: u32 = 32;
 
 pub(super) struct Segments {
     pub files: ValueFiles,
@@ -91,11 +92,12 @@ impl Core {
         }
     }
 
-    /// The values of a suspended replica have no references, although its repair needs them.
+    /// The values of a damaged snapshot have no references, although its repair needs them.
     fn has_suspended(&self) -> bool {
-        let on_shard =
-            |it: &Directory| it.storage().damage.suspended().keys().any(|id| it.shard_of(*id) == self.shard);
-        self.directory.as_ref().is_some_and(on_shard)
+        self.directory.as_ref().is_some_and(|it| {
+            let suspended = it.storage().damage.suspended();
+            suspended.iter().any(|(id, lack)| it.shard_of(*id) == self.shard && !lack.unusable.is_empty())
+        })
     }
 
     pub(super) async fn pause_after(&self, operation: &'static str, error: &io::Error) {
@@ -120,9 +122,22 @@ impl Core {
             while values.release(RELEASED_AT_ONCE) {
                 env::yield_if_needed().await;
             }
+            if values.is_disk_short() {
+                self.punch_all().await?;
+            }
             let Some(segment) = values.next_to_collect() else { return Ok(()) };
             self.collect(segment).await?;
         }
+    }
+
+    /// Frees what can be freed without writing anything.
+    async fn punch_all(&self) -> io::Result<()> {
+        let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
+        for segment in files.values.segments_to_punch() {
+            let (_turn, own) = (collecting.acquire_permit(1).await?, files.clone());
+            env::unblock_apart(move || own.punch(segment)).await?;
+        }
+        Ok(())
     }
 
     /// Leaves no value on disk that nothing needs now.
@@ -155,12 +170,23 @@ impl Core {
     async fn vacate(&self, files: &ValueFiles, segment: u32) -> io::Result<()> {
         let own = files.clone();
         let rows = env::unblock_apart(move || own.rows(segment)).await?;
-        for rows in
-            rows.chunk_by(|(one, _), (next, _)| one.offset / COLLECTED_BYTES == next.offset / COLLECTED_BYTES)
-        {
-            self.write_values(false).await?;
-            let (own, rows) = (files.clone(), rows.to_vec());
-            env::unblock_apart(move || own.relocate(&rows)).await?;
+        let mut rest = &rows[..];
+        while let Some((first, _)) = rest.first() {
+            let is_short = files.values.is_disk_short();
+            let step = if is_short { rows.len() as u32 / SHORT_STEPS + 1 } else { u32::MAX };
+            let is_near = |(at, _): &&(Location, Row)| at.offset - first.offset < COLLECTED_BYTES;
+            let now;
+            (now, rest) = rest.split_at(rest.iter().take(step as usize).take_while(is_near).count());
+            if now.iter().any(|(at, row)| files.values.is_live_at(*at, row)) {
+                self.write_values(is_short).await?;
+            }
+            let (own, now) = (files.clone(), now.to_vec());
+            env::unblock_apart(move || own.relocate(&now)).await?;
+            if is_short && files.values.has_unwritten_moves(segment) {
+                self.write_values(true).await?;
+                let own = files.clone();
+                env::unblock_apart(move || own.punch(segment)).await?;
+            }
         }
         if !files.values.is_vacated(segment) {
             return Err(io::Error::other(format!(
@@ -168,7 +194,9 @@ impl Core {
                 files.path(segment).display()
             )));
         }
-        self.write_values(true).await?;
+        if files.values.has_unwritten_moves(segment) {
+            self.write_values(true).await?;
+        }
         let own = files.clone();
         env::unblock_apart(move || own.delete(segment)).await
     }

@@ -31,7 +31,7 @@ pub struct NewCluster {
 }
 
 impl NewCluster {
-    /// `nodes` are the configurations of all nodes.
+    /// `nodes` are the configurations of the nodes that get their data here.
     pub fn open(nodes: Vec<Resolved>) -> Result<NewCluster, RunError> {
         for snapshots in nodes.iter().map(|node| recovery::snapshots(&node.node.dir)) {
             fs::create_dir(&snapshots).map_err(unwritable(&snapshots))?;
@@ -94,7 +94,7 @@ impl NewCluster {
         let Some(last) = segments.last() else { return Ok(()) };
         self.last_segment.store(*last, Relaxed);
         let members = self.nodes.iter().filter(|node| seed.members.contains(node.node.id));
-        for (node, left) in members.zip((0..seed.members.len()).rev()) {
+        for (node, left) in members.clone().zip((0..members.count()).rev()) {
             let directory = value_files::directory(&node.node.dir, seed.shard);
             let place = |(from, to): (PathBuf, PathBuf)| {
                 if left == 0 && fs::rename(&from, &to).is_ok() {

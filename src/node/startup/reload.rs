@@ -1,5 +1,6 @@
 //! What SIGHUP changes in a running node or native client: the log level, the tokens, the client password and the limits of clients.
 
+use crate::control::backup::continuous::agent;
 use crate::events::{Event, EventSink, log_lines};
 use crate::status::SETTINGS;
 use quorate_core::base::lock;
@@ -41,6 +42,7 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     }
     let scrub_interval = layers.scrub_interval()?.as_millis() as u64;
     crate::groups::damage::SCRUB_INTERVAL_MS.store(scrub_interval, std::sync::atomic::Ordering::Relaxed);
+    *lock(&agent::GENESIS) = Some(agent::Genesis::of(layers));
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
     *lock(&SETTINGS) = set
         .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))

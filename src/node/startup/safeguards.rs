@@ -30,6 +30,8 @@ const PEERS: &str = "peers";
 const ROLLED_BACK: &str = "rolled-back";
 /// How often the files are brought up to date.
 const PERIOD: Duration = Duration::from_millis(250);
+/// How long a removed node waits for a member to take one of its queued writes.
+const HANDOVER_PERIODS: u32 = 240;
 /// The looks at the disk in one period, while writes could use up its reserve within one.
 const LOOKS_NEAR_RESERVE: u32 = 25;
 /// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
@@ -187,6 +189,8 @@ struct MembersFile {
     /// The epoch in the file.
     epoch: u64,
     removal: Sender<()>,
+    /// After a removal: the queued writes at the last update, and the updates since their number has changed.
+    handover: (u64, u32),
 }
 
 struct PeersFile {
@@ -211,7 +215,12 @@ impl Files {
             PeersFile { path, peers, written: Vec::new() }
         };
         let shards = shards.into_iter().enumerate().map(file).collect();
-        let members = MembersFile { directory: directory.clone(), epoch: directory.stored_epoch(), removal };
+        let members = MembersFile {
+            directory: directory.clone(),
+            epoch: directory.stored_epoch(),
+            removal,
+            handover: (0, 0),
+        };
         let files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
         Ok((files, removed))
     }
@@ -240,6 +249,14 @@ impl MembersFile {
         let may_write = has_learners || is_removed || level::METERING <= level;
         if !may_write || membership.epoch <= self.epoch {
             return Ok(());
+        }
+        // With that file the node would not start again, so its queued writes leave first.
+        let queued = self.directory.routes().latest().fronts.partition().queued();
+        if is_removed && 0 < queued && level::CAPACITY <= level {
+            self.handover = (queued, if queued == self.handover.0 { self.handover.1 + 1 } else { 0 });
+            if self.handover.1 < HANDOVER_PERIODS {
+                return Ok(());
+            }
         }
         let written = members::stored::write(&config.node.dir, membership);
         // Otherwise the node runs on, because native clients may know nobody else who can show them the new members.

@@ -15,7 +15,9 @@ pub struct Usage {
     pub classes: Vec<ClassUsage>,
     /// By member id. Nodes of release 0.2.0 report none.
     pub nodes: BTreeMap<u32, NodeUsage>,
-    /// One sentence for each class or disk that is nearly full.
+    /// The continuous backup, as the answering node sees it.
+    pub backup: crate::control::backup::continuous::Status,
+    /// One sentence for each class or disk that is nearly full, and one if the backup is old.
     pub warnings: Vec<String>,
 }
 
@@ -119,7 +121,7 @@ impl Usage {
             Some(format!("the disk of node {id} is {percent:.0} % full; add space, or delete keys"))
         });
         let warnings = classes.iter().filter_map(ClassUsage::warning).chain(disks).collect();
-        Usage { classes, nodes, warnings }
+        Usage { classes, nodes, warnings, ..Usage::default() }
     }
 }
 

@@ -85,7 +85,8 @@ impl Layers {
     }
 
     /// The same as `resolve`, but threshold keys may be missing.
-    pub(super) fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
+    #[doc(hidden)]
+    pub fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;
         let own = cluster.member(node.id).expect("checked by `node`");

@@ -99,6 +99,17 @@ impl File {
         }
     }
 
+    /// Frees the blocks within a range, which then reads as zeros. It does nothing where the file system has no holes.
+    pub fn punch_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        match &self.0 {
+            Handle::Kernel(file) => match crate::io::host::punch_hole(file, offset, bytes) {
+                Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
+                punched => punched,
+            },
+            Handle::Mounted(..) => self.write_all_at(&vec![0; bytes as usize], offset),
+        }
+    }
+
     /// Makes the content durable.
     pub fn sync_all(&self) -> io::Result<()> {
         match &self.0 {

@@ -7,6 +7,8 @@ use std::fmt::Write;
 
 /// Longest head of a request: its first line and its fields.
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
+/// Longest body of all: one queued write of the largest size must fit.
+pub const LARGE_BODY_BYTES_MAX: usize = CATALOG_BYTES_MAX + BODY_BYTES_MAX;
 /// Longest body of a request. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Most fields of a head.
@@ -40,7 +42,7 @@ pub struct Request {
     pub path: String,
     /// The part after `?`; empty without one.
     pub query: String,
-    /// The token of `Authorization: Bearer`. For GET and HEAD, the password of `Authorization: Basic` counts too.
+    /// The token of `Authorization: Bearer`. For GET, HEAD and `POST /data`, the password of `Authorization: Basic` counts too.
     pub bearer: Option<String>,
     /// How many bytes follow the head.
     pub body_bytes: usize,
@@ -135,13 +137,17 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     }
     let keep_alive = if minor == 1 { !fields.close } else { fields.keep_alive && !fields.close };
     let body_bytes = fields.length.unwrap_or(0);
-    if BODY_BYTES_MAX < body_bytes
-        && !matches!(&path[..], "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users")
-    {
+    let limit = match &path[..] {
+        "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users" => CATALOG_BYTES_MAX,
+        "/members/queued-writes" => LARGE_BODY_BYTES_MAX,
+        _ => BODY_BYTES_MAX,
+    };
+    if limit < body_bytes {
         return Err(Malformed::BodyTooLarge);
     }
     // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.
-    let bearer = fields.bearer.or(fields.password.filter(|_| matches!(method, Method::Get | Method::Head)));
+    let only_reads = matches!(method, Method::Get | Method::Head) || path == "/data";
+    let bearer = fields.bearer.or(fields.password.filter(|_| only_reads));
     let request = Request { method, path, query, bearer, body_bytes, body: Vec::new(), keep_alive };
     Ok(Some((request, end)))
 }
@@ -219,7 +225,7 @@ fn length(value: &[u8]) -> Result<usize, Malformed> {
     }
     let length = std::str::from_utf8(value).ok().and_then(|text| text.parse::<usize>().ok());
     // All digits, so what cannot be read is too large for a number, and so for us.
-    length.filter(|length| *length <= CATALOG_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
+    length.filter(|length| *length <= LARGE_BODY_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
 }
 
 fn bearer(value: &[u8]) -> Option<String> {

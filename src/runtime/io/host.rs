@@ -138,6 +138,17 @@ pub fn allocate(path: &Path, bytes: u64) -> std::io::Result<()> {
     }
 }
 
+/// Frees the blocks within a range of a file, which then reads as zeros.
+pub(crate) fn punch_hole(file: &std::fs::File, offset: u64, bytes: u64) -> std::io::Result<()> {
+    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+    // SAFETY: the call takes no pointer.
+    match unsafe { libc::fallocate(std::os::fd::AsRawFd::as_raw_fd(file), mode, offset as i64, bytes as i64) }
+    {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
 /// The free and the total bytes of the file system at `path`.
 pub fn space(path: &Path) -> Option<[u64; 2]> {
     let directory = std::fs::File::open(path).ok()?;

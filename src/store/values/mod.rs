@@ -93,8 +93,7 @@ pub struct Values {
     pub cache_bytes: Number,
     /// 1 if peers can supply the values that a start finds missing.
     pub unlists_on_failure: Number,
-    /// While it is 1, less garbage is worth collecting.
-    pub is_disk_short: Number,
+    is_disk_short: Number,
     cached_bytes: Number,
     /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
     allowance: Number,
@@ -164,6 +163,16 @@ impl Values {
     /// `wake` is called when a batch is full, and when space can be freed.
     pub fn set_writer(&self, wake: Box<dyn Fn() + Send + Sync>) {
         *self.wake_writer.lock() = Some(wake);
+    }
+    /// On a short disk, less garbage is worth collecting.
+    pub fn set_disk_short(&self, is_short: bool) {
+        if self.is_disk_short() != is_short {
+            self.is_disk_short.set(is_short.into());
+            self.wake();
+        }
+    }
+    pub fn is_disk_short(&self) -> bool {
+        self.is_disk_short.get() != 0
     }
     fn wake(&self) {
         self.wake_writer.lock().iter().for_each(|wake| wake());

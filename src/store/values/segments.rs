@@ -64,6 +64,11 @@ struct Segment {
     entries: u32,
     /// Its collection has failed, so others come first.
     failures: u32,
+    /// Where the last value has moved to that has left it.
+    last_move: Option<Location>,
+    /// Its dead bytes after holes were last punched into it.
+    unpunched_bytes: u64,
+    hole_bytes: u64,
 }
 
 pub(super) struct Segments {
@@ -219,7 +224,7 @@ impl Values {
         let is_sparse = |space: Space| space.bytes < DEAD_SHARE_MAX * (space.bytes - space.live_bytes);
         let candidates = segments.all.iter().filter(|(number, it)| {
             let is_worth_it = it.space.live_bytes == 0 || (is_sparse(it.space) && is_sparse(segments.total));
-            let is_needed = self.is_disk_short.get() != 0
+            let is_needed = self.is_disk_short()
                 && it.space.bytes < SHORT_DEAD_SHARE_MAX * (it.space.bytes - it.space.live_bytes);
             (is_worth_it || is_needed) && segments.is_written(**number)
         });
@@ -262,6 +267,42 @@ impl Values {
         inner.segments.count_live(from, -live);
         inner.segments.count_live(to, live);
         inner.segments.remove_entry(from);
+        inner.segments.all.entry(from.segment).and_modify(|segment| segment.last_move = Some(to));
+    }
+
+    /// Whether values have left the segment whose new copies are not durable yet.
+    pub fn has_unwritten_moves(&self, segment: u32) -> bool {
+        let segments = &self.inner().segments;
+        let oldest = segments.full.front().map_or(&segments.open, Arc::as_ref);
+        let last = segments.all.get(&segment).and_then(|it| it.last_move);
+        last.is_some_and(|at| (oldest.segment, oldest.offset) <= (at.segment, at.offset))
+    }
+
+    /// The segments in which values have died since holes were last punched.
+    pub fn segments_to_punch(&self) -> Vec<u32> {
+        let segments = &self.inner().segments;
+        let has_died = |it: &Segment| it.unpunched_bytes < it.space.bytes - it.space.live_bytes;
+        segments.all.iter().filter(|(_, it)| has_died(it)).map(|(number, _)| *number).collect()
+    }
+
+    /// The segment's file has this many bytes of holes in all.
+    pub fn punched(&self, segment: u32, hole_bytes: u64) {
+        let Segments { all, total, .. } = &mut self.inner().segments;
+        let Some(segment) = all.get_mut(&segment) else { return };
+        let dead = segment.space.bytes - segment.space.live_bytes;
+        let freed = hole_bytes.saturating_sub(segment.hole_bytes).min(dead);
+        (segment.hole_bytes, segment.unpunched_bytes) = (segment.hole_bytes + freed, dead - freed);
+        segment.space.bytes -= freed;
+        total.bytes -= freed;
+    }
+
+    /// Forgets the dead ones of the values that a segment's index lists, and returns which are still there. `None` if the segment has
+    /// others too, or if its file must stay as it is for now.
+    pub fn sift(&self, segment: u32, rows: &[(Location, Row)]) -> Option<Vec<bool>> {
+        let kept = Vec::from_iter(rows.iter().map(|(at, row)| self.keeps(*at, row)));
+        let entries = self.inner().segments.all.get(&segment)?.entries as usize;
+        let is_complete = entries <= kept.iter().filter(|it| **it).count();
+        (is_complete && !self.has_unwritten_moves(segment)).then_some(kept)
     }
 
     /// Whether a key or a checkpoint needs this copy of a value.

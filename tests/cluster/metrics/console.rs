@@ -2,11 +2,14 @@
 
 use crate::cluster::harness::{Cluster, Run, await_some, await_true, has, http_exchange};
 use crate::cluster::load::Load;
+use quorate_runtime::http::client::{Access, ClientError};
+use quorate_runtime::tls::{Connector, Trust};
 use serde_json::Value;
 use std::process::Command;
+use std::time::Duration;
 
 /// The page after its scripts have run for a few polls. Panics if the browser reports an error, such as a violation of the page's policy.
-fn render(cluster: &Cluster, node: usize) -> String {
+fn render(cluster: &Cluster, node: usize, path: &str) -> String {
     let profile = tempfile::tempdir_in(&cluster.dir).unwrap();
     let mut chromium = Command::new("chromium");
     chromium.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
@@ -21,7 +24,7 @@ fn render(cluster: &Cluster, node: usize) -> String {
     chromium.args([
         "--virtual-time-budget=2500",
         "--dump-dom",
-        &format!("http://{}/ui", cluster.admins[node - 1]),
+        &format!("http://{}{path}", cluster.admins[node - 1]),
     ]);
     let (code, page, log) = chromium.run();
     assert!(code == Some(0) && !log.contains(":CONSOLE"), "{log}");
@@ -29,8 +32,9 @@ fn render(cluster: &Cluster, node: usize) -> String {
 }
 
 fn await_page(cluster: &Cluster, node: usize, wanted: &[&str]) -> String {
-    let page = || Some(render(cluster, node)).filter(|page| wanted.iter().all(|text| page.contains(text)));
-    await_some(page, || format!("the page has {wanted:?}: {}", render(cluster, node)))
+    let page =
+        || Some(render(cluster, node, "/ui")).filter(|page| wanted.iter().all(|text| page.contains(text)));
+    await_some(page, || format!("the page has {wanted:?}: {}", render(cluster, node, "/ui")))
 }
 
 fn exchange(address: &str, request_line: &str) -> String {
@@ -115,4 +119,87 @@ fn top_shows_the_load_and_latency_names_a_slow_disk() {
     let (_, metrics) = cluster.http_get(1, "/metrics").expect("metrics");
     assert!(metrics.contains(r#"quorate_thread_cpu_seconds{node="1",thread="0",roles=""#), "{metrics}");
     load.finish(&cluster);
+}
+
+const DATA: [&str; 7] = [
+    "HSET chat:1:<img/src=x> text hello",
+    "SETRANGE chat:2:large 50000 secret-value",
+    "SET ch*t:a 1",
+    "SET hidden:a 1",
+    "FT.CREATE chat:words PREFIX 1 chat:1: SCHEMA text TEXT",
+    "FT.CREATE others PREFIX 1 hidden: SCHEMA text TEXT",
+    "ACL SETUSER app on >password ~chat:* +@all -@admin",
+];
+
+#[test]
+fn the_data_page_shows_prefixes_keys_indexes_slow_commands_and_errors() {
+    let cluster = Cluster::init_flags("console-data", 1, &["--partitions", "2"]).serving();
+    assert!(cluster.served(1, "CONFIG SET slowlog-log-slower-than 0").is_served());
+    crate::cluster::storage::pipeline(
+        &mut cluster.client(1),
+        (0..5000).map(|key| format!("SET many:{key} 1")),
+    );
+    DATA.iter().for_each(|command| assert!(!cluster.served(1, command).is_error(""), "{command}"));
+    assert!(cluster.served(1, "LLEN hidden:a").is_error("WRONGTYPE"));
+    if !has("chromium") {
+        return crate::skip("chromium is not installed");
+    }
+    let page = render(&cluster, 1, "/ui/data");
+    for wanted in [
+        "all 5,005 keys",
+        ">many:*<",
+        ">5,000<",
+        "chat:2:large",
+        ">chat:words<",
+        "LLEN hidden:a",
+        "text TEXT",
+        ">WRONGTYPE<",
+    ] {
+        assert!(page.contains(wanted), "{wanted}: {page}");
+    }
+    let page = render(&cluster, 1, "/ui/data#chat%3A");
+    for wanted in ["all 2 keys", ">chat:2:*<", "chat:1:&lt;img/src=x&gt;"] {
+        assert!(page.contains(wanted), "{wanted}: {page}");
+    }
+    assert!(page.matches("<img").count() == 1 && !page.contains("secret-value"), "{page}");
+}
+
+fn post_data(cluster: &Cluster, query: &Value) -> (u16, String) {
+    let ca_file = Some(cluster.dir.join("ca.crt")).filter(|path| path.exists());
+    let tls = ca_file.map(|path| Connector::new(&Trust { ca_file: Some(path), ..Trust::default() }).unwrap());
+    let client =
+        cluster.operator(1, Duration::from_secs(60)).with_access(Access { tls, ..Access::default() });
+    match client.post_body("/data", query.to_string().as_bytes()) {
+        Ok(reply) => (reply.status, reply.body),
+        Err(ClientError::Refused { status, body, .. }) => (status, body),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
+    let mut cluster =
+        Cluster::init_flags("console-rules", 4, &["--tls", "--group", "chat:pbft:chat:"]).serving();
+    DATA.iter().for_each(|command| assert!(!cluster.served(1, command).is_error(""), "{command}"));
+    cluster.kill(4);
+    let ask = |query: Value| post_data(&cluster, &query);
+    let (status, refusal) = ask(serde_json::json!({ "user": "app", "password": "wrong" }));
+    assert!(status == 403 && refusal.contains("WRONGPASS"), "{refusal}");
+    let (mut cursor, mut seen) = (Value::from(""), String::new());
+    while cursor != "0" {
+        let (status, page) =
+            ask(serde_json::json!({ "user": "app", "password": "password", "cursor": cursor }));
+        assert_eq!(status, 200, "{page}");
+        cursor = serde_json::from_str::<Value>(&page).unwrap()["scan"]["cursor"].clone();
+        seen += &page;
+    }
+    assert!(["chat:2:large", "words", "\"slow\": \"NOPERM"].iter().all(|it| seen.contains(it)), "{seen}");
+    assert!(!seen.contains("hidden:") && !seen.contains("ch*t"), "{seen}");
+
+    // This is the loopback address in a form that the node does not take for one.
+    let open = Cluster::init("console-open", 1);
+    let listen = open.admins[0].replace("127.0.0.1", "127.1");
+    let open = open.with("admin", "listen", listen).serving();
+    let (status, refusal) = post_data(&open, &serde_json::json!({}));
+    assert!(status == 403 && refusal.contains("has no password"), "{refusal}");
 }

@@ -139,6 +139,11 @@ impl Users {
             && self.0.last_change.load(Ordering::Relaxed) <= applied
     }
 
+    /// Whether the user takes any password on a node whose `client.password` is `configured`.
+    pub fn is_open(&self, name: &str, configured: Option<quorate_resp::acl::PasswordHash>) -> bool {
+        self.0.table.latest().users.get(name).is_some_and(|account| account.user.is_open(configured))
+    }
+
     /// Whether the user may run a command by the newest rules. `args` follow its name. Fails with the error for the client.
     pub fn check<'a>(
         &self,

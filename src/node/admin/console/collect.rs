@@ -38,8 +38,11 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let storage = Value::from_iter(all.iter().map(|(node, id)| (id.to_string(), json!(storage.get(node)))));
     let usage = peers::state(context).usage.clone();
     let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
-    let usage =
-        json!(Usage::of(answered.filter_map(|(node, id)| Some((*id, usage.get(node)?.clone()?))).collect()));
+    let mut usage =
+        Usage::of(answered.filter_map(|(node, id)| Some((*id, usage.get(node)?.clone()?))).collect());
+    usage.backup = crate::control::backup::continuous::agent::status(&access.directory);
+    usage.warnings.extend(usage.backup.warning());
+    let usage = json!(usage);
     let mut members: Vec<_> =
         all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);

@@ -2,17 +2,20 @@
 //!
 //! - `assets/` holds the page. Browsers run these files as they are.
 //! - `collect` answers `GET /overview`, and `peers` gets the other members' parts over the peer links.
+//! - `data` answers `POST /data`, for the page that shows keys and indexes.
 //! - `history` keeps the last hour.
 //! - `quality` takes the model-quality figures that applications report.
 //! - `usage` measures how full the classes and the disk are.
 
 mod collect;
+mod data;
 mod history;
 mod peers;
 mod quality;
 mod usage;
 
 pub(super) use collect::overview;
+pub(super) use data::answer as data;
 pub(super) use history::{history, record_history};
 pub(super) use peers::serve_peers;
 pub(super) use quality::record_quality;
@@ -24,9 +27,11 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const ASSETS: [(&str, &str, &str); 11] = [
+const ASSETS: [(&str, &str, &str); 13] = [
     ("/ui", HTML, include_str!("assets/index.html")),
     ("/ui/", HTML, include_str!("assets/index.html")),
+    ("/ui/data", HTML, include_str!("assets/data.html")),
+    ("/ui/data.js", SCRIPT, include_str!("assets/data.js")),
     ("/ui/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
     ("/ui/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ("/ui/main.js", SCRIPT, include_str!("assets/main.js")),

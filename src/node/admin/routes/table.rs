@@ -6,6 +6,8 @@ use super::{
 };
 use crate::admin::console;
 use crate::context::Context;
+use crate::control::backup::continuous::agent as continuous;
+use crate::control::partition::handover;
 use Right::{Admin, Anyone, Peer, Reader, Signed};
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
@@ -74,6 +76,7 @@ const HEALING: Handler = call!(|c, r| healing::answer(c, r).await);
 static ROUTES: &[Route] = &[
     route(Reader, Get, "/ui", call!(|_, r| console::asset(r)), "the console, for a browser"),
     route(Reader, Get, "/overview", call!(|c, _| console::overview(c).await), "every member's status, rates and latencies, for the console and `quorate ctl top`"),
+    route(Reader, Post, "/data", call!(|c, r| console::data(c, r).await.unwrap_or_else(|refusal| refusal)), "keys, indexes, slow commands and errors as a user sees them, for the console"),
     route(Reader, Get, "/metrics", call!(|c, _| node::metrics(c)), "metrics in Prometheus text format"),
     route(Reader, Get, "/metrics.json", call!(|c, _| Response::json(200, &node::figures(c).to_json())), "metrics as JSON, with quantiles"),
     route(Reader, Get, "/history", call!(|c, _| console::history(c)), "every member's rates, latency, CPU, memory and disk over the last hour"),
@@ -127,6 +130,9 @@ static ROUTES: &[Route] = &[
     route(Signed, Post, "/catalog/users", call!(|c, r| users::exchange(c, r).await.unwrap_or_else(|refusal| refusal)), "read the users, or store signed ones, for `quorate ctl trust`"),
     route(Admin, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),
     route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
+    route(Reader, Get, "/backup/continuous", call!(|c, _| continuous::show(c)), "the continuous backup's plan, age and gaps"),
+    route(Admin, Post, "/backup/continuous/check", call!(|c, r| continuous::check(c, r).await), "try a destination, for `quorate ctl backup start`"),
+    route(Admin, Post, "/backup/continuous/checkpoint", call!(|c, _| continuous::want_checkpoints(c)), "ship checkpoints of this node's groups now"),
     route(Reader, Get, "/", call!(|_, _| Response::text(200, index())), ""),
     route(Reader, Get, "/ui/NAME", call!(|_, r| console::asset(r)), ""),
     route(Reader, Get, "/compaction", COMPACTION, ""),
@@ -135,6 +141,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/catalog/sizes", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
     route(Reader, Get, "/healing/approvals", HEALING, ""),
+    route(Admin, Post, "/members/queued-writes", call!(|c, r| handover::submit(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
     route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),
     route(Peer, Post, "/audit/witness", call!(|c, r| audit::adopt(c, r).await), ""),
     route(Peer, Post, "/healing/drained", HEALING, ""),
@@ -196,7 +203,7 @@ mod tests {
             assert!(find(&request).is_ok_and(|found| std::ptr::eq(found, route)), "{head}");
             assert_eq!(
                 matches!(route.right, Signed | Peer | Admin),
-                route.method != Get || route.usage == "/log",
+                (route.method != Get) != matches!(route.usage, "/log" | "/data"),
                 "{head}"
             );
         }

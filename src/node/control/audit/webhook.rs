@@ -42,6 +42,7 @@ pub(crate) fn start(status: &Arc<Status>, config: &Resolved, stop: &Receiver<()>
         while let Some(alert) = select! { recv(alerts) -> alert => alert.ok(), recv(stop) -> _ => None } {
             let mut body = event_to_json(&alert);
             (body["cluster"], body["from"]) = (json!(cluster), json!(from));
+            body["runbook"] = json!(format!("docs/operating/{}", runbook(&alert.name)));
             if let Err(why) = post(&agent, &url, &body.to_string()) {
                 status.audit.webhook_failures.fetch_add(1, Ordering::Relaxed);
                 let what =
@@ -54,7 +55,7 @@ pub(crate) fn start(status: &Arc<Status>, config: &Resolved, stop: &Receiver<()>
 }
 
 /// Trusts the system's CAs and the cluster's own. The receiver is outside the cluster, so a classical key exchange is allowed.
-fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
+pub(crate) fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
     let own = ca_file.and_then(|path| tls::certificates(path).ok()).unwrap_or_default();
     let roots = tls::system_roots().into_iter().chain(own).map(|der| Certificate::from_der(&der).to_owned());
     let builder = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&roots.collect::<Vec<_>>()));
@@ -66,6 +67,19 @@ fn authorization(url: &str) -> Option<String> {
     let (login, _) = url.split_once("://")?.1.split(['/', '?', '#']).next()?.rsplit_once('@')?;
     let decoded = percent_encoding::percent_decode_str(login).chain((!login.contains(':')).then_some(b':'));
     Some(format!("Basic {}", BASE64_STANDARD.encode(Vec::from_iter(decoded))))
+}
+
+fn runbook(alert: &str) -> &'static str {
+    match alert {
+        "no_quorum" => "runbooks.md#there-is-no-quorum",
+        "class_full" => "runbooks.md#a-class-is-full",
+        "backup_old" | "backup_gap" => "runbooks.md#the-backup-is-old-or-has-a-gap",
+        "disk_damage" => "disks.md#a-file-is-damaged",
+        "consistency_violation" => "monitoring.md#the-safety-verifier",
+        "reduced_tolerance" => "runbooks.md#a-node-is-down",
+        "unusable_spare" => "healing.md#spares",
+        _ => "healing.md#alerts",
+    }
 }
 
 fn post(agent: &ureq::Agent, url: &str, body: &str) -> Result<(), String> {

@@ -246,6 +246,10 @@ impl Manifest {
             .find(|sets| set.first_group != GROUP_ONE.0 && sets[0].name == set.name)
             .unwrap_or(std::slice::from_ref(set))
     }
+    /// The partitions of all replica sets of a class.
+    pub(crate) fn partitions_of(&self, set: &ClassShape) -> u32 {
+        self.sets_of(set).iter().map(|set| set.partitions).sum()
+    }
     /// The nodes of the cluster, by rising position.
     pub fn nodes(&self) -> &[u8] {
         &self.classes[0].members

@@ -31,6 +31,7 @@ pub struct Seeder {
     router: Arc<Router>,
     /// Where a group's long values go if they are too many for memory.
     pub(crate) values: Option<Arc<ValuesOf>>,
+    only: Option<NodeId>,
 }
 
 type ValuesOf = dyn Fn() -> Arc<Values> + Send + Sync + std::panic::RefUnwindSafe;
@@ -51,7 +52,22 @@ impl Seeder {
     /// `config` is that of any node of the new cluster.
     pub fn new(config: &Resolved, sizes: &Sizes) -> Seeder {
         let groups = Directory::new(config, sizes, &members::first(config)).latest();
-        Seeder { router: Arc::new(Router::new(groups.catalog.clone())), groups, values: None }
+        Seeder { router: Arc::new(Router::new(groups.catalog.clone())), groups, values: None, only: None }
+    }
+
+    /// Makes `restore` skip the groups of which this node is no member.
+    #[must_use]
+    pub fn only_for(self, node: NodeId) -> Seeder {
+        Seeder { only: Some(node), ..self }
+    }
+
+    /// Whether `restore` needs this group of the old cluster.
+    pub fn wants(&self, manifest: &Manifest, old: GroupId) -> bool {
+        let has_member = |node| {
+            let mut pairs = manifest.groups().zip(self.groups.all.values());
+            pairs.any(|((id, _), new)| id == old && new.class.members.contains(node))
+        };
+        self.only.is_none_or(has_member)
     }
 
     /// The ids of the new groups, rising.
@@ -86,6 +102,10 @@ impl Seeder {
         let ids = self.new_ids(&reader.header.manifest);
         progress.begin(ids.len());
         while let Some(old) = reader.next_group()? {
+            if !self.wants(&reader.header.manifest, old) {
+                reader.read_group(|_| Ok::<(), String>(()))?;
+                continue;
+            }
             let mut import = self.import(ids[&old]);
             reader.read_group(|bytes| {
                 progress.add_bytes(bytes.len());

@@ -131,7 +131,7 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
     for (group, class) in cluster.manifest.groups() {
         let (bytes, capabilities) = (cluster.sizes.get(&group.0).copied().unwrap_or(0), class.capabilities());
         let sets = cluster.manifest.sets_of(class);
-        let is_whole = allows_transactions(sets.iter().map(|set| set.partitions).sum(), capabilities);
+        let is_whole = allows_transactions(cluster.manifest.partitions_of(class), capabilities);
         let shape = Shape::of(if is_whole { &sets[0] } else { class });
         let has_room = |round: &Round<'_>| match is_whole {
             true => group.0 != sets[0].first_group,

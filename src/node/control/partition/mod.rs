@@ -3,8 +3,10 @@
 //! - `gossip` learns from heartbeats who reaches whom. `monitor` is the thread that sends them, and publishes a `detect::Connectivity`.
 //! - `removal` finds out whether links are missing because this node was removed.
 //! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the thread that submits them.
+//! - `handover` takes them to a member after this node was removed.
 
 mod gossip;
+pub(crate) mod handover;
 mod journal;
 mod monitor;
 mod queue;
@@ -35,7 +37,9 @@ pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<
     queue.skip_to(crate::status::audit::now_ms());
     let cannot_start = || machine("cannot start the threads for network splits", MORE_PROCESSES);
     removal::start(&access.directory, &context.status, events, &stop).map_err(cannot_start())?;
-    context.own.push(submitter::start(queue, &access, events, &stop).map_err(cannot_start())?);
+    context.own.push(
+        submitter::start(queue, (&access, context.token.clone()), events, &stop).map_err(cannot_start())?,
+    );
     let metrics = monitor::start(context, &access.directory, events, &stop).map_err(cannot_start())?;
     context.own.push(metrics);
     Ok(running)

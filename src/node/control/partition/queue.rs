@@ -65,7 +65,7 @@ fn head(kind: u8, sequence: u64, user: &[u8]) -> Vec<u8> {
     [&[kind][..], &sequence.to_le_bytes(), &(user.len() as u32).to_le_bytes(), user].concat()
 }
 
-fn write_record(sequence: u64, write: &Write) -> Vec<u8> {
+pub(super) fn write_record(sequence: u64, write: &Write) -> Vec<u8> {
     let mut record = head(WRITE, sequence, &write.user);
     record.put_u32_le(write.group.0);
     record.put_u8(write.version.is_some().into());
@@ -73,6 +73,27 @@ fn write_record(sequence: u64, write: &Write) -> Vec<u8> {
     record.put_u64_le(write.credentials);
     record.put_slice(&write.command);
     record
+}
+
+pub(super) fn decode_write(mut record: &[u8]) -> Option<(u64, Write)> {
+    let (sequence, length) =
+        (record.split_off(..9)?.strip_prefix(&[WRITE])?.get_u64_le(), record.try_get_u32_le().ok()?);
+    let user = record.split_off(..length as usize)?.to_vec();
+    let (group, is_conditional) = (GroupId(record.try_get_u32_le().ok()?), record.try_get_u8().ok()? != 0);
+    let version = Some(record.try_get_u64_le().ok()?).filter(|_| is_conditional);
+    let (credentials, command) = (record.try_get_u64_le().ok()?, Bytes::copy_from_slice(record));
+    Some((sequence, Write { group, user, credentials, version, command }))
+}
+
+/// Appends a write to a batch, with the condition that it and the present `users` give it.
+pub(super) fn encode(write: &Write, head: Head, users: &Users, body: &mut Vec<u8>) {
+    let admitted = users.admit_queued(write);
+    let condition = match write.version {
+        _ if admitted.is_none() => Condition::Denied,
+        Some(version) => Condition::Version(version),
+        None => Condition::Always,
+    };
+    Head { condition, ..head }.write(body, admitted.as_deref().unwrap_or(&write.command));
 }
 
 fn result_record(sequence: u64, user: &[u8], outcome: &Outcome) -> Vec<u8> {
@@ -108,23 +129,16 @@ impl Queue {
         }
     }
 
-    fn replay(&mut self, mut record: &[u8]) -> Option<()> {
-        let (kind, sequence) = (record.try_get_u8().ok()?, record.try_get_u64_le().ok()?);
-        if kind == NEXT {
-            self.next = self.next.max(sequence);
-            return Some(());
-        }
-        let length = record.try_get_u32_le().ok()?;
-        let (user, mut rest) = record.split_at_checked(length as usize)?;
-        match kind {
-            WRITE => {
-                let (group, is_conditional) =
-                    (GroupId(rest.try_get_u32_le().ok()?), rest.try_get_u8().ok()? != 0);
-                let version = Some(rest.try_get_u64_le().ok()?).filter(|_| is_conditional);
-                let (credentials, command) = (rest.try_get_u64_le().ok()?, Bytes::copy_from_slice(rest));
-                self.add_write(sequence, Write { group, user: user.to_vec(), credentials, version, command });
+    fn replay(&mut self, whole: &[u8]) -> Option<()> {
+        let mut record = whole;
+        match (record.try_get_u8().ok()?, record.try_get_u64_le().ok()?) {
+            (NEXT, sequence) => self.next = self.next.max(sequence),
+            (WRITE, sequence) => self.add_write(sequence, decode_write(whole)?.1),
+            (RESULT, sequence) => {
+                let length = record.try_get_u32_le().ok()?;
+                let (user, outcome) = record.split_at_checked(length as usize)?;
+                self.add_result(sequence, (user.to_vec(), Outcome::decode(outcome)?));
             }
-            RESULT => self.add_result(sequence, (user.to_vec(), Outcome::decode(rest)?)),
             _ => return None,
         }
         Some(())
@@ -169,15 +183,8 @@ impl Queue {
     }
     /// Appends a pending write to a batch that begins with the sequence `floor`, if the present `users` allow it.
     pub fn encode(&self, sequence: u64, floor: u64, quota: u64, users: &Users, body: &mut Vec<u8>) {
-        let write = &self.pending[&sequence];
-        let admitted = users.admit_queued(write);
-        let condition = match write.version {
-            _ if admitted.is_none() => Condition::Denied,
-            Some(version) => Condition::Version(version),
-            None => Condition::Always,
-        };
-        Head { queue: self.id(), sequence, floor, quota, condition }
-            .write(body, admitted.as_deref().unwrap_or(&write.command));
+        let head = Head { queue: self.id(), sequence, floor, quota, condition: Condition::Always };
+        encode(&self.pending[&sequence], head, users, body);
     }
 
     pub(super) fn look_up(&self, sequence: u64, user: &[u8]) -> Lookup<'_> {

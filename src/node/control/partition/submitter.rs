@@ -6,6 +6,7 @@
 //! After a failure, linearizable reads come before the next batch. They show that the group is back without leaving entries in a
 //! minority's log, and they bring this node's copy of the users up to date before their rules are checked again.
 
+use super::handover::{self, DROPPED};
 use super::journal::AppendError;
 use super::queue::{Lookup, Queue, weight};
 use crate::events::{Event, EventSink};
@@ -34,7 +35,6 @@ const IDLE: Duration = Duration::from_secs(3600);
 const CALLS_MAX: usize = 64;
 /// The most requests that share one sync.
 const REQUESTS_MAX: usize = 1024;
-const DROPPED: &str = "ERR the group of this write was dropped, with its keys, or replaced by a resize";
 
 /// The next call for a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,6 +70,9 @@ struct Submitter {
     deadlines: VecDeque<(Instant, u64)>,
     /// The last append has failed, and that was logged.
     is_failing: bool,
+    token: Option<quorate_runtime::http::token::Token>,
+    /// The handovers that have failed.
+    failed_handovers: usize,
     counts: Arc<Counts>,
 }
 
@@ -83,7 +86,7 @@ struct Counts {
 
 pub(super) fn start(
     queue: Queue,
-    access: &GroupAccess,
+    (access, token): (&GroupAccess, Option<quorate_runtime::http::token::Token>),
     events: &EventSink,
     stop: &Receiver<()>,
 ) -> io::Result<Arc<dyn Metered + Send + Sync>> {
@@ -103,6 +106,8 @@ pub(super) fn start(
         waiting: SortedMap::new(),
         deadlines: VecDeque::new(),
         is_failing: false,
+        token,
+        failed_handovers: 0,
         counts: counts.clone(),
     };
     submitter.publish();
@@ -249,7 +254,25 @@ impl Submitter {
         idle.get(due).map(|(at, _)| *at).into_iter().chain(self.deadlines.front().map(|(at, _)| *at)).min()
     }
 
+    /// It blocks, but a removed node has no clients.
+    fn hand_over(&mut self, group: GroupId, membership: &quorate_core::wire::members::Membership) {
+        let (sent, attempt) = (self.fill_batch(group, &mut Vec::new()), self.failed_handovers);
+        let answer = handover::send(&self.queue, (group, &sent), (membership, self.token.clone()), attempt);
+        if let Err(why) = &answer {
+            self.failed_handovers += 1;
+            if attempt < membership.members.len() {
+                self.events
+                    .emit(Event::Warning { what: format!("cannot hand over the queued writes: {why}") });
+            }
+        }
+        self.groups.insert(group, Progress { step: Step::Submit, due: None, sent });
+        drop(self.answers.send((group, answer.map_err(|_| Failure::Indeterminate))));
+    }
+
     fn call(&mut self, group: GroupId) {
+        if let Some(membership) = self.access.directory.removal() {
+            return self.hand_over(group, &membership);
+        }
         let (step, mut body) = (self.groups[&group].step, Vec::new());
         let sent = if step == Step::Submit {
             self.fill_batch(group, &mut body)
@@ -283,9 +306,7 @@ impl Submitter {
     fn hear(&mut self, group: GroupId, answer: Result<Replies, Failure>) {
         let Progress { step, sent, .. } =
             self.groups.remove(&group).expect("a group with a call has a progress");
-        let catalog = &self.access.directory.latest().catalog;
-        let is_gone = catalog.has_dropped(group)
-            || catalog.class_of(group).is_some_and(|class| !catalog.is_owner(class));
+        let is_gone = handover::is_gone(&self.access.directory, group);
         let has_succeeded = match answer {
             _ if is_gone && (answer.is_err() || step != Step::Submit) => {
                 let fail = |(sequence, _)| (sequence, Outcome::error(Status::Failed, DROPPED));

@@ -80,8 +80,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Sends a message of the admin thread to those of `to` that are linked.
     pub(super) fn send_admin(&mut self, to: NodeSet, body: &Body) {
-        // A witness does not see the level rise. Healing sends only under zero trust, which needs a higher one.
-        if self.has_admin_messages() || matches!(Topic::unwrap(body), Some((Topic::Healing, _))) {
+        // A witness does not see the level rise. Healing sends only under zero trust, which needs a higher one, as does a continuous backup.
+        if self.has_admin_messages() || matches!(Topic::unwrap(body), Some((Topic::Healing, _)) | None) {
             self.effects.outgoing.extend(to.and(self.linked).iter().map(|to| outgoing(to, body.clone())));
         }
     }
@@ -95,6 +95,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             (Some((topic, payload)), Some(hosting)) => {
                 hosting.directory.detection().mail.deliver(from, topic, payload)
+            }
+            (None, Some(hosting)) if self.linked.contains(from) => {
+                hosting.directory.detection().mail.deliver_other(from, body)
             }
             _ => {}
         }

@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
 use crate::groups::Group;
-use quorate_core::base::{Instant, Slot, level};
+use quorate_core::base::{Instant, Slot, Stamp, level};
 use quorate_core::protocol::Lead;
 
 /// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
@@ -17,10 +17,30 @@ fn holds_log(group: &Group) -> bool {
 }
 
 impl<E: Lead + Send> ReplicaAgent<E> {
-    /// Tells the leaders which members' disks are short, and asks for the checkpoints that this node's disk or a peer's repair needs.
-    pub(super) fn review_disk(&mut self, now: Instant) {
-        let Some(hosting) = &mut self.hosting else { return };
+    /// Passes on at once what has changed about the disks, because a period of writes could use up a reserve. Returns how much that was.
+    #[inline]
+    pub(super) fn hear_disks(&mut self, now: Instant, wall: Stamp) -> usize {
+        let (room, news) = (self.heard.room.get(), self.disk_news.0.get());
+        if (self.room_seen, self.disk_news.1) == (room, news) {
+            return 0;
+        }
+        let before = std::mem::replace(&mut self.room_seen, room);
+        if before != room {
+            self.shard.room(room);
+        }
+        if before == u64::MAX && room != u64::MAX {
+            self.review_memory(now, self.shard.majority_time.unwrap_or(wall));
+        }
+        if std::mem::replace(&mut self.disk_news.1, news) != news {
+            self.tell_short_members();
+        }
+        1
+    }
+
+    fn tell_short_members(&mut self) {
+        let Some(hosting) = &self.hosting else { return };
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
+        self.disk_news.0 = storage.disk.news.clone();
         for group in groups.hosted(hosting.shard) {
             // Below that level the members do not tell each other.
             let is_untold = group.store.level.get() < level::CAPACITY && storage.disk.is_short();
@@ -30,6 +50,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 group.usage.is_quorum_short.set(seat.is_quorum_short().into());
             }
         }
+    }
+
+    /// Tells the leaders which members' disks are short, and asks for the checkpoints that this node's disk or a peer's repair needs.
+    pub(super) fn review_disk(&mut self, now: Instant) {
+        self.tell_short_members();
+        let Some(hosting) = &mut self.hosting else { return };
+        let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_checkpoint());
         let mut budget = MARKERS_MAX;
         let turn = hosting.last_marked;

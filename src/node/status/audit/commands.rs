@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 const UNRECORDED: &[&str] = &[
     "/audit/witness",
     "/backup/survey",
+    "/backup/continuous/check",
+    "/data",
     "/catalog/adopt",
     "/catalog/move",
     "/catalog/prepare",

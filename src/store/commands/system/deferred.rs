@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! audit::PREFIX · q · position u8   a hash: "last" -> queue u64 · sequence u64; sequence u64 -> result
+//! audit::PREFIX · Q · queue u8      the same for the queue of a removed node
 //! ```
 //! Changing a limit of this module, or the hash of a version, needs a new feature level.
 
@@ -24,7 +25,7 @@ use quorate_core::catalog::clients::sender_of;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Command, FLAG_RESP3};
-use quorate_resp::deferred::{self, BATCH_WRITES_MAX, Condition, Head, Status, version_text};
+use quorate_resp::deferred::{self, BATCH_WRITES_MAX, Condition, HANDED_OVER, Head, Status, version_text};
 use quorate_resp::reply::{Version, Writer};
 
 const LAST: &[u8] = b"last";
@@ -73,23 +74,51 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
 
 /// The encoded result of the first attempt.
 fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
-    let node = sender_of(state.group, state.entry.origin.node);
-    let (key, name) =
-        ([&crate::table::audit::PREFIX[..], &[b'q', node.0]].concat(), head.sequence.to_be_bytes());
-    let last = field(state, &key, LAST).and_then(|last| last.strip_prefix(&head.queue.to_be_bytes()));
-    match last.map(|last| name[..] <= *last) {
-        Some(true) => {
+    let is_handed_over = level::CAPACITY <= state.level && head.floor & HANDED_OVER != 0;
+    let (node, name) = (sender_of(state.group, state.entry.origin.node), head.sequence.to_be_bytes());
+    let key = if is_handed_over { former_key(head.queue) } else { position_key(node.0) };
+    // The removed node may have submitted the write itself, without hearing the result.
+    let positions = (0..=u8::MAX).filter(|_| is_handed_over).map(position_key);
+    for key in std::iter::once(key.clone()).chain(positions) {
+        if last_of(state, &key).is_some_and(|(queue, last)| queue == head.queue && head.sequence <= last) {
             let forgotten = || deferred::Outcome::error(Status::Failed, FORGOTTEN).encode();
             return field(state, &key, &name).map_or_else(forgotten, <[u8]>::to_vec);
         }
-        Some(false) => {}
-        None => _ = state.remove(&key),
+    }
+    let other = last_of(state, &key).filter(|(queue, _)| *queue != head.queue);
+    if let Some((queue, last)) = other {
+        state.remove(&key);
+        // The node that had this position may still return.
+        let is_known = last_of(state, &former_key(queue)).is_some_and(|(known, _)| known == queue);
+        if level::CAPACITY <= state.level && !is_handed_over && !is_known {
+            state.remove(&former_key(queue));
+            put_last(state, &former_key(queue), queue, last);
+        }
     }
     let result = attempt(state, head, command, scope).encode();
-    state.put_object_field(&key, Kind::Audit, LAST, &[head.queue.to_be_bytes(), name].concat());
-    forget(state, &key, head.floor);
+    put_last(state, &key, head.queue, head.sequence);
+    forget(state, &key, if is_handed_over { head.floor & !HANDED_OVER } else { head.floor });
     state.put_object_field(&key, Kind::Audit, &name, &result);
     result
+}
+
+fn position_key(position: u8) -> Vec<u8> {
+    [&crate::table::audit::PREFIX[..], &[b'q', position]].concat()
+}
+
+/// One byte of the id, so that no node can create records without limit.
+fn former_key(queue: u64) -> Vec<u8> {
+    [&crate::table::audit::PREFIX[..], &[b'Q', queue as u8]].concat()
+}
+
+/// The queue of a record, and its highest sequence.
+fn last_of(state: &State, key: &[u8]) -> Option<(u64, u64)> {
+    let (queue, sequence) = field(state, key, LAST)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*queue), u64::from_be_bytes(*sequence.first_chunk()?)))
+}
+
+fn put_last(state: &mut State, key: &[u8], queue: u64, sequence: u64) {
+    state.put_object_field(key, Kind::Audit, LAST, [queue, sequence].map(u64::to_be_bytes).as_flattened());
 }
 
 fn attempt(
@@ -274,6 +303,21 @@ mod tests {
         assert!(submit(&mut store, second, "INCR n").1.starts_with("-EXPIRED"));
         assert_eq!(submit(&mut store, Head { queue: 8, ..HEAD }, "INCR n").1, ":2", "a new node's queue");
         assert!(ask(&mut store, "DBSIZE").ends_with('1'));
+    }
+
+    #[test]
+    fn a_write_that_is_handed_over_runs_once_and_leaves_the_members_own_results() {
+        let mut store = Store::new(OPTIONS);
+        let handed = |sequence| Head { sequence, floor: 1 | HANDED_OVER, ..HEAD };
+        let own = Head { queue: 8, ..HEAD };
+        assert_eq!(submit(&mut store, HEAD, "INCR n").1, ":1");
+        assert_eq!(submit(&mut store, handed(1), "INCR n").1, ":1");
+        assert_eq!(submit(&mut store, own, "INCR n").1, ":2", "a new node has the position");
+        assert!(submit(&mut store, handed(1), "INCR n").1.starts_with("-EXPIRED"));
+        for _ in 0..2 {
+            assert_eq!(submit(&mut store, handed(2), "INCR n").1, ":3");
+            assert_eq!(submit(&mut store, own, "INCR n").1, ":2");
+        }
     }
 
     #[test]

@@ -31,6 +31,9 @@ const words = (name) => name.replaceAll(/[-_]/g, " ");
 /** @type {(overview: Overview) => number} */
 const violations = (overview) => sum(overview.members.map(({ summary }) => summary?.violations ?? 0));
 
+/** @type {(backup: Overview["usage"]["backup"]) => boolean} */
+const isOld = ({ plan, restorable_ms, age_ms }) => plan !== null && restorable_ms !== null && age_ms > plan.alert_ms;
+
 /** @param {Sample} sample */
 export function verdict(sample) {
   const { members, groups } = sample.overview;
@@ -44,6 +47,7 @@ export function verdict(sample) {
   if (unwell.length > 0) return badge("alert", `! ${unwell.length} of ${counted(members.length, "node")} not healthy`);
   if (links.length > 0) return badge("alert", `! ${counted(links.length, "faulty link")}`);
   if (violations(sample.overview) > 0) return badge("alert", "! Safety violations were found");
+  if (isOld(sample.overview.usage.backup)) return badge("alert", "! The backup is old");
   if (sample.overview.usage.warnings.length > 0) return badge("alert", "! A class or a disk is nearly full");
   if (members.some(({ summary }) => summary?.warnings.length)) return badge("warning", "! There are warnings");
   return badge("healthy", "✓ All nodes are healthy");
@@ -60,6 +64,8 @@ export function tiles(sample, activity) {
   /** @type {(title: string, value: string, note: string, isAlarm?: boolean) => Element} */
   const tile = (title, value, note, isAlarm = false) =>
     html("div", { class: isAlarm ? "tile alarm" : "tile" }, html("small", {}, title), html("strong", {}, value), html("small", {}, note));
+  const { backup } = overview.usage;
+  const shipped = !backup.plan ? "off" : backup.restorable_ms === null ? "starting" : `${count(backup.age_ms / 1000)} s old`;
   const percentile = (/** @type {number} */ fraction) => duration(quantile(latency, overview.bounds, fraction));
   return [
     tile("Healthy nodes", `${healthy} of ${overview.members.length}`, counted(overview.group_count, "group"), healthy < overview.members.length),
@@ -67,6 +73,7 @@ export function tiles(sample, activity) {
     tile("Commit latency, p50", percentile(0.5), `p99 ${percentile(0.99)}`),
     tile("Availability", percent(available, 2), "last five seconds", (available ?? 1) < 1),
     tile("Safety violations", count(violations(overview)), "since the nodes started", violations(overview) > 0),
+    tile("Continuous backup", shipped, backup.plan ? counted(backup.gaps.length, "gap") : "see quorate ctl backup start", isOld(backup)),
     tile("Self-healing", healing?.state ?? NONE, healing ? `mode ${healing.mode}, ${counted(healing.spares.length, "spare")}` : "not available", healing?.state === "escalate"),
   ];
 }

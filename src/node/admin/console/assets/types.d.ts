@@ -21,7 +21,8 @@ export interface ClassUsage {
   name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_partition: number; fullest_ratio: number; evicts: boolean;
 }
 export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number> }
-export interface Usage { classes: ClassUsage[]; nodes: Record<string, NodeUsage>; warnings: string[] }
+export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][] }
+export interface Usage { classes: ClassUsage[]; nodes: Record<string, NodeUsage>; backup: Backup; warnings: string[] }
 export interface Overview {
   node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
   operations: string[]; storage: Record<string, Storage | null>; usage: Usage;
@@ -59,3 +60,16 @@ export interface Activity {
 export interface Point { at: number; writes: number; reads: number }
 export type NodeState = "healthy" | "suspect" | "compromised" | "isolated" | "unreachable" | "silent";
 export type LinkState = "healthy" | "suspect" | "compromised" | "isolated" | "down" | "silent";
+
+export interface Key { name: string; type: string; bytes: number | null }
+/** A string in place of a part is the reason why the user may not see it. */
+export interface DataPage {
+  scan: { cursor: string; keys: Key[] } | string;
+  indexes?: { name: string; prefixes: string[]; fields: string[]; documents: number; failures: number; built: number }[] | string;
+  slow?: { time_ms: number; microseconds: number; command: string; client: string }[] | string;
+  errors?: { code: string; count: number }[] | string;
+}
+export interface Scan {
+  query: { user: string; password: string; database: number; prefix: string };
+  cursor: string; keys: number; bytes: number; prefixes: Map<string, { keys: number; bytes: number }>; largest: Key[];
+}

@@ -46,7 +46,7 @@ pub(super) fn losses(
     // A node that has left group 1 cannot return, so there is nothing left to protect.
     if !known.is_empty() && !is_accepted && !has_left {
         let message = format!(
-            "node {id} {}; reconnect it to the others first, or pass --accept-data-loss to discard them",
+            "node {id} {}; reconnect it to the others first, or pass --accept-data-loss to risk them",
             known.join(", and ")
         );
         return Err(Failure::new(Kind::Unhealthy, message));

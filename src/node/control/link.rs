@@ -1,7 +1,7 @@
 //! A blocking RESP2 connection, and the URL that describes it.
 
+use super::members::{self, Failure};
 use percent_encoding::percent_decode_str;
-use quorate_node::control::members::{self, Failure};
 use quorate_resp::read::{Item, Kind, number};
 use quorate_resp::reply::{Version, Writer};
 use quorate_runtime::config::address;
@@ -57,6 +57,23 @@ impl Server {
 
     /// Connects and logs in.
     pub fn connect(&self) -> io::Result<Link> {
+        let socket = Socket { stream: self.open()?, received: 0, heartbeat: None };
+        let mut link = Link { input: BufReader::with_capacity(1 << 16, socket), database: 0 };
+        if let Some(password) = &self.password {
+            link.call(&Vec::from_iter(
+                [&b"AUTH"[..]].into_iter().chain(self.user.as_deref()).chain([&password[..]]),
+            ))?;
+        }
+        Ok(link)
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Stream>> {
+        if self.address.contains('/') {
+            let socket = std::os::unix::net::UnixStream::connect(&self.address)?;
+            socket.set_read_timeout(Some(HEARTBEAT_INTERVAL))?;
+            socket.set_write_timeout(Some(TIMEOUT))?;
+            return Ok(Box::new(socket));
+        }
         let mut found = Err(ErrorKind::NotFound.into());
         for address in self.address.to_socket_addrs()? {
             found = found.or_else(|_| TcpStream::connect_timeout(&address, 2 * HEARTBEAT_INTERVAL));
@@ -65,18 +82,10 @@ impl Server {
         plain.set_nodelay(true)?;
         plain.set_read_timeout(Some(HEARTBEAT_INTERVAL))?;
         plain.set_write_timeout(Some(TIMEOUT))?;
-        let stream: Box<dyn Stream> = match &self.tls {
+        Ok(match &self.tls {
             Some(connector) => Box::new(connector.connect(&self.address, plain)?),
             None => Box::new(plain),
-        };
-        let socket = Socket { stream, received: 0, heartbeat: None };
-        let mut link = Link { input: BufReader::with_capacity(1 << 16, socket), database: 0 };
-        if let Some(password) = &self.password {
-            link.call(&Vec::from_iter(
-                [&b"AUTH"[..]].into_iter().chain(self.user.as_deref()).chain([&password[..]]),
-            ))?;
-        }
-        Ok(link)
+        })
     }
 
     pub fn failure(&self, error: &io::Error) -> Failure {

@@ -1,0 +1,110 @@
+//! [`SourceArgs`]: the backup that a restore reads. A continuous one is first made into a temporary backup file.
+
+use super::progress::Progress;
+use crate::exit::Failure;
+use crate::output::Output;
+use clap::Args;
+use quorate_core::base::GroupId;
+use quorate_node::control::backup::Manifest;
+use quorate_node::control::backup::continuous::{self, Destination, Extraction, Identities, parse_time};
+use quorate_runtime::fs as durable;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// What it takes to read a continuous backup.
+#[derive(Args, Debug, Clone)]
+pub(super) struct KeyArgs {
+    /// The private key of an encrypted continuous backup; repeat it for several
+    #[arg(long, value_name = "FILE")]
+    identity: Vec<PathBuf>,
+    /// An AWS credentials file [default: the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
+    #[arg(long, value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
+}
+
+#[derive(Args, Debug, Clone)]
+pub(super) struct SourceArgs {
+    /// The file that `ctl backup` wrote, or the directory or s3:// URL of a continuous backup
+    #[arg(long, value_name = "FILE")]
+    pub from: PathBuf,
+    #[command(flatten)]
+    keys: KeyArgs,
+    /// Where a continuous backup is unpacked, which takes about three times the size of the data [default: beside the result]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
+pub(super) struct MomentArgs {
+    /// Restore a continuous backup as it was at this time, like 2027-03-01T14:05:00Z [default: the newest that it has]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub until: Option<u64>,
+    /// Give a group whose backup has a gap at that time its last state before
+    #[arg(long)]
+    pub accept_gaps: bool,
+}
+
+/// A backup file.
+pub(super) struct Source {
+    pub path: PathBuf,
+    pub warnings: Vec<String>,
+    pub scratch: Option<TempDir>,
+}
+
+impl KeyArgs {
+    pub fn open(&self, address: &Path) -> Result<(Destination, Identities), Failure> {
+        let destination = Destination::parse(&address.to_string_lossy(), self.credentials_file.as_deref())?;
+        Ok((destination, Identities::read(&self.identity)?))
+    }
+}
+
+impl SourceArgs {
+    /// A directory in or above `near` that only its owner can read. It is removed if the command ends or is interrupted.
+    pub fn scratch(&self, near: &Path) -> Result<TempDir, Failure> {
+        let parent =
+            self.temp_dir.as_deref().or(near.ancestors().find(|it| it.is_dir())).unwrap_or(Path::new("."));
+        let made = tempfile::Builder::new()
+            .prefix("quorate-restore-")
+            .permissions(PermissionsExt::from_mode(0o700))
+            .tempdir_in(parent);
+        let scratch =
+            made.map_err(|error| Failure::io(parent, "create a directory in it", &error.kind().into()))?;
+        super::remove_on_signal(scratch.path());
+        Ok(scratch)
+    }
+
+    /// Of a continuous backup, the file has only the groups that are wanted.
+    pub fn open(
+        &self,
+        (moment, near): (MomentArgs, &Path),
+        is_wanted: &dyn Fn(&Manifest, GroupId) -> bool,
+        output: Output,
+    ) -> Result<Source, Failure> {
+        if !Destination::is_named_by(&self.from) {
+            let message = format!(
+                "{} is no continuous backup, so it has only one moment; leave out --until",
+                self.from.display()
+            );
+            let source = Source { path: self.from.clone(), warnings: Vec::new(), scratch: None };
+            return if moment.until.is_some() { Err(Failure::usage(message)) } else { Ok(source) };
+        }
+        let ((destination, identities), scratch) = (self.keys.open(&self.from)?, self.scratch(near)?);
+        let path = scratch.path().join("backup");
+        let mut file = durable::File::create_new(&path, 0o600)
+            .map_err(|error| Failure::io(&path, "create it", &error))?;
+        let wanted = Extraction {
+            destination: &destination,
+            identities: &identities,
+            until_ms: moment.until,
+            accepts_gaps: moment.accept_gaps,
+            is_wanted,
+            scratch: scratch.path(),
+            cache_bytes: crate::settings::cache_bytes()?,
+        };
+        let warnings =
+            continuous::extract(&wanted, &mut file, &mut Progress::new("replaying groups", 0, output))?
+                .warnings;
+        Ok(Source { path, warnings, scratch: Some(scratch) })
+    }
+}

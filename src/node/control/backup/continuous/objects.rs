@@ -1,0 +1,357 @@
+//! The names and the bytes of a continuous backup's objects. Times are milliseconds since the Unix epoch.
+//!
+//! ```text
+//! nodes/POSITION                                         a `Description`
+//! log/TIME-NODE                                          the entries that the header's rows list, each row's as one LZ4 block
+//! checkpoints/GROUP-TIME-NODE-ROOT-SLOT-STAMP-PARTS      empty; it is written after its parts
+//! parts/GROUP-TIME-NODE-NUMBER                           a piece of a packed snapshot file (`snapshot_files::format`)
+//! dropped/GROUP-TIME                                     empty
+//!
+//! object   "QUOSHIP1" · length u32 · `Header` as JSON in an LZ4 block · checksum 32 · payload · checksum 32
+//! ```
+//! The first checksum is the BLAKE3 hash of the name and all bytes before it, and the second that of the first and the payload. Only the
+//! payload is encrypted, with age. So retention and most checks need no key.
+
+use super::super::deployment::Deployment;
+use super::{Destination, Failure, Kind, damaged, failure};
+use age::secrecy::ExposeSecret;
+use age::x25519;
+use quorate_runtime::config::layers::{Setting, WrittenMember};
+use quorate_runtime::config::{Layers, Origin, Resolved, knobs};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::path::Path;
+
+const MAGIC: &[u8; 8] = b"QUOSHIP1";
+/// Most headers end within this many bytes.
+const HEAD_BYTES: u64 = 4096;
+const HEADER_BYTES_MAX: usize = 16 << 20;
+pub(super) const NODES: &str = "nodes";
+pub(super) const LOG: &str = "log";
+pub(super) const CHECKPOINTS: &str = "checkpoints";
+pub(super) const PARTS: &str = "parts";
+pub(super) const DROPPED: &str = "dropped";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Header {
+    pub is_encrypted: bool,
+    /// One for each group that the node ships.
+    pub rows: Vec<Row>,
+}
+
+/// The entries of one group in one object. Without any, `first` is `last + 1`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Row {
+    pub group: u32,
+    pub first: u64,
+    pub last: u64,
+    /// No later entry has this time or an earlier one.
+    pub through_ms: u64,
+    /// The length of its block, and of the entries in that.
+    pub stored_bytes: u32,
+    pub bytes: u32,
+    /// The group was dropped at `through_ms`.
+    pub is_dropped: bool,
+    pub is_eventual: bool,
+}
+
+/// A complete checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct Checkpoint {
+    pub group: u32,
+    /// It has every write that was acknowledged by then.
+    pub taken_ms: u64,
+    pub node: u8,
+    /// When the full checkpoint was taken that begins its chain.
+    pub root_ms: u64,
+    pub slot: u64,
+    /// The time of its last entry.
+    pub stamp_ms: u64,
+    pub parts: u64,
+}
+
+/// The numbers in a name. `None` for a name of another form, such as that of a temporary file.
+pub(super) fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
+    let numbers = name.split('-').map(|part| part.parse().ok().filter(|number| *number < 1 << 62));
+    numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()
+}
+
+impl Checkpoint {
+    pub fn list(destination: &Destination) -> Result<Vec<Checkpoint>, Failure> {
+        let parse = |name: &String| {
+            let [group, taken_ms, node, root_ms, slot, stamp_ms, parts] = numbers(name)?;
+            let (group, node) = (group.try_into().ok()?, node.try_into().ok()?);
+            Some(Checkpoint { group, taken_ms, node, root_ms, slot, stamp_ms, parts })
+        };
+        let all =
+            std::collections::BTreeSet::from_iter(destination.list(CHECKPOINTS)?.iter().filter_map(parse));
+        Ok(all.into_iter().collect())
+    }
+    pub fn name(&self) -> String {
+        let Checkpoint { group, taken_ms, node, root_ms, slot, stamp_ms, parts } = self;
+        format!("{CHECKPOINTS}/{group}-{taken_ms}-{node}-{root_ms}-{slot}-{stamp_ms}-{parts}")
+    }
+    pub fn part(&self, number: u64) -> String {
+        format!("{PARTS}/{}-{}-{}-{number}", self.group, self.taken_ms, self.node)
+    }
+    /// Whether it may be `other`, or a delta on that.
+    pub fn needs(&self, other: &Checkpoint) -> bool {
+        (self.group, self.node, self.root_ms) == (other.group, other.node, other.root_ms)
+            && other.taken_ms <= self.taken_ms
+    }
+}
+
+/// The objects of the log with their times, oldest first.
+pub(super) fn list_log(destination: &Destination) -> Result<Vec<(u64, String)>, Failure> {
+    let parse = |name: &String| numbers(name).map(|[time, _]| (time, format!("{LOG}/{name}")));
+    Ok(destination.list(LOG)?.iter().filter_map(parse).collect())
+}
+
+/// When each group was found to be dropped.
+pub(super) fn list_dropped(destination: &Destination) -> Result<BTreeMap<u32, u64>, Failure> {
+    let parse = |name: &String| numbers(name).and_then(|[group, time]| Some((group.try_into().ok()?, time)));
+    Ok(destination.list(DROPPED)?.iter().filter_map(parse).collect())
+}
+
+/// What a restore needs to know of a node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Description {
+    pub written_ms: u64,
+    pub genesis: Genesis,
+    pub deployment: Deployment,
+}
+
+/// The part of a configuration that the first state of each group follows from. It has only public keys.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Genesis {
+    settings: BTreeMap<String, String>,
+    /// The members, the joined node, the clients and the groups.
+    tables: [Vec<BTreeMap<String, String>>; 4],
+}
+
+impl Genesis {
+    pub fn of(layers: &Layers) -> Genesis {
+        let is_needed = |key: &str| {
+            let is_plain =
+                knobs::find(key).is_some_and(|knob| !knob.secret && knob.kind != knobs::Kind::Path);
+            let is_shared = key.starts_with("cluster.")
+                || ["group.protocol", "group.f", "store.maxmemory"].contains(&key);
+            is_plain && (is_shared || ["node.id", "node.shards"].contains(&key))
+        };
+        let settings = layers.settings.iter().filter(|(key, _)| is_needed(key));
+        let texts = |table: &WrittenMember| {
+            table.keys.iter().map(|(key, it)| (key.clone(), it.text.clone())).collect()
+        };
+        let tables = [&layers.members, &layers.joined, &layers.clients, &layers.groups];
+        Genesis {
+            settings: settings.map(|(key, it)| (key.to_string(), it.text.clone())).collect(),
+            tables: tables.map(|tables| tables.iter().map(texts).collect()),
+        }
+    }
+
+    pub(super) fn resolve(&self) -> Result<Resolved, quorate_runtime::config::ConfigError> {
+        const ORIGIN: &str = "the backup";
+        // A node that has rejoined shares its addresses with a first member, which only this file may do.
+        let origin = || Origin::File { path: quorate_runtime::config::MEMBER_FILE.into(), line: 0 };
+        let table = |texts: &BTreeMap<String, String>| {
+            let keys = texts
+                .iter()
+                .map(|(key, text)| (key.clone(), Setting { text: text.clone(), origin: origin() }));
+            WrittenMember { keys: keys.collect(), origin: origin() }
+        };
+        let [members, joined, clients, groups] =
+            self.tables.each_ref().map(|all| all.iter().map(table).collect());
+        let mut layers = Layers { members, joined, clients, groups, ..Layers::default() };
+        // No node runs with it.
+        let unused = [("node.dir", "/nonexistent"), ("client.insecure", "true")];
+        for (key, text) in self.settings.iter().map(|(key, text)| (&key[..], &text[..])).chain(unused) {
+            layers.add_flag(ORIGIN, key, text)?;
+        }
+        layers.resolve_undealt()
+    }
+}
+
+/// The public keys that objects are encrypted to. Without any, they are plain.
+pub(super) struct Recipients(Vec<x25519::Recipient>);
+
+impl Recipients {
+    pub fn parse(keys: &[String]) -> Result<Recipients, Failure> {
+        // The text is not repeated, because it may be the private key.
+        let cure = "pass the public key, which begins with age1; `quorate keygen --backup FILE` makes a pair";
+        let parse = |key: &String| {
+            key.parse().map_err(|_| failure(Kind::Usage, format!("a key to encrypt to is invalid; {cure}")))
+        };
+        keys.iter().map(parse).collect::<Result<_, _>>().map(Recipients)
+    }
+
+    /// The bytes of an object.
+    pub fn seal(&self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Vec<u8> {
+        let header = Header { is_encrypted: !self.0.is_empty() && !payload.is_empty(), rows };
+        let block = lz4_flex::block::compress_prepend_size(&serde_json::to_vec(&header).expect("plain data"));
+        let mut out = [&MAGIC[..], &(block.len() as u32).to_le_bytes(), &block].concat();
+        let start = out.len();
+        out.extend(checksum(name.as_bytes(), &out));
+        if header.is_encrypted {
+            let encryptor =
+                age::Encryptor::with_recipients(self.0.iter().map(|it| it as _)).expect("there is one");
+            let written = encryptor
+                .wrap_output(&mut out)
+                .and_then(|mut it| it.write_all(payload).and_then(|()| it.finish()));
+            written.expect("it writes to memory");
+        } else {
+            out.extend_from_slice(payload);
+        }
+        out.extend(checksum(&[], &out[start..]));
+        out
+    }
+}
+
+fn checksum(name: &[u8], bytes: &[u8]) -> [u8; 32] {
+    blake3::Hasher::new().update(name).update(bytes).finalize().into()
+}
+
+/// The length of the magic, the header and its checksum.
+fn head_bytes(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
+    let length =
+        bytes.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).map(|it| u32::from_le_bytes(*it) as usize);
+    let length = length.filter(|length| *length <= HEADER_BYTES_MAX);
+    length
+        .map(|length| MAGIC.len() + 4 + length + 32)
+        .ok_or_else(|| damaged(name, "its beginning is invalid"))
+}
+
+fn parse_header(name: &str, bytes: &[u8]) -> Result<Header, Failure> {
+    let head = bytes.get(..head_bytes(name, bytes)?).and_then(<[u8]>::split_last_chunk);
+    let intact = head.filter(|(head, stated)| checksum(name.as_bytes(), head) == **stated);
+    let block = &intact.ok_or_else(|| damaged(name, "its header fails its checksum"))?.0[MAGIC.len() + 4..];
+    let text = block.get(4..).and_then(|rest| {
+        lz4_flex::block::decompress(
+            rest,
+            (u32::from_le_bytes(*block.first_chunk()?) as usize).min(HEADER_BYTES_MAX),
+        )
+        .ok()
+    });
+    let header: Header =
+        serde_json::from_slice(&text.unwrap_or_default()).map_err(|why| damaged(name, why))?;
+    let is_valid = |row: &Row| row.last.max(row.through_ms) < 1 << 62 && row.first <= row.last + 1;
+    header.rows.iter().all(is_valid).then_some(header).ok_or_else(|| damaged(name, "a row is invalid"))
+}
+
+/// Reads only an object's header.
+pub(super) fn read_header(destination: &Destination, name: &str) -> Result<Header, Failure> {
+    let bytes = destination.get(name, Some(HEAD_BYTES))?;
+    match head_bytes(name, &bytes)? {
+        needed if needed <= bytes.len() => parse_header(name, &bytes),
+        needed => parse_header(name, &destination.get(name, Some(needed as u64))?),
+    }
+}
+
+/// The private keys that the operator has named.
+#[derive(Default)]
+pub struct Identities(Vec<x25519::Identity>);
+
+/// The text of a new private key's file, as `age-keygen` writes it, and the public key.
+pub fn new_identity() -> (zeroize::Zeroizing<String>, String) {
+    let identity = x25519::Identity::generate();
+    let public = identity.to_public().to_string();
+    (format!("# public key: {public}\n{}\n", identity.to_string().expose_secret()).into(), public)
+}
+
+impl Identities {
+    /// Reads files with one key on each line.
+    pub fn read(paths: &[impl AsRef<Path>]) -> Result<Identities, Failure> {
+        let mut all = Vec::new();
+        for path in paths.iter().map(AsRef::as_ref) {
+            let unusable = |kind, why: &str| failure(kind, format!("{}: {why}", path.display()));
+            let text = std::fs::read_to_string(path).map_err(|error| unusable(Kind::Io, &error.to_string()));
+            let (text, before) = (zeroize::Zeroizing::new(text?), all.len());
+            all.extend(
+                text.lines().filter_map(|line| line.trim_start_matches('\u{feff}').trim().parse().ok()),
+            );
+            if all.len() == before {
+                return Err(unusable(
+                    Kind::Usage,
+                    "it has no line that begins with AGE-SECRET-KEY-1; name the private key's file",
+                ));
+            }
+        }
+        Ok(Identities(all))
+    }
+
+    /// Reads and verifies an object. The payload is `None` if it is encrypted, and there is no key at all.
+    pub(super) fn check(
+        &self,
+        destination: &Destination,
+        name: &str,
+    ) -> Result<(Header, Option<Vec<u8>>, usize), Failure> {
+        let bytes = destination.get(name, None)?;
+        let (header, start) = (parse_header(name, &bytes)?, head_bytes(name, &bytes)?);
+        let intact =
+            bytes[start - 32..].split_last_chunk().filter(|(rest, stated)| checksum(&[], rest) == **stated);
+        let payload = intact
+            .and_then(|(rest, _)| rest.get(32..))
+            .ok_or_else(|| damaged(name, "it fails its checksum"))?;
+        let plain = match header.is_encrypted {
+            true if self.0.is_empty() => None,
+            true => Some(self.decrypt(name, payload)?),
+            false => Some(payload.to_vec()),
+        };
+        Ok((header, plain, bytes.len()))
+    }
+
+    /// Like `check`, for a payload that is needed.
+    pub(super) fn open(&self, destination: &Destination, name: &str) -> Result<(Header, Vec<u8>), Failure> {
+        let (header, payload, _) = self.check(destination, name)?;
+        Ok((
+            header,
+            payload.ok_or_else(|| {
+                failure(Kind::Usage, "the backup is encrypted; pass its private key with --identity FILE")
+            })?,
+        ))
+    }
+
+    fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Failure> {
+        let opened =
+            age::Decryptor::new_buffered(payload).and_then(|it| it.decrypt(self.0.iter().map(|it| it as _)));
+        let mut reader = opened.map_err(|error| match error {
+            age::DecryptError::NoMatchingKeys => failure(
+                Kind::Usage,
+                format!("{name} is encrypted to another key; pass that with --identity FILE"),
+            ),
+            _ => damaged(name, "it cannot be decrypted"),
+        })?;
+        let mut plain = Vec::with_capacity(payload.len());
+        reader.read_to_end(&mut plain).map(|_| plain).map_err(|why| damaged(name, why))
+    }
+}
+
+/// Splits the payload of an object of the log into the blocks of its rows.
+pub(super) fn blocks<'a>(
+    name: &str,
+    rows: &'a [Row],
+    mut payload: &'a [u8],
+) -> Result<Vec<(Row, &'a [u8])>, Failure> {
+    let mut next = |row: &Row| Some((*row, payload.split_off(..row.stored_bytes as usize)?));
+    rows.iter()
+        .filter(|row| row.first <= row.last)
+        .map(|row| next(row).ok_or_else(|| damaged(name, "it is too short")))
+        .collect()
+}
+
+/// The entries of a row.
+pub(super) fn entries(
+    name: &str,
+    row: &Row,
+    block: &[u8],
+) -> Result<Vec<quorate_core::wire::Entry>, Failure> {
+    let bytes_max = (row.bytes as usize).min(block.len().saturating_mul(255));
+    let mut bytes = lz4_flex::block::decompress(block, bytes_max).map_err(|why| damaged(name, why))?.into();
+    let entries = Vec::from_iter(std::iter::from_fn(|| crate::groups::unshipped::decode(&mut bytes)));
+    let is_complete = entries.iter().map(|entry| entry.slot.0).eq(row.first..=row.last);
+    is_complete
+        .then_some(entries)
+        .ok_or_else(|| damaged(name, format!("it lacks entries of group {}", row.group)))
+}

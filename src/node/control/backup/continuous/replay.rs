@@ -1,0 +1,446 @@
+//! [`extract`]: makes the state of one moment from checkpoints and entries, and writes it as a backup file.
+
+use super::super::file::{Header, Sink, Writer};
+use super::super::merge::snapshot_of;
+use super::super::{Gaps, Locations, Manifest, Progress};
+use super::cut::{self, Scan};
+use super::objects::{self, Checkpoint, Description, NODES, Row};
+use super::timeline::Route;
+use super::{
+    Destination, Failure, Identities, Kind, SKEW_MS, Timeline, damaged, failure, in_parallel, show_time,
+};
+use crate::groups::{Directory, Group};
+use crate::identity::members;
+use crate::sizes::Sizes;
+use crate::snapshot_files::{format, path_of};
+use crate::startup::recovery::survivor::{Recovered, without_forgets};
+use crate::startup::recovery::transactions::OpenTransactions;
+use crate::value_files::ValueFiles;
+use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
+use quorate_core::machine::Applier;
+use quorate_core::wire::Entry;
+use quorate_resp::coordination::{Id, is_transactional};
+use quorate_store::{Keyspace, Store};
+use std::borrow::BorrowMut;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The headers within this time of the moment are read first, and then twice as many each time.
+const SPAN_MS: u64 = 6 * SKEW_MS;
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// What to extract.
+pub struct Extraction<'a> {
+    /// The backup.
+    pub destination: &'a Destination,
+    /// Its private keys.
+    pub identities: &'a Identities,
+    /// The moment. `None` for the newest that all groups cover.
+    pub until_ms: Option<u64>,
+    /// Whether a group that does not cover it gets its last state before.
+    pub accepts_gaps: bool,
+    /// Chooses the groups, by the cluster's shape. The file lists the others as missing.
+    pub is_wanted: &'a dyn Fn(&Manifest, GroupId) -> bool,
+    /// An empty directory for the downloads, and for the values that exceed `cache_bytes`.
+    pub scratch: &'a Path,
+    /// The memory for a group's long values.
+    pub cache_bytes: u64,
+}
+
+/// What was written.
+#[non_exhaustive]
+pub struct Extracted {
+    /// The moment.
+    pub until_ms: u64,
+    /// What is older than that.
+    pub warnings: Vec<String>,
+}
+
+/// The entries that were downloaded.
+struct Spool {
+    file: File,
+    end: u64,
+    objects: SortedSet<usize>,
+    /// The offset of each block, by its object and its group.
+    offsets: SortedMap<(usize, u32), u64>,
+}
+
+struct Replay<'a> {
+    wanted: &'a Extraction<'a>,
+    until: u64,
+    log: Vec<(u64, String)>,
+    /// The objects whose rows the timeline has, and how far from `until` they reach.
+    known: Range<usize>,
+    span: u64,
+    timeline: Timeline,
+    spool: Spool,
+    /// The groups whose entries are downloaded.
+    routes: SortedMap<GroupId, Route>,
+    cuts: SortedMap<GroupId, u64>,
+    loads: std::cell::Cell<u32>,
+    warnings: Vec<String>,
+}
+
+fn unwritable(error: io::Error) -> Failure {
+    failure(
+        Kind::Io,
+        format!("cannot write the restored data ({error}); check the path, its owner and free space"),
+    )
+}
+
+fn keyspace(store: &mut Store) -> &mut Keyspace {
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
+}
+
+/// Writes to the empty `file`, and does not sync it.
+pub fn extract(
+    wanted: &Extraction<'_>,
+    file: &mut dyn Sink,
+    progress: &mut dyn Progress,
+) -> Result<Extracted, Failure> {
+    let mut replay = Replay::new(wanted)?;
+    let (directory, descriptions) = read_nodes(wanted)?;
+    let first = directory.latest().first().clone();
+    replay.choose_time()?;
+    replay.prepare(std::slice::from_ref(&first), progress)?;
+    let state = replay.recover(&first, &SortedSet::new())?;
+    let (manifest, locations) = describe(&directory, &state.store, descriptions);
+    let (all, mut state) = (directory.latest(), Some(state).filter(|_| !is_transactional(&first.whole)));
+    let (mut gaps, mut chosen) = (Gaps::default(), SortedSet::new());
+    for (id, class) in manifest.groups() {
+        match (wanted.is_wanted)(&manifest, id) {
+            true => _ = chosen.insert(id),
+            false => gaps.add_missing(id.0, &class.name, "it was not asked for"),
+        }
+    }
+    let group = |id: GroupId| {
+        all.all.get(&id).cloned().ok_or_else(|| damaged(NODES, format!("group {id} is unknown")))
+    };
+    let groups = manifest.groups().map(|(id, _)| group(id)).collect::<Result<Vec<_>, _>>()?;
+    let is_needed = |it: &Arc<Group>| {
+        chosen.contains(&it.id)
+            || is_transactional(&it.whole) && it.whole.groups().any(|id| chosen.contains(&id))
+    };
+    let groups = Vec::from_iter(groups.into_iter().filter(is_needed));
+    replay.prepare(&groups, progress)?;
+    let partitions = groups.iter().filter(|it| is_transactional(&it.whole)).map(|it| it.id);
+    let open = OpenTransactions::settle_with(partitions, directory.routes(), |id, kept| {
+        replay.recover(&*group(id)?, kept).map(Some)
+    })?;
+    let header =
+        Header { started_ms: replay.until, release: env!("CARGO_PKG_VERSION").into(), manifest, locations };
+    let mut writer = Writer::new(file, &header).map_err(unwritable)?;
+    progress.begin(chosen.len());
+    for id in chosen {
+        let known = state.take().filter(|_| id == GROUP_ONE);
+        let mut recovered = known.map_or_else(|| replay.recover(&*group(id)?, open.ids()), Ok)?;
+        open.finish(&mut recovered);
+        for chunk in snapshot_of(recovered.store) {
+            progress.add_bytes(chunk.len());
+            writer.write(id, &chunk).map_err(unwritable)?;
+        }
+        writer.keep(id).map_err(unwritable)?;
+        let _ = std::fs::remove_dir_all(replay.directory_of(id));
+        progress.step();
+    }
+    writer.finish(&gaps).map_err(unwritable)?;
+    replay.warnings.extend(open.remarks.into_iter().filter(|remark| remark.contains("only in part")));
+    Ok(Extracted { until_ms: replay.until, warnings: replay.warnings })
+}
+
+/// The cluster as it began, and its nodes, the one that has written last at the end.
+fn read_nodes(wanted: &Extraction<'_>) -> Result<(Directory, Vec<Description>), Failure> {
+    let mut all = SortedMap::new();
+    for name in wanted.destination.list(NODES)?.iter().filter(|name| objects::numbers::<1>(name).is_some()) {
+        let name = format!("{NODES}/{name}");
+        match wanted.identities.open(wanted.destination, &name) {
+            Ok((_, text)) => {
+                let description: Description =
+                    serde_json::from_slice(&text).map_err(|why| damaged(&name, why))?;
+                all.insert((description.written_ms, name), Ok(description));
+            }
+            // A node that was removed may have used an earlier key.
+            Err(why) => _ = all.insert((0, name), Err(why)),
+        }
+    }
+    let none = || failure(Kind::CheckFailed, "the backup is still empty; check `quorate ctl backup status`");
+    let newest = all.pop_last().ok_or_else(none)?.1?;
+    let config = newest.genesis.resolve().map_err(|why| damaged(NODES, why))?;
+    let directory = Directory::new(&config, &Sizes::NODE, &members::first(&config));
+    Ok((directory, all.into_values().flatten().chain([newest]).collect()))
+}
+
+/// Gives `directory` the catalog in the state of group 1, and returns the cluster's shape.
+fn describe(directory: &Directory, first: &Store, nodes: Vec<Description>) -> (Manifest, Locations) {
+    first.catalog().into_iter().for_each(|catalog| directory.restore((**catalog).clone()));
+    let (config, roll, catalog) =
+        (directory.config(), directory.roster().latest(), directory.latest().catalog.clone());
+    let membership = first.sessions().members().now().map_or(&roll.membership, |(_, now)| now);
+    let mut locations = Locations::of(config, &catalog, membership);
+    locations.deployment.settings.clear();
+    for Description { mut deployment, .. } in nodes {
+        deployment.addresses = std::mem::take(&mut locations.deployment.addresses);
+        locations.deployment.settings.append(&mut deployment.settings);
+        deployment.settings = std::mem::take(&mut locations.deployment.settings);
+        locations.deployment = deployment;
+    }
+    (Manifest::of(config, &catalog, membership), locations)
+}
+
+impl<'a> Replay<'a> {
+    fn new(wanted: &'a Extraction<'a>) -> Result<Replay<'a>, Failure> {
+        let destination = wanted.destination;
+        destination.require_cluster()?;
+        let log = objects::list_log(destination)?;
+        let timeline = Timeline::new(&Checkpoint::list(destination)?, &objects::list_dropped(destination)?);
+        let file =
+            File::options().read(true).append(true).create_new(true).open(wanted.scratch.join("entries"));
+        let spool = Spool {
+            file: file.map_err(unwritable)?,
+            end: 0,
+            objects: SortedSet::new(),
+            offsets: SortedMap::new(),
+        };
+        let until = wanted.until_ms.or(log.last().map(|(time, _)| *time)).unwrap_or(0);
+        let at = log.partition_point(|(time, _)| *time < until);
+        let (routes, cuts, loads, warnings) = Default::default();
+        Ok(Replay {
+            wanted,
+            until,
+            log,
+            known: at..at,
+            span: SPAN_MS,
+            timeline,
+            spool,
+            routes,
+            cuts,
+            loads,
+            warnings,
+        })
+    }
+
+    /// Reads more headers. Returns false if there are none.
+    fn widen(&mut self) -> Result<bool, Failure> {
+        let before = self.known.clone();
+        let position = |time: u64| self.log.partition_point(|(other, _)| *other < time);
+        let [from, to] =
+            [self.until.saturating_sub(self.span), self.until.saturating_add(self.span)].map(position);
+        (self.known, self.span) = (from.min(before.start)..to.max(before.end), self.span.saturating_mul(2));
+        let new = Vec::from_iter(self.known.clone().filter(|at| !before.contains(at)));
+        let (log, destination) = (&self.log, self.wanted.destination);
+        let read = |at: &usize| match objects::read_header(destination, &log[*at].1) {
+            // It is a gap, unless another object has its entries.
+            Err(why) if why.kind == Kind::CheckFailed => Ok(Err(why.message)),
+            header => header.map(Ok),
+        };
+        in_parallel(&new, read, |at, header| {
+            header.map_or_else(|why| self.warnings.push(why), |header| self.timeline.add(*at, &header.rows));
+            Ok(())
+        })?;
+        Ok(before.len() < self.log.len())
+    }
+
+    fn choose_time(&mut self) -> Result<(), Failure> {
+        self.widen()?;
+        if self.wanted.until_ms.is_some() || self.wanted.accepts_gaps {
+            return Ok(());
+        }
+        let newest = self.until;
+        self.until = self.timeline.reached_ms().unwrap_or(newest);
+        while !self.timeline.spans().iter().any(|[from, to]| (*from..=*to).contains(&self.until)) {
+            if !self.widen()? {
+                self.until = self.timeline.spans().last().ok_or_else(|| self.uncovered(None))?[1].min(newest);
+            }
+        }
+        if self.until + SPAN_MS < newest {
+            let cure = "pass --accept-gaps for the newest state of each";
+            self.warnings
+                .push(format!("some groups were shipped until {}, but not all; {cure}", show_time(newest)));
+        }
+        Ok(())
+    }
+
+    fn uncovered(&self, group: Option<&Group>) -> Failure {
+        let spans = self.timeline.spans();
+        let before = spans
+            .iter()
+            .rfind(|[_, to]| *to < self.until)
+            .map(|[_, to]| format!("{} or earlier", show_time(*to)));
+        let after = spans
+            .iter()
+            .find(|[from, _]| self.until < *from)
+            .map(|[from, _]| format!("{} or later", show_time(*from)));
+        let choices = Vec::from_iter(before.into_iter().chain(after)).join(", or ");
+        let what = group.map_or("any complete state".into(), |it| {
+            format!("the class {} at {}", it.class.name, show_time(self.until))
+        });
+        let choices = if choices.is_empty() { choices } else { format!("choose {choices}, or ") };
+        failure(
+            Kind::CheckFailed,
+            format!(
+                "the backup lacks {what}; {choices}pass --accept-gaps for the last state that it has before"
+            ),
+        )
+    }
+
+    fn find_route(&mut self, group: &Group) -> Result<Route, Failure> {
+        let (id, name) = (group.id.0, &group.class.name);
+        let found = if group.class.protocol.capabilities().is_eventual() {
+            let checkpoint = self.timeline.checkpoint(id, self.until);
+            checkpoint.map(|it| Route { checkpoint, rows: Vec::new(), through_ms: it.taken_ms })
+        } else {
+            let margin = if is_transactional(&group.whole) { SKEW_MS } else { 0 };
+            let needed =
+                self.timeline.checkpoint(id, self.until.saturating_sub(margin)).map_or(0, |it| it.taken_ms);
+            loop {
+                let route = self.timeline.route(id, self.until, margin);
+                let has_margin = margin == 0 || self.until.saturating_sub(self.span / 2) <= needed;
+                if route.as_ref().is_some_and(|it| self.until <= it.through_ms) && has_margin
+                    || !self.widen()?
+                {
+                    break route;
+                }
+            }
+        };
+        let is_eventual = group.class.protocol.capabilities().is_eventual();
+        let warning = match &found {
+            Some(route) if self.until <= route.through_ms => None,
+            Some(route) if is_eventual => Some(format!(
+                "the eventual class {name} returns to its checkpoint of {}",
+                show_time(route.through_ms)
+            )),
+            _ if !self.wanted.accepts_gaps => return Err(self.uncovered(Some(group))),
+            Some(route) => Some(format!(
+                "group {id} of the class {name} has only the writes until {}",
+                show_time(route.through_ms)
+            )),
+            None => Some(format!("the backup has nothing of group {id} of the class {name}, so it is empty")),
+        };
+        self.warnings.extend(warning);
+        Ok(found.unwrap_or_default())
+    }
+
+    /// Downloads the entries of these groups, and chooses where each ends.
+    fn prepare(&mut self, groups: &[Arc<Group>], progress: &mut dyn Progress) -> Result<(), Failure> {
+        for group in groups {
+            if !self.routes.contains_key(&group.id) {
+                let route = self.find_route(group)?;
+                self.routes.insert(group.id, route);
+            }
+        }
+        let needed =
+            SortedSet::from_iter(self.routes.values().flat_map(|it| &it.rows).map(|(_, object)| *object));
+        let needed = Vec::from_iter(needed.difference(&self.spool.objects).copied());
+        let (log, wanted, spool) = (&self.log, self.wanted, &mut self.spool);
+        in_parallel(
+            &needed,
+            |at| wanted.identities.open(wanted.destination, &log[*at].1),
+            |at, (header, payload)| {
+                progress.add_bytes(payload.len());
+                for (row, block) in objects::blocks(&log[*at].1, &header.rows, &payload)? {
+                    spool.offsets.insert((*at, row.group), spool.end);
+                    spool.file.write_all(block).map_err(unwritable)?;
+                    spool.end += block.len() as u64;
+                }
+                spool.objects.insert(*at);
+                Ok(())
+            },
+        )?;
+        let mut scans = SortedMap::new();
+        for group in groups {
+            let (slot, from_ms) =
+                self.routes[&group.id].checkpoint.map_or((0, 0), |it| (it.slot, it.stamp_ms));
+            let mut scan = Scan::new(slot, from_ms);
+            self.entries(group.id, |entry| scan.add(&entry, self.until, group.id != GROUP_ONE))?;
+            scans.insert(group.id, scan);
+        }
+        cut::settle(&mut scans, self.until);
+        self.cuts.extend(scans.into_iter().map(|(group, scan)| (group, scan.last)));
+        Ok(())
+    }
+
+    /// Passes on the entries that follow the group's checkpoint.
+    fn entries(&self, group: GroupId, mut take: impl FnMut(Entry)) -> Result<(), Failure> {
+        let route = &self.routes[&group];
+        let mut slot = route.checkpoint.map_or(0, |it| it.slot);
+        for (row @ Row { stored_bytes, last, .. }, object) in &route.rows {
+            let (name, mut block) = (&self.log[*object].1, vec![0; *stored_bytes as usize]);
+            let offset =
+                self.spool.offsets.get(&(*object, group.0)).ok_or_else(|| damaged(name, "it has changed"))?;
+            self.spool.file.read_exact_at(&mut block, *offset).map_err(unwritable)?;
+            objects::entries(name, row, &block)?
+                .into_iter()
+                .filter(|entry| slot < entry.slot.0)
+                .for_each(&mut take);
+            slot = *last;
+        }
+        Ok(())
+    }
+
+    fn directory_of(&self, group: GroupId) -> PathBuf {
+        self.wanted.scratch.join(group.to_string())
+    }
+
+    /// The file of a checkpoint, beside those of its bases.
+    fn download(&self, checkpoint: &Checkpoint) -> Result<PathBuf, Failure> {
+        let (group, Extraction { destination, identities, .. }) = (GroupId(checkpoint.group), self.wanted);
+        let path_of = |it: &Checkpoint| path_of(&self.directory_of(group), group, Slot(it.slot));
+        for link in self.timeline.chain(checkpoint).iter().rev().filter(|it| !path_of(it).exists()) {
+            let mut file = File::create_new(path_of(link)).map_err(unwritable)?;
+            let read = |part: &u64| identities.open(destination, &link.part(*part));
+            for first in (0..link.parts).step_by(1024) {
+                let some = Vec::from_iter(first..link.parts.min(first + 1024));
+                in_parallel(&some, read, |_, (_, bytes)| file.write_all(&bytes).map_err(unwritable))?;
+            }
+        }
+        Ok(path_of(checkpoint))
+    }
+
+    /// The group's state at its cut. It remembers the transactions in `kept`.
+    fn recover(&self, group: &Group, kept: &SortedSet<Id>) -> Result<Recovered, Failure> {
+        let (mut store, directory) = (group.earliest().empty_store(), self.directory_of(group.id));
+        std::fs::create_dir_all(&directory).map_err(unwritable)?;
+        self.loads.update(|count| count + 1);
+        let values =
+            ValueFiles::offline(&directory.join(self.loads.get().to_string()), 0, self.wanted.cache_bytes);
+        let catch_up = || if values.is_disk_behind() { values.write_now(false) } else { Ok(()) };
+        store.use_values(&values);
+        if let Some(checkpoint) = &self.routes[&group.id].checkpoint {
+            let invalid = |why: &dyn std::fmt::Display| damaged(&checkpoint.name(), why);
+            let mut reader =
+                format::Reader::open(&self.download(checkpoint)?).map_err(|why| invalid(&why))?;
+            let (mut loading, mut chunk) = (store.loading(reader.id()), vec![0; CHUNK_BYTES]);
+            while let length @ 1.. = reader.read(&mut chunk).map_err(|why| invalid(&why))? {
+                loading.feed(&chunk[..length]).map_err(|why| invalid(&why))?;
+                catch_up().map_err(unwritable)?;
+            }
+            store.replace(loading).map_err(|why| invalid(&why))?;
+        }
+        let era = BorrowMut::<Applier<Keyspace>>::borrow_mut(&mut store).era().number;
+        keyspace(&mut store).follow_protocol(&group.in_era(era).class);
+        let (last, mut outcome) = (self.cuts[&group.id], Ok(()));
+        self.entries(group.id, |entry| {
+            if entry.slot.0 <= last && entry.slot == store.applied().next() && outcome.is_ok() {
+                store.apply(without_forgets(&entry, kept).as_ref().unwrap_or(&entry), None);
+                store.drop_step(usize::MAX);
+                keyspace(&mut store).retire_values(entry.slot);
+                if values.is_cache_full() {
+                    keyspace(&mut store).evict(CHUNK_BYTES + 2 * entry.body.len());
+                }
+                outcome = catch_up();
+            }
+        })?;
+        outcome.map_err(unwritable)?;
+        Ok(Recovered {
+            committed: store.applied(),
+            store,
+            term: Term::ZERO,
+            unusable: 0,
+            warnings: Vec::new(),
+        })
+    }
+}
