@@ -71,6 +71,9 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
         cli::write_files(dir, &outcome)?;
     }
     output.print(|| outcome.to_text(), || outcome.to_json());
+    results
+        .into_iter()
+        .for_each(|dir| output.progress()(&format!("the report is {}", dir.join("report.html").display())));
     let verdict = judgement.and_then(|judgement| judgement.outcome().err());
     let missed =
         outcome.report.slo.and_then(|slo| Some(format!("{} was missed: {}", slo.objective, slo.missed?)));

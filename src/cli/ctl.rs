@@ -637,8 +637,18 @@ fn as_json((address, answer): &Answered) -> Value {
 fn table(answers: &[Answered]) -> String {
     let head =
         ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "PEERS UP", "LOG", "RESIDENT", "ADMIN"];
+    let running = answers.iter().find(|(_, answer)| answer.is_ok());
+    let members =
+        running.filter(|_| answers.iter().any(|(_, answer)| answer.is_err())).and_then(|(address, _)| {
+            serde_json::from_str::<Value>(&Client::new(address, PATIENCE, None).get("/members").ok()?.body)
+                .ok()
+        });
+    let position_of = |address: &str| {
+        let member = members.as_ref()?["members"].as_array()?.iter().find(|it| it["admin"] == address)?;
+        Some(member["position"].to_string())
+    };
     let row = |(address, answer): &Answered| match answer {
-        Err(error) => vec!["?".into(), format!("no answer: {error}")],
+        Err(error) => vec![position_of(address).unwrap_or("?".into()), format!("no answer: {error}")],
         Ok(f) => vec![
             f.node.to_string(),
             if f.role.is_empty() { "recovering".into() } else { f.role.clone() },

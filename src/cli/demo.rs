@@ -85,6 +85,10 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let _proxy = args.wan.map(|shape| slow_down(&program, &mut layout, &config, &shape)).transpose()?;
     let timeouts = args.wan.iter().flat_map(wan::timeouts);
     flags.extend(timeouts.map(|(key, value)| format!("--set={key}={value}")));
+    // Routine lines would bury the instructions.
+    if args.chaos.is_none() && std::env::var_os("QUORATE_LOG_LINES__LEVEL").is_none() {
+        flags.push("--set=log_lines.level=warn".into());
+    }
     let mut children = Children::start(&program, &layout, &flags)?;
     refuse_changed(&layout, &config)?;
     let (catalog, shards) = (config.catalog(), config.cluster.shards);

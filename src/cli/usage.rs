@@ -67,7 +67,11 @@ pub(crate) fn describe_deletion(addresses: &[String], name: &str) -> String {
     let classes = Sampler(addresses.to_vec()).sample().unwrap_or_default().usage.classes;
     match classes.iter().find(|class| class.name == name) {
         Some(class) => {
-            format!("deleting the class {name} with {} keys ({})", class.keys, HumanBytes(class.bytes))
+            format!(
+                "deleting the class {name} with {} ({})",
+                crate::backup::count(class.keys as usize, "key"),
+                HumanBytes(class.bytes)
+            )
         }
         None => format!("deleting the class {name} with all its keys"),
     }

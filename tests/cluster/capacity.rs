@@ -40,12 +40,14 @@ fn a_full_partition_is_named_with_its_cure_while_a_node_is_down() {
     let warning = format!("partition {} of the class chat has used 9", chat["fullest_partition"]);
     let status = cluster.ctl_command("status").printed().1;
     assert!(status.contains(&warning) && !status.contains("class cache has"), "{status}");
+    assert!(status.contains("\n3  no answer"), "{status}");
     assert!(status.contains(env!("CARGO_PKG_VERSION")), "{status}");
     assert!(cluster.ctl_command("top --once").printed().1.contains(&warning));
     assert_eq!(cluster.metric_with(1, "class_quota_bytes", "chat"), f64::from(8 << 20));
     assert!(0.0 < cluster.metric_with(1, "class_commands_refused_total", "chat"));
     let trail = || cluster.ctl("audit list").1.to_string();
     await_true(|| trail().contains("class_full") && trail().contains(&warning), trail);
+    assert!(trail().contains("the quota of cache is 1048576 bytes"), "{}", trail());
 
     cluster.ctl_ok("groups set-quota --name chat --maxmemory 64MiB");
     await_class(&cluster, "chat", |class| class["quota_bytes"] == 64 << 20);

@@ -250,13 +250,15 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
         if is_admin || guard.knows(&request) {
             strangers.borrow_mut().remove(place.id);
         }
+        let groups = context.probe.groups().map(|access| access.directory.latest());
+        let catalog = groups.filter(|_| request.path == "/catalog").map(|groups| groups.catalog.clone());
         let response = match guard.admit(context, &request) {
             Ok(Handler::Call(answer)) => answer(context, &request).await,
             Ok(Handler::Renewal) => guard.renew(&request).await,
             Ok(Handler::Capture) => match Captured::begin(context, &request) {
                 Ok(captured) => {
                     let streamed = captured.stream(stream).await;
-                    context.status.audit.record_command(&request, 200).await;
+                    context.status.audit.record_command(&request, None, 200).await;
                     return streamed;
                 }
                 Err(refusal) => refusal,
@@ -264,7 +266,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
             Err(refusal) => refusal,
         };
         if is_admin {
-            context.status.audit.record_command(&request, response.status).await;
+            context.status.audit.record_command(&request, catalog.as_deref(), response.status).await;
         }
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);

@@ -251,7 +251,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             || self.comparing.blocks_entries()
             || self.is_switching()
             // Until it is written, the log cannot be reused.
-            || shared.directory.as_ref().is_some_and(|(directory, _)| directory.storage().disk.is_short())
+            || shared.directory.as_ref().is_some_and(|(directory, shard)| {
+                let disk = &directory.storage().disk;
+                disk.is_short() || disk.wants_checkpoint() || directory.compaction().running(*shard).is_some()
+            })
             || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);

@@ -41,6 +41,8 @@ pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
 pub(crate) struct Disk {
     /// The most free space that the logs may report.
     pub log_room_max: Number,
+    /// 1 while the logs may create further files although the disk is short.
+    pub log_may_grow: Number,
     /// Rises when a group learns that other members are short than before.
     pub news: Number,
     free_bytes: Number,
@@ -64,8 +66,8 @@ fn space(data: &Path) -> Option<[u64; 2]> {
 impl Default for Disk {
     fn default() -> Disk {
         let [log_room_max, free_bytes] = [(); 2].map(|()| Number::new(u64::MAX));
-        let (news, reserve_bytes, debt_bytes) = Default::default();
-        Disk { log_room_max, news, free_bytes, reserve_bytes, debt_bytes }
+        let (log_may_grow, news, reserve_bytes, debt_bytes) = Default::default();
+        Disk { log_room_max, log_may_grow, news, free_bytes, reserve_bytes, debt_bytes }
     }
 }
 
@@ -107,6 +109,14 @@ impl Disk {
                     && (self.needed_bytes()..2 * self.needed_bytes()).contains(&free)
             }
         }
+    }
+
+    /// Whether no checkpoint fits until keys are deleted, and a file of the log does. A quorum that needs this node then needs that file,
+    /// for the entries that came before writes were refused, and for the deletions.
+    pub fn is_log_the_way_out(&self, file_bytes: u64) -> bool {
+        self.is_short()
+            && !self.wants_checkpoint()
+            && self.reserve_bytes.get() + file_bytes <= self.free_bytes.get()
     }
 
     /// Takes the free and the total bytes of the file system. A full checkpoint may take `state_bytes` beside the debt.

@@ -163,9 +163,18 @@ impl Storage {
         config: &Resolved,
         replicas: impl Iterator<Item = &'u Usage>,
     ) -> std::io::Result<()> {
-        let logged: u64 = replicas.map(|usage| usage.logged_bytes.get()).sum();
-        let debt = logged.min(self.figures().cache_bytes);
-        self.disk.review(&config.node.dir, config.log.segment_bytes, [self.resident_bytes.get(), debt])
+        let (mut logged, mut is_needed) = (0, false);
+        for usage in replicas {
+            // Deletions lower the debt. Until the disk is short, all of the log counts, so that it is freed early.
+            let saving = usage.saved_long_bytes.get() * usage.compaction.is_saving.get();
+            let live = if self.disk.is_short() { usage.long_bytes.get().max(saving) } else { u64::MAX };
+            logged += usage.logged_bytes.get().min(live);
+            is_needed |= usage.is_quorum_short.get() != 0;
+        }
+        let (debt, file_bytes) = (logged.min(self.figures().cache_bytes), config.log.segment_bytes);
+        let reviewed = self.disk.review(&config.node.dir, file_bytes, [self.resident_bytes.get(), debt]);
+        self.disk.log_may_grow.set((is_needed && self.disk.is_log_the_way_out(file_bytes)).into());
+        reviewed
     }
 
     /// The memory that data can still take which cannot be cold.

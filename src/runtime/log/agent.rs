@@ -91,10 +91,11 @@ impl LogAgent {
         self.log.health = health;
         self
     }
-    /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room.
+    /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room. It creates
+    /// further ones while `may_grow` is 1.
     #[doc(hidden)]
-    pub fn with_room_max(mut self, bytes: Number) -> LogAgent {
-        self.log.room_max = bytes;
+    pub fn with_room_max(mut self, bytes: Number, may_grow: Number) -> LogAgent {
+        (self.log.room_max, self.log.may_grow) = (bytes, may_grow);
         self
     }
     /// Makes every durable write take `nanos` longer. The number may change while the agent runs.

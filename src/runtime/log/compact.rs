@@ -102,6 +102,9 @@ impl Log {
             step != Step::Name && !preparing.allocated && preparing.filled < self.options.segment_bytes;
         let is_short = self.room_max.get() != u64::MAX;
         self.from_reserve = self.from_reserve.or(takes_space.then_some(preparing.file)).filter(|_| is_short);
+        if self.may_grow.get() != 0 && takes_space {
+            self.from_reserve = is_short.then_some(preparing.file);
+        }
         if takes_space && self.from_reserve.is_some_and(|file| file != preparing.file) {
             (self.disk_full, self.lacking, preparing.not_before) =
                 (true, ENOSPC, driver.now().after(FULL_PAUSE));

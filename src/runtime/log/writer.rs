@@ -74,6 +74,7 @@ pub struct Log {
     pub(super) lacking: i32,
     /// Unless it is `u64::MAX`, the log reports no more room than this, and fills only one more file.
     pub(super) room_max: Number,
+    pub(super) may_grow: Number,
     /// That file.
     pub(super) from_reserve: Option<u16>,
     /// Before then no further file is made.
@@ -217,6 +218,7 @@ impl Log {
             health: Default::default(),
             create_at: Instant::ZERO,
             room_max: Number::new(u64::MAX),
+            may_grow: Number::default(),
             from_reserve: None,
             lacking: 0,
             cannot_allocate: false,

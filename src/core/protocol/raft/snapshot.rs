@@ -16,6 +16,9 @@ use crate::wire::Record;
 use crate::wire::members::Members;
 use crate::wire::raft::Message;
 
+/// A follower that is silent for this long is offered the newest snapshot. The one that it began with would keep deleted data on the disk.
+const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(10);
+
 impl Mode {
     /// Bytes of a snapshot that were sent and not acknowledged.
     fn pieces_under_way(&self) -> u64 {
@@ -106,12 +109,15 @@ impl Raft {
 
     /// With a heartbeat: what has brought no answer for long is sent again.
     pub(super) fn rewind_stalled(&mut self, now: Instant, peer: usize) {
-        let patience = self.options.election_min;
-        if let Mode::Snapshot(shipping) = &mut self.peers[peer].mode
+        let (patience, p) = (self.options.election_min, &mut self.peers[peer]);
+        if let Mode::Snapshot(shipping) = &mut p.mode
             && patience <= now.since(shipping.moved)
         {
             shipping.moved = now;
             shipping.rewind();
+            if SILENCE_MAX <= now.since(p.heard) {
+                p.ship(now);
+            }
         }
     }
 }

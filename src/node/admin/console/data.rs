@@ -159,7 +159,6 @@ fn slow_commands(link: &mut Link) -> io::Result<Value> {
             "microseconds": entry.at(2).number::<u64>(),
             // The later arguments may be values.
             "command": Vec::from_iter(entry.at(3).items().iter().take(2).map(text)).join(" "),
-            "client": text(entry.at(4)),
         })
     };
     Ok(link.call(&[b"SLOWLOG", b"GET", b"50"])?.items().iter().map(row).collect())

@@ -42,10 +42,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         self.disk_news.0 = storage.disk.news.clone();
         for group in groups.hosted(hosting.shard) {
-            // Below that level the members do not tell each other.
-            let is_untold = group.store.level.get() < level::CAPACITY && storage.disk.is_short();
-            let own = is_untold.then_some(hosting.directory.config().node.id);
-            self.shard.set_short_members(group.id, group.usage.short_members().or(own.into_iter().collect()));
+            // Its own alarm may still wait behind entries that it cannot take, and below feature level 5 there is none.
+            let own = storage.disk.is_short().then_some(hosting.directory.config().node.id);
+            let short = group.usage.short_members().or(own.into_iter().collect());
+            self.shard.set_short_members(group.id, short, self.linked);
             if let Some(seat) = self.shard.seat(group.id) {
                 group.usage.is_quorum_short.set(seat.is_quorum_short().into());
             }

@@ -29,10 +29,15 @@ impl<E: Lead> Shard<E> {
     /// While a member is short, those that cannot be reached count as short too, because the quorum has no space from them.
     ///
     /// A short member gives up leadership only while the others can go on. Otherwise it would pass from one to the next for ever.
-    pub(in crate::replica) fn set_short_members(&mut self, group: GroupId, members: NodeSet) {
+    pub(in crate::replica) fn set_short_members(
+        &mut self,
+        group: GroupId,
+        members: NodeSet,
+        linked: NodeSet,
+    ) {
         let (me, is_low) = (self.origin().node, self.is_low_on_space());
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let linked = self.connected.filter(|_| !members.and(replica.members()).is_empty());
+        let linked = Some(linked).filter(|_| !members.and(replica.members()).is_empty());
         let unreachable = linked.map(|it| replica.members().without(it.or([me].into_iter().collect())));
         let members = members.or(unreachable.unwrap_or_default());
         if replica.short_members == members {

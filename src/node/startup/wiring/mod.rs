@@ -243,7 +243,10 @@ fn make_log(
     LogAgent::new(log, rings)
         .with_erasure(erasure)
         .with_health(health)
-        .with_room_max(directory.storage().disk.log_room_max.clone())
+        .with_room_max(
+            directory.storage().disk.log_room_max.clone(),
+            directory.storage().disk.log_may_grow.clone(),
+        )
         .with_flush_delay(directory.flush_delay_nanos().clone())
         .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }

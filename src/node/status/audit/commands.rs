@@ -68,8 +68,9 @@ impl Limiter {
 }
 
 impl Audit {
-    /// Records a request that showed the token and is answered with `status`. The reply waits for the disk.
-    pub(crate) async fn record_command(&self, request: &Request, status: u16) {
+    /// Records a request that showed the token and is answered with `status`. The reply waits for the disk. `catalog` is the one
+    /// from before the request.
+    pub(crate) async fn record_command(&self, request: &Request, catalog: Option<&Catalog>, status: u16) {
         let method = match request.method {
             Method::Post => "POST",
             Method::Delete => "DELETE",
@@ -85,7 +86,7 @@ impl Audit {
             false => request.path.trim_start_matches('/').replace(['/', '-'], "_"),
         };
         let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
-        let detail = describe(request).map_or(String::new(), |detail| format!(" ({detail})"));
+        let detail = describe(request, catalog).map_or(String::new(), |detail| format!(" ({detail})"));
         let text = format!("{method} {}{query}{detail} answered {status}", request.path);
         let admitted = lock(&self.commands).admit(env::now(), &name, text);
         if let Some(text) = admitted {
@@ -95,8 +96,40 @@ impl Audit {
     }
 }
 
+fn changes(old: &Catalog, new: &Catalog) -> Vec<String> {
+    let (was, is) = (old.sections(), new.sections());
+    let state = |catalog: &Catalog, group| catalog.classes.iter().find(|it| it.first_group == group).cloned();
+    let mut found = Vec::new();
+    for class in old.classes.iter().filter(|class| state(new, class.first_group).is_none()) {
+        found.push(format!("groups of the class {} are removed", class.name));
+    }
+    for class in &new.classes {
+        let (name, before) = (&class.name, state(old, class.first_group));
+        if before.as_ref().is_none_or(|it| it.state != class.state) {
+            found.push(format!("the class {name} is {}", format!("{:?}", class.state).to_lowercase()));
+        } else if before.is_some_and(|it| (it.protocol, it.members) != (class.protocol, class.members)) {
+            found.push(format!("the class {name} has another protocol or other members"));
+        }
+        let quota =
+            is.quotas.get(&class.first_group).filter(|it| was.quotas.get(&class.first_group) != Some(it));
+        found.extend(quota.map(|quota| format!("the quota of {name} is {} bytes", quota.bytes)));
+    }
+    let sections = [
+        (was.operations != is.operations, "a change of members or keys advances"),
+        (was.resize != is.resize, "a resize advances"),
+        (was.policy != is.policy, "the zero-trust policy changes"),
+        (
+            was.backup != is.backup,
+            if is.backup.is_some() { "the continuous backup is set" } else { "the continuous backup stops" },
+        ),
+    ];
+    found.extend(sections.into_iter().filter(|(differs, _)| *differs).map(|(_, text)| text.into()));
+    found.dedup();
+    found
+}
+
 /// What the body asks for. It never quotes a key prefix.
-fn describe(request: &Request) -> Option<String> {
+fn describe(request: &Request, before: Option<&Catalog>) -> Option<String> {
     let field = |name: &str| serde_json::from_slice::<Value>(&request.body).ok()?.get(name).cloned();
     match request.path.as_str() {
         "/members" => {
@@ -111,8 +144,11 @@ fn describe(request: &Request) -> Option<String> {
         }
         "/catalog" => {
             let catalog = Catalog::decode(&request.body)?;
-            let names: Vec<&str> = catalog.classes.iter().map(|class| class.name.as_str()).collect();
-            Some(format!("version {}: {}", catalog.version, names.join(", ")))
+            let mut parts = before.map(|before| changes(before, &catalog)).unwrap_or_default();
+            if parts.is_empty() {
+                parts.extend(catalog.classes.iter().map(|class| class.name.clone()));
+            }
+            Some(format!("version {}: {}", catalog.version, parts.join(", ")))
         }
         "/groups" => Some(field("name")?.as_str()?.to_string()),
         "/healing/spares" => Some(format!("node {}", field("id")?.as_u64()?)),

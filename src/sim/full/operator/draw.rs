@@ -84,7 +84,11 @@ impl World {
                 None => Request::Add(self.joiner(None)?, self.any_role()),
             },
             Operation::Remove => Request::Remove(member_id(node)),
-            Operation::Replace => Request::Replace(member_id(node), self.joiner(Some(node))?),
+            Operation::Replace => {
+                // A node that is down is evicted before its groups move. Beside a Byzantine one, that can be more faults than they tolerate.
+                let node = self.liars.and(now.nodes()).iter().next().unwrap_or(node);
+                Request::Replace(member_id(node), self.joiner(Some(node))?)
+            }
             Operation::Move => self.draw_move(now.nodes())?,
             Operation::Switch => {
                 let may_be_byzantine = self.common.pbft.is_some();

@@ -257,6 +257,13 @@ impl World {
             let gives_up = is_invalid || may_give_up && self.prng.chance(1, 4);
             return gives_up.then(|| self.drop_own_class(index)).flatten().or(Some(command));
         }
+        // A primary hands over only to the next one, and a Byzantine one need not take over.
+        if let Command::Submit(Request::Drain { node, undo: false }) = command
+            && !self.liars.is_empty()
+            && failure.message.contains("still leads")
+        {
+            return Some(Command::Submit(Request::Drain { node, undo: true }));
+        }
         if has_begun {
             self.interrupted(index, attempt);
             return (!is_invalid).then_some(command);

@@ -71,10 +71,9 @@ function showRest({ indexes = [], slow = [], errors = [] }) {
     count(failures),
     `${Math.floor(built * 100)} %`,
   ]);
-  panel("slow", slow, "No command was slow.", [["Time"], ["Command", "prose"], ["Client"], ["Took", "number"]], (entry) => [
+  panel("slow", slow, "No command was slow.", [["Time"], ["Command", "prose"], ["Took", "number"]], (entry) => [
     time(entry.time_ms),
     entry.command,
-    entry.client,
     duration(entry.microseconds / 1e6),
   ]);
   const sorted = typeof errors === "string" ? errors : [...errors].sort((a, b) => b.count - a.count);

@@ -66,7 +66,7 @@ export interface Key { name: string; type: string; bytes: number | null }
 export interface DataPage {
   scan: { cursor: string; keys: Key[] } | string;
   indexes?: { name: string; prefixes: string[]; fields: string[]; documents: number; failures: number; built: number }[] | string;
-  slow?: { time_ms: number; microseconds: number; command: string; client: string }[] | string;
+  slow?: { time_ms: number; microseconds: number; command: string }[] | string;
   errors?: { code: string; count: number }[] | string;
 }
 export interface Scan {

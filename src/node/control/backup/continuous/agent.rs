@@ -238,10 +238,12 @@ pub(crate) fn show(context: &Context) -> Response {
 
 /// `POST /backup/continuous/checkpoint`.
 pub(crate) fn want_checkpoints(context: &Context) -> Response {
-    let Some(shipping) = context.probe.groups().and_then(|access| shipping(&access.directory)) else {
+    let directory = context.probe.groups().map(|access| &access.directory);
+    let Some(directory) = directory.filter(|it| Plan::of(&it.latest().catalog).is_some()) else {
         return Response::text(409, "no continuous backup runs; begin one with `quorate ctl backup start`\n");
     };
-    lock(&shipping.ledger).wanted_ms = now_ms();
+    // A backup that is only starting takes all checkpoints anyway.
+    shipping(directory).into_iter().for_each(|shipping| lock(&shipping.ledger).wanted_ms = now_ms());
     show(context)
 }
 
