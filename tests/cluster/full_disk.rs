@@ -238,8 +238,18 @@ fn a_pbft_node_that_the_data_has_outgrown_returns_once_it_fits_again() {
 
 #[test]
 fn with_a_node_down_writes_stop_at_the_reserve_of_the_smaller_disk() {
-    let Some((mut cluster, mount, _)) = on_a_small_disk("full-down", 3) else { return };
+    fill_with_a_node_down("full-down", 1);
+}
+
+#[test]
+fn a_leader_keeps_no_deleted_values_for_a_follower_that_is_down() {
+    fill_with_a_node_down("full-down-leader", 3);
+}
+
+fn fill_with_a_node_down(name: &str, leader: usize) {
+    let Some((mut cluster, mount, _)) = on_a_small_disk(name, 3) else { return };
     cluster.kill(2);
+    cluster.await_ctl(format!("leader transfer --to {leader}"));
     let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
     let set = |key: &usize| {
         cluster
