@@ -207,13 +207,10 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
         Ask::Trust { what } => {
             groups::trust::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
         }
-        Ask::Keys { what } => members::change_keys(
-            what,
-            &nodes.addresses,
-            nodes.config.as_ref(),
-            args.config.as_deref(),
-            output,
-        ),
+        Ask::Keys { what } => {
+            let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
+            members::change_keys(what, &nodes.addresses, config, file, output)
+        }
         Ask::Monitor(what) => {
             partition::monitor(what, &nodes.addresses, &nodes.token(what.token_file.as_ref())?, output)
         }

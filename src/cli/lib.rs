@@ -48,6 +48,7 @@ mod preflight;
 pub mod proxy;
 mod redundancy;
 mod rejoin;
+mod restore_class;
 pub mod settings;
 pub mod sim;
 mod standby;

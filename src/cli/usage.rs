@@ -54,12 +54,23 @@ pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str
         };
         hosts.push([vec![member.id.to_string()], cells].concat());
     }
-    let backup = usage
-        .backup
-        .plan
-        .as_ref()
-        .map(|_| format!("\nbackup:\n{}\n", crate::groups::backup::summary(&usage.backup)));
+    let backup =
+        usage.backup.plan.as_ref().map(|_| format!("\nbackup:\n{}\n", backup_summary(&usage.backup)));
     format!("\nusage:\n{}\nhosts:\n{}{}", columns(&classes), columns(&hosts), backup.unwrap_or_default())
+}
+
+/// The line of `ctl status` and `ctl top`. Empty while the backup is off.
+pub(crate) fn backup_summary(status: &quorate_node::control::backup::continuous::Status) -> String {
+    match status.restorable_ms {
+        _ if status.plan.is_none() => String::new(),
+        None => "The first checkpoints are not complete yet.".into(),
+        Some(time) => format!(
+            "It can restore up to {}, {} s ago, and has {}.",
+            quorate_node::control::backup::show_time(time),
+            status.age_ms / 1000,
+            crate::backup::count(status.gaps.len(), "gap")
+        ),
+    }
 }
 
 /// Says what dropping a class deletes.

@@ -2,6 +2,7 @@
 
 use super::info::Info;
 use super::link::{Link, Reply, Server, encode, malformed};
+use super::target::next_cursor;
 use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
 use quorate_node::control::members::Failure;
@@ -297,8 +298,4 @@ fn concerns_key(error: &str) -> bool {
     error.starts_with("NOPERM") && !error.contains("to run")
         || error.starts_with("MOVED")
         || error.starts_with("ASK")
-}
-
-pub(crate) fn next_cursor(page: &Reply) -> Option<Vec<u8>> {
-    Some(page.at(0).text().to_vec()).filter(|cursor| !matches!(&cursor[..], b"0" | b""))
 }

@@ -152,7 +152,7 @@ impl Target {
                     message: format!("cannot list the cluster's keys: {error}"),
                 })?;
                 visit(self, database, page.at(1).items())?;
-                cursor = super::live::next_cursor(&page);
+                cursor = next_cursor(&page);
             }
         }
         Ok(self.flush()?)
@@ -284,4 +284,8 @@ impl Target {
     pub fn begin_comparison(&mut self) {
         (self.is_comparing, self.report) = (true, Report::default());
     }
+}
+
+pub(crate) fn next_cursor(page: &Reply) -> Option<Vec<u8>> {
+    Some(page.at(0).text().to_vec()).filter(|cursor| !matches!(&cursor[..], b"0" | b""))
 }

@@ -265,7 +265,7 @@ impl ValueFiles {
         index.sync_all()?;
         holes.retain(|(hole, _)| !hole.is_empty());
         for (hole, _) in holes.iter().filter(|(_, is_new)| *is_new) {
-            file.punch_hole(hole.start, hole.end - hole.start)?;
+            quorate_runtime::io::host::punch_hole(&file, hole.start, hole.end - hole.start)?;
         }
         self.values.punched(segment, holes.iter().map(|(hole, _)| hole.end - hole.start).sum());
         Ok(())

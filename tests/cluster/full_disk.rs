@@ -248,8 +248,10 @@ fn a_leader_keeps_no_deleted_values_for_a_follower_that_is_down() {
 
 fn fill_with_a_node_down(name: &str, leader: usize) {
     let Some((mut cluster, mount, _)) = on_a_small_disk(name, 3) else { return };
+    if cluster.await_leader() != leader {
+        cluster.await_ctl(format!("leader transfer --to {leader}"));
+    }
     cluster.kill(2);
-    cluster.await_ctl(format!("leader transfer --to {leader}"));
     let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
     let set = |key: &usize| {
         cluster

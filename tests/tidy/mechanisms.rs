@@ -10,7 +10,11 @@ const JOBS: &[(&[&str], &[&str], &str)] = &[
         &["runtime/fs.rs"],
         "quorate_runtime::fs",
     ),
-    (&["ureq::", r" HTTP/1.1\r\n"], &["/client.rs", "/connection.rs", "/webhook.rs"], "the admin client"),
+    (
+        &["ureq::", r" HTTP/1.1\r\n"],
+        &["/client.rs", "/connection.rs", "/webhook.rs", "/destination.rs"],
+        "the admin client",
+    ),
     // Transcripts are read by tests, which keep a reader of their own.
     (&[r#"== b"\r\n""#, r#"strip_suffix(b"\r\n")"#], &["resp/read.rs", "/transcript.rs"], "resp::read"),
 ];

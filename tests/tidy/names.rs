@@ -185,7 +185,11 @@ const SIMULATED: &[&str] = &[
 fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
     let path = file.room().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
     // That file starts the thread on which healing runs.
-    if path == "control/healing/mod.rs" || !SIMULATED.iter().any(|part| path.starts_with(part)) {
+    // The simulator does not start the continuous backup, whose I/O has threads of its own.
+    if path == "control/healing/mod.rs"
+        || path.starts_with("control/backup/continuous/")
+        || !SIMULATED.iter().any(|part| path.starts_with(part))
+    {
         return Vec::new();
     }
     let why = "the simulator cannot control it, so use sync::env";

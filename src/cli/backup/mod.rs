@@ -4,13 +4,12 @@
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
 //! - `class` and `node`: `restore-class` and `restore-node`. `source` opens the backup for all three kinds of restore.
 
-pub(crate) mod class;
 mod deployed;
 pub mod force;
 pub(crate) mod node;
 pub(crate) mod progress;
 pub mod restore;
-mod source;
+pub(crate) mod source;
 pub mod take;
 mod target;
 pub mod verify;

@@ -6,7 +6,8 @@ use crate::output::Output;
 use clap::Args;
 use quorate_core::base::GroupId;
 use quorate_node::control::backup::Manifest;
-use quorate_node::control::backup::continuous::{self, Destination, Extraction, Identities, parse_time};
+use quorate_node::control::backup::continuous::{Destination, Identities, parse_time};
+use quorate_node::startup::recovery::continuous::{self, Extraction};
 use quorate_runtime::fs as durable;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 
 /// What it takes to read a continuous backup.
 #[derive(Args, Debug, Clone)]
-pub(super) struct KeyArgs {
+pub(crate) struct KeyArgs {
     /// The private key of an encrypted continuous backup; repeat it for several
     #[arg(long, value_name = "FILE")]
     identity: Vec<PathBuf>,
@@ -24,7 +25,7 @@ pub(super) struct KeyArgs {
 }
 
 #[derive(Args, Debug, Clone)]
-pub(super) struct SourceArgs {
+pub(crate) struct SourceArgs {
     /// The file that `ctl backup` wrote, or the directory or s3:// URL of a continuous backup
     #[arg(long, value_name = "FILE")]
     pub from: PathBuf,
@@ -36,7 +37,7 @@ pub(super) struct SourceArgs {
 }
 
 #[derive(Args, Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct MomentArgs {
+pub(crate) struct MomentArgs {
     /// Restore a continuous backup as it was at this time, like 2027-03-01T14:05:00Z [default: the newest that it has]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub until: Option<u64>,
@@ -46,7 +47,7 @@ pub(super) struct MomentArgs {
 }
 
 /// A backup file.
-pub(super) struct Source {
+pub(crate) struct Source {
     pub path: PathBuf,
     pub warnings: Vec<String>,
     pub scratch: Option<TempDir>,

@@ -75,7 +75,7 @@ enum Command {
     /// Copy one class from a backup into a running cluster, under another prefix or in its place
     ///
     /// Exits with 7 if anything is left out, such as a model.
-    RestoreClass(backup::class::ClassArgs),
+    RestoreClass(crate::restore_class::ClassArgs),
     /// Fetch this host's share of a backup, after `restore --without-data`
     RestoreNode(backup::node::NodeArgs),
     /// Create a new cluster from a survivor's data, after a quorum is lost for good
@@ -242,7 +242,7 @@ impl Cli {
                 }
             }
             Command::Install(args) => crate::install::run(args, self.output),
-            Command::RestoreClass(args) => backup::class::run(args, self.output),
+            Command::RestoreClass(args) => crate::restore_class::run(args, self.output),
             Command::RestoreNode(args) => backup::node::run(args, self.output),
             Command::Restore(args) => backup::restore::run(args, self.output),
             Command::ForceNewCluster(args) => backup::force::run(args, self.output),

@@ -2,7 +2,6 @@
 
 use super::change::connect;
 use super::{AccessArgs, Target};
-use crate::backup::count;
 use crate::backup::progress::Progress;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -217,20 +216,6 @@ fn describe(plan: &Plan) -> String {
     format!("The cluster ships to {}{how}, and keeps {kept}.", plan.to)
 }
 
-/// The line of `ctl status` and `ctl top`. Empty while the backup is off.
-pub(crate) fn summary(status: &Status) -> String {
-    match status.restorable_ms {
-        _ if status.plan.is_none() => String::new(),
-        None => "The first checkpoints are not complete yet.".into(),
-        Some(time) => format!(
-            "It can restore up to {}, {} s ago, and has {}.",
-            show_time(time),
-            status.age_ms / 1000,
-            count(status.gaps.len(), "gap")
-        ),
-    }
-}
-
 /// The answers of the nodes that are up.
 fn ask_all(
     addresses: &[String],
@@ -271,7 +256,7 @@ fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
         || {
             let gaps = String::from_iter(best.gaps.iter().map(|gap| format!("\n  {} to {}", show_time(gap[0]), show_time(gap[1]))));
             let sent = format!("The nodes have sent {} of log and {} of checkpoints since they started.", HumanBytes(log), HumanBytes(checkpoints));
-            format!("{}\n{}{gaps}\n{sent}{}", describe(plan), summary(best), crate::backup::warning_lines(&errors))
+            format!("{}\n{}{gaps}\n{sent}{}", describe(plan), crate::usage::backup_summary(best), crate::backup::warning_lines(&errors))
         },
         || {
             json!({"plan": plan, "restorable_ms": best.restorable_ms, "restorable": best.restorable_ms.map(show_time), "age_ms": best.age_ms,

@@ -9,7 +9,7 @@ use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
 use super::{ApplyAgent, Observable, Ports};
-use crate::control::backup::continuous::Plan;
+use crate::groups::backup_plan::Plan;
 use crate::groups::status::StoreStatus;
 use crate::groups::unshipped::Budget;
 use crate::groups::{Directory, Group, Groups};

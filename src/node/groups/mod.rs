@@ -2,6 +2,7 @@
 //!
 //! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
 
+pub(crate) mod backup_plan;
 pub(crate) mod capacity;
 pub mod captures;
 pub(crate) mod compaction;

@@ -72,7 +72,7 @@ pub struct Storage {
     pub(crate) disk: Disk,
     pub(crate) damage: Damage,
     /// The continuous backup while it runs, and the memory of the entries that wait for it.
-    pub(crate) shipping: Mutex<std::sync::Weak<crate::control::backup::continuous::agent::Shipping>>,
+    pub(crate) shipping: Mutex<Option<std::sync::Weak<dyn std::any::Any + Send + Sync>>>,
     pub(crate) unshipped_bytes: Number,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
     cache_bytes: Number,

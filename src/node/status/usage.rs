@@ -16,7 +16,7 @@ pub struct Usage {
     /// By member id. Nodes of release 0.2.0 report none.
     pub nodes: BTreeMap<u32, NodeUsage>,
     /// The continuous backup, as the answering node sees it.
-    pub backup: crate::control::backup::continuous::Status,
+    pub backup: crate::groups::backup_plan::Status,
     /// One sentence for each class or disk that is nearly full, and one if the backup is old.
     pub warnings: Vec<String>,
 }

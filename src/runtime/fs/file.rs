@@ -99,14 +99,11 @@ impl File {
         }
     }
 
-    /// Frees the blocks within a range, which then reads as zeros. It does nothing where the file system has no holes.
-    pub fn punch_hole(&self, offset: u64, bytes: u64) -> io::Result<()> {
+    /// `None` for a simulated file.
+    pub(crate) fn in_kernel(&self) -> Option<&std::fs::File> {
         match &self.0 {
-            Handle::Kernel(file) => match crate::io::host::punch_hole(file, offset, bytes) {
-                Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
-                punched => punched,
-            },
-            Handle::Mounted(..) => self.write_all_at(&vec![0; bytes as usize], offset),
+            Handle::Kernel(file) => Some(file),
+            Handle::Mounted(..) => None,
         }
     }
 

@@ -117,6 +117,7 @@ fn every_expression_of_the_dashboard_and_every_metric_of_the_alerts_has_data() {
         return crate::skip("prometheus is not installed");
     }
     let prometheus = Prometheus::scraping(&cluster);
+    cluster.await_ctl(format!("backup start --to {}", cluster.dir.join("backup").display()));
     let load = Load::with_prefixes(&cluster, &["", "rules:", "votes:"]);
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();

@@ -6,7 +6,7 @@
 use super::super::routes::error;
 use crate::context::Context;
 use crate::control::link::{Link, Reply, Server, encode};
-use crate::sync::bell::once;
+use crate::sync::env;
 use quorate_resp::acl::hash_password;
 use quorate_runtime::config::{Resolved, is_local};
 use quorate_runtime::http::message::{Request, Response};
@@ -60,20 +60,15 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         let why = "this user has no password, and this endpoint needs no token; log in as a user with a password, or set admin.open_reads = false";
         return Err(error(403, why));
     }
-    let (earlier, running, (give, take)) = (RUNNING.fetch_add(1, Relaxed), Running, once());
+    let (earlier, running) = (RUNNING.fetch_add(1, Relaxed), Running);
     if RUNNING_MAX <= earlier {
         return Err(error(503, format!("this node is running {RUNNING_MAX} scans already; try again")));
     }
     let work = move || {
-        let page = connect(&config, &query).and_then(|mut link| read_page(&mut link, &query));
-        drop(running);
-        give.give(page);
+        let _running = running;
+        connect(&config, &query).and_then(|mut link| read_page(&mut link, &query))
     };
-    std::thread::Builder::new()
-        .name("console".into())
-        .spawn(work)
-        .map_err(|why| error(503, why.to_string()))?;
-    match take.await.unwrap_or(Err(io::ErrorKind::Interrupted.into())) {
+    match env::on_thread(work).await.map_err(|why| error(503, why.to_string()))? {
         Ok(page) => Ok(Response::json(200, &page)),
         Err(why) if why.kind() == io::ErrorKind::Other => Err(error(403, why.to_string())),
         Err(why) => Err(error(503, format!("this node cannot use its client port: {why}"))),

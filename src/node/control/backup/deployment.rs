@@ -22,7 +22,7 @@ pub struct Deployment {
     /// Whether clients need the configured password.
     pub has_password: bool,
     /// The settings that differ from their defaults, by position, of the nodes that have answered.
-    pub(super) settings: SortedMap<u8, Settings>,
+    pub(crate) settings: SortedMap<u8, Settings>,
 }
 
 /// Whether a setting holds in a new cluster too. Identities, files, secrets and the layout of the groups are made anew.
@@ -33,7 +33,7 @@ fn is_kept(key: &str) -> bool {
 }
 
 impl Deployment {
-    pub(super) fn of(config: &Resolved, membership: &Membership) -> Deployment {
+    pub(crate) fn of(config: &Resolved, membership: &Membership) -> Deployment {
         let addresses = membership
             .members
             .iter()
@@ -60,7 +60,7 @@ impl Deployment {
 }
 
 /// Joins the nodes' reports. A value counts only if `needed` of them have it, so that faulty nodes cannot choose one.
-pub(super) fn confirmed_settings(reports: &[(u8, Settings)], needed: usize) -> SortedMap<u8, Settings> {
+pub(crate) fn confirmed_settings(reports: &[(u8, Settings)], needed: usize) -> SortedMap<u8, Settings> {
     let is_confirmed = |key: &String, value: &String| {
         needed.min(reports.len()) <= reports.iter().filter(|(_, other)| other.get(key) == Some(value)).count()
     };

@@ -81,7 +81,7 @@ impl Sink for Cursor<Vec<u8>> {
     }
 }
 
-pub(super) struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     file: BufWriter<&'a mut dyn Sink>,
     at: Position,
     /// The end of the last complete group.

@@ -39,12 +39,12 @@ pub struct Unreached {
 }
 
 impl Gaps {
-    pub(super) fn add_missing(&mut self, id: u32, name: &str, reason: &str) {
+    pub(crate) fn add_missing(&mut self, id: u32, name: &str, reason: &str) {
         self.missing.push(Missing { id, name: name.into(), reason: shortened(reason) });
     }
 
     /// Keeps one reason for each class and node.
-    pub(super) fn add_unreached(&mut self, name: &str, node: u32, reason: &str) {
+    pub(crate) fn add_unreached(&mut self, name: &str, node: u32, reason: &str) {
         if let Err(at) = self.unreached.binary_search_by_key(&(name, node), |it| (&it.name, it.node)) {
             self.unreached.insert(at, Unreached { name: name.into(), node, reason: shortened(reason) });
         }

@@ -57,7 +57,7 @@ pub struct Locations {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
     #[serde(default, skip_serializing_if = "is_unknown")]
-    pub(super) deployment: Deployment,
+    pub(crate) deployment: Deployment,
 }
 
 /// The parts of a [`Policy`] that hold in a new cluster too.
@@ -165,11 +165,11 @@ impl Locations {
     pub fn id_at(&self, position: u8) -> u32 {
         self.nodes.iter().find(|(at, ..)| *at == position).map_or(position.into(), |(_, id, _)| *id)
     }
-    pub(super) fn region_at(&self, position: u8) -> Option<String> {
+    pub(crate) fn region_at(&self, position: u8) -> Option<String> {
         let (.., region) = self.nodes.iter().find(|(at, ..)| *at == position)?;
         region_name(region.as_ref()?).ok()
     }
-    pub(super) fn locality_of(&self, class: &str) -> Locality {
+    pub(crate) fn locality_of(&self, class: &str) -> Locality {
         let found = self.classes.get(class).cloned().unwrap_or_default();
         let valid = |name: String| region_name(&name).ok();
         Locality {
@@ -240,7 +240,7 @@ impl Manifest {
     }
 
     /// The replica sets of the class that has this one.
-    pub(super) fn sets_of<'a>(&'a self, set: &'a ClassShape) -> &'a [ClassShape] {
+    pub(crate) fn sets_of<'a>(&'a self, set: &'a ClassShape) -> &'a [ClassShape] {
         let mut classes = self.classes[1..].chunk_by(|one, next| one.name == next.name);
         classes
             .find(|sets| set.first_group != GROUP_ONE.0 && sets[0].name == set.name)
@@ -274,7 +274,7 @@ impl ClassShape {
         self.kind().is_some_and(|kind| kind.capabilities().is_byzantine())
     }
     /// What its protocol can do. Panics unless the manifest has passed [`Manifest::check`].
-    pub(super) fn capabilities(&self) -> Capabilities {
+    pub(crate) fn capabilities(&self) -> Capabilities {
         self.kind().expect("the manifest is checked").capabilities()
     }
     /// Its groups, in the order of their partitions.

@@ -36,7 +36,7 @@ pub trait Progress {
 
 impl Progress for () {}
 
-fn failure(kind: Kind, message: impl Into<String>) -> Failure {
+pub(crate) fn failure(kind: Kind, message: impl Into<String>) -> Failure {
     Failure { kind, message: message.into() }
 }
 

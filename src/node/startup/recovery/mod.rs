@@ -1,5 +1,6 @@
 //! What happens before any agent runs: who this node is, what it had stored.
 
+pub mod continuous;
 pub mod queued;
 mod shard;
 mod snapshot_files;

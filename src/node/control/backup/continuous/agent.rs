@@ -80,7 +80,7 @@ impl Shipping {
 }
 
 fn shipping(directory: &Directory) -> Option<Arc<Shipping>> {
-    lock(&directory.storage().shipping).upgrade()
+    lock(&directory.storage().shipping).as_ref()?.upgrade()?.downcast().ok()
 }
 
 pub(crate) fn status(directory: &Directory) -> Status {
@@ -178,7 +178,7 @@ impl Running {
         });
         let running = Running { shipping, error: None, is_old: false, ticks: 0 };
         upload::start(&running.shipping)?;
-        *lock(&directory.storage().shipping) = Arc::downgrade(&running.shipping);
+        *lock(&directory.storage().shipping) = Some(Arc::downgrade(&running.shipping) as _);
         Ok(running)
     }
 

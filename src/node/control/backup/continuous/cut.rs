@@ -24,7 +24,7 @@ struct Seen {
 
 /// What matters of one group's entries.
 #[derive(Default)]
-pub(super) struct Scan {
+pub(crate) struct Scan {
     /// The last slot to restore.
     pub last: u64,
     /// The entries up to this time are in the checkpoint, and were not scanned.
@@ -75,7 +75,7 @@ impl Scan {
 }
 
 /// Moves the cuts back until every transaction that has run somewhere has its part everywhere.
-pub(super) fn settle(scans: &mut SortedMap<GroupId, Scan>, until: u64) {
+pub(crate) fn settle(scans: &mut SortedMap<GroupId, Scan>, until: u64) {
     let is_torn = |scans: &SortedMap<GroupId, Scan>, id: &Id, seen: &Seen| {
         let is_named =
             |group: &GroupId, scan: &Scan| seen.groups.contains(group) || scan.transactions.contains_key(id);

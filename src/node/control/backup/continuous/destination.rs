@@ -76,7 +76,7 @@ impl Destination {
     }
 
     /// The id of the cluster whose backup it holds.
-    pub(super) fn cluster(&self) -> Result<Option<String>, Failure> {
+    pub(crate) fn cluster(&self) -> Result<Option<String>, Failure> {
         let marker = match self.read(MARKER, None) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes.map_err(|error| self.failed("read", MARKER, error))?,
@@ -90,7 +90,7 @@ impl Destination {
     }
 
     /// Like `cluster`, for one that must hold a backup.
-    pub(super) fn require_cluster(&self) -> Result<String, Failure> {
+    pub(crate) fn require_cluster(&self) -> Result<String, Failure> {
         let cure =
             "name what `quorate ctl backup start` was given, and a directory that every node has mounted";
         self.cluster()?
@@ -98,7 +98,7 @@ impl Destination {
     }
 
     /// Fails unless it belongs to this cluster. With `may_take`, one that belongs to none becomes this cluster's.
-    pub(super) fn claim(&self, cluster: &str, may_take: bool) -> Result<(), Failure> {
+    pub(crate) fn claim(&self, cluster: &str, may_take: bool) -> Result<(), Failure> {
         if may_take && self.cluster()?.is_none() {
             let marker = json!({"format": FORMAT, "cluster": cluster}).to_string();
             self.write(MARKER, marker.as_bytes()).map_err(|error| self.failed("write", MARKER, error))?;
@@ -113,7 +113,7 @@ impl Destination {
         }
     }
 
-    pub(super) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
         if matches!(self.place, Place::Directory(_)) {
             self.require_cluster()?;
         }
@@ -121,12 +121,12 @@ impl Destination {
     }
 
     /// The whole object, or at most its `first` bytes.
-    pub(super) fn get(&self, name: &str, first: Option<u64>) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn get(&self, name: &str, first: Option<u64>) -> Result<Vec<u8>, Failure> {
         self.read(name, first).map_err(|error| self.failed("read", name, error))
     }
 
     /// The names in a folder, without it and in rising order.
-    pub(super) fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
+    pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         let names = match &self.place {
             Place::Directory(root) => unless_missing(fs::list(&root.join(folder))).map(|paths| {
                 paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
@@ -138,7 +138,7 @@ impl Destination {
         Ok(names)
     }
 
-    pub(super) fn delete(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) fn delete(&self, name: &str) -> Result<(), Failure> {
         let deleted = match &self.place {
             Place::Directory(root) => fs::remove(&root.join(name)),
             Place::Bucket(s3) => s3

@@ -3,97 +3,38 @@
 //!
 //! - `ledger` decides who ships what, without I/O. `agent` feeds it, and `upload` and `retention` do the slow work on threads.
 //! - [`Destination`] stores the `objects`.
-//! - [`Timeline`] finds out which moments they cover, and [`extract`] turns one into a backup file. `cut` keeps transactions whole.
+//! - [`Timeline`] finds out which moments they cover, and `startup::recovery::continuous` turns one into a backup file. `cut` keeps transactions whole.
 
 pub(crate) mod agent;
-mod cut;
+pub(crate) mod cut;
 mod destination;
 mod ledger;
-mod objects;
-mod replay;
+pub(crate) mod objects;
 mod retention;
-mod timeline;
+pub(crate) mod timeline;
 mod upload;
 mod verify;
 
+pub use crate::groups::backup_plan::{Plan, Status};
 pub use destination::Destination;
 pub use objects::{Identities, new_identity};
-pub use replay::{Extracted, Extraction, extract};
 pub use verify::{Found, Verified, verify};
 
 use super::{Failure, Kind, failure, show_time};
-use quorate_core::catalog::Catalog;
-use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
 use timeline::Timeline;
 
 /// The path of [`Status`]. Below it, `POST` of `/check` takes a [`Plan`], and `/checkpoint` asks for checkpoints.
 pub const PATH: &str = "/backup/continuous";
 /// How far the nodes' clocks may differ, in milliseconds.
-const SKEW_MS: u64 = 10_000;
-
-/// What the operator has asked for. The catalog holds it as JSON, so it has no secret, and fields may be added but never change.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Plan {
-    /// The address of the [`Destination`].
-    pub to: String,
-    /// A file on every node with the keys of the bucket.
-    pub credentials_file: Option<PathBuf>,
-    /// The public keys that everything is encrypted to.
-    pub recipients: Vec<String>,
-    /// When this destination and these keys were set. What the nodes have shipped counts from then on.
-    pub since_ms: u64,
-    /// How far back a restore can go.
-    pub retention_ms: u64,
-    /// A group that has changed gets a checkpoint at least this often.
-    pub checkpoint_ms: u64,
-    /// The age at which the alert `backup_old` is raised.
-    pub alert_ms: u64,
-    /// The memory of each node for entries that are not shipped yet.
-    pub buffer_bytes: u64,
-}
+pub(crate) const SKEW_MS: u64 = 10_000;
 
 impl Plan {
-    /// The plan in force, if any.
-    pub fn of(catalog: &Catalog) -> Option<Plan> {
-        serde_json::from_str(catalog.sections().backup.as_deref()?).ok()
-    }
-
     /// Checks what needs no access to the destination.
     pub fn check(&self) -> Result<(), Failure> {
         objects::Recipients::parse(&self.recipients)
             .and_then(|_| Destination::parse(&self.to, None))
             .map(drop)
     }
-}
-
-/// The continuous backup as one node sees it.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Status {
-    /// `None` while it is off.
-    pub plan: Option<Plan>,
-    /// The newest moment that can be restored. `None` until every group has its first checkpoint.
-    pub restorable_ms: Option<u64>,
-    /// The time since then, or since the backup was started.
-    pub age_ms: u64,
-    /// The newest spans within the retention time that cannot be restored, oldest first.
-    pub gaps: Vec<[u64; 2]>,
-    /// Why this node cannot use the destination.
-    pub error: Option<String>,
-    /// The bytes of entries that this node keeps in memory.
-    pub unshipped_bytes: u64,
-    /// The groups that wait for a checkpoint from this node.
-    pub checkpoints_due: usize,
-    /// What this node has sent since it started.
-    pub sent_log_bytes: u64,
-    /// The same of checkpoints.
-    pub sent_checkpoint_bytes: u64,
-    /// Its attempts that have failed.
-    pub failures: u64,
 }
 
 impl Status {
@@ -123,12 +64,12 @@ pub fn parse_time(text: &str) -> Result<u64, String> {
     })
 }
 
-fn damaged(name: &str, why: impl std::fmt::Display) -> Failure {
+pub(crate) fn damaged(name: &str, why: impl std::fmt::Display) -> Failure {
     failure(Kind::CheckFailed, format!("the backup's object {name} is damaged: {why}"))
 }
 
 /// Does `work` for all items on a few threads, and passes the results to `take` in order.
-fn in_parallel<I: Sync, T: Send>(
+pub(crate) fn in_parallel<I: Sync, T: Send>(
     items: &[I],
     work: impl Fn(&I) -> Result<T, Failure> + Sync,
     mut take: impl FnMut(&I, T) -> Result<(), Failure>,

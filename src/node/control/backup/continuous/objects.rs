@@ -27,15 +27,15 @@ const MAGIC: &[u8; 8] = b"QUOSHIP1";
 /// Most headers end within this many bytes.
 const HEAD_BYTES: u64 = 4096;
 const HEADER_BYTES_MAX: usize = 16 << 20;
-pub(super) const NODES: &str = "nodes";
-pub(super) const LOG: &str = "log";
-pub(super) const CHECKPOINTS: &str = "checkpoints";
-pub(super) const PARTS: &str = "parts";
-pub(super) const DROPPED: &str = "dropped";
+pub(crate) const NODES: &str = "nodes";
+pub(crate) const LOG: &str = "log";
+pub(crate) const CHECKPOINTS: &str = "checkpoints";
+pub(crate) const PARTS: &str = "parts";
+pub(crate) const DROPPED: &str = "dropped";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Header {
+pub(crate) struct Header {
     pub is_encrypted: bool,
     /// One for each group that the node ships.
     pub rows: Vec<Row>,
@@ -44,7 +44,7 @@ pub(super) struct Header {
 /// The entries of one group in one object. Without any, `first` is `last + 1`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Row {
+pub(crate) struct Row {
     pub group: u32,
     pub first: u64,
     pub last: u64,
@@ -60,7 +60,7 @@ pub(super) struct Row {
 
 /// A complete checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) struct Checkpoint {
+pub(crate) struct Checkpoint {
     pub group: u32,
     /// It has every write that was acknowledged by then.
     pub taken_ms: u64,
@@ -74,7 +74,7 @@ pub(super) struct Checkpoint {
 }
 
 /// The numbers in a name. `None` for a name of another form, such as that of a temporary file.
-pub(super) fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
+pub(crate) fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
     let numbers = name.split('-').map(|part| part.parse().ok().filter(|number| *number < 1 << 62));
     numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
@@ -105,20 +105,20 @@ impl Checkpoint {
 }
 
 /// The objects of the log with their times, oldest first.
-pub(super) fn list_log(destination: &Destination) -> Result<Vec<(u64, String)>, Failure> {
+pub(crate) fn list_log(destination: &Destination) -> Result<Vec<(u64, String)>, Failure> {
     let parse = |name: &String| numbers(name).map(|[time, _]| (time, format!("{LOG}/{name}")));
     Ok(destination.list(LOG)?.iter().filter_map(parse).collect())
 }
 
 /// When each group was found to be dropped.
-pub(super) fn list_dropped(destination: &Destination) -> Result<BTreeMap<u32, u64>, Failure> {
+pub(crate) fn list_dropped(destination: &Destination) -> Result<BTreeMap<u32, u64>, Failure> {
     let parse = |name: &String| numbers(name).and_then(|[group, time]| Some((group.try_into().ok()?, time)));
     Ok(destination.list(DROPPED)?.iter().filter_map(parse).collect())
 }
 
 /// What a restore needs to know of a node.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Description {
+pub(crate) struct Description {
     pub written_ms: u64,
     pub genesis: Genesis,
     pub deployment: Deployment,
@@ -152,7 +152,7 @@ impl Genesis {
         }
     }
 
-    pub(super) fn resolve(&self) -> Result<Resolved, quorate_runtime::config::ConfigError> {
+    pub(crate) fn resolve(&self) -> Result<Resolved, quorate_runtime::config::ConfigError> {
         const ORIGIN: &str = "the backup";
         // A node that has rejoined shares its addresses with a first member, which only this file may do.
         let origin = || Origin::File { path: quorate_runtime::config::MEMBER_FILE.into(), line: 0 };
@@ -175,7 +175,7 @@ impl Genesis {
 }
 
 /// The public keys that objects are encrypted to. Without any, they are plain.
-pub(super) struct Recipients(Vec<x25519::Recipient>);
+pub(crate) struct Recipients(Vec<x25519::Recipient>);
 
 impl Recipients {
     pub fn parse(keys: &[String]) -> Result<Recipients, Failure> {
@@ -241,7 +241,7 @@ fn parse_header(name: &str, bytes: &[u8]) -> Result<Header, Failure> {
 }
 
 /// Reads only an object's header.
-pub(super) fn read_header(destination: &Destination, name: &str) -> Result<Header, Failure> {
+pub(crate) fn read_header(destination: &Destination, name: &str) -> Result<Header, Failure> {
     let bytes = destination.get(name, Some(HEAD_BYTES))?;
     match head_bytes(name, &bytes)? {
         needed if needed <= bytes.len() => parse_header(name, &bytes),
@@ -282,7 +282,7 @@ impl Identities {
     }
 
     /// Reads and verifies an object. The payload is `None` if it is encrypted, and there is no key at all.
-    pub(super) fn check(
+    pub(crate) fn check(
         &self,
         destination: &Destination,
         name: &str,
@@ -303,7 +303,7 @@ impl Identities {
     }
 
     /// Like `check`, for a payload that is needed.
-    pub(super) fn open(&self, destination: &Destination, name: &str) -> Result<(Header, Vec<u8>), Failure> {
+    pub(crate) fn open(&self, destination: &Destination, name: &str) -> Result<(Header, Vec<u8>), Failure> {
         let (header, payload, _) = self.check(destination, name)?;
         Ok((
             header,
@@ -329,7 +329,7 @@ impl Identities {
 }
 
 /// Splits the payload of an object of the log into the blocks of its rows.
-pub(super) fn blocks<'a>(
+pub(crate) fn blocks<'a>(
     name: &str,
     rows: &'a [Row],
     mut payload: &'a [u8],
@@ -342,7 +342,7 @@ pub(super) fn blocks<'a>(
 }
 
 /// The entries of a row.
-pub(super) fn entries(
+pub(crate) fn entries(
     name: &str,
     row: &Row,
     block: &[u8],

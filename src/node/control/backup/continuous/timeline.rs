@@ -5,7 +5,7 @@ use super::objects::{Checkpoint, Row};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Spans of time with both ends, rising and apart.
-pub(super) type Spans = Vec<[u64; 2]>;
+pub(crate) type Spans = Vec<[u64; 2]>;
 
 #[derive(Default)]
 struct Group {
@@ -17,11 +17,11 @@ struct Group {
 }
 
 #[derive(Default)]
-pub(super) struct Timeline(BTreeMap<u32, Group>);
+pub(crate) struct Timeline(BTreeMap<u32, Group>);
 
 /// A checkpoint, or else the empty state, and the entries that follow it without a hole.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Route {
+pub(crate) struct Route {
     pub checkpoint: Option<Checkpoint>,
     /// Each with the number of its object.
     pub rows: Vec<(Row, usize)>,

@@ -1,7 +1,7 @@
 //! [`verify`]: reads all objects of a continuous backup, and says which moments it can restore.
 
 use super::super::Progress;
-use super::objects::{self, Checkpoint, NODES};
+use super::objects::{self, Checkpoint, NODES, Row};
 use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel};
 use quorate_core::wire::Entry;
 use quorate_resp::batch::Frames;
@@ -53,6 +53,38 @@ fn find<'a>(entry: &'a Entry, name: &str) -> Vec<Option<&'a [u8]>> {
     commands.filter(|it| it.op.name().eq_ignore_ascii_case(name)).map(|it| it.keys().next()).collect()
 }
 
+/// The time, the group, the slot and the position in the entry, with the first key.
+type Hit = ((u64, u32, quorate_core::base::Slot, usize), Option<String>);
+
+/// Decodes every entry of an object, and returns the newest commands with that name.
+fn search(name: &str, rows: &[Row], payload: &[u8], command: Option<&str>) -> Result<Vec<Hit>, Failure> {
+    let mut found = Vec::new();
+    let shown = |key: &[u8]| quorate_resp::database::split(key).0.escape_ascii().to_string();
+    for (row, block) in objects::blocks(name, rows, payload)? {
+        for entry in objects::entries(name, &row, block)? {
+            let keys =
+                command.into_iter().flat_map(|command| find(&entry, command)).take(FOUND_MAX).enumerate();
+            found.extend(keys.map(|(at, key)| ((entry.stamp.0, row.group, entry.slot, at), key.map(shown))));
+            found.drain(..found.len().saturating_sub(2 * FOUND_MAX));
+        }
+    }
+    Ok(found)
+}
+
+/// Those whose whole chain is intact.
+fn usable(checkpoints: &[Checkpoint], bad: &BTreeMap<String, String>) -> Vec<Checkpoint> {
+    let is_intact = |it: &Checkpoint| {
+        bad.range(it.part(0)..)
+            .next()
+            .is_none_or(|(name, _)| !name.starts_with(it.part(0).trim_end_matches('0')))
+    };
+    let is_usable = |it: &&Checkpoint| {
+        let mut chain = checkpoints.iter().filter(|link| it.needs(link)).peekable();
+        chain.peek().is_some_and(|root| root.taken_ms == it.root_ms) && chain.all(is_intact)
+    };
+    checkpoints.iter().filter(is_usable).copied().collect()
+}
+
 /// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for.
 pub fn verify(
     (destination, identities): (&Destination, &Identities),
@@ -75,23 +107,8 @@ pub fn verify(
                 "the backup is encrypted, so --find needs its private key; pass --identity FILE",
             ));
         }
-        let mut found = Vec::new();
-        for (row, block) in payload
-            .as_deref()
-            .map(|it| objects::blocks(name, &header.rows, it))
-            .transpose()?
-            .unwrap_or_default()
-        {
-            for entry in objects::entries(name, &row, block)? {
-                let keys =
-                    command.into_iter().flat_map(|command| find(&entry, command)).take(FOUND_MAX).enumerate();
-                let shown = |key: &[u8]| quorate_resp::database::split(key).0.escape_ascii().to_string();
-                found.extend(
-                    keys.map(|(at, key)| ((entry.stamp.0, row.group, entry.slot, at), key.map(shown))),
-                );
-                found.drain(..found.len().saturating_sub(2 * FOUND_MAX));
-            }
-        }
+        let found =
+            payload.map(|it| search(name, &header.rows, &it, command)).transpose()?.unwrap_or_default();
         Ok((header, bytes, found))
     };
     progress.begin(names.len());
@@ -122,16 +139,7 @@ pub fn verify(
     for gone in checkpoints.extract_if(.., |it| checkpoints_now.binary_search(it).is_err()) {
         (0..gone.parts).for_each(|part| _ = bad.remove(&gone.part(part)));
     }
-    let is_intact = |it: &Checkpoint| {
-        bad.range(it.part(0)..)
-            .next()
-            .is_none_or(|(name, _)| !name.starts_with(it.part(0).trim_end_matches('0')))
-    };
-    let is_usable = |it: &&Checkpoint| {
-        let mut chain = checkpoints.iter().filter(|link| it.needs(link)).peekable();
-        chain.peek().is_some_and(|root| root.taken_ms == it.root_ms) && chain.all(is_intact)
-    };
-    let usable = Vec::from_iter(checkpoints.iter().filter(is_usable).copied());
+    let usable = usable(&checkpoints, &bad);
     let mut timeline = Timeline::new(&usable, &objects::list_dropped(destination)?);
     rows.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
     // A state that has not changed for long is valid for times at which the backup did not run yet.

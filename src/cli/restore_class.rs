@@ -1,7 +1,7 @@
 //! `quorate restore-class`: copies one class from a backup into a running cluster, through the client protocol like `import`.
 
-use super::source::{MomentArgs, SourceArgs};
-use super::{count, verify};
+use crate::backup::source::{MomentArgs, SourceArgs};
+use crate::backup::{count, verify};
 use crate::exit::Failure;
 use crate::export::{Selection, convert_class};
 use crate::import::{self, ClusterArgs};

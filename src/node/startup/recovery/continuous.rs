@@ -1,14 +1,14 @@
 //! [`extract`]: makes the state of one moment from checkpoints and entries, and writes it as a backup file.
 
-use super::super::file::{Header, Sink, Writer};
-use super::super::merge::snapshot_of;
-use super::super::{Gaps, Locations, Manifest, Progress};
-use super::cut::{self, Scan};
-use super::objects::{self, Checkpoint, Description, NODES, Row};
-use super::timeline::Route;
-use super::{
-    Destination, Failure, Identities, Kind, SKEW_MS, Timeline, damaged, failure, in_parallel, show_time,
-};
+use crate::control::backup::continuous::cut::{self, Scan};
+use crate::control::backup::continuous::objects::{self, Checkpoint, Description, NODES, Row};
+use crate::control::backup::continuous::timeline::{Route, Timeline};
+use crate::control::backup::continuous::{Destination, Identities, SKEW_MS, damaged, in_parallel};
+use crate::control::backup::file::{Header, Sink, Writer};
+use crate::control::backup::merge::snapshot_of;
+use crate::control::backup::{Gaps, Locations, Manifest, Progress};
+use crate::control::backup::{failure, show_time};
+use crate::control::members::{Failure, Kind};
 use crate::groups::{Directory, Group};
 use crate::identity::members;
 use crate::sizes::Sizes;

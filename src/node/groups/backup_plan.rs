@@ -1,0 +1,62 @@
+//! The settings and the status of the continuous backup, which `control::backup::continuous` runs.
+
+use quorate_core::catalog::Catalog;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// What the operator has asked for. The catalog holds it as JSON, so it has no secret, and fields may be added but never change.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The address of the destination.
+    pub to: String,
+    /// A file on every node with the keys of the bucket.
+    pub credentials_file: Option<PathBuf>,
+    /// The public keys that everything is encrypted to.
+    pub recipients: Vec<String>,
+    /// When this destination and these keys were set. What the nodes have shipped counts from then on.
+    pub since_ms: u64,
+    /// How far back a restore can go.
+    pub retention_ms: u64,
+    /// A group that has changed gets a checkpoint at least this often.
+    pub checkpoint_ms: u64,
+    /// The age at which the alert `backup_old` is raised.
+    pub alert_ms: u64,
+    /// The memory of each node for entries that are not shipped yet.
+    pub buffer_bytes: u64,
+}
+
+impl Plan {
+    /// The plan in force, if any.
+    pub fn of(catalog: &Catalog) -> Option<Plan> {
+        serde_json::from_str(catalog.sections().backup.as_deref()?).ok()
+    }
+}
+
+/// The continuous backup as one node sees it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Status {
+    /// `None` while it is off.
+    pub plan: Option<Plan>,
+    /// The newest moment that can be restored. `None` until every group has its first checkpoint.
+    pub restorable_ms: Option<u64>,
+    /// The time since then, or since the backup was started.
+    pub age_ms: u64,
+    /// The newest spans within the retention time that cannot be restored, oldest first.
+    pub gaps: Vec<[u64; 2]>,
+    /// Why this node cannot use the destination.
+    pub error: Option<String>,
+    /// The bytes of entries that this node keeps in memory.
+    pub unshipped_bytes: u64,
+    /// The groups that wait for a checkpoint from this node.
+    pub checkpoints_due: usize,
+    /// What this node has sent since it started.
+    pub sent_log_bytes: u64,
+    /// The same of checkpoints.
+    pub sent_checkpoint_bytes: u64,
+    /// Its attempts that have failed.
+    pub failures: u64,
+}
