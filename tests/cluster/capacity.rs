@@ -45,6 +45,11 @@ fn a_full_partition_is_named_with_its_cure_while_a_node_is_down() {
     assert!(cluster.ctl_command("top --once").printed().1.contains(&warning));
     assert_eq!(cluster.metric_with(1, "class_quota_bytes", "chat"), f64::from(8 << 20));
     assert!(0.0 < cluster.metric_with(1, "class_commands_refused_total", "chat"));
+    let refused = || cluster.metric_with(1, "class_commands_refused_total", "chat");
+    let (before, script) = (refused(), "return redis.call('SET', KEYS[1], string.rep('v', 3000000))");
+    let reply = cluster.served(1, ["EVAL", script, "1", "chat:{ann}script"]);
+    assert!(reply.is_error("OOM") && reply.is_error_with("ctl groups set-quota"), "{reply:?}");
+    await_true(|| before < refused(), || "the script's refusal is counted".into());
     let trail = || cluster.ctl("audit list").1.to_string();
     await_true(|| trail().contains("class_full") && trail().contains(&warning), trail);
     assert!(trail().contains("the quota of cache is 1048576 bytes"), "{}", trail());

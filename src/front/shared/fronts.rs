@@ -184,6 +184,11 @@ impl Fronts {
     pub fn refusals(&self) -> quorate_core::base::SortedMap<GroupId, u64> {
         self.statistics.refusals()
     }
+    /// Counts a command that the group's store has refused for its quota.
+    #[doc(hidden)]
+    pub fn count_refusal(&self, group: GroupId) {
+        self.statistics.count_refusal(group);
+    }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics
     }

@@ -158,14 +158,19 @@ impl Outcome {
             Outcome::Replies(replies, ends) => {
                 let start = if first == 0 { 0 } else { ends[first - 1] as usize };
                 let (ends, mut at) = (&ends[first..first + count], start);
-                let mut may_have_large = false;
+                let (mut may_have_large, mut is_full) = (false, false);
                 for end in ends {
                     match (&replies[std::mem::replace(&mut at, *end as usize)..*end as usize], statistics) {
-                        ([b'-', text @ ..], Some(statistics)) => statistics.count_error(text, 1),
+                        ([b'-', text @ ..], Some(statistics)) => {
+                            statistics.count_error(text, 1);
+                            is_full |= text.starts_with(b"OOM ");
+                        }
                         (reply, _) => may_have_large = may_have_large || stream::may_have_large(reply),
                     }
                 }
-                if may_have_large {
+                if is_full {
+                    push_with_cure(outbox, flow, replies, start, ends);
+                } else if may_have_large {
                     stream::push_replies(outbox, flow, replies, start..ends[count - 1] as usize);
                 } else {
                     outbox.push(replies, start, ends[count - 1] as usize);
@@ -194,6 +199,20 @@ impl Outcome {
             merge.add(reply, self.is_uncertain(), others);
         }
         *merging = others + merge.len();
+    }
+}
+
+/// A store's `-OOM` is part of its replicated replies, so the cure is added here.
+#[cold]
+fn push_with_cure(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: usize, ends: &[u32]) {
+    for end in ends.iter().map(|end| *end as usize) {
+        let whole = std::mem::replace(&mut start, end)..end;
+        if replies[whole.clone()].starts_with(b"-OOM command not allowed when used memory > 'maxmemory'.") {
+            outbox.push(replies, whole.start, end - 2);
+            outbox.push_small(b" Delete keys, or raise it with `quorate ctl groups set-quota`.\r\n");
+        } else {
+            stream::push_replies(outbox, flow, replies, whole);
+        }
     }
 }
 

@@ -88,7 +88,7 @@ impl Metered for UsageMetrics {
             let name = groups.all.get(&id).map(|group| group.class.name.as_str());
             name.and_then(|name| refused.get_mut(name)).into_iter().for_each(|sum| *sum += count);
         }
-        let help = "Commands of this node's clients that were refused because of the quota, before replication. A batch that a leader refuses counts as one.";
+        let help = "Commands of this node's clients that were refused because of the quota. A batch that a leader refuses counts as one.";
         for (name, count) in refused {
             to.counter("quorate_class_commands_refused_total", help, &[("class", name)], count);
         }
