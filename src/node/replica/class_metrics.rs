@@ -120,7 +120,7 @@ impl ClassMetrics {
                 let help = "Batches of this node's clients that failed because their group was unavailable.";
                 to.counter("quorate_class_batches_failed_total", help, &labels, class.failed[index]);
             }
-            let help = "Commands of this node's clients that were refused because of the quota, before replication. A batch that a leader refuses counts as one.";
+            let help = "Commands of this node's clients that were refused because of the quota. A batch that a leader refuses counts as one.";
             to.counter("quorate_class_commands_refused_total", help, &[("class", name)], class.refused);
             let help =
                 "Time from the submission of a write batch until this node knows that it is committed.";
