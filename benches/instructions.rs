@@ -37,6 +37,9 @@ const CASES: &[Case] = &[
     ("store-get", 16_384, store_get),
     ("store-script", 2_048, store_script),
     ("store-json", 512, store_json),
+    ("store-zadd", 8_192, store_zadd),
+    ("store-lrange", 512, store_lrange),
+    ("store-digest", 8_192, store_digest),
     ("raft-commit", 2_048, |count| commit(raft_trio(), count, |_, _| {})),
     ("pbft-commit", 2_048, |count| commit(pbft_quartet(), count, Pbft::vouch)),
     ("frame-seal", 1_024, |count| frames(count, quorate_measured, unmeasured)),
@@ -175,6 +178,37 @@ fn store_script(count: u64) -> u64 {
             b":1\r\n"
         );
     }
+    count
+}
+
+/// One operation: a member is added to a sorted set.
+fn store_zadd(count: u64) -> u64 {
+    let (mut store, mut prng) = (filled(0), Prng::from_seed(1));
+    for number in 0..count {
+        let (score, member) = (prng.below(1 << 20).to_string(), format!("member:{number}"));
+        let args = [b"ranks", score.as_bytes(), member.as_bytes()];
+        assert_eq!(apply(&mut store, Op::Zadd, &args, quorate_measured), b":1\r\n");
+    }
+    count
+}
+
+/// One operation: 100 elements of a list are read.
+fn store_lrange(count: u64) -> u64 {
+    let mut store = filled(0);
+    (0..1000).for_each(|_| _ = apply(&mut store, Op::Rpush, &[b"turns", &[b'v'; 64]], unmeasured));
+    for _ in 0..count {
+        assert!(
+            apply(&mut store, Op::Lrange, &[b"turns", b"0", b"99"], quorate_measured)
+                .starts_with(b"*100\r\n")
+        );
+    }
+    count
+}
+
+/// One operation: a key that was written since the last digest is hashed.
+fn store_digest(count: u64) -> u64 {
+    let mut store = filled(count);
+    quorate_measured(&mut || _ = black_box(store.digest()));
     count
 }
 

@@ -32,12 +32,21 @@ typedef struct List {
   size_t size, capacity;
 } List;
 
-/* The array part of a table. Unlike the hash part, it may have been resized. */
-typedef struct Array {
+/* A table as it was, and where the copies of its parts are. Unlike the hash part, the array part may have been resized. */
+typedef struct SavedTable {
   Table *table;
-  int size;
-  uint32_t offset;
-} Array;
+  Table old;
+  uint32_t nodes, node_bytes, array;
+} SavedTable;
+
+/* These two are most of what is saved, and have loops of their own. */
+typedef struct Environment {
+  Table **at, *old;
+} Environment;
+
+typedef struct Upvalue {
+  TValue *at, old;
+} Upvalue;
 
 typedef struct Checkpoint {
   lua_State *L;
@@ -47,9 +56,8 @@ typedef struct Checkpoint {
   int stack_size, frames;
   ptrdiff_t top, limit;
   List copies;
-  List fixed;    /* regions that must be unchanged */
-  List restored; /* regions that are copied back */
-  List arrays;
+  List fixed; /* regions that must be unchanged */
+  List environments, upvalues, tables;
 } Checkpoint;
 
 #define each(Type, item, list) for (Type *item = (Type *)(list).bytes; (char *)item != (list).bytes + (list).size; item++)
@@ -66,41 +74,39 @@ static uint32_t append(List *list, const void *bytes, size_t size) {
   return offset;
 }
 
-static void save(Checkpoint *saved, List *list, void *at, size_t size) {
+static void fix(Checkpoint *saved, void *at, size_t size) {
   Region region = {at, size, append(&saved->copies, at, size)};
-  if (size) append(list, &region, sizeof region);
+  if (size) append(&saved->fixed, &region, sizeof region);
 }
 
-#define save_field(list, field) save(saved, list, &(field), sizeof(field))
+#define fix_field(field) fix(saved, &(field), sizeof(field))
 
 static void save_table(Checkpoint *saved, Table *table) {
-  /* The host remembers what it has put into the registry. */
-  bool is_registry = table == hvalue(registry(saved->L));
-  List *list = is_registry ? &saved->fixed : &saved->restored;
-  save_field(&saved->fixed, table->node);
-  save_field(&saved->fixed, table->lsizenode);
-  save_field(&saved->restored, table->flags);
-  save_field(list, table->metatable);
-  save_field(list, table->lastfree);
   /* Tables without a hash part share a constant node. */
   bool is_shared = table->lsizenode == 0 && table->lastfree == table->node && ttisnil(gkey(table->node));
-  if (!is_shared) save(saved, list, table->node, sizenode(table) * sizeof(Node));
-  size_t size = table->sizearray * sizeof(TValue);
-  if (is_registry) {
-    save_field(list, table->array);
-    save_field(list, table->sizearray);
-    save(saved, list, table->array, size);
-  } else {
-    append(&saved->arrays, &(Array){table, table->sizearray, append(&saved->copies, table->array, size)}, sizeof(Array));
+  size_t node_bytes = is_shared ? 0 : sizenode(table) * sizeof(Node), array_bytes = table->sizearray * sizeof(TValue);
+  /* The host remembers what it has put into the registry. */
+  if (table == hvalue(registry(saved->L))) {
+    fix_field(table->node);
+    fix_field(table->lsizenode);
+    fix_field(table->metatable);
+    fix_field(table->lastfree);
+    fix_field(table->array);
+    fix_field(table->sizearray);
+    fix(saved, table->node, node_bytes);
+    fix(saved, table->array, array_bytes);
+    node_bytes = 0;
   }
+  uint32_t nodes = append(&saved->copies, table->node, node_bytes), array = append(&saved->copies, table->array, array_bytes);
+  append(&saved->tables, &(SavedTable){table, *table, nodes, node_bytes, array}, sizeof(SavedTable));
 }
 
 /* `mlua` keeps its references on the stack of a thread. A slot that it has used and cleared differs in all but its type. */
 static void save_thread(Checkpoint *saved, lua_State *thread) {
-  save(saved, &saved->fixed, thread, sizeof *thread);
+  fix(saved, thread, sizeof *thread);
   for (StkId slot = thread->stack; slot < thread->top; slot++) {
-    save_field(&saved->fixed, slot->tt);
-    if (iscollectable(slot)) save_field(&saved->fixed, slot->value.gc);
+    fix_field(slot->tt);
+    if (iscollectable(slot)) fix_field(slot->value.gc);
   }
 }
 
@@ -110,15 +116,15 @@ static void save_object(Checkpoint *saved, GCObject *object) {
       save_table(saved, &object->h);
       break;
     case LUA_TUPVAL:
-      save_field(&saved->restored, object->uv.u.value);
+      append(&saved->upvalues, &(Upvalue){&object->uv.u.value, object->uv.u.value}, sizeof(Upvalue));
       break;
     case LUA_TFUNCTION:
-      save_field(&saved->fixed, object->cl.c.env);
-      if (object->cl.c.isC) save(saved, &saved->fixed, object->cl.c.upvalue, object->cl.c.nupvalues * sizeof(TValue));
+      append(&saved->environments, &(Environment){&object->cl.c.env, object->cl.c.env}, sizeof(Environment));
+      if (object->cl.c.isC) fix(saved, object->cl.c.upvalue, object->cl.c.nupvalues * sizeof(TValue));
       break;
     case LUA_TUSERDATA:
-      save_field(&saved->fixed, object->u.uv.metatable);
-      save_field(&saved->fixed, object->u.uv.env);
+      fix_field(object->u.uv.metatable);
+      fix_field(object->u.uv.env);
       break;
     case LUA_TTHREAD:
       if (&object->th != saved->L) save_thread(saved, &object->th);
@@ -151,12 +157,12 @@ Checkpoint *checkpoint_take(lua_State *L) {
   *saved = (Checkpoint){L, g->rootgc, g->strt.nuse, 0, L->stacksize, L->size_ci, L->top - L->stack, L->ci->top - L->stack};
   saved->chains = append(&saved->copies, g->strt.hash, g->strt.size * sizeof(GCObject *));
   /* The regions are compared in order, so each comes after those that show that it still exists. */
-  save_field(&saved->fixed, g->estimate);
-  save_field(&saved->fixed, g->strt.size);
-  save_field(&saved->fixed, g->mt);
-  save_field(&saved->fixed, gt(L)->value.gc);
+  fix_field(g->estimate);
+  fix_field(g->strt.size);
+  fix_field(g->mt);
+  fix_field(gt(L)->value.gc);
   /* New userdata, which would need their finalizers, are linked here. */
-  save_field(&saved->fixed, L->next);
+  fix_field(L->next);
   for (GCObject *object = g->rootgc; object; object = object->gch.next) save_object(saved, object);
   return saved;
 }
@@ -199,18 +205,26 @@ bool checkpoint_restore(const Checkpoint *saved) {
   each(Region, region, saved->fixed) {
     if (sized(memcmp, region->at, copies + region->offset, region->size)) return false;
   }
-  each(Array, array, saved->arrays) {
-    if (array->table->sizearray < array->size) return false;
+  bool differs = false;
+  each(Environment, it, saved->environments) differs |= *it->at != it->old;
+  each(SavedTable, it, saved->tables) {
+    differs |= (it->table->node != it->old.node) | (it->table->lsizenode != it->old.lsizenode) | (it->table->sizearray < it->old.sizearray);
   }
+  if (differs) return false;
 
   for (GCObject *object; (object = g->rootgc) != saved->newest; free_object(L, object)) g->rootgc = object->gch.next;
   free_strings(saved);
-  each(Region, region, saved->restored) sized(memcpy, region->at, copies + region->offset, region->size);
-  each(Array, array, saved->arrays) {
-    Table *table = array->table;
-    if (table->sizearray != array->size) luaM_reallocvector(L, table->array, table->sizearray, array->size, TValue);
-    table->sizearray = array->size;
-    if (array->size) memcpy(table->array, copies + array->offset, array->size * sizeof(TValue));
+  each(Upvalue, it, saved->upvalues) *it->at = it->old;
+  each(SavedTable, it, saved->tables) {
+    Table *table = it->table;
+    int size = it->old.sizearray;
+    if (table->sizearray != size) luaM_reallocvector(L, table->array, table->sizearray, size, TValue);
+    table->sizearray = size;
+    table->flags = it->old.flags;
+    table->metatable = it->old.metatable;
+    table->lastfree = it->old.lastfree;
+    if (it->node_bytes) memcpy(table->node, copies + it->nodes, it->node_bytes);
+    if (size) memcpy(table->array, copies + it->array, size * sizeof(TValue));
   }
   L->ci->top = L->stack + saved->limit;
   if (L->stacksize != saved->stack_size) luaD_reallocstack(L, saved->stack_size - 1 - EXTRA_STACK);
@@ -222,7 +236,8 @@ bool checkpoint_restore(const Checkpoint *saved) {
 void checkpoint_free(Checkpoint *saved) {
   free(saved->copies.bytes);
   free(saved->fixed.bytes);
-  free(saved->restored.bytes);
-  free(saved->arrays.bytes);
+  free(saved->environments.bytes);
+  free(saved->upvalues.bytes);
+  free(saved->tables.bytes);
   free(saved);
 }

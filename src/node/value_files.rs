@@ -10,7 +10,7 @@
 use quorate_core::base::{GroupId, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs::{self, File};
-use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, ValueDigest, Values};
+use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, ValueDigest, Values, hash_all};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 const CHECKED_BYTES: usize = ROW_BYTES + 4;
 const STORED_ROW_BYTES: usize = CHECKED_BYTES + 8;
+const ROWS_HASHED_TOGETHER: usize = 256;
 /// Segments have at least this size, or that of the log's.
 const SEGMENT_BYTES: u64 = 16 << 20;
 const BLOCK_BYTES: u64 = 4096;
@@ -75,8 +76,8 @@ impl Files for Folder {
     }
     fn unlist(&self, at: Location) -> io::Result<()> {
         let path = self.path(at.segment, "index");
-        let is_it = |bytes| decode_row(at.segment, bytes).is_some_and(|(listed, _)| listed == at);
-        let Some(row) = fs::read(&path)?.as_chunks().0.iter().position(is_it) else { return Ok(()) };
+        let is_it = |row: Option<(Location, Row)>| row.is_some_and(|(listed, _)| listed == at);
+        let Some(row) = decode_rows(at.segment, &fs::read(&path)?).position(is_it) else { return Ok(()) };
         let index = File::open_or_create(&path, 0o666)?;
         index
             .write_all_at(&[0; STORED_ROW_BYTES], (row * STORED_ROW_BYTES) as u64)
@@ -99,26 +100,44 @@ fn unreadable(why: &str) -> String {
     format!("{why}. Cure: check the disk; then restart the node, or replace it if the value stays unreadable")
 }
 
-fn checksum(segment: u32, row: &[u8]) -> [u8; 8] {
-    let hash = blake3::Hasher::new().update(&segment.to_le_bytes()).update(row).finalize();
-    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+/// The checksums of a segment's stored rows, whatever they state.
+fn checksums(segment: u32, rows: &[[u8; STORED_ROW_BYTES]]) -> impl Iterator<Item = [u8; 8]> {
+    let covered = move |row: &[u8; STORED_ROW_BYTES]| {
+        let mut bytes = [0; 4 + CHECKED_BYTES];
+        bytes[..4].copy_from_slice(&segment.to_le_bytes());
+        bytes[4..].copy_from_slice(&row[..CHECKED_BYTES]);
+        bytes
+    };
+    let hashes =
+        move |rows: &[_]| hash_all(Vec::from_iter(rows.iter().map(covered)).iter().map(|it| &it[..]));
+    rows.chunks(ROWS_HASHED_TOGETHER)
+        .flat_map(hashes)
+        .map(|hash| *hash.first_chunk().expect("a hash has 32 bytes"))
 }
 
 fn encode_rows(batch: &Batch) -> Vec<u8> {
-    let (mut out, mut offset) = (Vec::new(), batch.offset);
+    let (mut out, mut offset) =
+        (Vec::with_capacity(batch.rows.len() / ROW_BYTES * STORED_ROW_BYTES), batch.offset);
     for row in batch.rows.as_chunks::<ROW_BYTES>().0 {
         out.extend_from_slice(row);
         out.extend_from_slice(&offset.to_le_bytes());
-        out.extend(checksum(batch.segment, &out[out.len() - CHECKED_BYTES..]));
+        out.extend_from_slice(&[0; STORED_ROW_BYTES - CHECKED_BYTES]);
         offset += Row::decode(row).len;
     }
+    let rows = out.as_chunks_mut().0;
+    let sums = Vec::from_iter(checksums(batch.segment, rows));
+    rows.iter_mut().zip(sums).for_each(|(row, sum)| row[CHECKED_BYTES..].copy_from_slice(&sum));
     out
 }
 
-fn decode_row(segment: u32, bytes: &[u8; STORED_ROW_BYTES]) -> Option<(Location, Row)> {
-    let (checked, stated) = bytes.split_at(CHECKED_BYTES);
-    let (row, offset) = (Row::decode(checked.first_chunk()?), u32::from_le_bytes(*checked.last_chunk()?));
-    (checksum(segment, checked) == stated).then_some((Location { segment, offset, len: row.len }, row))
+/// The rows of an index file, with `None` for each that fails its checksum.
+fn decode_rows(segment: u32, index: &[u8]) -> impl Iterator<Item = Option<(Location, Row)>> {
+    let rows = index.as_chunks().0;
+    rows.iter().zip(checksums(segment, rows)).map(move |(bytes, sum)| {
+        let (checked, stated) = bytes.split_at(CHECKED_BYTES);
+        let (row, offset) = (Row::decode(checked.first_chunk()?), u32::from_le_bytes(*checked.last_chunk()?));
+        (sum == stated).then_some((Location { segment, offset, len: row.len }, row))
+    })
 }
 
 fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
@@ -188,14 +207,14 @@ impl ValueFiles {
     pub fn rows(&self, segment: u32) -> io::Result<Vec<(Location, Row)>> {
         let size = unless_missing(fs::size(&self.path(segment)))?;
         let index = unless_missing(fs::read(&self.folder.path(segment, "index")))?;
-        let rows = index.as_chunks().0.iter().filter_map(|bytes| decode_row(segment, bytes));
+        let rows = decode_rows(segment, &index).flatten();
         Ok(rows.filter(|(at, _)| u64::from(at.offset) + u64::from(at.len) <= size).collect())
     }
 
     /// Like `rows`, with those that a file lacks which was cut off or removed.
     pub(crate) fn listed_rows(&self, segment: u32) -> Vec<(Location, Row)> {
         let index = fs::read(&self.folder.path(segment, "index")).unwrap_or_default();
-        index.as_chunks().0.iter().filter_map(|bytes| decode_row(segment, bytes)).collect()
+        decode_rows(segment, &index).flatten().collect()
     }
 
     /// Verifies these consecutive values, and returns their bytes.
@@ -206,10 +225,12 @@ impl ValueFiles {
         if let Ok(file) = File::open(&self.path(first.segment)) {
             file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
         }
-        for (at, row) in rows.iter().filter(|(at, row)| self.values.is_live_at(*at, row)) {
-            let value =
-                bytes.get((at.offset - first.offset) as usize..).and_then(|it| it.get(..at.len as usize));
-            if value.is_none_or(|value| ValueDigest::of(value) != row.digest) {
+        let value = |(at, _): &(Location, Row)| {
+            let rest = bytes.get((at.offset - first.offset) as usize..);
+            rest.and_then(|it| it.get(..at.len as usize)).unwrap_or_default()
+        };
+        for ((at, row), digest) in rows.iter().zip(ValueDigest::of_all(rows.iter().map(value))) {
+            if digest != row.digest && self.values.is_live_at(*at, row) {
                 // It is read again by itself, and noted if that fails too.
                 let _ = self.values.get(row.group, &row.digest);
             }
@@ -219,7 +240,8 @@ impl ValueFiles {
 
     /// Appends the live ones of these consecutive values to the newest segment, and forgets the dead ones.
     pub(crate) fn relocate(&self, rows: &[(Location, Row)]) -> io::Result<()> {
-        let live = Vec::from_iter(rows.iter().filter(|(at, row)| self.values.keeps(*at, row)));
+        let kept = rows.iter().zip(self.values.keeps(rows));
+        let live = Vec::from_iter(kept.filter_map(|(row, is_kept)| is_kept.then_some(row)));
         let Some(((first, _), (last, _))) = live.first().zip(live.last()) else { return Ok(()) };
         let bytes = self.folder.read(Location { len: last.offset + last.len - first.offset, ..*first })?;
         for (at, row) in &live {
@@ -243,7 +265,7 @@ impl ValueFiles {
     pub(crate) fn punch(&self, segment: u32) -> io::Result<()> {
         let path = self.folder.path(segment, "index");
         let index = unless_missing(fs::read(&path))?;
-        let decoded = index.as_chunks().0.iter().map(|bytes| decode_row(segment, bytes)).enumerate();
+        let decoded = decode_rows(segment, &index).enumerate();
         let (numbers, rows): (Vec<_>, Vec<_>) = decoded.filter_map(|(at, row)| Some((at, row?))).unzip();
         let Some(kept) = self.values.sift(segment, &rows).filter(|_| !rows.is_empty()) else { return Ok(()) };
         let (index, file) =

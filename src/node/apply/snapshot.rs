@@ -34,7 +34,7 @@ const LONG_LOG_RATIO: u64 = 10;
 /// The byte threshold is this many times lower while values go to disk anyway. A checkpoint then adds little, and shortens a restart.
 const EVICTING_DIVISOR: u64 = 4;
 /// A long value is hashed, indexed and later collected, so its bytes count this many times.
-const LONG_VALUE_COST: u64 = 3;
+const LONG_VALUE_COST: u64 = 4;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
 /// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.

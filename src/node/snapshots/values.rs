@@ -177,7 +177,7 @@ impl Core {
             let is_near = |(at, _): &&(Location, Row)| at.offset - first.offset < COLLECTED_BYTES;
             let now;
             (now, rest) = rest.split_at(rest.iter().take(step as usize).take_while(is_near).count());
-            if now.iter().any(|(at, row)| files.values.is_live_at(*at, row)) {
+            if files.values.has_live_values(segment) {
                 self.write_values(is_short).await?;
             }
             let (own, now) = (files.clone(), now.to_vec());

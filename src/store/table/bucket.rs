@@ -32,6 +32,10 @@ struct Segment {
     bits: u32,
 }
 
+/// Names a record until one is inserted or removed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Handle(u32, u32);
+
 /// The records of one bucket.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Bucket<'a>(&'a [Record]);
@@ -84,6 +88,32 @@ impl Buckets {
         let segment = &mut self.segments[index];
         let range = segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)));
         segment.slots[range].iter_mut().filter(|slot| !slot.is_vacant())
+    }
+    /// The records of a bucket, with their handles.
+    #[inline]
+    pub fn handles(&self, at: usize) -> impl Iterator<Item = (Handle, &Record)> {
+        let rank = |mark| rank(Place { bucket: at as u32, mark });
+        self.handles_between(at as u32, rank(0), rank(u32::MAX))
+    }
+    /// The records at this place, with their handles.
+    #[inline]
+    pub fn handles_at(&self, place: Place) -> impl Iterator<Item = (Handle, &Record)> {
+        self.handles_between(place.bucket, rank(place), rank(place))
+    }
+    #[inline(always)]
+    fn handles_between(&self, bucket: u32, first: u64, last: u64) -> impl Iterator<Item = (Handle, &Record)> {
+        let (index, segment) = (self.index(bucket) as u32, self.segment(bucket));
+        let slots = segment.position(first)..segment.position(rank_end(last));
+        slots.map(move |at| (Handle(index, at as u32), &segment.slots[at])).filter(|(_, it)| !it.is_vacant())
+    }
+    #[inline]
+    pub fn record(&self, Handle(index, slot): Handle) -> &Record {
+        &self.segments[index as usize].slots[slot as usize]
+    }
+    /// Its key must stay.
+    #[inline]
+    pub fn record_mut(&mut self, Handle(index, slot): Handle) -> &mut Record {
+        &mut self.segments[index as usize].slots[slot as usize]
     }
     /// The slots of the segment with this index, with the vacant ones. A sweep through them costs nothing for empty buckets.
     pub fn slots_mut(&mut self, index: usize) -> Option<&mut [Record]> {

@@ -23,14 +23,12 @@ impl Delta {
     pub fn removed(&self) -> usize {
         self.removed.len()
     }
-    /// Takes the removed keys of a bucket, in order. Buckets must come in order too.
+    /// Takes the removed keys of a bucket, in order.
     pub fn take_removed(&mut self, bucket: u32) -> Vec<Box<[u8]>> {
         let next = || {
-            self.removed
-                .first()
-                .filter(|(at, _)| *at == bucket)
-                .is_some()
-                .then(|| self.removed.pop_first())?
+            let first =
+                self.removed.range((bucket, Box::default())..).next().filter(|(at, _)| *at == bucket)?;
+            self.removed.take(&first.clone())
         };
         std::iter::from_fn(next).map(|(_, key)| key).collect()
     }

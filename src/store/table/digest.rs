@@ -4,13 +4,15 @@
 //! about to change and still waits is hashed first or leaves `originals`, so no write has to wait for all of them.
 //! FLUSHALL hands over the old buckets.
 
+use super::Place;
 use super::bucket::Buckets;
 use super::format::{self, Form};
 use super::leaf_hasher::LeafHasher;
 use super::merkle::{Tree, leaf_digest};
 use super::originals::Originals;
 use super::prefetch::{GROUP_LEN, Group};
-use super::storage::Storage;
+use super::record::Record;
+use super::storage::{Handles, Storage};
 use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
@@ -68,14 +70,13 @@ impl Digesting {
         }
         self.mark(at);
     }
-    /// These buckets, which it lacks, are probably going to change.
-    pub fn before_changes(
-        &mut self,
-        mut numbers: Group<usize>,
-        buckets: &mut Buckets,
-        storage: &mut Storage,
-    ) {
-        self.originals.retain_short(&mut numbers, buckets);
+    /// The records at these places, whose buckets it lacks, are probably going to change.
+    pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
+        let numbers = self.originals.take_short(&mut places, buckets);
+        if self.form != Form::Whole && !places.is_empty() {
+            let handles = self.originals.unchanged(&places, buckets, Record::is_unhashed);
+            storage.hash_all(buckets, &handles, false);
+        }
         if !canary::on(Canary::DigestAfterChange) {
             self.hash_live(&numbers, buckets, storage, usize::MAX);
         }
@@ -152,12 +153,19 @@ impl Digesting {
         if self.form == Form::Whole || storage.long_bytes() == 0 {
             return self.hash(numbers, live, storage, budget);
         }
-        let (mut spent, mut count) = (0, 0);
+        let (mut spent, mut count, mut handles) = (0, 0, Handles::new());
         while let Some(at) = numbers.get(count).filter(|_| spent < budget) {
             let distrusts = self.distrusted[1].is_some_and(|(share, shares)| at % shares == share);
-            spent += live.get_mut(*at).map(|record| storage.hash(record, distrusts)).sum::<usize>();
+            if distrusts {
+                spent += live.get_mut(*at).map(|record| storage.hash(record, true)).sum::<usize>();
+            }
+            for (handle, record) in live.handles(*at).filter(|(_, record)| record.is_unhashed()) {
+                spent += record.long_bytes() as usize;
+                handles.push(handle);
+            }
             count += 1;
         }
+        storage.hash_all(live, &handles, false);
         self.hash(&numbers[..count], live, storage, budget).saturating_sub(spent)
     }
 

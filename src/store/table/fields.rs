@@ -4,6 +4,7 @@
 //! [`ORDERED_MAX`] fields are found by their marks one after another, and removal keeps the order, as Redis does for small hashes.
 //! Above it an index finds them, and removal puts the last field into the hole.
 
+use super::prefetch::Lines;
 use bytes::{Buf, BufMut};
 use hashbrown::HashTable;
 use quorate_resp::blob::{Reference, is_reference};
@@ -48,6 +49,9 @@ impl Field {
     #[inline]
     pub fn value(&self) -> &[u8] {
         &self.bytes[self.value_start()..]
+    }
+    pub(super) fn lines(&self) -> Lines {
+        Lines::of(&*self.bytes)
     }
     fn is(&self, mark: u32, name: &[u8]) -> bool {
         self.mark == mark && self.name() == name

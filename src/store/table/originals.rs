@@ -7,6 +7,7 @@ use super::Place;
 use super::bucket::{Bucket, Buckets};
 use super::prefetch::{self, AHEAD, GROUP_LEN, Group, Lines};
 use super::record::Record;
+use super::storage::Handles;
 use smallvec::SmallVec;
 use std::mem::replace;
 
@@ -22,9 +23,11 @@ pub(crate) struct Originals(Vec<Changed>);
 /// The marks of one bucket whose records have changed, in rising order, and the records that had those marks before.
 #[derive(Default)]
 struct Changed {
-    marks: Vec<u32>,
-    records: Vec<Record>,
+    marks: Marks,
+    records: SmallVec<[Record; 1]>,
 }
+
+pub(super) type Marks = SmallVec<[u32; 4]>;
 
 type Records<'a> = SmallVec<[&'a Record; 4 * GROUP_LEN]>;
 
@@ -65,15 +68,40 @@ impl Originals {
         self.0.get(at).map_or((&[], &[]), |changed| (&changed.marks, &changed.records))
     }
 
-    /// Of buckets that are about to change, leaves those that must be read first. For the others it starts loading what `keep` needs.
-    pub fn retain_short(&self, numbers: &mut Group<usize>, buckets: &Buckets) {
-        let all = numbers.iter().filter_map(|at| self.0.get(*at));
+    /// Of places that are about to change, takes out those whose buckets must be read first, and returns these buckets.
+    pub fn take_short(&self, places: &mut Group<Place>, buckets: &Buckets) -> Group<usize> {
+        let mut numbers = Group::new();
+        places.retain(|place| {
+            let is_short = is_short(buckets, place.bucket as usize);
+            numbers.extend(is_short.then_some(place.bucket as usize));
+            !is_short
+        });
+        self.prefetch(places);
+        numbers
+    }
+
+    /// The wanted ones of the records at these places that have not changed, each once.
+    pub fn unchanged(&self, places: &[Place], buckets: &Buckets, is_wanted: fn(&Record) -> bool) -> Handles {
+        self.prefetch(places);
+        let mut handles = Handles::new();
+        for place in places.iter().filter(|it| self.of(it.bucket as usize).0.binary_search(&it.mark).is_err())
+        {
+            handles
+                .extend(buckets.handles_at(*place).filter(|(_, it)| is_wanted(it)).map(|(handle, _)| handle));
+        }
+        handles.sort_unstable();
+        handles.dedup();
+        handles
+    }
+
+    /// Starts loading what `keep` needs.
+    fn prefetch(&self, places: &[Place]) {
+        let all = places.iter().filter_map(|place| self.0.get(place.bucket as usize));
         prefetch::all(all.clone().map(Lines::of));
-        for Changed { marks, records } in all {
+        for Changed { marks, records } in all.filter(|changed| changed.marks.spilled()) {
             Lines::of(&marks[..]).prefetch();
             records.last().into_iter().for_each(prefetch::word);
         }
-        numbers.retain(|at| is_short(buckets, *at));
     }
 
     /// Visits the records that these buckets had before the changes. Only the first visit of a bucket is valid.
@@ -85,6 +113,8 @@ impl Originals {
             let is_plain = is_short(buckets, *at) && self.0.get(*at).is_none_or(|it| it.marks.is_empty());
             if is_plain {
                 records.extend(buckets.get(*at).iter());
+            } else {
+                self.of(*at).1.iter().take(SHORT_MAX).for_each(|record| record.lines().prefetch());
             }
             ends.push(is_plain.then_some(records.len()));
         }
@@ -107,7 +137,7 @@ impl Originals {
 
     /// What is left of an abandoned digest or snapshot, to be freed in steps.
     pub fn into_records(self) -> impl Iterator<Item = Vec<Record>> {
-        self.0.into_iter().map(|changed| changed.records).filter(|records| !records.is_empty())
+        self.0.into_iter().filter(|changed| !changed.records.is_empty()).map(|it| it.records.into_vec())
     }
 }
 

@@ -4,8 +4,11 @@
 //! page walks that are close together, and a prefetch instruction waits for its walk. So each of the two steps requests one line for a whole
 //! group of commands in a short loop. The other cache lines are prefetched while earlier commands run.
 
+use super::collection::Node;
+use super::record::{Record, View};
 use super::{Place, Table};
 use quorate_core::base::prefetch::{LINE_BYTES, line};
+use quorate_resp::Op;
 use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
 use std::cell::Cell;
@@ -137,7 +140,7 @@ impl<'a> Commands<'a> {
             Lines::of(ahead).prefetch();
         }
         self.left = self.left.saturating_sub(1);
-        if let (Some(key), Some(first)) = (self.keys.get(self.next_key), frame.args().next())
+        if let (Some(key), Some(first)) = (self.keys.get(self.next_key), key_of(&frame))
             && std::ptr::eq(*key, first)
         {
             table.remember(Some((key, self.places[self.next_key])));
@@ -168,20 +171,28 @@ impl<'a> Commands<'a> {
         {
             self.left += 1;
             if (self.runs_reads || frame.command().is_some_and(|command| !command.op.is_read()))
-                && let Some(key) = frame.args().next().filter(|key| key.len() <= KEY_BYTES_MAX)
+                && let Some(key) = key_of(&frame).filter(|key| key.len() <= KEY_BYTES_MAX)
             {
                 (self.keys[count], self.places[count]) = (key, table.hash(key));
                 count += 1;
             }
         }
         (self.group_bytes, self.next_key) = (self.reader.rest().len() - ahead.rest().len(), 0);
-        find(table, &self.places[..count], &mut self.found);
+        if find(table, &self.places[..count], &mut self.found) {
+            find_contents(table, &self.places[..count]);
+        }
         if may_write {
             preserve(table, &self.places[..count]);
         }
         self.found[..AHEAD].iter().for_each(|found| found.value.prefetch());
         &self.keys[..count]
     }
+}
+
+/// The argument that is probably the command's key.
+#[inline(always)]
+fn key_of<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
+    if frame.opcode == Op::Evalsha as u8 { frame.args().nth(2) } else { frame.args().next() }
 }
 
 /// Prefetches the records at the places of a group.
@@ -199,8 +210,9 @@ pub(crate) fn upcoming(table: &mut Table, places: &[Place]) -> (Upcoming, [usize
     (Upcoming::new(found.map(|found| found.value).into()), found.map(|found| found.slot))
 }
 
-/// Addresses are computed in loops of their own, because few loads overlap if much lies between them.
-fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
+/// Addresses are computed in loops of their own, because few loads overlap if much lies between them. Returns whether it has found
+/// anything but strings.
+fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) -> bool {
     let (buckets, mut homes) = (&table.buckets, [0; GROUP_LEN]);
     for (home, place) in homes.iter_mut().zip(places) {
         *home = buckets.home_address(*place);
@@ -210,12 +222,24 @@ fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) {
     for home in homes.iter().take(places.len()) {
         (1..SLOT_LINES).for_each(|at| line(home.wrapping_add(at * LINE_BYTES)));
     }
+    let mut has_others = false;
     for (found, place) in found.iter_mut().zip(places) {
-        *found = buckets
-            .first(*place)
-            .map_or(Found::default(), |(record, slot)| Found { slot, value: record.lines() });
+        *found = buckets.first(*place).map_or(Found::default(), |(record, slot)| {
+            has_others |= !record.is_string();
+            Found { slot, value: record.lines() }
+        });
     }
     found.iter().take(places.len()).filter(|found| found.value.0 != 0).for_each(|found| line(found.value.0));
+    has_others
+}
+
+#[inline(never)]
+fn find_contents(table: &Table, places: &[Place]) {
+    let mut records: Group<&Record> =
+        places.iter().filter_map(|it| Some(table.buckets.first(*it)?.0)).collect();
+    records.dedup_by(|one, next| std::ptr::eq(*one, *next));
+    records.iter().for_each(|record| record.lines().prefetch());
+    contents(records.iter().copied());
 }
 
 /// Lets a digest and a snapshot read these buckets together, rather than one by one as each is about to change.
@@ -224,20 +248,46 @@ fn preserve(Table { digesting, saving, buckets, storage, .. }: &mut Table, place
     if digesting.waits() {
         digesting.before_changes(marked(places, |at| digesting.lacks(at)), buckets, storage);
     }
-    if let Some(saving) = saving.as_mut().filter(|saving| !saving.is_ordered) {
+    if let Some(saving) = saving {
         saving.before_changes(marked(places, |at| saving.lacks(at)), buckets, storage);
     }
 }
 
-/// The buckets of the places that are in a set. The loop has no branch to mispredict.
+/// The places whose buckets are in a set. The loop has no branch to mispredict.
 #[inline(always)]
-fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<usize> {
-    let (mut buckets, mut len) = ([0; GROUP_LEN], 0);
+fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<Place> {
+    let (mut kept, mut len) = ([Place::default(); GROUP_LEN], 0);
     for place in places.iter().take(GROUP_LEN) {
-        buckets[len] = place.bucket as usize;
+        kept[len] = *place;
         len += usize::from(contains(place.bucket as usize));
     }
-    Group::from_buf_and_len(buckets, len)
+    Group::from_buf_and_len(kept, len)
+}
+
+/// Prefetches the fields and the roots of records whose own lines were requested. Each loop follows one more pointer.
+#[inline(never)]
+pub(crate) fn contents<'r>(records: impl Iterator<Item = &'r Record> + Clone) {
+    let views = records
+        .filter(|record| !record.is_string())
+        .filter_map(|record| Some((record, record.cached_view()?)));
+    for (record, view) in views.clone() {
+        Lines::of(record.key()).prefetch_first();
+        match view {
+            View::Hash(fields) | View::Object(_, fields) => Lines::of(fields.items()).prefetch(),
+            View::Collection(collection) => Lines::of(&collection.roots[..]).prefetch(),
+            View::Page(page) => page.node.prefetch_first(),
+            View::String(_) => {}
+        }
+    }
+    for (_, view) in views {
+        match view {
+            View::Hash(fields) => {
+                fields.items().iter().take(AHEAD).for_each(|it| it.lines().prefetch_first())
+            }
+            View::Collection(collection) => collection.roots.iter().take(2).for_each(Node::prefetch_first),
+            _ => {}
+        }
+    }
 }
 
 /// Prefetches the first line of each range, and then the others.

@@ -4,23 +4,24 @@
 //! is written first, or leaves its `originals`. That is all that a write waits for: hashing what was written, and storing it, come
 //! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
 //!
-//! A table whose values can be on disk always leaves originals, with stubs for long values. So no write waits for a read, and the buckets
-//! come in order, as merging a delta needs.
+//! A table whose values can be on disk writes stubs for long values, so no write waits for a read. Its buckets come in order, as merging a
+//! delta needs: the bytes of one that was written early wait for their turn.
 
 use super::bits::Bits;
 use super::bucket::Buckets;
 use super::delta::Delta;
 use super::format::{self, Form};
 use super::lazy_free::Graveyard;
-use super::originals::Originals;
+use super::originals::{Marks, Originals};
 use super::prefetch::{GROUP_LEN, Group};
 use super::read_ahead::ReadAhead;
 use super::record::{CHANGED, NEW, Record};
-use super::storage::Storage;
+use super::storage::{Handles, Storage};
 use super::{Place, Table};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::base::canary::{self, Canary};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes of a chunk; the last may be shorter.
@@ -37,6 +38,35 @@ pub(crate) enum Content {
     Checkpoint(Option<Delta>),
 }
 
+impl Content {
+    fn write_bucket(
+        &mut self,
+        out: &mut impl BufMut,
+        number: u32,
+        records: &mut [&Record],
+        storage: &mut Storage,
+    ) {
+        match self {
+            Content::Checkpoint(Some(delta)) => {
+                let mut changed: Group<&Record> =
+                    records.iter().copied().filter(|it| it.has(CHANGED)).collect();
+                format::changes(out, number, &mut changed, delta.take_removed(number), storage);
+            }
+            _ if records.is_empty() => {}
+            Content::Whole => format::bucket(out, number, records, Form::Whole, storage),
+            _ => format::bucket(out, number, records, Form::StoredStubs, storage),
+        }
+    }
+}
+
+/// The buckets that were written before their turn.
+struct Early {
+    waiting: Bits,
+    /// By bucket.
+    ranges: Vec<Range<usize>>,
+    bytes: Vec<u8>,
+}
+
 /// A snapshot in the making.
 pub(crate) struct Saving {
     content: Content,
@@ -49,6 +79,7 @@ pub(crate) struct Saving {
     /// The buckets to be saved, once they are no longer those of the state.
     frozen: Option<Arc<Buckets>>,
     originals: Originals,
+    early: Option<Box<Early>>,
     records: u64,
     memory: u64,
     complete: bool,
@@ -79,6 +110,7 @@ impl Saving {
             buckets,
             frozen: None,
             originals: Originals::default(),
+            early: None,
             records: table.len() as u64,
             memory: table.memory(),
             complete: false,
@@ -113,12 +145,80 @@ impl Saving {
             self.write(&[at], buckets, storage, usize::MAX);
         }
     }
-    /// These buckets, which it lacks, are probably going to change.
-    pub fn before_changes(&mut self, mut numbers: Group<usize>, buckets: &Buckets, storage: &mut Storage) {
-        self.originals.retain_short(&mut numbers, buckets);
-        if !canary::on(Canary::SaveAfterChange) {
-            self.write(&numbers, buckets, storage, usize::MAX);
+    /// The records at these places, whose buckets it lacks, are probably going to change.
+    pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
+        if canary::on(Canary::SaveAfterChange) || self.is_ordered && matches!(self.content, Content::Whole) {
+            return;
         }
+        let mut numbers = self.originals.take_short(&mut places, buckets);
+        if !self.is_ordered {
+            self.write(&numbers, buckets, storage, usize::MAX);
+            return;
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        let mut handles = self.originals.unchanged(&places, buckets, Record::is_unstored);
+        numbers.iter().for_each(|at| _ = self.add_unstored(*at, buckets, &mut handles));
+        storage.hash_all(buckets, &handles, true);
+        if !numbers.is_empty() {
+            self.write_early(&numbers, buckets, storage);
+        }
+    }
+    fn write_early(&mut self, numbers: &[usize], live: &mut Buckets, storage: &mut Storage) {
+        let (count, marks) = (self.buckets, self.marks_of(numbers));
+        let new =
+            || Box::new(Early { waiting: Bits::new(count), ranges: vec![0..0; count], bytes: Vec::new() });
+        let Saving { originals, content, saved, early, .. } = self;
+        let Early { waiting, ranges, bytes } = &mut **early.get_or_insert_with(new);
+        originals.read(numbers, live, &mut |at, records| {
+            let start = bytes.len();
+            content.write_bucket(bytes, at as u32, records, storage);
+            ranges[at] = start..bytes.len();
+            saved.insert(at);
+            waiting.insert(at);
+            true
+        });
+        numbers.iter().zip(&marks).for_each(|(at, marks)| self.clear_flags(*at, marks, live));
+    }
+    /// Appends the buckets below `end` that were written early, and returns their bytes.
+    fn append_early(&mut self, end: usize) -> usize {
+        let mut written = 0;
+        while let Some(early) = &mut self.early
+            && let Some(at) = early.waiting.first().filter(|at| *at < end)
+        {
+            early.waiting.remove(at);
+            let bytes = &early.bytes[early.ranges[at].clone()];
+            self.out.put_slice(bytes);
+            written += bytes.len();
+            if CHUNK_BYTES <= self.out.len() {
+                self.cut(written);
+            }
+        }
+        written
+    }
+    /// The marks of these buckets whose records have changed since the snapshot began.
+    fn marks_of(&self, numbers: &[usize]) -> Group<Marks> {
+        numbers.iter().map(|at| Marks::from_slice(self.originals.of(*at).0)).collect()
+    }
+    /// A checkpoint has the bucket now, except for the records with these marks.
+    fn clear_flags(&self, at: usize, marks: &[u32], live: &mut Buckets) {
+        if matches!(self.content, Content::Checkpoint(_)) {
+            for record in live.get_mut(at) {
+                let has_changed_since = marks.binary_search(&record.mark()).is_ok();
+                record.set_flags(if has_changed_since { NEW } else { NEW | CHANGED }, 0);
+            }
+        }
+    }
+    /// Adds the records of a bucket whose values must be stored, and returns their bytes.
+    fn add_unstored(&self, at: usize, live: &Buckets, handles: &mut Handles) -> usize {
+        let (marks, mut bytes) = (self.originals.of(at).0, 0);
+        for (handle, record) in live.handles(at).filter(|(_, it)| it.is_unstored()) {
+            if marks.binary_search(&record.mark()).is_err() {
+                bytes += record.long_bytes() as usize;
+                handles.push(handle);
+            }
+        }
+        bytes
     }
     fn delta(&self) -> Option<&Delta> {
         if let Content::Checkpoint(delta) = &self.content { delta.as_ref() } else { None }
@@ -166,18 +266,15 @@ impl Saving {
             }
             let Some(&last) = numbers.last() else { break };
             numbers.retain(|at| !self.saved.contains(*at));
-            let marks = Vec::from_iter(numbers.iter().map(|at| self.originals.of(*at).0.to_vec()));
+            let marks = self.marks_of(&numbers);
             let buckets = frozen.as_deref().unwrap_or(live);
             budget =
                 self.write(&numbers, buckets, storage, budget.max(1)).saturating_sub(numbers.len().max(1));
             self.next = numbers.iter().copied().find(|at| !self.saved.contains(*at)).unwrap_or(last + 1);
-            if matches!(self.content, Content::Checkpoint(_)) && frozen.is_none() {
-                for (at, marks) in numbers.iter().zip(marks).filter(|(at, _)| **at < self.next) {
-                    for record in live.get_mut(*at) {
-                        let has_changed_since = marks.binary_search(&record.mark()).is_ok();
-                        record.set_flags(if has_changed_since { NEW } else { NEW | CHANGED }, 0);
-                    }
-                }
+            budget = budget.saturating_sub(self.append_early(self.next));
+            if frozen.is_none() {
+                let written = numbers.iter().zip(&marks).filter(|(at, _)| **at < self.next);
+                written.for_each(|(at, marks)| self.clear_flags(*at, marks, live));
             }
         }
         self.frozen = frozen;
@@ -211,15 +308,16 @@ impl Saving {
             let end = self.read_ahead.ready_until(self.next..self.buckets, storage, records);
             count = numbers.partition_point(|at| *at < end);
         } else {
+            let mut handles = Handles::new();
             while let Some(at) =
                 numbers.get(count).filter(|_| stored < budget && !storage.values().is_disk_behind())
             {
-                let marks = self.originals.of(*at).0;
-                let is_due =
-                    |record: &&mut Record| frozen.is_none() && marks.binary_search(&record.mark()).is_err();
-                stored += live.get_mut(*at).filter(is_due).map(|record| storage.store(record)).sum::<usize>();
+                if frozen.is_none() && !self.saved.contains(*at) {
+                    stored += self.add_unstored(*at, live, &mut handles);
+                }
                 count += 1;
             }
+            storage.hash_all(live, &handles, true);
         }
         numbers.truncate(count);
         stored
@@ -258,8 +356,9 @@ impl Saving {
         let mut originals = std::mem::take(&mut self.originals);
         originals.read(numbers, buckets, &mut |at, records| {
             if self.saved.insert(at) {
+                self.append_early(at);
                 let before = self.out.len();
-                self.write_bucket(at as u32, records, storage);
+                self.content.write_bucket(&mut self.out, at as u32, records, storage);
                 let written = self.out.len() - before;
                 if CHUNK_BYTES <= self.out.len() {
                     self.cut(written);
@@ -271,19 +370,8 @@ impl Saving {
         self.originals = originals;
         budget
     }
-    fn write_bucket(&mut self, number: u32, records: &mut [&Record], storage: &mut Storage) {
-        match &mut self.content {
-            Content::Checkpoint(Some(delta)) => {
-                let mut changed: Group<&Record> =
-                    records.iter().copied().filter(|it| it.has(CHANGED)).collect();
-                format::changes(&mut self.out, number, &mut changed, delta.take_removed(number), storage);
-            }
-            _ if records.is_empty() => {}
-            Content::Whole => format::bucket(&mut self.out, number, records, Form::Whole, storage),
-            _ => format::bucket(&mut self.out, number, records, Form::StoredStubs, storage),
-        }
-    }
     fn finish(&mut self) {
+        assert!(self.early.take().is_none_or(|early| early.waiting.len() == 0), "each has had its turn");
         self.read_ahead = ReadAhead::default();
         self.out.put_u8(format::TRAILER);
         self.out.put_u64_le(self.records);

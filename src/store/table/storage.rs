@@ -2,18 +2,22 @@
 //!
 //! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed.
 
-use super::bucket::Buckets;
+use super::bucket::{Buckets, Handle};
+use super::prefetch::{self, GROUP_LEN, Group};
 use super::record::{HASHED, Record, STORED, USED};
 use crate::values::{Reads, ValueDigest, Values};
 use bytes::Bytes;
 use elsa::FrozenMap;
 use quorate_core::base::{GroupId, Slot};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Looking at a slot costs about as much as storing this many bytes.
 const SLOT_COST: usize = 8;
 const STUB_MEMORY_BYTES: u64 = 80;
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
+
+pub(super) type Handles = SmallVec<[Handle; 4 * GROUP_LEN]>;
 
 #[derive(Default)]
 pub(crate) struct Storage {
@@ -182,28 +186,65 @@ impl Storage {
         }
         len
     }
-    fn put(&mut self, record: &Record) -> (ValueDigest, usize) {
+    /// Gives these long records, which are in memory, their digests. With `stores`, it also stores them, and each may come only once.
+    ///
+    /// It takes many together, because then their hashes share registers and their cache misses overlap.
+    pub fn hash_all(&mut self, buckets: &mut Buckets, mut handles: &[Handle], stores: bool) {
+        while !handles.is_empty() {
+            let records = handles.iter().take(GROUP_LEN).map(|handle| buckets.record(*handle));
+            let digests = self.hash_some(&records.collect::<Group<_>>(), stores);
+            for (handle, digest) in handles.iter().zip(&digests) {
+                let record = buckets.record_mut(*handle);
+                assert!(!(stores && record.has(STORED)), "a record holds one reference");
+                record.set_digest(*digest);
+                record.set_flags(0, if stores { STORED } else { 0 });
+            }
+            handles = &handles[digests.len()..];
+        }
+        self.scratch.shrink_to(2 * SCRATCH_BYTES_MAX);
+    }
+    /// Returns the digests of the first records: at least of one, and of as many as fit the scratch space.
+    fn hash_some(&mut self, records: &[&Record], stores: bool) -> Group<ValueDigest> {
+        prefetch::all(records.iter().map(|record| record.lines()));
+        prefetch::contents(records.iter().copied());
+        let (scratch, mut parts) = (&mut self.scratch, Group::new());
+        scratch.clear();
+        while let Some(record) = records.get(parts.len()).filter(|_| scratch.len() < SCRATCH_BYTES_MAX) {
+            let start = scratch.len();
+            parts.push(record.string_or_encode(scratch).ok_or(start..scratch.len()));
+        }
+        let values: Group<&[u8]> =
+            parts.into_iter().map(|it| it.unwrap_or_else(|range| &scratch[range])).collect();
+        let unknown = records.iter().zip(&values).filter(|(record, _)| !record.has(HASHED));
+        let mut computed = ValueDigest::of_all(unknown.map(|(_, value)| *value));
+        let digests: Group<ValueDigest> =
+            records[..values.len()].iter().filter_map(|it| it.digest().or_else(|| computed.next())).collect();
+        if stores {
+            let (disk, group) = self.disk.as_ref().expect("only a table with segments stores values");
+            disk.put_all(*group, &digests, &values);
+        }
+        digests
+    }
+    fn put(&mut self, record: &Record) -> ValueDigest {
         let (values, group) = self.disk.as_ref().expect("only a table with segments stores values");
         let value = record.encoded(&mut self.scratch);
-        let (digest, len) = (record.digest().unwrap_or_else(|| ValueDigest::of(value)), value.len());
+        let digest = record.digest().unwrap_or_else(|| ValueDigest::of(value));
         values.put(*group, &digest, value);
         self.scratch.shrink_to(SCRATCH_BYTES_MAX);
-        (digest, len)
+        digest
     }
-    /// Stores the long value of a record of the table, and returns its bytes if that was necessary.
-    pub fn store(&mut self, record: &mut Record) -> usize {
-        if !record.is_long() || record.has(STORED) {
-            return 0;
+    /// Stores the long value of a record of the table, unless it is stored.
+    pub fn store(&mut self, record: &mut Record) {
+        if record.is_unstored() {
+            let digest = self.put(record);
+            record.set_digest(digest);
+            record.set_flags(0, STORED);
         }
-        let (digest, len) = self.put(record);
-        record.set_digest(digest);
-        record.set_flags(0, STORED);
-        len
     }
     /// Stores the long value of a record that has left the table, for the snapshot in progress.
     pub fn store_old(&mut self, record: &Record) -> ValueDigest {
         record.digest().filter(|_| record.has(STORED)).unwrap_or_else(|| {
-            let digest = self.put(record).0;
+            let digest = self.put(record);
             self.released.push(digest);
             digest
         })

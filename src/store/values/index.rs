@@ -2,9 +2,15 @@
 
 use super::Location;
 use hashbrown::HashTable;
+use quorate_core::base::prefetch::line;
+use smallvec::SmallVec;
 
 /// Tables grow one at a time, so that no write waits for all entries to move.
 const TABLES: usize = 256;
+/// So many entries are looked up together.
+pub(super) const PREFETCHED_MAX: usize = 32;
+
+pub(super) type Fingerprints = SmallVec<[Fingerprint; PREFETCHED_MAX]>;
 
 /// 96 bits of a keyed hash of a group and a digest. Nobody can construct a collision, and among 2^32 values one has a chance of 2^-33.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -32,6 +38,16 @@ pub(super) struct Entry {
 pub(super) struct Index(Vec<HashTable<Entry>>);
 
 impl Index {
+    /// Loads these entries into the cache. A lookup misses it twice, and the misses overlap only in a loop as short as this.
+    pub fn prefetch(&self, fingerprints: &[Fingerprint]) {
+        for fingerprint in fingerprints {
+            let table = self.0.get(fingerprint.table());
+            if let Some(entry) = table.and_then(|table| table.iter_hash(fingerprint.hash()).next()) {
+                line(std::ptr::from_ref(entry).addr());
+                line(std::ptr::from_ref(entry).addr() + size_of::<Entry>() - 1);
+            }
+        }
+    }
     pub fn get(&self, fingerprint: Fingerprint) -> Option<&Entry> {
         self.0.get(fingerprint.table())?.find(fingerprint.hash(), |entry| entry.fingerprint == fingerprint)
     }
@@ -39,10 +55,10 @@ impl Index {
         let table = self.0.get_mut(fingerprint.table())?;
         table.find_mut(fingerprint.hash(), |entry| entry.fingerprint == fingerprint)
     }
-    /// Adds a value that is not there, without references.
-    pub fn insert(&mut self, fingerprint: Fingerprint, at: Location) {
+    /// Adds a value that is not there.
+    pub fn insert(&mut self, fingerprint: Fingerprint, at: Location, references: u32) {
         self.0.resize_with(TABLES, HashTable::new);
-        let entry = Entry { fingerprint, at, references: 0 };
+        let entry = Entry { fingerprint, at, references };
         self.0[fingerprint.table()].insert_unique(fingerprint.hash(), entry, |it| it.fingerprint.hash());
     }
     pub fn remove(&mut self, fingerprint: Fingerprint) {

@@ -7,17 +7,20 @@
 //! has no older checkpoint.
 
 mod damage;
+mod hashing;
 mod index;
 mod reads;
 mod segments;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use hashing::SHORT_BYTES_MAX as HASHED_TOGETHER_BYTES_MAX;
+pub use hashing::hash_all;
 pub use reads::{Read, Readiness, Reads};
 pub use segments::{Batch, ROW_BYTES, Row, Space};
 
 use bytes::Bytes;
-use index::{Fingerprint, Index};
+use index::{Fingerprint, Fingerprints, Index, PREFETCHED_MAX};
 use quorate_core::base::{GroupId, Locked, Number, Slot, SortedMap};
 use segments::Segments;
 use siphasher::sip128::SipHasher13;
@@ -41,7 +44,14 @@ impl ValueDigest {
     pub const BYTES: usize = 28;
 
     pub fn of(value: &[u8]) -> ValueDigest {
-        ValueDigest(*blake3::hash(value).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+        ValueDigest::of_hash(blake3::hash(value).into())
+    }
+    /// Like `of` for each, but several times faster.
+    pub fn of_all<'a>(values: impl Iterator<Item = &'a [u8]> + Clone) -> impl Iterator<Item = ValueDigest> {
+        hash_all(values).into_iter().map(ValueDigest::of_hash)
+    }
+    fn of_hash(hash: [u8; blake3::OUT_LEN]) -> ValueDigest {
+        ValueDigest(*hash.first_chunk().expect("a hash is longer"))
     }
 }
 
@@ -226,13 +236,21 @@ impl Values {
 
     /// Adds a reference to a value, which is stored unless it already is. It can be read at once.
     pub fn put(&self, group: GroupId, digest: &ValueDigest, value: &[u8]) {
-        let (fingerprint, mut inner) = (self.fingerprint(group, digest), self.inner());
-        let row = Row { group, digest: *digest, len: value.len() as u32 };
-        self.replace_locked(&mut inner, fingerprint, &row, value);
-        if !inner.acquire(fingerprint) {
-            let at = self.append(&mut inner, &row, value);
-            inner.index.insert(fingerprint, at);
-            inner.acquire(fingerprint);
+        self.put_all(group, &[*digest], &[value]);
+    }
+    /// Like `put` for each.
+    pub(crate) fn put_all(&self, group: GroupId, digests: &[ValueDigest], values: &[&[u8]]) {
+        let fingerprints = Fingerprints::from_iter(digests.iter().map(|it| self.fingerprint(group, it)));
+        let inner = &mut *self.inner();
+        inner.index.prefetch(&fingerprints);
+        for ((fingerprint, digest), value) in fingerprints.iter().zip(digests).zip(values) {
+            let row = Row { group, digest: *digest, len: value.len() as u32 };
+            self.replace_locked(inner, *fingerprint, &row, value);
+            if !inner.acquire(*fingerprint) {
+                let at = self.append(inner, &row, value);
+                inner.index.insert(*fingerprint, at, 1);
+                inner.segments.count_live(at, 1);
+            }
         }
     }
 
@@ -310,7 +328,10 @@ impl Values {
                 }
             }
         }
-        released.iter().for_each(|fingerprint| inner.release(*fingerprint));
+        for fingerprints in released.chunks(PREFETCHED_MAX) {
+            inner.index.prefetch(fingerprints);
+            fingerprints.iter().for_each(|fingerprint| inner.release(*fingerprint));
+        }
         !released.is_empty()
     }
 

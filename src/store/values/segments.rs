@@ -1,5 +1,6 @@
 //! The segments: what waits to be written to them, how much of each is live, and which to collect.
 
+use super::index::{Fingerprints, PREFETCHED_MAX};
 use super::{Inner, Location, ValueDigest, Values};
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{GroupId, SortedMap};
@@ -175,7 +176,7 @@ impl Values {
             match inner.index.get_mut(fingerprint) {
                 // A collection was interrupted.
                 Some(entry) => inner.segments.remove_entry(std::mem::replace(&mut entry.at, at)),
-                None => inner.index.insert(fingerprint, at),
+                None => inner.index.insert(fingerprint, at, 0),
             }
         }
     }
@@ -232,16 +233,25 @@ impl Values {
         candidates.min_by_key(|(_, segment)| order(segment)).map(|(number, _)| *number)
     }
 
-    /// Whether a value of a segment that is being collected must be moved. If it is dead, it is forgotten.
-    pub fn keeps(&self, at: Location, row: &Row) -> bool {
-        let (fingerprint, inner) = (self.fingerprint(row.group, &row.digest), &mut *self.inner());
-        let Some(entry) = inner.index.get(fingerprint).filter(|entry| entry.at == at) else { return false };
-        let is_live = 0 < entry.references;
-        if !is_live {
-            inner.index.remove(fingerprint);
-            inner.segments.remove_entry(at);
+    /// Which of these values of a segment that is being collected must be moved. The dead ones are forgotten.
+    pub fn keeps(&self, rows: &[(Location, Row)]) -> Vec<bool> {
+        let mut kept = Vec::with_capacity(rows.len());
+        for rows in rows.chunks(PREFETCHED_MAX) {
+            let fingerprints =
+                Fingerprints::from_iter(rows.iter().map(|(_, it)| self.fingerprint(it.group, &it.digest)));
+            let inner = &mut *self.inner();
+            inner.index.prefetch(&fingerprints);
+            for ((at, _), fingerprint) in rows.iter().zip(&fingerprints) {
+                let references =
+                    inner.index.get(*fingerprint).filter(|entry| entry.at == *at).map(|it| it.references);
+                if references == Some(0) {
+                    inner.index.remove(*fingerprint);
+                    inner.segments.remove_entry(*at);
+                }
+                kept.push(references.is_some_and(|count| 0 < count));
+            }
         }
-        is_live
+        kept
     }
 
     /// Appends a value that `keeps` has accepted. Its old segment must stay until the new copy is durable.
@@ -299,7 +309,7 @@ impl Values {
     /// Forgets the dead ones of the values that a segment's index lists, and returns which are still there. `None` if the segment has
     /// others too, or if its file must stay as it is for now.
     pub fn sift(&self, segment: u32, rows: &[(Location, Row)]) -> Option<Vec<bool>> {
-        let kept = Vec::from_iter(rows.iter().map(|(at, row)| self.keeps(*at, row)));
+        let kept = self.keeps(rows);
         let entries = self.inner().segments.all.get(&segment)?.entries as usize;
         let is_complete = entries <= kept.iter().filter(|it| **it).count();
         (is_complete && !self.has_unwritten_moves(segment)).then_some(kept)
@@ -309,6 +319,11 @@ impl Values {
     pub fn is_live_at(&self, at: Location, row: &Row) -> bool {
         let fingerprint = self.fingerprint(row.group, &row.digest);
         self.inner().index.get(fingerprint).is_some_and(|entry| entry.at == at && 0 < entry.references)
+    }
+
+    /// Whether a key or a checkpoint needs any value of the segment.
+    pub fn has_live_values(&self, segment: u32) -> bool {
+        self.inner().segments.all.get(&segment).is_some_and(|it| 0 < it.space.live_bytes)
     }
 
     /// The segments that have a file, or are about to.

@@ -85,7 +85,7 @@ impl Host {
         while self.values.release(7) {}
         while let Some(segment) = self.values.next_to_collect() {
             let rows = lock(&self.disk.0).rows.remove(&segment).unwrap();
-            for (at, row) in rows.iter().filter(|(at, row)| self.values.keeps(*at, row)) {
+            for ((at, row), _) in rows.iter().zip(self.values.keeps(&rows)).filter(|(_, is_kept)| *is_kept) {
                 self.values.relocate(*at, row, &self.disk.read(*at).unwrap());
             }
             self.write();

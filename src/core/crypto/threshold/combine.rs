@@ -1,10 +1,16 @@
 //! [`Combiner`]: collects shares, combines them, and verifies the result once. It verifies single shares only when that fails.
+//!
+//! A check costs two pairings, unless `2 * needed - 1` shares lie on one polynomial. At least `needed` of those come from correct members,
+//! so that polynomial is the dealer's.
 
 use super::{Base, G1, G1_BYTES, PublicKeys, Share, abscissa};
 use crate::base::canary::{self, Canary};
 use crate::base::{NodeId, NodeSet};
 use blstrs::Scalar;
 use group::ff::Field;
+
+/// With more needed shares, comparing them costs as much as pairings.
+const COMPARED_NEEDED_MAX: usize = 6;
 
 /// The verified product of a base and the dealt secret: a signature, or the key to a ciphertext.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,6 +31,13 @@ impl Combined {
     /// A bit that nobody can predict without enough shares.
     pub fn coin(&self) -> bool {
         blake3::derive_key("quorate threshold coin", &self.0)[0] & 1 == 1
+    }
+}
+
+impl PublicKeys {
+    /// The number of shares with which `Combiner::combine_with` is fastest.
+    pub(crate) fn shares_wanted(&self) -> usize {
+        if self.needed <= COMPARED_NEEDED_MAX { 2 * self.needed - 1 } else { self.needed }
     }
 }
 
@@ -59,6 +72,23 @@ impl Combiner {
         self.result
     }
 
+    /// Like `combine`, and faster with `shares_wanted` shares. It requires that fewer than `needed` members are faulty.
+    pub(crate) fn combine_with(
+        &mut self,
+        keys: &PublicKeys,
+        base: &Base,
+        report: impl FnMut(NodeId, Share),
+    ) -> Option<Combined> {
+        if self.result.is_none() && keys.needed <= COMPARED_NEEDED_MAX {
+            let agreed = self
+                .shares
+                .get(..keys.shares_wanted())
+                .and_then(|all| interpolate_agreeing(all, keys.needed));
+            self.result = agreed.map(|point| Combined(point.to_compressed()));
+        }
+        self.combine(keys, base, report)
+    }
+
     /// Verifies the chosen shares one by one. Returns whether any was invalid.
     fn remove_invalid(
         &mut self,
@@ -83,4 +113,44 @@ fn interpolate(shares: &[(NodeId, Share)]) -> Option<G1> {
         Some((share.point()?, weight))
     };
     G1::weighted_sum(shares.iter().map(term))
+}
+
+/// The value at zero, if all shares lie on the polynomial through the first `needed`.
+fn interpolate_agreeing(shares: &[(NodeId, Share)], needed: usize) -> Option<G1> {
+    let points: Vec<(i128, G1)> =
+        shares.iter().map(|(id, share)| Some((id.0.into(), share.point()?))).collect::<Option<_>>()?;
+    let (chosen, others) = points.split_at(needed);
+    for (at, point) in others {
+        let (mut terms, denominator) = lagrange_terms(chosen, *at)?;
+        terms.push((*point, -denominator));
+        if !G1::integer_sum(&terms).is_identity() {
+            return None;
+        }
+    }
+    let (terms, denominator) = lagrange_terms(chosen, 0)?;
+    // The comparisons can miss a part of small order, which a faulty member has added to its share.
+    let multiple = Some(G1::integer_sum(&terms)).filter(G1::is_in_subgroup)?;
+    Some(multiple.times(&Scalar::from(u64::try_from(denominator).ok()?).invert().into_option()?))
+}
+
+/// The terms of a polynomial's value at `at`, and their common denominator, which is positive. `None` if the numbers are too large.
+fn lagrange_terms(points: &[(i128, G1)], at: i128) -> Option<(Vec<(G1, i128)>, i128)> {
+    let product = |own: i128, from: i128| -> i128 {
+        points.iter().filter(|(other, _)| *other != own).map(|(other, _)| from - other).product()
+    };
+    let denominator =
+        points.iter().try_fold(1, |all, (own, _)| least_multiple(all, product(*own, *own).abs()))?;
+    let term = |(own, point): &(i128, G1)| {
+        Some((*point, product(*own, at).checked_mul(denominator / product(*own, *own))?))
+    };
+    Some((points.iter().map(term).collect::<Option<_>>()?, denominator))
+}
+
+/// The least common multiple of two positive numbers.
+fn least_multiple(one: i128, other: i128) -> Option<i128> {
+    let (mut divisor, mut rest) = (one, other);
+    while rest != 0 {
+        (divisor, rest) = (rest, divisor % rest);
+    }
+    (one / divisor).checked_mul(other)
 }

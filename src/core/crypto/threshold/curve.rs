@@ -97,6 +97,31 @@ impl G1 {
         }
     }
 
+    /// The sum of the weighted points. Its time depends on the weights, and is short for small ones.
+    pub fn integer_sum(terms: &[(G1, i128)]) -> G1 {
+        let (mut points, mut logs) = (G1Projective::identity(), Scalar::ZERO);
+        let all = terms.iter().fold(0, |all, (_, weight)| all | weight.unsigned_abs());
+        for bit in (0..u128::BITS - all.leading_zeros()).rev() {
+            (points, logs) = (points.double(), logs.double());
+            for (term, weight) in terms.iter().filter(|(_, weight)| weight.unsigned_abs() >> bit & 1 == 1) {
+                match (term, *weight < 0) {
+                    (G1::Curve(point), false) => points += point,
+                    (G1::Curve(point), true) => points -= point,
+                    (G1::StandIn(log), false) => logs += log,
+                    (G1::StandIn(log), true) => logs -= log,
+                }
+            }
+        }
+        if USES_STAND_IN.get() { G1::StandIn(logs) } else { G1::Curve(points.to_affine()) }
+    }
+
+    pub fn is_identity(&self) -> bool {
+        match self {
+            G1::Curve(point) => point.is_identity().into(),
+            G1::StandIn(log) => *log == Scalar::ZERO,
+        }
+    }
+
     /// The sum of the weighted points. `None` if a term is.
     pub fn weighted_sum(terms: impl Iterator<Item = Option<(G1, Scalar)>>) -> Option<G1> {
         let (mut points, mut logs) = (G1Projective::identity(), Scalar::ZERO);

@@ -47,6 +47,11 @@ impl Ciphertext {
         is_valid.then(|| Ciphertext { base: Base(point), masked: bytes.slice(CIPHERTEXT_OVERHEAD_BYTES..) })
     }
 
+    /// The base of a ciphertext that the caller has made itself, and so need not verify.
+    pub(crate) fn base_of_own(bytes: &[u8]) -> Base {
+        bytes.first_chunk().and_then(Base::from_bytes).expect("`encrypt` has written it")
+    }
+
     /// The base of the decryption shares.
     pub fn base(&self) -> &Base {
         &self.base

@@ -67,6 +67,50 @@ fn invalid_shares_are_reported_once_and_do_not_change_the_result() {
 }
 
 #[test]
+fn shares_that_agree_need_no_pairing_and_others_are_verified() {
+    let base = Base::of_message(b"m");
+    for needed in 1..=7 {
+        let ids = [1, 2, 5, 9, 63, 62, 31, 17, 43, 50, 23, 37, 11].map(NodeId);
+        let (keys, secrets) = deal(ids[..2 * needed - 1].iter().copied().collect(), needed, &[1; 32]);
+        let expected = combine(&keys, &base, &secrets);
+        let run = |keys: &PublicKeys, bad: Option<usize>| {
+            let (mut combiner, mut reported) = (Combiner::default(), Vec::new());
+            for (at, (id, secret)) in secrets.iter().enumerate() {
+                combiner.add(
+                    *id,
+                    if bad == Some(at) { secret.share(&base).negated() } else { secret.share(&base) },
+                );
+            }
+            (combiner.combine_with(keys, &base, |id, _| reported.push(id)), reported)
+        };
+        assert_eq!(run(&keys, None), (expected, vec![]));
+        if needed <= 4 {
+            let refuses_pairings = PublicKeys { combined: G2::generator(), ..keys.clone() };
+            assert_eq!(run(&refuses_pairings, None), (expected, vec![]));
+        }
+        if 1 < needed {
+            assert_eq!(run(&keys, Some(0)), (expected, vec![secrets[0].0]));
+            assert_eq!(run(&keys, Some(secrets.len() - 1)), (expected, vec![]));
+        }
+    }
+}
+
+#[test]
+fn a_share_with_a_part_of_small_order_does_not_change_the_result() {
+    let (keys, secrets) = deal([1, 2, 5].map(NodeId).into_iter().collect(), 2, &[1; 32]);
+    let base = Base::of_message(b"m");
+    // The point (0, 2) has order 3, and the comparison multiplies the first share by 3.
+    let (zero, one) = (G1Affine::identity().x(), G1Affine::generator().x().pow_vartime([0]));
+    let small = G1::Curve(G1Affine::from_raw_unchecked(zero, one + one, false));
+    assert!(G1::integer_sum(&[(small, 3)]).is_identity() && !small.is_identity());
+    let altered = G1::integer_sum(&[(secrets[0].1.share(&base).point().unwrap(), 1), (small, 1)]);
+    let mut combiner = Combiner::default();
+    combiner.add(secrets[0].0, Share(altered.to_compressed()));
+    secrets.iter().for_each(|(id, secret)| combiner.add(*id, secret.share(&base)));
+    assert_eq!(combiner.combine_with(&keys, &base, |_, _| ()), combine(&keys, &base, &secrets));
+}
+
+#[test]
 fn the_coin_takes_both_values() {
     let (keys, secrets) = dealt(1);
     let heads =
@@ -120,6 +164,7 @@ fn the_stand_in_behaves_like_the_curve() {
     with_stand_in(|| {
         any_three_shares_give_the_same_signature_and_two_give_none();
         invalid_shares_are_reported_once_and_do_not_change_the_result();
+        shares_that_agree_need_no_pairing_and_others_are_verified();
         the_coin_takes_both_values();
         enough_shares_decrypt_a_message();
         an_altered_or_relabelled_ciphertext_is_refused();

@@ -3,6 +3,7 @@
 //! The encoding is checked at delivery and not before `Ready`, so a member decodes once. An invalid encoding is invalid for all members,
 //! whichever shards they have, so they all deliver `None`.
 
+use super::erasure::Verified;
 use super::{Content, Message, Output, Setup, Shard, Violation, erasure};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, NodeId, SortedMap};
@@ -15,7 +16,7 @@ pub(super) struct Broadcast {
     echoed: Option<Digest>,
     is_ready: bool,
     /// The first valid echo from each position. The bytes are freed at delivery.
-    echoes: SortedMap<usize, (Digest, Bytes)>,
+    echoes: SortedMap<usize, Verified>,
     readies: SortedMap<NodeId, Digest>,
     delivered: Option<Option<Bytes>>,
 }
@@ -42,7 +43,7 @@ impl Broadcast {
         if from != self.proposer {
             return out.faults.push((from, Violation::WrongSender));
         }
-        if valid_position(setup, setup.me, &shard).is_none() {
+        if verify(setup, setup.me, &shard).is_none() {
             return out.faults.push((from, Violation::InvalidShard));
         }
         match self.echoed {
@@ -59,10 +60,10 @@ impl Broadcast {
         if self.delivered.is_some() {
             return;
         }
-        let Some(position) = valid_position(setup, from, &shard) else {
+        let Some((position, verified)) = verify(setup, from, &shard) else {
             return out.faults.push((from, Violation::InvalidShard));
         };
-        if self.echoes.entry(position).or_insert((shard.root, shard.bytes)).0 != shard.root {
+        if self.echoes.entry(position).or_insert(verified).root != shard.root {
             return out.faults.push((from, Violation::Equivocation));
         }
         self.advance(setup, shard.root, out);
@@ -76,7 +77,7 @@ impl Broadcast {
     }
 
     fn advance(&mut self, setup: &Setup, root: Digest, out: &mut Output) {
-        let echoes = || self.echoes.iter().filter(|(_, (other, _))| *other == root);
+        let echoes = || self.echoes.iter().filter(|(_, shard)| shard.root == root);
         let readies = self.readies.values().filter(|other| **other == root).count();
         let amplifies = setup.quorum.weak() <= readies && !canary::on(Canary::ReadyNotAmplified);
         if !self.is_ready && (setup.live() <= echoes().count() || amplifies) {
@@ -86,7 +87,7 @@ impl Broadcast {
         let needed =
             if canary::on(Canary::DeliverOnWeakQuorum) { setup.quorum.weak() } else { setup.amplifying() };
         if needed <= readies && erasure::shards_needed(setup.quorum) <= echoes().count() {
-            let shards: Vec<_> = echoes().map(|(position, (_, bytes))| (*position, bytes.clone())).collect();
+            let shards: Vec<_> = echoes().map(|(position, shard)| (*position, shard.clone())).collect();
             let value = erasure::decode(setup.quorum, root, &shards);
             out.faults.extend(value.is_none().then_some((self.proposer, Violation::InvalidEncoding)));
             self.delivered = Some(value);
@@ -96,11 +97,10 @@ impl Broadcast {
 }
 
 /// The position of `owner`, if the shard is valid there.
-fn valid_position(setup: &Setup, owner: NodeId, shard: &Shard) -> Option<usize> {
+fn verify(setup: &Setup, owner: NodeId, shard: &Shard) -> Option<(usize, Verified)> {
     let bytes_max = erasure::shard_bytes(setup.quorum, setup.proposal_bytes_max + CIPHERTEXT_OVERHEAD_BYTES);
-    let fits = |position| shard.bytes.len() <= bytes_max && erasure::verify(setup.quorum, position, shard);
-    let is_valid = |position: &usize| {
-        fits(*position) || canary::on(Canary::ShardOfAnyPosition) && (0..setup.quorum.n()).any(fits)
-    };
-    setup.position(owner).filter(is_valid)
+    let position = setup.position(owner).filter(|_| shard.bytes.len() <= bytes_max)?;
+    let at = |position| erasure::verify(setup.quorum, position, shard);
+    let anywhere = || (0..setup.quorum.n()).filter(|_| canary::on(Canary::ShardOfAnyPosition)).find_map(at);
+    Some((position, at(position).or_else(anywhere)?))
 }

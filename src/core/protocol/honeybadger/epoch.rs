@@ -2,7 +2,7 @@
 //!
 //! No correct member releases a decryption share before the subset is fixed, so nobody can exclude a proposal for its content.
 
-use super::job::{Job, Outcome};
+use super::job::{Job, Outcome, Own};
 use super::subset::Subset;
 use super::{Content, Message, Output, Setup, Violation, broadcast};
 use crate::base::canary::{self, Canary};
@@ -18,6 +18,7 @@ const PLAIN: &[u8] = b"\0plain";
 pub struct Epoch {
     id: Digest,
     has_proposed: bool,
+    own: Option<Own>,
     subset: Subset,
     /// Once the subset is fixed, its proposals that are neither decrypted nor found invalid.
     undecrypted: Option<NodeSet>,
@@ -40,7 +41,16 @@ impl Epoch {
     /// `id` must be equal on all members, and differ from that of every other epoch with these keys.
     pub fn new(setup: &Setup, id: Digest) -> Epoch {
         let (subset, (decryptions, decrypted)) = (Subset::new(setup, id), Default::default());
-        Epoch { id, has_proposed: false, subset, undecrypted: None, decryptions, decrypted, jobs: None }
+        Epoch {
+            id,
+            has_proposed: false,
+            own: None,
+            subset,
+            undecrypted: None,
+            decryptions,
+            decrypted,
+            jobs: None,
+        }
     }
 
     /// An epoch that leaves its cryptography to the caller, through `take_jobs` and `complete`.
@@ -121,7 +131,10 @@ impl Epoch {
     /// Takes the result of a job.
     pub(super) fn complete(&mut self, setup: &Setup, outcome: Outcome, out: &mut Output) {
         match outcome {
-            Outcome::Encrypted(values) => out.sends.extend(values.sends),
+            Outcome::Encrypted(values, own) => {
+                out.sends.extend(values.sends);
+                self.own = Some(own).filter(|_| !self.is_fixed());
+            }
             Outcome::Verified { proposer, valid: None } => {
                 out.faults.push((proposer, Violation::InvalidCiphertext));
                 self.finish(proposer, None);
@@ -155,7 +168,15 @@ impl Epoch {
 
     fn release_shares(&mut self, setup: &Setup, values: Vec<(NodeId, Option<Bytes>)>, out: &mut Output) {
         self.undecrypted = Some(values.iter().map(|(proposer, _)| *proposer).collect());
+        let mut own = self.own.take();
         for (proposer, value) in values {
+            if let Some(own) =
+                own.take_if(|own| proposer == setup.me && value.as_deref() == Some(&own.ciphertext))
+            {
+                out.send_all(proposer, Content::Decrypt(own.share));
+                self.finish(proposer, Some(own.value));
+                continue;
+            }
             match value {
                 None => self.finish(proposer, None),
                 Some(bytes) if bytes.starts_with(PLAIN) => {
@@ -170,7 +191,9 @@ impl Epoch {
 
     fn combine(&mut self, setup: &Setup, proposer: NodeId, out: &mut Output) {
         let decryption = self.decryptions.entry(proposer).or_default();
-        let may_succeed = setup.quorum.weak() <= decryption.senders.len() && !decryption.fresh.is_empty();
+        // Every correct member sends its share, and there are at least `2f + 1` of them.
+        let may_succeed =
+            setup.encryption.0.shares_wanted() <= decryption.senders.len() && !decryption.fresh.is_empty();
         if let Some((ciphertext, mut shares)) = decryption.waiting.take_if(|_| may_succeed) {
             decryption.fresh.drain(..).for_each(|(member, share)| shares.add(member, share));
             self.start(setup, Job::Combine { proposer, ciphertext, shares }, out);

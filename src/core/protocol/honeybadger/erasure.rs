@@ -8,6 +8,16 @@ use bytes::Bytes;
 
 /// The value is coded behind its length, because the last shard is padded.
 const LENGTH_BYTES: usize = size_of::<u32>();
+/// So many bytes of a leaf fill the widest registers.
+const FIRST_BYTES: usize = 16 * blake3::CHUNK_LEN;
+
+/// The bytes of a shard whose proof holds, with their digest.
+#[derive(Clone)]
+pub(super) struct Verified {
+    pub root: Digest,
+    leaf: Digest,
+    bytes: Bytes,
+}
 
 pub(super) fn shards_needed(quorum: Quorum) -> usize {
     quorum.n() - 2 * quorum.f()
@@ -20,6 +30,10 @@ pub(super) fn shard_bytes(quorum: Quorum, value_bytes: usize) -> usize {
 
 /// One shard per member, in the order of their positions.
 pub(super) fn encode(quorum: Quorum, value: &[u8]) -> Vec<Shard> {
+    with_proofs(split(quorum, value))
+}
+
+fn split(quorum: Quorum, value: &[u8]) -> Vec<Bytes> {
     let (needed, size) = (shards_needed(quorum), shard_bytes(quorum, value.len()));
     let length = u32::try_from(value.len()).expect("a proposal is smaller than 4 GiB");
     let mut padded = Vec::with_capacity(needed * size);
@@ -32,16 +46,18 @@ pub(super) fn encode(quorum: Quorum, value: &[u8]) -> Vec<Shard> {
         let parity = reed_solomon_simd::encode(needed, quorum.n() - needed, &pieces);
         pieces.extend(parity.expect("the counts and the size are supported").into_iter().map(Bytes::from));
     }
-    with_proofs(pieces)
+    pieces
 }
 
 /// Restores the value from enough verified shards with their positions. `None` if the tree does not hold the encoding of any value.
 ///
 /// The value is encoded again and compared with the root. Otherwise, different shards of a faulty proposer would give different values.
-pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Bytes)]) -> Option<Bytes> {
+pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Verified)]) -> Option<Bytes> {
     let needed = shards_needed(quorum);
-    let (data, parity): (Vec<_>, Vec<_>) =
-        shards.iter().cloned().partition(|(position, _)| *position < needed);
+    let (data, parity): (Vec<_>, Vec<_>) = shards
+        .iter()
+        .map(|(position, it)| (*position, it.bytes.clone()))
+        .partition(|(position, _)| *position < needed);
     let mut pieces = SortedMap::from_iter(data.iter().cloned());
     if data.len() < needed {
         let parity = parity.into_iter().map(|(position, bytes)| (position - needed, bytes));
@@ -51,39 +67,49 @@ pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Bytes)]) ->
     let padded = Bytes::from(pieces.into_values().collect::<Vec<_>>().concat());
     let (length, rest) = padded.split_first_chunk::<LENGTH_BYTES>()?;
     let value = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    (canary::on(Canary::EncodingUnchecked) || encode(quorum, value)[0].root == root)
-        .then(|| padded.slice_ref(value))
+    let leaf_of = |(at, piece): (usize, Bytes)| {
+        let known = shards.iter().find(|(position, it)| *position == at && it.bytes == piece);
+        known.map_or_else(|| leaf(at, &piece), |(_, it)| it.leaf)
+    };
+    let (_, found) = tree(split(quorum, value).into_iter().enumerate().map(leaf_of).collect());
+    (canary::on(Canary::EncodingUnchecked) || found == root).then(|| padded.slice_ref(value))
 }
 
-/// Whether the shard is the leaf at `position` under its root.
-pub(super) fn verify(quorum: Quorum, position: usize, shard: &Shard) -> bool {
+/// `None` unless the shard is the leaf at `position` under its root.
+pub(super) fn verify(quorum: Quorum, position: usize, shard: &Shard) -> Option<Verified> {
     let climb = |digest, (level, sibling): (usize, &Digest)| match position >> level & 1 {
         0 => parent(&digest, sibling),
         _ => parent(sibling, &digest),
     };
-    shard.branch.len() == quorum.n().next_power_of_two().ilog2() as usize
-        && shard.branch.iter().enumerate().fold(leaf(position, &shard.bytes), climb) == shard.root
+    let leaf = leaf(position, &shard.bytes);
+    let is_valid = shard.branch.len() == quorum.n().next_power_of_two().ilog2() as usize
+        && shard.branch.iter().enumerate().fold(leaf, climb) == shard.root;
+    is_valid.then(|| Verified { root: shard.root, leaf, bytes: shard.bytes.clone() })
 }
 
-pub(super) fn with_proofs(pieces: Vec<Bytes>) -> Vec<Shard> {
-    let mut level: Vec<Digest> = pieces.iter().enumerate().map(|(at, piece)| leaf(at, piece)).collect();
-    level.resize(pieces.len().next_power_of_two(), Digest::default());
+/// The levels below the root, from the leaves up, and the root.
+fn tree(mut level: Vec<Digest>) -> (Vec<Vec<Digest>>, Digest) {
+    level.resize(level.len().next_power_of_two(), Digest::default());
     let mut levels = Vec::new();
     while 1 < level.len() {
         let above = level.chunks(2).map(|pair| parent(&pair[0], &pair[1])).collect();
         levels.push(std::mem::replace(&mut level, above));
     }
+    (levels, level[0])
+}
+
+pub(super) fn with_proofs(pieces: Vec<Bytes>) -> Vec<Shard> {
+    let (levels, root) = tree(pieces.iter().enumerate().map(|(at, piece)| leaf(at, piece)).collect());
     let branch =
         |at: usize| levels.iter().enumerate().map(|(height, level)| level[at >> height ^ 1]).collect();
-    pieces
-        .into_iter()
-        .enumerate()
-        .map(|(at, bytes)| Shard { root: level[0], branch: branch(at), bytes })
-        .collect()
+    pieces.into_iter().enumerate().map(|(at, bytes)| Shard { root, branch: branch(at), bytes }).collect()
 }
 
 fn leaf(position: usize, bytes: &[u8]) -> Digest {
-    Digest(blake3::Hasher::new().update(&[0, position as u8]).update(bytes).finalize().into())
+    // After a prefix that is not a whole subtree, the library would hash the first chunks one at a time.
+    let (first, rest) = bytes.split_at(bytes.len().min(FIRST_BYTES - 2));
+    let first = [&[0, position as u8], first].concat();
+    Digest(blake3::Hasher::new().update(&first).update(rest).finalize().into())
 }
 
 fn parent(left: &Digest, right: &Digest) -> Digest {
@@ -94,11 +120,11 @@ fn parent(left: &Digest, right: &Digest) -> Digest {
 mod tests {
     use super::*;
 
-    fn chosen(shards: &[Shard], bits: u32) -> Vec<(usize, Bytes)> {
+    fn chosen(shards: &[Shard], bits: u32) -> Vec<(usize, Verified)> {
         shards
             .iter()
-            .map(|shard| shard.bytes.clone())
             .enumerate()
+            .map(|(at, shard)| (at, verify(Quorum::most(shards.len()), at, shard).unwrap()))
             .filter(|(at, _)| bits >> at & 1 == 1)
             .collect()
     }
@@ -118,9 +144,9 @@ mod tests {
     fn a_shard_verifies_only_unaltered_and_at_its_position() {
         let quorum = Quorum::most(7);
         for (own, shard) in encode(quorum, &[0; 30]).into_iter().enumerate() {
-            assert!((0..7).all(|position| verify(quorum, position, &shard) == (position == own)));
-            assert!(!verify(quorum, own, &Shard { bytes: shard.bytes.slice(1..), ..shard.clone() }));
-            assert!(!verify(quorum, own, &Shard { branch: vec![shard.root; 70], ..shard }));
+            assert!((0..7).all(|position| verify(quorum, position, &shard).is_some() == (position == own)));
+            assert!(verify(quorum, own, &Shard { bytes: shard.bytes.slice(1..), ..shard.clone() }).is_none());
+            assert!(verify(quorum, own, &Shard { branch: vec![shard.root; 70], ..shard }).is_none());
         }
     }
 

@@ -18,7 +18,7 @@ pub(super) enum Job {
 }
 
 pub(super) enum Outcome {
-    Encrypted(Output),
+    Encrypted(Output, Own),
     Verified {
         proposer: NodeId,
         valid: Option<(Ciphertext, Share)>,
@@ -29,6 +29,14 @@ pub(super) enum Outcome {
         /// The proposal, or the job's inputs if too few shares were valid.
         value: Result<Bytes, (Ciphertext, Combiner)>,
     },
+}
+
+/// What spares a member the verification and decryption of its own proposal.
+pub(super) struct Own {
+    pub value: Bytes,
+    pub ciphertext: Vec<u8>,
+    /// It stays secret until the subset is fixed.
+    pub share: Share,
 }
 
 /// A job of one epoch, in the core's queue of tasks.
@@ -44,9 +52,10 @@ impl Job {
         let (public, secret) = &setup.encryption;
         match self {
             Job::Encrypt { label, value, seed } => {
-                let mut values = Output::default();
-                broadcast::send(setup, &public.encrypt(&label, &value, &seed), &mut values);
-                Outcome::Encrypted(values)
+                let (mut values, ciphertext) = (Output::default(), public.encrypt(&label, &value, &seed));
+                broadcast::send(setup, &ciphertext, &mut values);
+                let share = secret.share(&Ciphertext::base_of_own(&ciphertext));
+                Outcome::Encrypted(values, Own { value, ciphertext, share })
             }
             Job::Verify { proposer, label, bytes } => {
                 let ciphertext = Ciphertext::verify(&label, &bytes);
@@ -56,7 +65,7 @@ impl Job {
             Job::Combine { proposer, ciphertext, mut shares } => {
                 let mut invalid = Vec::new();
                 let base = ciphertext.base();
-                let key = shares.combine(public, base, |id, share| {
+                let key = shares.combine_with(public, base, |id, share| {
                     invalid.push((id, InvalidShare { proposer, round: None, base: base.to_bytes(), share }));
                 });
                 let value = key.map(|key| ciphertext.decrypt(&key).into()).ok_or((ciphertext, shares));

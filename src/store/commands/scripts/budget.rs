@@ -82,8 +82,11 @@ impl Budget {
     /// Memory and work count from here on.
     pub fn start(&self, lua: &Lua) -> mlua::Result<()> {
         self.baseline.set(lua.used_memory());
-        lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX)?;
+        self.limit_memory(lua)?;
         self.add(0)
+    }
+    pub fn limit_memory(&self, lua: &Lua) -> mlua::Result<()> {
+        lua.set_memory_limit(self.baseline.get() + MEMORY_BYTES_MAX).map(drop)
     }
     /// The steps so far, up to the limit.
     pub fn steps(&self) -> u64 {

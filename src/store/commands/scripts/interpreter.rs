@@ -19,8 +19,10 @@ use crate::commands::types::blob;
 use crate::error::{CommandError, Outcome};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
+use quorate_core::base::level;
 use quorate_lua::Checkpoint;
 use quorate_resp::batch::Args;
+use quorate_resp::blob::is_reference;
 
 /// An error that a script raises is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 4096;
@@ -173,9 +175,14 @@ impl Interpreter {
     ) -> Outcome {
         let (lua, chunk) = (&self.lua, self.chunk.as_ref().expect("a script is loaded"));
         let ended: mlua::Result<(bool, Value)> = budget.start(lua).and_then(|()| {
+            // Under a limit, `mlua` makes a protected call for each step. The arguments of an ordinary entry cannot reach it.
+            if level::CAPACITY <= host.state.level && !args.clone().any(is_reference) {
+                lua.set_memory_limit(0)?;
+            }
             let keys =
                 strings(lua, budget, host, args.clone().take(count).map(quorate_resp::database::name))?;
             let argv = strings(lua, budget, host, args.skip(count))?;
+            budget.limit_memory(lua)?;
             natives::serve(lua, budget, host, || self.main.call((chunk, keys, argv)))
         });
         budget.stop_meter();

@@ -1,8 +1,9 @@
 //! [`Node`]: one node of a collection's tree. Leaves and branches have the same layout.
 
 use super::pages::NUMBER_MAX;
-use crate::table::prefetch::Lines;
+use crate::table::prefetch::{self, Lines};
 use bytes::{Buf, BufMut};
+use quorate_core::base::prefetch::LINE_BYTES;
 use quorate_resp::blob::{Reference, is_reference};
 use siphasher::sip::SipHasher13;
 use std::ops::Range;
@@ -17,6 +18,11 @@ const ENTRY_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 4;
 /// The value of a branch's entry.
 const CHILD_BYTES: usize = 16;
+
+/// The processor follows a longer range by itself.
+const PREFETCHED_MAX: usize = 16;
+/// So many slots fill a cache line.
+const LINE_SLOTS: usize = LINE_BYTES / size_of::<Slot>();
 
 pub(crate) static EMPTY: Node = Node::new(0);
 
@@ -147,6 +153,16 @@ impl Node {
     pub(crate) fn slot_lines(&self) -> Lines {
         Lines::of(&self.slots[..])
     }
+    /// Starts loading what the next command on a short node probably touches: its first entries, and its end.
+    pub(crate) fn prefetch_first(&self) {
+        Lines::of(&self.slots[..]).prefetch_first();
+        Lines::of(&self.data[..]).prefetch_first();
+        Lines::of(&self.data[self.data.len()..]).prefetch_first();
+    }
+    /// Starts loading these entries, as far as they exist. Otherwise each would wait for the length of the one before it.
+    pub(crate) fn prefetch_entries(&self, indices: Range<usize>) {
+        indices.take(PREFETCHED_MAX).for_each(|index| Lines::of(self.bytes_near(index)).prefetch());
+    }
     /// The entry or child that a search for this order will probably find. It reads no name.
     pub(crate) fn guess(&self, order: u64) -> usize {
         self.slots.get(1..).map_or(0, |slots| slots.partition_point(|slot| slot.order <= order))
@@ -169,6 +185,8 @@ impl Node {
 
     /// Where the key is in a leaf, or where it belongs.
     pub(crate) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
+        // A leaf is rarely in the cache, and each step of the search would wait for a line of its own.
+        self.slots.iter().step_by(LINE_SLOTS).for_each(prefetch::word);
         self.search_among(&self.slots, key)
     }
     /// The child of a branch that covers the key.

@@ -213,7 +213,11 @@ impl<'a> Iterator for Iter<'a> {
 
     fn next(&mut self) -> Option<Entry<'a>> {
         let rank = self.ranks.next()?;
-        let (leaf, index) = if self.front.1 < self.front.0.len() { self.front } else { self.tree.leaf(rank) };
+        if self.front.0.len() <= self.front.1 {
+            self.front = self.tree.leaf(rank);
+            self.front.0.prefetch_entries(self.front.1..self.front.1 + 1 + self.ranks.len());
+        }
+        let (leaf, index) = self.front;
         self.front = (leaf, index + 1);
         Some(leaf.entry(index))
     }

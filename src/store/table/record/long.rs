@@ -101,6 +101,16 @@ impl Record {
     pub fn is_long(&self) -> bool {
         self.has(LONG)
     }
+    /// Whether its value is long, and lacks its digest.
+    #[inline(always)]
+    pub(in crate::table) fn is_unhashed(&self) -> bool {
+        self.flags(LONG | HASHED) == LONG
+    }
+    /// Whether its value is long, and only in memory.
+    #[inline(always)]
+    pub(in crate::table) fn is_unstored(&self) -> bool {
+        self.flags(LONG | STORED) == LONG
+    }
     #[inline]
     pub fn is_page(&self) -> bool {
         match &self.value {
@@ -166,13 +176,17 @@ impl Record {
     /// Its value as the segments have it. Only a string needs no `scratch`.
     pub(in crate::table) fn encoded<'a>(&'a self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
         scratch.clear();
+        self.string_or_encode(scratch).unwrap_or(scratch)
+    }
+    /// Returns a string, and appends any other value to `out`.
+    pub(in crate::table) fn string_or_encode(&self, out: &mut Vec<u8>) -> Option<&[u8]> {
         match self.view() {
-            View::String(value) => return value,
-            View::Hash(fields) | View::Object(_, fields) => fields.encode(scratch),
-            View::Collection(collection) => collection.encode(scratch),
-            View::Page(page) => page.node.encode(scratch),
+            View::String(value) => return Some(value),
+            View::Hash(fields) | View::Object(_, fields) => fields.encode(out),
+            View::Collection(collection) => collection.encode(out),
+            View::Page(page) => page.node.encode(out),
         }
-        scratch
+        None
     }
 
     /// The digest of its long value, if that is known.

@@ -305,6 +305,11 @@ impl Record {
             Value::Other(other) => other.1 = deadline,
         }
     }
+    /// Whether `lines` is all its memory.
+    #[inline(always)]
+    pub(super) fn is_string(&self) -> bool {
+        matches!(self.value, Value::String(_))
+    }
     /// The memory that a command reads first.
     #[inline(always)]
     pub fn lines(&self) -> Lines {

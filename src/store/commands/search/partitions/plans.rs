@@ -27,7 +27,7 @@ impl Scatter<'_> {
                 Vec::from_iter(codec::fields(answer).skip(1).step_by(2).map(String::from_utf8_lossy));
             let [method, documents, candidates] = &values[..] else { return Err(malformed().into()) };
             let title = if answers.len() == 1 { "Plan".into() } else { format!("Plan of group {group}") };
-            text += &format!("{title}: {method} ({candidates} candidates of {documents} documents)\n");
+            text += &format!("{title}: {method} (candidates: {candidates}, documents: {documents})\n");
         }
         let mut reply = Vec::new();
         Writer::new(&mut reply, self.version()).bulk(text.as_bytes());
