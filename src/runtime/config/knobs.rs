@@ -516,7 +516,8 @@ pub const KNOBS: &[Knob] = &[
         "raft.append_bytes_max",
         size(KIB, limits::APPEND_BYTES_MAX),
         Value("256KiB"),
-        "Maximum bytes in one append message, not counting its first entry.",
+        "Maximum bytes in one append message, not counting its first entry. Under heavy load, a follower that the quorum does not \
+         need gets up to three times as much at once.",
     ),
     knob(
         "raft.window_appends",

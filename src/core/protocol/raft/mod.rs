@@ -25,6 +25,7 @@
 mod append;
 mod commit;
 mod configuration;
+mod deferral;
 mod election;
 mod lease;
 mod loss;
@@ -151,6 +152,7 @@ pub struct Raft {
     heard: Option<Instant>,
     /// Running while leader.
     heartbeat_at: Instant,
+    deferred: Option<deferral::Deferred>,
 
     /// Followers, while leader; empty otherwise. In rising order of their ids.
     peers: Vec<Progress>,
@@ -274,7 +276,7 @@ impl Protocol for Raft {
             return claim_at;
         }
         let at = match self.role {
-            Role::Leader => self.heartbeat_at,
+            Role::Leader => self.deferred.map_or(self.heartbeat_at, |d| d.until.min(self.heartbeat_at)),
             Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
         };
         Some(claim_at.map_or(at, |claim_at| claim_at.min(at)))

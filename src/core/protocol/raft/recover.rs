@@ -241,6 +241,7 @@ impl Raft {
             patience: options.election_min,
             promise_max: options.election_min,
             heard: None,
+            deferred: None,
             heartbeat_at: now,
             peers: Vec::new(),
             request: None,

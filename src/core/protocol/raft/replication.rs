@@ -17,6 +17,7 @@ impl Raft {
     pub(super) fn replicate(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
         let beat = std::mem::take(&mut self.beat);
+        let deferred_before = self.defer_followers(now, beat);
         for peer in 0..self.peers.len() {
             if self.quiescence.is_idle() && self.quiesce_follower(peer, beat, out) {
                 continue;
@@ -29,7 +30,7 @@ impl Raft {
             {
                 continue;
             }
-            let is_witness = p.is_witness;
+            let (is_witness, bytes) = (p.is_witness, self.append_bytes_for(p.id, deferred_before));
             if beat && p.matched == Slot::ZERO {
                 self.welcome(p.id, out);
             }
@@ -37,7 +38,7 @@ impl Raft {
             if beat {
                 self.rewind_stalled(now, peer);
             }
-            let sent = self.feed(now, peer, gets_entries, out);
+            let sent = self.feed(now, peer, bytes.filter(|_| gets_entries), out);
             let p = &self.peers[peer];
             let waits =
                 p.round_sent < self.reads.round() || (p.is_untold(self.commit) && self.commit <= p.matched);
@@ -66,8 +67,8 @@ impl Raft {
         out.send(Target::One(p.id), Message::Heartbeat { term, commit, round });
     }
 
-    /// Sends what the follower lacks, as far as the window allows. True if an append has left.
-    fn feed(&mut self, now: Instant, peer: usize, gets_entries: bool, out: &mut Outbox) -> bool {
+    /// Sends what the follower lacks, in appends of `bytes`, as far as the window allows. True if an append has left.
+    fn feed(&mut self, now: Instant, peer: usize, bytes: Option<usize>, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
             let (floor, last) = (self.tail.floor().slot, self.tail.last());
@@ -87,15 +88,12 @@ impl Raft {
                 }
                 Mode::Replicate => {
                     let has_room = p.has_room(self.options.window_appends_max, self.options.window_bytes_max);
-                    if last < p.next || !has_room || !gets_entries {
-                        return sent;
-                    }
+                    let Some(bytes) = bytes.filter(|_| p.next <= last && has_room) else { return sent };
                     if p.next <= self.tail.base() {
                         self.fetch_entries(peer, out);
                         return sent;
                     }
-                    let (count, bytes) =
-                        (self.options.max_log_entries_per_append, self.options.append_bytes_max);
+                    let count = self.options.max_log_entries_per_append;
                     let entries = self.tail.slice(self.peers[peer].next, count, bytes);
                     self.send_entries(peer, entries, out);
                     sent = true;

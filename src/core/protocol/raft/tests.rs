@@ -1,5 +1,6 @@
 //! One core alone, its outbox compared with what the rules say. Whole clusters are in `sim`.
 
+mod deferral;
 mod lease;
 mod membership;
 
