@@ -23,7 +23,7 @@ pub(crate) fn start(stored: impl Fn() -> (u64, u64) + Send + 'static) -> std::io
         let excess = || process::resident_bytes() as i64 - 2 * stored().0 as i64;
         let (mut schedule, mut collapser) = (Schedule::new(excess()), Collapser::new());
         while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-            if schedule.tick(excess()) {
+            if schedule.tick(excess(), stored().0 as i64) {
                 heap::release_free();
                 schedule.lowest = excess();
             }
@@ -44,26 +44,45 @@ struct Schedule {
     lowest: i64,
     passes_left: u32,
     ticks_since_pass: u64,
+    /// It doubles while the memory of each pass is soon used again, as the buffers of a continuous backup are.
+    pause_ticks: u64,
+    has_regrown: bool,
+    /// The most stored bytes since the last deletion.
+    most_stored: i64,
 }
 
 impl Schedule {
     fn new(excess: i64) -> Schedule {
-        Schedule { lowest: excess, passes_left: 0, ticks_since_pass: PAUSE_TICKS }
+        Schedule {
+            lowest: excess,
+            passes_left: 0,
+            ticks_since_pass: PAUSE_TICKS,
+            pause_ticks: PAUSE_TICKS,
+            has_regrown: false,
+            most_stored: 0,
+        }
     }
 
     /// Whether a pass is due.
-    fn tick(&mut self, excess: i64) -> bool {
+    fn tick(&mut self, excess: i64, stored: i64) -> bool {
         self.ticks_since_pass += 1;
         self.lowest = self.lowest.min(excess);
         if GROWTH_BYTES_MIN <= excess - self.lowest {
+            self.has_regrown |= 0 < self.passes_left;
             (self.lowest, self.passes_left) = (excess, SERIES_PASSES);
+        }
+        self.most_stored = self.most_stored.max(stored);
+        if GROWTH_BYTES_MIN <= 2 * (self.most_stored - stored) {
+            (self.most_stored, self.pause_ticks, self.has_regrown) = (stored, PAUSE_TICKS, false);
         }
         let is_due = match self.passes_left {
             0 => IDLE_TICKS <= self.ticks_since_pass && GROWTH_BYTES_MIN <= excess,
-            _ => PAUSE_TICKS <= self.ticks_since_pass,
+            _ => self.pause_ticks <= self.ticks_since_pass,
         };
         if is_due {
             (self.ticks_since_pass, self.passes_left) = (0, self.passes_left.saturating_sub(1));
+            let has_regrown = std::mem::take(&mut self.has_regrown);
+            self.pause_ticks = if has_regrown { IDLE_TICKS.min(2 * self.pause_ticks) } else { PAUSE_TICKS };
         }
         is_due
     }
@@ -76,8 +95,19 @@ mod tests {
     #[test]
     fn a_growing_store_causes_no_pass_and_a_deletion_causes_a_series() {
         let mut schedule = Schedule::new(0);
-        assert!(!(0..100).any(|tick| schedule.tick(-(tick << 20))));
-        let passes: Vec<u64> = (0..100).filter(|_| schedule.tick(100 << 20)).collect();
+        assert!(!(0..100).any(|tick| schedule.tick(-(tick << 20), tick << 20)));
+        let passes: Vec<u64> = (0..100).filter(|_| schedule.tick(100 << 20, 0)).collect();
         assert_eq!(passes, [0, 3, 6, 9, 69]);
+    }
+
+    #[test]
+    fn passes_get_rarer_while_their_memory_is_used_again_until_keys_are_deleted() {
+        let mut schedule = Schedule::new(0);
+        let pass = |tick: &u64| {
+            let is_due = schedule.tick(100 << 20, if *tick < 60 { 1 << 30 } else { 0 });
+            schedule.lowest = if is_due { 0 } else { schedule.lowest };
+            is_due
+        };
+        assert_eq!(Vec::from_iter((0..64).filter(pass)), [0, 3, 9, 21, 45, 60, 63]);
     }
 }

@@ -7,6 +7,7 @@
 use super::aligned::HUGE_PAGE;
 use super::heap::mappings;
 use super::process::page_bytes;
+use std::time::{Duration, Instant};
 
 /// The C libraries of older systems lack the constant.
 const MADV_COLLAPSE: libc::c_int = 25;
@@ -14,7 +15,13 @@ const MADV_COLLAPSE: libc::c_int = 25;
 const STEP_PAGES: usize = 128;
 const KEYS_PER_PAGE: u64 = 128 << 10;
 const STORED_BYTES_PER_PAGE: u64 = 8 << 20;
-const STORED_BYTES_MIN: u64 = 64 << 20;
+const STORED_BYTES_MIN: u64 = 16 << 20;
+const STEP_PAGES_MIN: u64 = 16;
+/// A step rests this many times as long as it works, and ends after `STEP_TIME_MAX`. In a virtual machine that returns free memory to its
+/// host, one huge page can take milliseconds.
+const REST_RATIO: u32 = 30;
+const REST_MIN: Duration = Duration::from_millis(5);
+const STEP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Walks the heap in steps, again and again.
 pub struct Collapser {
@@ -36,7 +43,8 @@ impl Collapser {
 
     /// Like `step`, at a pace that suits so many stored keys and bytes. A few gain too little to pay for the copy.
     pub fn step_for(&mut self, keys: u64, bytes: u64) {
-        let for_bytes = if bytes < STORED_BYTES_MIN { 0 } else { bytes / STORED_BYTES_PER_PAGE };
+        let for_bytes =
+            if bytes < STORED_BYTES_MIN { 0 } else { STEP_PAGES_MIN.max(bytes / STORED_BYTES_PER_PAGE) };
         self.step_pages(STEP_PAGES.min(for_bytes.max(keys / KEYS_PER_PAGE) as usize));
     }
 
@@ -48,9 +56,17 @@ impl Collapser {
             (std::mem::take(&mut self.next), mappings(&["[heap]", "[anon:mimalloc]", ""]));
         let pages =
             mappings.iter().flat_map(|it| it.start.max(start).div_ceil(HUGE_PAGE)..it.end / HUGE_PAGE);
+        let (began, mut rest) = (Instant::now(), Duration::ZERO);
         for address in pages.map(|page| page * HUGE_PAGE).filter(|address| is_dense(*address)).take(count) {
+            let before = Instant::now();
             collapse(address);
             self.next = address + HUGE_PAGE;
+            rest += before.elapsed() * REST_RATIO;
+            if STEP_TIME_MAX <= began.elapsed() + rest {
+                break;
+            } else if REST_MIN <= rest {
+                std::thread::sleep(std::mem::take(&mut rest));
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{Failure, Kind, failure};
 use quorate_core::base::Arrange;
 use quorate_runtime::fs;
-use quorate_runtime::io::host;
+use quorate_runtime::io::{host, page_cache};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use serde_json::{Value, json};
@@ -164,7 +164,10 @@ impl Destination {
                         "its file system is nearly full; add space, or shorten the retention",
                     ));
                 }
-                fs::replace(&path, bytes, 0o640)
+                fs::replace(&path, bytes, 0o640)?;
+                // Nothing reads it again, so it would only push other files out of the page cache.
+                fs::File::open(&path)?.descriptor().into_iter().for_each(page_cache::release);
+                Ok(())
             }
             Place::Bucket(s3) => {
                 let within =
