@@ -143,7 +143,7 @@ pub struct Common {
     /// The nodes after the initial members.
     spares: Vec<Member>,
     regions: Vec<Option<String>>,
-    keeper_delay: Duration,
+    pub(super) keeper_delay: Duration,
     repairs: bool,
 }
 

@@ -42,7 +42,7 @@ struct Host {
     zero: std::time::Instant,
     clocks: Cell<(Instant, Stamp)>,
     entropy: RefCell<Seeded>,
-    file_delay: Duration,
+    file_delay: Cell<Duration>,
     sizes: Cell<Sizes>,
     dials: RefCell<Vec<Dial>>,
 }
@@ -57,6 +57,12 @@ impl Wake for Woken {
 }
 
 impl Process {
+    /// Makes slow file operations take at most this long on average.
+    #[doc(hidden)]
+    pub fn limit_file_delay(&self, limit: Duration) {
+        self.host.file_delay.set(self.host.file_delay.get().min(limit));
+    }
+
     /// A slow file operation takes `file_delay` on average.
     pub fn new(seed: u64, file_delay: Duration, short_reads: u64) -> Process {
         let (mut prng, woken) = (Prng::from_seed(seed), Arc::<Woken>::default());
@@ -65,7 +71,7 @@ impl Process {
             zero: env::now(),
             clocks: Cell::new((Instant::ZERO, Stamp(0))),
             entropy: RefCell::new(Seeded(prng)),
-            file_delay,
+            file_delay: Cell::new(file_delay),
             sizes: Cell::new(Sizes::NODE),
             dials: RefCell::default(),
         };
@@ -151,7 +157,7 @@ impl Simulation for Host {
     fn work_time(&self) -> Duration {
         let prng = &mut self.entropy.borrow_mut().0;
         let percent = if prng.chance(1, SLOW_ONE_IN) { prng.below(200) } else { 0 };
-        self.file_delay * percent as u32 / 100
+        self.file_delay.get() * percent as u32 / 100
     }
     fn connect(
         &self,

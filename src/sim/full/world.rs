@@ -38,6 +38,8 @@ use std::sync::Arc;
 pub(super) const MS: u64 = 1_000_000;
 /// How long a healed cluster may take to make progress and become equal.
 const HEALING_MAX: u64 = 120_000 * MS;
+/// Slower files are a fault: a group may take a snapshot at every slot, and a replica then cannot keep up with its clients.
+const HEALED_FILE_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
 /// How long a cluster without a live majority is watched.
 const WATCHED: u64 = 3_000 * MS;
 /// Who has lost nothing that was durable starts: "damage" that is none would take nodes away (hazard S7).
@@ -777,6 +779,7 @@ impl World {
     pub(super) fn calm(&mut self) {
         self.swarm.heal();
         self.common.manners.accept_fails = 0;
+        self.common.keeper_delay = self.common.keeper_delay.min(HEALED_FILE_DELAY);
         self.end_outages();
         self.is_healing = true;
         if self.swarm.has_operations() {
@@ -791,6 +794,7 @@ impl World {
             self.nodes[node].disk().misdirect = None;
             if let Some(life) = &mut self.nodes[node].life {
                 life.driver.manners.accept_fails = 0;
+                life.keeper.process.limit_file_delay(HEALED_FILE_DELAY);
             }
             pbft::calm(&self.nodes[node].turn);
             if self.outside[node].draining {
