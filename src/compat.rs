@@ -10,7 +10,7 @@ mod adapters {
     use quorate_runtime::config::Resolved;
 
     pub fn judge(config: &Resolved, chain: &CertificateChain, accusation: &Accusation) -> Verdict {
-        registry::verify_evidence(&config.protocol_settings(), chain, &accusation.encode())
+        registry::verify_evidence(&config.default_class_settings(), chain, &accusation.encode())
     }
 }
 

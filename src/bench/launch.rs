@@ -26,7 +26,7 @@ pub fn are_ports_free(base: u16, nodes: u16) -> bool {
     ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
-/// Runs `init` with small log segments, and returns the JSON that it prints. `nodes` counts per region.
+/// Runs `init`, and returns the JSON that it prints. `nodes` counts per region. Log segments are small unless `flags` set their size.
 pub fn init(
     mut program: Command,
     dir: &Path,
@@ -34,7 +34,10 @@ pub fn init(
     base_port: u16,
     flags: &[&str],
 ) -> Result<Vec<u8>, LoadError> {
-    program.args(["init", "-o", "json", "--segment-bytes", "4MiB", "--dir"]).arg(dir);
+    program.args(["init", "-o", "json", "--dir"]).arg(dir);
+    if !flags.contains(&"--segment-bytes") {
+        program.args(["--segment-bytes", "4MiB"]);
+    }
     program.args(["--nodes", &nodes.to_string(), "--base-port", &base_port.to_string()]).args(flags);
     let output = program.output().map_err(|source| cannot_run(&program, source))?;
     if !output.status.success() {

@@ -28,6 +28,8 @@ const GROUPS_WITHIN: Duration = Duration::from_secs(30);
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 /// Between two questions who leads.
 const ASK_EVERY: Duration = Duration::from_millis(20);
+/// Half of the default, for a faster start. With much smaller segments, a run would measure how fast the file system creates files.
+const SEGMENT_SIZE: &str = "32MiB";
 /// Ranges of ports that are tried.
 const PORT_TRIES: usize = 50;
 
@@ -283,6 +285,7 @@ pub(super) fn collect_from(set: &[String]) -> usize {
 fn init(options: &ClusterOptions, topology: Topology) -> Result<Layout, LoadError> {
     let of_topology = topology.init_flags();
     let mut flags: Vec<&str> = of_topology.iter().map(String::as_str).collect();
+    flags.extend(["--segment-bytes", SEGMENT_SIZE]);
     let protocol = protocol(&options.set);
     // Only `init` deals threshold keys. The other protocols are a setting of `start`, which also allows fewer than four PBFT nodes.
     if protocol.capabilities().is_asynchronous() {

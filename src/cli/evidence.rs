@@ -86,7 +86,7 @@ pub(super) fn run_for(
         let (config, lineage) = config.zip(lineage.as_ref())?;
         let catalog = || catalog.get_or_init(|| trusted_catalog(config, lineage, nodes));
         Some(match group_of(proof) {
-            GROUP_ONE => registry::verify_evidence(&config.protocol_settings(), lineage, proof),
+            GROUP_ONE => registry::verify_evidence(&config.default_class_settings(), lineage, proof),
             group => verify_in(catalog(), group, config, proof),
         })
     };
@@ -128,7 +128,7 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
         Some(class) if !class.protocol.capabilities().is_byzantine() => Verdict::Fails(0),
         Some(class) => {
             let current = catalog.placement(class).current.membership(class);
-            let mut settings = config.protocol_settings();
+            let mut settings = config.protocol_settings().of_class(class.protocol, class.level);
             if class.protocol.capabilities().needs_regions() {
                 settings.regions = catalog.regions.split(class.members);
             }

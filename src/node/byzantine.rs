@@ -66,7 +66,9 @@ pub fn liars(
     let ring = |secret: &SecretKey| Keyring::new(secret.signing(), first.signing_keys());
     let keys = secrets.iter().map(|(id, secret)| (*id, ring(secret))).collect();
     let (dice, nodes) = (Prng::from_seed(seed), config.cluster.members.len());
-    Liars::new(dice, nodes, pbft::Options::from_settings(&sizes.protocol_settings(config)), keys, attacks)
+    let settings =
+        sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
+    Liars::new(dice, nodes, pbft::Options::from_settings(&settings), keys, attacks)
 }
 
 /// Nodes that lie with one mind: what any of them hears all know, and each may think of what another is to say. In a process of its own a

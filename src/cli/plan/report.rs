@@ -102,10 +102,23 @@ fn thread_table(threads: &[ThreadLoad]) -> String {
     columns(&std::iter::once(head).chain(threads.iter().map(row)).collect::<Vec<_>>()) + "\n"
 }
 
+/// A node's memory if it caches no long value.
+fn memory_bytes_min(setup: &Setup, prediction: &Prediction) -> u64 {
+    const SHORT_VALUE_BYTES_MAX: usize = 128;
+    /// What a value on disk leaves in memory.
+    const REFERENCE_BYTES: usize = 50;
+    let freed =
+        if SHORT_VALUE_BYTES_MAX < setup.value_bytes { setup.value_bytes - REFERENCE_BYTES } else { 0 };
+    prediction.memory_bytes.saturating_sub(setup.keys.saturating_mul(freed as u64))
+}
+
 pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> String {
     let (prediction, [least, most]) = (&estimate.prediction, estimate.p50_us.map(duration));
     let (latency, used) = (latency(prediction), prediction.utilization);
     let megabytes = |bytes: f64| format!("{} MB", rounded(bytes / 1e6));
+    let on_disk = Some(memory_bytes_min(setup, prediction)).filter(|bytes| *bytes < prediction.memory_bytes);
+    let on_disk = on_disk
+        .map_or(String::new(), |bytes| format!(", or {} with the values on disk", megabytes(bytes as f64)));
     let shares = [("cpu", used.cpu), ("thread", used.thread), ("disk", used.disk), ("network", used.network)];
     let rows = [
         ("cluster", describe(setup)),
@@ -127,7 +140,7 @@ pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> Stri
                 megabytes(prediction.log_bytes_per_s)
             ),
         ),
-        ("memory", format!("{} per node", megabytes(prediction.memory_bytes as f64))),
+        ("memory", format!("{} per node{on_disk}", megabytes(prediction.memory_bytes as f64))),
         ("utilization", shares.map(|(name, share)| format!("{name} {:.0} %", share * 100.0)).join(", ")),
         ("bottleneck", format!("{}: {}", prediction.bottleneck, explain(prediction))),
     ];
@@ -153,6 +166,7 @@ pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Valu
         "latency_us": latency(prediction),
         "bandwidth_bytes_per_s": {"peers": prediction.peer_bytes_per_s, "log": prediction.log_bytes_per_s},
         "memory_bytes_per_node": prediction.memory_bytes,
+        "memory_bytes_min_per_node": memory_bytes_min(setup, prediction),
         "cpu_us_per_op": prediction.cpu_us_per_op,
         "utilization": prediction.utilization,
         "bottleneck": prediction.bottleneck,

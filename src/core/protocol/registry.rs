@@ -64,18 +64,20 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The same for a Byzantine-tolerant group whose snapshots cost what has changed, so that its log need not grow with its quota.
+    /// The settings of a class that was created at this feature level. Its members must agree on the slots of checkpoints and snapshots, so
+    /// only a class that has never had a member of an older release gets new ones. Its log grows with its quota only up to a limit, and PBFT
+    /// takes half as many checkpoints, so that the value of a busy key is hashed less often.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_short_log(mut self, protocol: ProtocolKind) -> Settings {
-        use super::bft::{SNAPSHOT_BYTES_MIN, snapshot_bytes};
-        if self.memory_mib_max != 0 && SNAPSHOT_BYTES_MIN < snapshot_bytes(self.memory_mib_max) {
-            let usual = match protocol {
-                ProtocolKind::HoneyBadger => super::honeybadger::usual_sizes(&self),
-                _ => pbft::Sizes::usual(),
-            };
-            self.pbft.sizes.get_or_insert(usual);
-        }
+    pub fn of_class(mut self, protocol: ProtocolKind, level: u64) -> Settings {
+        let usual = match protocol {
+            _ if level < crate::base::level::CAPACITY => return self,
+            ProtocolKind::HoneyBadger => super::honeybadger::usual_sizes(&self),
+            ProtocolKind::Pbft => pbft::Sizes::doubled(),
+            _ => pbft::Sizes::usual(),
+        };
+        let snapshot_bytes = super::bft::short_log_bytes(self.memory_mib_max);
+        self.pbft.sizes.get_or_insert(pbft::Sizes { snapshot_bytes, ..usual });
         self
     }
 }

@@ -5,7 +5,7 @@ use super::status::{StoreStatus, Told};
 use super::triggers::Triggers;
 use crate::identity::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning, level};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Class, Configuration, Placement};
 use quorate_core::crypto::ClusterId;
@@ -295,12 +295,7 @@ impl Group {
             regions: self.regions.clone(),
             ..whole
         };
-        // The members must agree on the slots of snapshots, and only such a class has never had one of an older release.
-        if level::CAPACITY <= self.class.level {
-            settings.with_short_log(self.class.protocol)
-        } else {
-            settings
-        }
+        settings.of_class(self.class.protocol, self.class.level)
     }
 
     /// Which member should lead, counted from the lowest id. Consecutive groups prefer consecutive members. `None` for an only partition
@@ -437,7 +432,8 @@ fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
 /// The request that the operator signs to give the groups of `class` these members.
 pub fn amendment(config: &Resolved, sizes: &Sizes, class: &Class, target: &Configuration) -> Amendment {
     let quorum = Quorum::new(class.members.len(), class.faulty.into()).expect("a class is validated");
-    let schedule = class.protocol.checkpoints(&Settings { quorum, ..sizes.protocol_settings(config) });
+    let settings = Settings { quorum, ..sizes.protocol_settings(config) };
+    let schedule = class.protocol.checkpoints(&settings.of_class(class.protocol, class.level));
     let CheckpointSchedule { window, checkpoint_every, .. } = schedule.unwrap_or_default();
     Amendment { cluster: config.cluster.id, window, checkpoint_every, membership: target.membership(class) }
 }

@@ -393,6 +393,14 @@ impl Handshake {
                 ),
             ));
         }
+        if them == us {
+            return Err(refused(
+                RefusalCode::UnknownNode,
+                format!(
+                    "node {us} reached itself at another member's address; unless it is rejoining in that member's place, check the member ids and addresses"
+                ),
+            ));
+        }
         if !identity.peers.contains_key(&them) || self.dialled.is_some_and(|dialled| dialled != them) {
             let whom = self.dialled.map_or("a peer".into(), |dialled| format!("node {dialled}"));
             return Err(refused(

@@ -35,4 +35,4 @@ pub(super) use reconfiguration::{
 };
 pub use replies::{DEFERRAL_MAX, Tally, replies_needed};
 pub use transfer::{Certified, CheckpointSchedule};
-pub(super) use transfer::{SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY, snapshot_bytes};
+pub(super) use transfer::{SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY, short_log_bytes, snapshot_bytes};

@@ -20,6 +20,14 @@ pub(crate) fn snapshot_bytes(memory_mib_max: u32) -> u64 {
     }
 }
 
+/// Like `snapshot_bytes`, for a group whose snapshots cost what has changed.
+pub(crate) fn short_log_bytes(memory_mib_max: u32) -> u64 {
+    match memory_mib_max {
+        0 => u64::MAX,
+        mib => ((u64::from(mib) << 20) / 8).clamp(SNAPSHOT_BYTES_MIN, 4 * SNAPSHOT_BYTES_MIN),
+    }
+}
+
 /// When a core requests digests and snapshots. Equal on all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CheckpointSchedule {

@@ -53,6 +53,11 @@ pub struct Sizes {
 }
 
 impl Sizes {
+    /// The usual ones with twice the window, and half as many checkpoints.
+    pub(crate) fn doubled() -> Sizes {
+        let usual = Sizes::usual();
+        Sizes { window: 2 * usual.window, checkpoint_every: 2 * usual.checkpoint_every, ..usual }
+    }
     /// Those of the default options.
     pub(crate) fn usual() -> Sizes {
         let options = Options::default();

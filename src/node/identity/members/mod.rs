@@ -255,7 +255,8 @@ fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, Certif
 
 /// Where a group stands before its replica says so.
 pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Roll {
-    let settings = sizes.protocol_settings(config);
+    let settings =
+        sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
     // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
     let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
