@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -16,7 +15,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT / "scripts"))
 
 from local_cluster import LaunchError, sandbox
-from measuring import adapt, bench, detection, growth, page, peers, protocols, scaling
+from measuring import adapt, bench, detection, growth, page, protocols, scaling
 from measuring.cluster import Cluster
 from measuring.ledger import BATCH, REFUSED, EventualLedger, Ledger, TransactionLedger
 from measuring.model import Report, Runs, Setup
@@ -42,13 +41,6 @@ def peer(rate: float, latency_us: float) -> Report:
     return {"busy": load, "single": load}
 
 
-def load_of(flags: str) -> str:
-    """The flags in one order, with the defaults, and without those that leave the measured load as it is."""
-    flags = bench.with_defaults(flags, "--protocol raft --nodes 5 -c 64 -P 16 -d 256 --keys 100000")
-    ignored = ("-t", "--warm-up", "--preload", "--limit", "--attack")
-    return " ".join(sorted(flag for flag in re.split(r" (?=-)", flags) if flag.split()[0] not in ignored))
-
-
 class Page(unittest.TestCase):
     def setUp(self) -> None:
         self.dir = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -59,7 +51,7 @@ class Page(unittest.TestCase):
         self.page.write_text(f"Before.\n{marked('overview', 'Old.')}{rest}")
         done = measure("--smoke", "--rounds", "1", "--only", "reads", "--write", self.page, "--save", self.saved)
         self.assertEqual(done.returncode, 0, done.stderr)
-        self.assertRegex(done.stdout, r"(?s)hit rate 100 %.*commit.*Hardware: ")
+        self.assertRegex(done.stdout, r"(?s)hit rate 100 %.*Measured with Quorate .*Hardware: ")
         expected = f"Before.\n{marked('overview', done.stdout)}{rest}"
         self.assertEqual(self.page.read_text(), expected)
         self.page.write_text(f"Before.\n{marked('overview')}{rest}")
@@ -79,29 +71,11 @@ class Page(unittest.TestCase):
             self.assertEqual((done.returncode, done.stdout), (1, ""))
             self.assertIn(message, done.stderr)
 
-    def test_each_load_has_its_absolute_figures_in_one_row(self) -> None:
-        marks: dict[str, int] = {}
-
-        def report(flags: str) -> Report:
-            """Every figure prints as the number that marks the load."""
-            mark = marks.setdefault(load_of(flags), 1000 * (101 + len(marks)))
-            return dict(peer(mark, 1000 * mark)["busy"], cpu_us_per_op={"nodes": mark}, endured={"calm_per_s": mark})
-
-        rows, required = [], set()
-        for section in SECTIONS.values():
-            runs: Runs = {case.name: [{}] for case in section.cases}
-            for case in section.cases:
-                flags = bench.with_defaults(case.flags, section.defaults)
-                if case.run is peers.quorate:
-                    runs[case.name] = [{"busy": report(flags), "single": report(f"{flags} -c 1 -P 1")}]
-                elif case.run in (None, bench.attacked):
-                    runs[case.name] = [report(flags)]
-                if case.shown_in:
-                    required.add(load_of(flags))
-            rows += section.render(section.cases, runs).splitlines()
-        for load, mark in marks.items():
-            found = [row for row in rows if f"| {mark:,} " in row]
-            self.assertIn(len(found), (1,) if load in required else (0, 1), f"{load}: {found}")
+    def test_a_share_is_the_ratio_of_the_figures_beside_it(self) -> None:
+        section = SECTIONS["security"]
+        runs = {name: [peer(rate, 1)["busy"] for rate in rates] for name, rates in (("raft", (100, 200, 400)), ("tls", (90, 100, 360)))}
+        table = section.render(section.cases[:2], runs)
+        self.assertRegex(table, r"Raft \|.* 200 \(100 to 400\) .*\n.* 100 \(90 to 360\) \| 50 % \(50 to 90\)")
 
     def test_a_run_with_spread_is_compared_only_with_another(self) -> None:
         for section in SECTIONS.values():
@@ -135,9 +109,9 @@ class Page(unittest.TestCase):
         self.page.write_text(marked("peers"))
         done = measure("--load", self.saved, "--write", self.page)
         self.assertEqual((done.returncode, done.stderr), (1, "measure: peers: redis: it crashed\n"))
-        self.assertRegex(done.stdout, r"Dragonboat .* 3 \(2 to 4\) .* p50, p99.9, p50 with one in flight")
+        self.assertRegex(done.stdout, r"Dragonboat .* 3.33 \(2 to 4\) .* p50, p99.9, p50 with one in flight")
         self.assertRegex(done.stdout, r"etcd .* not measured: needs etcd")
-        self.assertRegex(done.stdout, r"Redis.* \| 0.5 \|.* throughput .*1 of 2 runs failed")
+        self.assertRegex(done.stdout, r"Redis.* \| 0.312 \|.* throughput .*1 of 2 runs failed")
         labels = list(ElementTree.parse(self.dir / "peers.svg").getroot().itertext())
         self.assertTrue({"Dragonboat", "75", "0.4 ms"} <= set(labels) and "etcd" not in labels, labels)
 
@@ -251,15 +225,18 @@ class Soak(unittest.TestCase):
         ledger = {"sent": 10, "acknowledged": 9, "gap_seconds_max": 1, "problems": {}}
         library, operation = {"begun": 10, "done": 9, "problems": {}}, {"done": 1, "disturbed": 1}
         restored = {"nodes": [node, node], "acknowledged": 1}
-        report = {"alarms": [], "nodes": [node, node], "restored": restored, "faults": {"kill leader": 1, "pause leader": 1}}
+        report = {"alarms": [], "nodes": [node, node], "restored": restored, "shipped": restored, "faults": {"kill leader": 1, "pause leader": 1}}
         report |= {"ledgers": {"raft": ledger}, "libraries": {"RQ": library}, "operations": {"resize": operation}}
+        report |= {"damaged": {"log": 1}, "cold_reads": 1, "backup_gaps": 0}
         self.assertEqual(violations(report), [])
         of_replica = [{"lost": {"raft": 1}}, {"unexpired": 1}, {"digest": "b"}, {"enforces_users": False}]
         problem = {"problems": {"a wrong answer": 1}}
         changes: list[Report] = [{"alarms": ["diverged"]}, {"faults": {"kill leader": 1}}, {"faults": {"pause leader": 1}}]
         changes += [{"nodes": [node, node | change]} for change in (*of_replica, {"memory": rising}, {"disk": rising})]
-        changes += [{"restored": restored | {"nodes": [node, node | change]}} for change in of_replica]
-        changes += [{"restored": restored | {"acknowledged": 0}}]
+        for backup in ("restored", "shipped"):
+            changes += [{backup: restored | {"nodes": [node, node | change]}} for change in of_replica]
+            changes += [{backup: restored | {"acknowledged": 0}}]
+        changes += [{"damaged": {"log": 0}}, {"cold_reads": 0}, {"backup_gaps": 1}]
         changes += [{"ledgers": {"raft": ledger | change}} for change in ({"sent": 0, "acknowledged": 0}, {"gap_seconds_max": 61}, problem)]
         changes += [{"libraries": {"RQ": library | change}} for change in ({"begun": 0, "done": 0}, problem)]
         changes += [{"operations": {"resize": operation | {count: 0}}} for count in operation]

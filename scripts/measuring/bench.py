@@ -9,11 +9,14 @@ from pathlib import Path
 from local_cluster import Child, Sandbox, sandbox
 
 from .model import Report, Setup
+from .tools import version_of
 
 # The bench prints a report and exits with this code when most commands fail.
 MOST_FAILED = 4
 # What a run may take beyond its measured time.
 OVERHEAD_SECONDS_MAX = 600
+# That of the bench's own clusters.
+SEGMENT_SIZE = "32MiB"
 UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 BULKY_FIELDS = ("timeline", "stages", "operations", "command")
 
@@ -70,15 +73,14 @@ def may_stall(setup: Setup, flags: str) -> Report:
     return _local(setup, setup.quorate, flags, exit_codes=(0, MOST_FAILED))
 
 
-def old_release(setup: Setup, flags: str) -> Report:
-    """Both releases get the same load generator, unless it holds the native client, which is part of a release."""
-    if "--native" in flags.split():
-        return _local(setup, setup.tools["old"], flags)
-    return _local(setup, setup.quorate, flags, "--program", setup.tools["old"])
-
-
 def previous_release(setup: Setup, flags: str) -> Report:
-    return _local(setup, setup.quorate, flags, "--program", setup.tools["previous"])
+    """Both releases get the same load generator, unless it holds the native client, which is part of a release."""
+    program = setup.tools["previous"]
+    if "--native" in flags.split():
+        report = _local(setup, program, flags, "--set", f"log.segment_bytes={SEGMENT_SIZE}")
+    else:
+        report = _local(setup, setup.quorate, flags, "--program", program)
+    return report | {"version": version_of(program)["version"]}
 
 
 def attacked(setup: Setup, flags: str) -> Report:

@@ -77,14 +77,7 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
     add("--smoke", action="store_true", help="short runs that test this script; their figures mean nothing")
     add("--dir", type=Path, help="where servers store their data (default: the temporary directory, or /var/tmp if that is in memory)")
     add = parser.add_argument_group("optional programs").add_argument
-    add(
-        "--old-binary",
-        type=Path,
-        default=os.environ.get("QUORATE_OLD_BINARY"),
-        metavar="FILE",
-        help="release 0.1.0 (default: $QUORATE_OLD_BINARY)",
-    )
-    add("--previous-binary", type=Path, metavar="FILE", help="release 9eeb0afe")
+    add("--previous-binary", "--old-binary", type=Path, metavar="FILE", help="an earlier release")
     add("--byzantine-binary", type=Path, metavar="FILE", help="a build with the feature `byzantine`, if the measured one lacks it")
     add(
         "--redis-server",
@@ -162,7 +155,7 @@ def _save(file: Path, results: dict[str, Result]) -> None:
 
 def _measured(args: argparse.Namespace, sections: list[Section]) -> Iterator[tuple[Section, Result]]:
     quorate = tools.executable(Path(shutil.which(args.program) or args.program), "run `cargo build --release`, or set QUORATE")
-    named = {"old": args.old_binary, "byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
+    named = {"byzantine": args.byzantine_binary, "redis-server": args.redis_server, "etcd": args.etcd}
     named |= {"previous": args.previous_binary, "libraries": args.libraries_python, "package": args.package_python, "vectors": args.vectors_python}
     setup = Setup(quorate, tools.find(quorate, named), _data_dir(args.dir), args.smoke, args.soak_minutes)
     for name, tool in tools.TOOLS.items():

@@ -43,6 +43,16 @@ def ratios(reports: list[Report], metric: Metric, references: list[Report], refe
     return [value / reference for value, reference in pairs if value is not None and reference]
 
 
+def ratio(reports: list[Report], metric: Metric, references: list[Report], reference_metric: Metric, unit: str = "") -> str:
+    """The ratio of the two medians, so that a reader can check it, with the range of the rounds' own ratios."""
+    ours, theirs = median(reports, metric), median(references, reference_metric)
+    if ours is None or not theirs:
+        return ""
+    scale = 100 if unit == "%" else 1
+    text, rounds = f"{rounded(scale * ours / theirs)} {unit}".strip(), ratios(reports, metric, references, reference_metric)
+    return f"{text} ({rounded(scale * min(rounds))} to {rounded(scale * max(rounds))})" if len(rounds) > 1 else text
+
+
 def summary(found: Sequence[float], unit: str = "", with_range: bool = False) -> str:
     if not found:
         return ""

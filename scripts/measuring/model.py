@@ -42,8 +42,6 @@ class Case:
     needs: tuple[str, ...] = ()
     # Runs only in the first round, because it is slow.
     once: bool = False
-    # A link to the table that has this load's absolute figures. Here it runs only for shares and ratios.
-    shown_in: str = ""
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,12 @@ def _provenance(section: Section, result: Result) -> str:
     """Only the overview describes the machine in full. The disk's speed varies most, so each table has it."""
     host = result["host"]
     single = ", or 1 where there is no range" if result["rounds"] > 1 and any(case.once for case in section.cases) else ""
-    sentences = [f"Measured at {result['build']}.", f"Runs per row: {result['rounds']}{single}."]
+    sentences = [f"Runs per row: {result['rounds']}{single}."]
+    # The page names its release once. Other suites compare builds within a release.
+    if section.name not in SECTIONS or "version" not in result:
+        sentences.insert(0, f"Measured at {result['build']}.")
+    elif section.name == OVERVIEW.name:
+        sentences.insert(0, f"Measured with Quorate {result['version']}.")
     if result["is_smoke"]:
         sentences.insert(0, "**A smoke test: these figures mean nothing.**")
     if section.name == OVERVIEW.name:

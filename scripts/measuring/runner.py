@@ -3,7 +3,7 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from local_cluster import LaunchError
 
@@ -20,6 +20,7 @@ class Result(TypedDict):
     date: str
     seconds: int
     build: str
+    version: NotRequired[str]
     host: Report
 
 
@@ -79,7 +80,8 @@ def measure(setup: Setup, section: Section, rounds: int, build: str) -> Result:
     seconds = round(time.monotonic() - began)
     progress(f"{section.name} took {seconds} s")
     date = datetime.now(UTC).date().isoformat()
-    return Result(runs=runs, rounds=rounds, is_smoke=setup.is_smoke, date=date, seconds=seconds, build=build, host=host)
+    version = version_of(setup.quorate)["version"]
+    return Result(runs=runs, rounds=rounds, is_smoke=setup.is_smoke, date=date, seconds=seconds, build=build, version=version, host=host)
 
 
 def failures(name: str, result: Result) -> list[str]:

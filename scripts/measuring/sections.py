@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from . import (
+    background,
     bench,
     capacity,
     flood,
@@ -39,9 +40,8 @@ SHORT = "--warm-up 1s -t 2s"
 LONG = "--warm-up 1s -t 3s"
 # `{half}` in a case's flags is half of the throughput that this case reached in its first run.
 FULL_LOAD = "writes"
-OLD, PREVIOUS, REDIS, BENCHMARK = ("old",), ("previous",), ("redis-server",), ("redis-benchmark",)
+PREVIOUS, REDIS, BENCHMARK = ("previous",), ("redis-server",), ("redis-benchmark",)
 JAVA = ("java", "javac", "mvn")
-IN_PEERS, IN_OVERVIEW, IN_PROTOCOLS = "[above](#other-systems)", "[above](#other-loads)", "[above](#protocols)"
 
 
 def _megabytes_per_second(report: Report) -> float | None:
@@ -50,13 +50,13 @@ def _megabytes_per_second(report: Report) -> float | None:
 
 def _sizes(protocol: str, title: str, sizes: list[int], flags: str = "") -> list[Case]:
     cases = [Case(f"{protocol}-{size}", f"{title}, {size} nodes", f"--protocol {protocol} --nodes {size} {flags}") for size in sizes]
-    return [replace(cases[0], shown_in=IN_PEERS), *(replace(case, base=cases[0].name) for case in cases[1:])]
+    return [cases[0], *(replace(case, base=cases[0].name) for case in cases[1:])]
 
 
 OVERVIEW = Section(
     "overview",
     [
-        Case("writes", "Raft, 5 nodes, writes", "-t 3s", shown_in=IN_PEERS),
+        Case("writes", "Raft, 5 nodes, writes", "-t 3s"),
         Case("reads", "90 % reads", "--reads 90 -t 3s", "writes"),
         Case("half", "Writes at half load", "--rate {half} -t 5s"),
         Case("failover", "Leader killed", "--kill-leader-at 2s -t 5s"),
@@ -72,9 +72,9 @@ OVERVIEW = Section(
     "--warm-up 2s",
 )
 
-# What `--only` can measure alone, with all its figures. On the page, other tables have the last two.
+# What `--only` can measure alone. On the page, other tables have the last two.
 ROWS = {
-    case.name: replace(case, shown_in="")
+    case.name: case
     for case in (
         *OVERVIEW.cases,
         Case("single", "One command in flight", "-c 1 -P 1 -t 3s"),
@@ -98,32 +98,33 @@ PEERS = Section(
 
 # Long enough for a snapshot.
 SUSTAINED = "-t 9s"
-BARE = "The bare machine"
+PBFT5 = f"{PBFT} --nodes 5 --native"
+BARE, RELEASE = "The bare machine", "Release {version}"
+LIMIT = RATE._replace(metric=field("limit_per_s"))
 BASELINES = Section(
     "baselines",
     [
-        Case("writes-old", "", SUSTAINED, run=bench.old_release, needs=OLD),
-        Case("writes", "", SUSTAINED, shown_in=IN_PEERS),
-        Case("mostly-reads", "", "--reads 90", shown_in=IN_OVERVIEW),
-        Case("mostly-reads-previous", "", "--reads 90", run=bench.previous_release, needs=PREVIOUS),
+        Case("writes-previous", "", SUSTAINED, run=bench.previous_release, needs=PREVIOUS),
+        Case("writes", "", SUSTAINED),
         Case("reads", "", "--reads 100"),
         Case("reads-redis", "", "--reads 100", run=peers.redis_with_flags, needs=REDIS),
-        Case("limit", "", "--limit", shown_in=IN_PEERS),
-        Case("half", "", "--limit --rate {half}", shown_in=IN_OVERVIEW),
-        Case("pbft", "", f"{PBFT4} {SUSTAINED}", shown_in=IN_PEERS),
-        Case("pbft-old", "", f"{PBFT4} {SUSTAINED}", run=bench.old_release, needs=OLD),
+        Case("limit", "", "--limit"),
+        Case("pbft-limit", "", f"{PBFT4} --limit"),
+        Case("half", "", "--limit --rate {half}"),
+        Case("pbft", "", f"{PBFT5} {SUSTAINED}"),
+        Case("pbft-previous", "", f"{PBFT5} {SUSTAINED}", run=bench.previous_release, needs=PREVIOUS),
     ],
     by_comparison(
-        Comparison("Writes/s", "limit", RATE, BARE, "limit", RATE._replace(metric=field("limit_per_s"))),
+        Comparison("Writes/s", "limit", RATE, BARE, "limit", LIMIT),
+        Comparison("Writes/s of PBFT", "pbft-limit", RATE, BARE, "pbft-limit", LIMIT),
         Comparison(
             "p99.9 at half load", "half", P999, f"{BARE} at that rate", "half", Figure(field("limit_latency_at_rate_us.p999", 1e-3), "ms")
         ),
-        Comparison("Commands/s with 90 % reads", "mostly-reads", RATE, "Release 9eeb0afe", "mostly-reads-previous"),
         Comparison("Reads/s of existing keys", "reads", RATE, "Redis {version}, 1 node", "reads-redis"),
-        Comparison("Writes/s", "writes", RATE, "Release 0.1.0", "writes-old"),
-        Comparison("CPU per write", "writes", CPU, "Release 0.1.0", "writes-old"),
-        Comparison("Writes/s of PBFT", "pbft", RATE, "Release 0.1.0", "pbft-old"),
-        Comparison("CPU per write of PBFT", "pbft", CPU, "Release 0.1.0", "pbft-old"),
+        Comparison("Writes/s", "writes", RATE, RELEASE, "writes-previous"),
+        Comparison("CPU per write", "writes", CPU, RELEASE, "writes-previous"),
+        Comparison("Writes/s of PBFT", "pbft", RATE, RELEASE, "pbft-previous"),
+        Comparison("CPU per write of PBFT", "pbft", CPU, RELEASE, "pbft-previous"),
     ),
     LONG,
 )
@@ -183,9 +184,9 @@ VALUE_SIZE = Section(
 KEYS = Section(
     "keys",
     [
-        Case("writes", "100,000 keys, writes", shown_in=IN_PEERS),
+        Case("writes", "100,000 keys, writes"),
         Case("writes-10x", "1,000,000 keys, writes", "--keys 1000000", "writes"),
-        Case("reads", "100,000 keys, 90 % reads", "--reads 90", shown_in=IN_OVERVIEW),
+        Case("reads", "100,000 keys, 90 % reads", "--reads 90"),
         Case("reads-10x", "1,000,000 keys, 90 % reads", "--keys 1000000 --reads 90", "reads"),
     ],
     throughput({"Memory per node": own(Figure(field("memory_bytes_per_node", 1e-6), "MB"))}),
@@ -215,10 +216,10 @@ MEMORY = Section(
 SECURITY = Section(
     "security",
     [
-        Case("raft", "Raft", SUSTAINED, shown_in=IN_PEERS),
+        Case("raft", "Raft", SUSTAINED),
         Case("tls", "Raft with TLS", f"--tls {SUSTAINED}", "raft"),
         Case("raft-pq", "Raft, post-quantum", f"--post-quantum {SUSTAINED}", "raft"),
-        Case("pbft", "PBFT", PBFT4, shown_in=IN_PEERS),
+        Case("pbft", "PBFT", PBFT4),
         Case("pbft-pq", "PBFT, post-quantum", f"{PBFT4} --post-quantum", "pbft"),
     ],
     throughput(),
@@ -248,7 +249,7 @@ ONE_READ = "--nodes 3 -c 1 -P 1 --reads 100 --keys 1000"
 GROUPS = Section(
     "groups",
     [
-        Case("one", "One group", "--nodes 3", shown_in=IN_PROTOCOLS),
+        Case("one", "One group", "--nodes 3"),
         Case("busy", "16 busy groups", "--nodes 3 --groups 16", "one"),
         Case("idle", "10,000 idle groups beside one", "--nodes 3 --idle-groups 10000 --warm-up 65s", "one", once=True),
         Case("spread", "One group, any key at any node", "--nodes 3 --spread"),
@@ -301,7 +302,7 @@ RESIZE = Section(
 BATCHING = Section(
     "batching",
     [
-        Case("default", "Default", shown_in=IN_PEERS),
+        Case("default", "Default"),
         Case("no-pipelining", "No pipelining", "--no-pipelining", "default"),
         Case("no-batching", "No batching", "--no-batching", "default"),
         Case("region", "A regional network", "--wan region"),
@@ -314,7 +315,7 @@ BATCHING = Section(
 IO_URING = Section(
     "io-uring",
     [
-        Case("default", "Default", shown_in=IN_PEERS),
+        Case("default", "Default"),
         Case("busy-poll", "Busy polling", "--set io.busy_poll_us=50", "default"),
         Case("sqpoll", "A kernel thread takes requests", "--set io.sqpoll=true", "default"),
         Case("zero-copy", "Zero-copy sends", "--set io.zero_copy_bytes_min=32KiB", "default"),
@@ -344,6 +345,8 @@ ATTACKS = Section(
         "Attack",
         {
             "Faulty actions": own(Figure(field("endured.lies"))),
+            "Writes/s before": own(Figure(field("endured.calm_per_s"))),
+            "Under attack": own(Figure(field("endured.attacked_per_s"))),
             "Share": own(Figure(field("endured.share", 100), "%")),
             "Longest pause": own(Figure(field("endured.pause_ms"), "ms")),
         },
@@ -404,11 +407,27 @@ MAINTENANCE = Section(
     ),
 )
 
+HALF_LOAD = "--rate {half} --warm-up 3s -t 20s"
+BACKGROUND = Section(
+    "background",
+    [
+        Case(FULL_LOAD, "Full load", once=True),
+        Case("none", "None", HALF_LOAD, run=background.without),
+        Case("checkpoints", "Checkpoints and garbage collection", HALF_LOAD, "none", background.checkpoints),
+        Case("scrubbing", "Scrubbing too", HALF_LOAD, "none", background.scrubbing),
+        Case("shipping", "A continuous backup too", HALF_LOAD, "none", background.shipping),
+    ],
+    lambda cases, runs: by_case(
+        "Other work", {"Writes/s": own(RATE._replace(with_range=False)), "p50": own(P50), "p99.9": own(P999), "Share": share(P999), "CPU per write": own(CPU)}
+    )(cases[1:], runs),
+    LONG,
+)
+
 LIGHT_LOAD = "--rate 30000 -t 5s"
 HEALING = Section(
     "healing",
     [
-        Case("default", "Default", "--nodes 3", shown_in=IN_PROTOCOLS),
+        Case("default", "Default", "--nodes 3"),
         Case("no-detection", "Without detection", "--nodes 3 --set detection.detector=off", "default"),
         Case("kill", "The leader dies", f"{LIGHT_LOAD} --fault kill@500ms", once=True),
         Case("slow-disk", "The leader's disk takes 100 ms per sync", f"{LIGHT_LOAD} --fault slow-disk=100ms@500ms", once=True),
@@ -434,7 +453,7 @@ SECTIONS = {
     section.name: section
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
-        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MEMORIES, EMBEDDINGS, MAINTENANCE, HEALING, SPARE),
+        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MEMORIES, EMBEDDINGS, MAINTENANCE, BACKGROUND, HEALING, SPARE),
         *(SECURITY, QUOTAS, GROUPS, THREADS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }

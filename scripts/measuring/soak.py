@@ -22,6 +22,7 @@ from .growth import Samples, directory_bytes, late_medians
 from .ledger import EXPIRY_MS, EventualLedger, Ledger, TransactionLedger
 from .model import ROOT, MeasureError, Report, Setup, progress
 from .soak_cluster import PASSWORD, SoakCluster, state_of
+from .soak_damage import Damage
 from .soak_operator import Operator
 from .soak_verdict import violations
 from .tools import TOOLS
@@ -30,9 +31,10 @@ LOGS = ROOT / "target/soak"
 # Few but large values turn the log over at little cost in CPU.
 LOAD = "--reads 50 -c 24 -P 4 --warm-up 0"
 # The log must reach its final size in the first half, which a short soak manages only with larger values.
-VALUES, SHORT_VALUES, SHORT_SECONDS_MAX = "--rate 200 --keys 500 -d 4KiB", "--rate 100 --keys 50 -d 32KiB", 180
+VALUES, SHORT_VALUES, SHORT_SECONDS_MAX = "--rate 200 --keys 5000 -d 4KiB", "--rate 100 --keys 50 -d 32KiB", 180
 FAULTS = [("kill", "follower"), ("pause", "leader"), ("kill", "leader"), ("pause", "follower")]
 FAULT_INTERVAL_SECONDS_MAX = 30
+OVERRUN_SECONDS_MAX = 600
 ALARMS = (
     "quorate_consistency_violations_total",
     "quorate_shard_states_diverged",
@@ -73,13 +75,13 @@ class Soak:
         self.cluster, self.seconds = cluster, seconds
         self.interval = min(FAULT_INTERVAL_SECONDS_MAX, seconds / 16)
         self.ledgers = _ledgers()
-        self.operator = Operator(cluster, self.ledgers)
+        self.operator, self.damage = Operator(cluster, self.ledgers), Damage(cluster)
         # In the order of the nodes. A new node continues the samples of the one that it replaces.
         self.memory: list[Samples] = [[] for _ in cluster.nodes]
         self.disk: list[Samples] = [[] for _ in cluster.nodes]
         self.faults: Counter[str] = Counter()
         self.alarms: set[str] = set()
-        self.catch_up_seconds_max = 0.0
+        self.catch_up_seconds_max, self.cold_reads = 0.0, 0
         self.began = time.monotonic()
 
     def elapsed(self) -> float:
@@ -115,6 +117,8 @@ class Soak:
             if missing := [name for name in ALARMS if name not in values]:
                 raise MeasureError(f"node {node.id} has no metric {missing[0]}")
             self.alarms.update(f"node {node.id} reported `{name}`" for name in ALARMS if values[name])
+            if node is self.cluster.spared:
+                self.cold_reads = int(values["quorate_cold_reads_total"])
 
     def _inject(self, kind: str, role: str, leader: Node, victims: list[Node]) -> None:
         node = leader
@@ -137,7 +141,7 @@ class Soak:
         self.faults[f"{kind} {role}"] += 1
 
     def _step(self, number: int) -> None:
-        """Faults and operations alternate, and two operations of three get a fault too."""
+        """Faults and operations alternate, and two operations of three get a fault too. Every second fault is followed by damage."""
         turn, is_operation = divmod(number, 2)
         kind, role = random.choice(FAULTS) if is_operation else FAULTS[turn % len(FAULTS)]
         fault = functools.partial(self._inject, kind, role, self.cluster.leader())
@@ -148,6 +152,9 @@ class Soak:
         resumed = time.monotonic()
         self.cluster.await_ready(self.cluster.nodes)
         self.catch_up_seconds_max = max(self.catch_up_seconds_max, time.monotonic() - resumed)
+        if not is_operation and (turn % 2 or self.elapsed() > self.seconds):
+            self.damage.take_turn()
+            self.cluster.await_ready(self.cluster.nodes)
 
     def _show_progress(self) -> None:
         memory, disk = (max(samples[-1][1] for samples in kind if samples) / 1e6 for kind in (self.memory, self.disk))
@@ -157,11 +164,12 @@ class Soak:
         )
 
     def run(self, clients: list[Child]) -> None:
-        """A soak that is too short for one operation of each kind runs over."""
+        """A soak that is too short for one operation and one damaged file of each kind runs over, by at most `OVERRUN_SECONDS_MAX`."""
         with self._writing_and_sampling() as tasks:
             for number in itertools.count():
                 time.sleep(self.interval * random.uniform(0.5, 1))
-                if self.elapsed() > self.seconds - self.interval / 2 and self.operator.has_done_everything():
+                is_done = self.operator.has_done_everything() and self.damage.has_done_everything()
+                if self.elapsed() > self.seconds + (-self.interval / 2 if is_done else OVERRUN_SECONDS_MAX):
                     break
                 for client in clients:
                     if client.process.poll():
@@ -190,6 +198,8 @@ class Soak:
             "catch_up_seconds_max": self.catch_up_seconds_max,
             "ledgers": {ledger.name: ledger.report() for ledger in self.ledgers},
             "operations": self.operator.counts,
+            "damaged": self.damage.counts,
+            "cold_reads": self.cold_reads,
             "alarms": sorted(self.alarms),
         }
 
@@ -228,11 +238,11 @@ def _start_load(cluster: SoakCluster, seconds: float) -> Child:
     return bench.start(cluster.box, Path(cluster.program), flags, "--cacert", cluster.layout["ca_file"])
 
 
-def _restore(setup: Setup, operator: Operator) -> Report:
-    with _logged_sandbox(setup, LOGS / "restored") as box:
-        nodes = _inspect(SoakCluster(setup, box, operator.backup), operator.backed_up)
+def _restore(setup: Setup, name: str, backup: list[object], ledgers: list[Ledger]) -> Report:
+    with _logged_sandbox(setup, LOGS / name) as box:
+        nodes = _inspect(SoakCluster(setup, box, backup), ledgers)
     lost = max(sum(node["lost"].values()) for node in nodes)
-    return {"nodes": nodes, "lost": lost, "acknowledged": sum(map(Ledger.acknowledged, operator.backed_up))}
+    return {"nodes": nodes, "lost": lost, "acknowledged": sum(map(Ledger.acknowledged, ledgers))}
 
 
 def run(setup: Setup, _flags: str) -> Report:
@@ -240,6 +250,7 @@ def run(setup: Setup, _flags: str) -> Report:
         cluster, seconds = SoakCluster(setup, box), setup.soak_minutes * 60
         libraries, generator = _start_libraries(setup, cluster), _start_load(cluster, seconds)
         soak = Soak(cluster, seconds)
+        shipped = soak.operator.start_shipping()
         soak.run([generator, libraries] if libraries else [generator])
         report: Report = {"load": bench.finish(generator), "libraries": {}}
         if libraries:
@@ -247,9 +258,11 @@ def run(setup: Setup, _flags: str) -> Report:
             report["libraries"] = json.loads(libraries.expect("report "))
         progress("soak: reading everything back from each node")
         report["nodes"] = soak.inspect_nodes()
+        report["backup_gaps"] = soak.operator.finish_shipping()
         for node in cluster.nodes:
             node.child.stop()
-        progress("soak: restoring the last backup")
-        report["restored"] = _restore(setup, soak.operator)
+        progress("soak: restoring the last backup, and the continuous one")
+        report["restored"] = _restore(setup, "restored", ["--from", soak.operator.backup], soak.operator.backed_up)
+        report["shipped"] = _restore(setup, "shipped", shipped, soak.ledgers)
     report |= soak.report()
     return report | {"violations": violations(report)}

@@ -1,9 +1,8 @@
-"""The soak's cluster: a class of every kind, two shards, TLS and users."""
+"""The soak's cluster: a class of every kind, two shards of several threads, more data than cache, TLS and users."""
 
 import hashlib
 import random
 from contextlib import ExitStack, closing
-from pathlib import Path
 from typing import Any
 
 from local_cluster import Node, Sandbox
@@ -20,6 +19,8 @@ CLASSES = ("multi-paxos", "paxos", "pbft", "honeybadger", "eventual")
 # Under a light load, a log with the default sizes would still be filling when the soak ends.
 SMALL_SEGMENTS = "--segment-bytes 4MiB"
 SMALL_LOG = "--set raft.snapshot_threshold=500 --set raft.snapshot_keep=50 --set raft.snapshot_threshold_bytes=1MiB --set raft.tail_bytes=1MiB"
+SMALL_CACHE = "--set store.cache_bytes=1MiB --set store.scrub_interval=3s"
+THREADS_MAX = 4
 PASSWORD = "only-for-the-soak"
 USERS = {
     "admin": "~* &* +@all",
@@ -42,9 +43,10 @@ class SoakCluster(Cluster):
     # It reads every group.
     PROBE = ("DBSIZE",)
 
-    def __init__(self, setup: Setup, box: Sandbox, backup: Path | None = None) -> None:
+    def __init__(self, setup: Setup, box: Sandbox, backup: list[object] | None = None) -> None:
+        """`backup` has the flags with which `restore` finds one."""
         self._backup, self._has_users = backup, backup is not None
-        super().__init__(setup, box, start_flags=SMALL_LOG, size=REGIONS)
+        super().__init__(setup, box, start_flags=f"{SMALL_LOG} {SMALL_CACHE}", size=REGIONS)
         # A restart frees leaked memory, so one node is never killed or replaced.
         self.spared = self.nodes[-1]
         # Only the first node is replaced, so clients with fixed addresses use the others.
@@ -60,9 +62,12 @@ class SoakCluster(Cluster):
         flags = ["--tls", *SMALL_SEGMENTS.split()]
         if self._backup:
             place = ["--dir", self.dir, "--base-port", self._base_port]
-            return self.box.run(self.program, "restore", "--from", self._backup, "--keep-regions", *place, *flags)
+            return self.box.run(self.program, "restore", *self._backup, "--keep-regions", *place, *flags)
         flags += [f"--group={name}:{name}:{name}:" for name in CLASSES]
         return super().create("--regions", REGIONS, "--nodes", 1, "--shards", 2, "--partitions", 2, *flags)
+
+    def flags_of(self, node_id: int) -> list[str]:
+        return [*super().flags_of(node_id), "--set", f"placement.cores={1 + node_id % THREADS_MAX}"]
 
     def _create_users(self) -> None:
         with closing(self.connect(self.spared)) as client:

@@ -37,6 +37,22 @@ class Operator:
         self._seconds = dict.fromkeys(operations, 0.3)
         self._name = ""
 
+    def start_shipping(self) -> list[object]:
+        """Starts a continuous backup, and returns the flags that restore it."""
+        cluster = self.cluster
+        key, place = cluster.box.dir / "backup.key", cluster.box.dir / "continuous"
+        public = cluster.box.run(cluster.program, "keygen", "--backup", key)["public_key"]
+        cluster.ctl("backup", "start", "--to", place, "--encrypt-to", public, "--checkpoint-every", "5m", "--retention", "15m")
+        return ["--from", place, "--identity", key]
+
+    def finish_shipping(self) -> int:
+        """Waits until the continuous backup has every write, and returns the number of its gaps."""
+        now_ms = time.time() * 1000
+        # An eventual class has no log to ship.
+        self.cluster.ctl("backup", "checkpoint")
+        wait_for("the continuous backup", lambda: now_ms < (self.cluster.ctl("backup", "status")["restorable_ms"] or 0) or None)
+        return len(self.cluster.ctl("backup", "status")["gaps"])
+
     def has_done_everything(self) -> bool:
         return all(counts["done"] for counts in self.counts.values())
 

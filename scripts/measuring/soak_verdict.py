@@ -7,6 +7,7 @@ from .model import Report
 
 # Four times the longest fault.
 GAP_SECONDS_MAX = 60
+BACKUPS = {"restored": "backup", "shipped": "continuous backup"}
 
 
 def _of_replicas(nodes: list[Report], title: str) -> Iterator[str]:
@@ -35,12 +36,18 @@ def _of_idleness(report: Report) -> Iterator[str]:
     if not any(counts["disturbed"] for counts in report["operations"].values()):
         yield "no operation met a fault"
     yield from (f"no node got a {kind}" for kind in ("kill", "pause") if not any(fault.startswith(kind) for fault in report["faults"]))
-    if not report["restored"]["acknowledged"]:
-        yield "the backup had no recorded write"
+    yield from (f"the {name} had no recorded write" for key, name in BACKUPS.items() if not report[key]["acknowledged"])
+    yield from (f"no node found damage in its {kind}" for kind, count in report["damaged"].items() if not count)
+    if not report["cold_reads"]:
+        yield "no value was read from disk"
 
 
 def violations(report: Report) -> list[str]:
-    found = [*report["alarms"], *_of_replicas(report["nodes"], "node"), *_of_replicas(report["restored"]["nodes"], "restored node")]
+    found = [*report["alarms"], *_of_replicas(report["nodes"], "node")]
+    for key, name in BACKUPS.items():
+        found += _of_replicas(report[key]["nodes"], f"{name}'s restored node")
+    if report["backup_gaps"]:
+        found.append(f"the continuous backup has {report['backup_gaps']} gaps")
     for node in report["nodes"]:
         found += [f"the {name} of node {node['id']} keeps growing" for name in ("memory", "disk") if keeps_growing(node[name]["late_medians"])]
     for name, client in (report["ledgers"] | report["libraries"]).items():

@@ -9,7 +9,7 @@ from .figures import (
     markdown,
     median,
     problems,
-    ratios,
+    ratio,
     rounded,
     summary,
     values,
@@ -31,7 +31,7 @@ def own(figure: Figure) -> Column:
 
 
 def share(figure: Figure) -> Column:
-    return lambda reports, base: summary([100 * ratio for ratio in ratios(reports, figure.metric, base, figure.metric)], "%", True)
+    return lambda reports, base: ratio(reports, figure.metric, base, figure.metric, "%")
 
 
 def flags(reports: list[Report], _: list[Report]) -> str:
@@ -44,8 +44,8 @@ def notes(reports: list[Report]) -> str:
         found.append(f"writes resume after {recovery:.0f} ms")
     if outages := [fault["outage_ms"] for report in reports for fault in report.get("faults", []) if "outage_ms" in fault]:
         found.append(f"the longest time without a reply is {max(outages):.0f} ms")
-    if differences := values(reports, field("uniform_twin.difference_percent.throughput")):
-        found.append(f"throughput differs from its uniform twin's by {summary(differences, '%', with_range=True)}")
+    if rates := values(reports, field("uniform_twin.achieved_per_s")):
+        found.append(f"its uniform twin makes {summary(rates, with_range=True)}")
     if hit_rates := values(reports, field("hit_rate", 100)):
         found.append(f"hit rate {min(hit_rates):.0f} %")
     if (memory := median(reports, field("at_rest.memory_bytes_per_node", 1e-6))) is not None:
@@ -60,17 +60,13 @@ def title(case: Case, reports: list[Report]) -> str:
 
 
 def by_case(first: str, columns: dict[str, Column]) -> Render:
-    """One row per case. One that is shown in another table has a link in place of its first figure, and no other but its share."""
+    """One row per case."""
 
     def render(cases: list[Case], runs: Runs) -> str:
         rows = []
         for case in cases:
             reports, base = runs[case.name], runs.get(case.base, [])
-            cells = {name: column(reports, base) for name, column in columns.items()}
-            if case.shown_in:
-                absolute = [name for name in cells if name not in (FLAGS, SHARE)]
-                cells |= dict.fromkeys(absolute, "") | {absolute[0]: case.shown_in}
-            rows.append([title(case, reports), *cells.values(), notes(reports)])
+            rows.append([title(case, reports), *(column(reports, base) for column in columns.values()), notes(reports)])
         return markdown([first, *columns, "Notes"], rows)
 
     return render
@@ -94,18 +90,18 @@ class Comparison(NamedTuple):
 def by_comparison(*comparisons: Comparison) -> Render:
     """One row per pair of figures."""
 
-    def render(cases: list[Case], runs: Runs) -> str:
-        rows, links = [], {case.name: case.shown_in for case in cases}
+    def render(_cases: list[Case], runs: Runs) -> str:
+        rows = []
         for row in comparisons:
             # Results that an earlier release saved lack some cases.
             if row.reference_case not in runs:
                 continue
             ours, theirs = runs[row.case], runs[row.reference_case]
             figure, reference = row.figure, row.reference_figure or row.figure
-            ratio = summary(ratios(ours, figure.metric, theirs, reference.metric), with_range=True)
+            quotient = ratio(ours, figure.metric, theirs, reference.metric)
             name = title(Case("", row.reference_title), theirs)
             remarks = notes(ours if theirs is ours else ours + theirs)
-            rows.append([row.title, flags(ours, []), links[row.case] or figure.of(ours), name, reference.of(theirs), ratio, remarks])
+            rows.append([row.title, flags(ours, []), figure.of(ours), name, reference.of(theirs), quotient, remarks])
         return markdown(["Figure", FLAGS, "Quorate", "Compared with", "Its figure", "Ratio", "Notes"], rows)
 
     return render
@@ -138,7 +134,7 @@ PEERS = by_case(
     "System",
     {
         "Writes/s": own(PEER_RATE),
-        "Raft's ratio to it": lambda reports, base: summary(ratios(base, PEER_RATE.metric, reports, PEER_RATE.metric), with_range=True),
+        "Raft's ratio to it": lambda reports, base: ratio(base, PEER_RATE.metric, reports, PEER_RATE.metric),
         **{name: own(figure) for name, figure in PEER_COSTS.items()},
         "Beats Quorate's Raft in": _advantages,
     },
@@ -149,7 +145,7 @@ def soak(cases: list[Case], runs: Runs) -> str:
     (report,) = runs[cases[0].name]
     if "nodes" not in report:
         return "**The soak failed** before its final checks.\n"
-    load, faults, restored = report["load"], report["faults"], report["restored"]
+    load, faults, restored, shipped = (report[name] for name in ("load", "faults", "restored", "shipped"))
     kills, pauses = ([faults.get(f"{kind} {role}", 0) for role in ("leader", "follower")] for kind in ("kill", "pause"))
     libraries = [f"{name} {one['done']:,} of {one['begun']:,}" for name, one in report["libraries"].items()]
     facts = [
@@ -161,6 +157,9 @@ def soak(cases: list[Case], runs: Runs) -> str:
         ("`SIGSTOP`", f"{pauses[0]} of the leader, {pauses[1]} of a follower"),
         ("Longest catch-up after a fault", f"{report['catch_up_seconds_max']:.1f} s"),
         ("Rounds of client libraries", ", ".join(libraries) or "not measured: needs the client libraries"),
+        ("Damaged files", ", ".join(f"{kind} {count}" for kind, count in report["damaged"].items())),
+        ("Values read from disk", f"{report['cold_reads']:,}"),
+        ("Continuous backup, restored", f"{shipped['lost']:,} lost of {shipped['acknowledged']:,} recorded writes"),
         ("Last backup, restored", f"{restored['lost']:,} lost of {restored['acknowledged']:,} recorded writes"),
     ]
     ledgers, nodes, operations = report["ledgers"].values(), report["nodes"], report["operations"].values()

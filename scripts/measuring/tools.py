@@ -16,8 +16,7 @@ class Tool(NamedTuple):
 
 
 TOOLS = {
-    "old": Tool("release 0.1.0", "build commit a173f8e with `cargo build --release`, and pass that binary as --old-binary"),
-    "previous": Tool("release 9eeb0afe", "build that commit with `cargo build --release`, and pass that binary as --previous-binary"),
+    "previous": Tool("an earlier release", "build it with `cargo build --release`, and pass that binary as --previous-binary"),
     "byzantine": Tool("a build with attacks", "build with `--release --features byzantine`, and pass that binary as --byzantine-binary"),
     "redis-server": Tool("Redis", "install it (Debian: redis-server), or pass --redis-server"),
     "redis-benchmark": Tool("`redis-benchmark`", "install it (Debian: redis-tools)"),
@@ -32,7 +31,7 @@ TOOLS = {
     "initdb": Tool("PostgreSQL with pgvector", "install them (conda-forge: pgvector), and put `initdb` on the PATH"),
     "cargo": Tool("Cargo", "install Rust"),
 }
-NOT_ON_PATH = ("old", "previous", "byzantine", "libraries", "package", "vectors")
+NOT_ON_PATH = ("previous", "byzantine", "libraries", "package", "vectors")
 LIBRARIES_PYTHON = ROOT / "target/libraries/full/bin/python"
 
 
