@@ -48,7 +48,9 @@ fn an_unprivileged_user_runs_the_bench_from_an_installed_package() {
     let mut package = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/package"));
     package.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     let built = package.args(["--binary", env!("CARGO_BIN_EXE_quorate"), "--out"]).arg(work.path()).succeed();
-    let (tarball, deb) = built.trim().split_once('\n').expect("two files");
+    let [tarball, deb, sums] = Vec::from_iter(built.lines()).try_into().expect("three files");
+    let checked = Command::new("sha256sum").args(["--check", sums]).current_dir(work.path()).succeed();
+    assert_eq!(checked.matches(": OK").count(), 2, "{checked}");
     Command::new("tar").args(["--strip-components=1", "-xf", tarball, "-C"]).arg(&from_tar).succeed();
     Command::new("dpkg-deb").args(["--extract", deb]).arg(&from_deb).succeed();
     assert_is_complete(&from_tar, "/usr/local");

@@ -1,5 +1,5 @@
-//! The feature level of real clusters. The rolling upgrades need binaries of the releases in `QUORATE_OLD_BINARY` and
-//! `QUORATE_SECOND_BINARY`, which `scripts/check full` builds.
+//! The feature level of real clusters. The rolling upgrades need binaries of the releases in `QUORATE_OLD_BINARY`,
+//! `QUORATE_SECOND_BINARY` and `QUORATE_THIRD_BINARY`, which `scripts/check full` builds.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
@@ -182,7 +182,7 @@ fn write_what_the_level_decides(cluster: &Cluster, node: usize, prefix: &str) ->
 #[test]
 fn a_cluster_rolls_from_the_second_release_without_diverging() {
     let Some(old) = std::env::var_os("QUORATE_SECOND_BINARY").map(PathBuf::from) else {
-        return crate::skip("QUORATE_SECOND_BINARY names no binary of commit 9eeb0afe");
+        return crate::skip("QUORATE_SECOND_BINARY names no binary of release 0.2.0-pre");
     };
     let (flags, prefixes) = (["--group", "rules:pbft:rules:"], &["", "rules:"]);
     let mut cluster = Cluster::init_by(&old, "upgrade-second", 4, &flags).serving();
@@ -208,4 +208,50 @@ fn a_cluster_rolls_from_the_second_release_without_diverging() {
         assert!(after[0] != before[0] && after[1] == Reply::Bulk(None), "{before:?} {after:?}");
     }
     load.finish(&cluster);
+}
+
+#[test]
+fn a_cluster_rolls_from_the_third_release_under_verified_load() {
+    let Some(old) = std::env::var_os("QUORATE_THIRD_BINARY").map(PathBuf::from) else {
+        return crate::skip("QUORATE_THIRD_BINARY names no binary of release 0.2.0");
+    };
+    let flags = "--partitions 2 --group b:pbft:b: --group p:multi-paxos:p: --group h:honeybadger:h:";
+    let (flags, prefixes) = (Vec::from_iter(flags.split(' ')), &["", "b:", "p:", "h:"]);
+    let mut cluster =
+        Cluster::init_by(&old, "upgrade-third", 4, &flags).with("raft", "snapshot_threshold", 300).serving();
+    // From level 5 on, such a value lies in a file of its own kind.
+    let long = "v".repeat(1000);
+    for prefix in prefixes {
+        cluster.ask_until(1, format!("SET {prefix}long {long}"), Reply::is_ok);
+    }
+    let load = Load::with_prefixes(&cluster, prefixes);
+    let restart = |cluster: &mut Cluster, node: usize, program: Option<&PathBuf>| {
+        let fault = load.fault(&format!("node {node} restarts"));
+        assert_eq!(cluster.stop(node), Some(0));
+        cluster.programs[node - 1] = program.cloned();
+        cluster.start_node(node);
+        cluster.await_all();
+        fault.recovered(ENOUGH);
+    };
+    // Before the level rises, a node may go back.
+    restart(&mut cluster, 1, None);
+    restart(&mut cluster, 1, Some(&old));
+    for node in 1..4 {
+        restart(&mut cluster, node, None);
+        load.await_more(30 * ENOUGH);
+        assert_eq!(level(&cluster, node), Some(4));
+    }
+    restart(&mut cluster, 4, None);
+    for group in 1..=5 {
+        await_true(
+            || level_at(&cluster, 1, &format!("/statusz?group={group}")) == Some(NEWEST),
+            || format!("the level of group {group} rises"),
+        );
+    }
+    cluster.ctl_ok("compact");
+    restart(&mut cluster, 2, None);
+    load.finish(&cluster);
+    for prefix in prefixes {
+        assert_eq!(cluster.ask(2, format!("GET {prefix}long")), Reply::Bulk(Some(long.clone().into())));
+    }
 }
