@@ -258,7 +258,8 @@ def run(setup: Setup, _flags: str) -> Report:
             report["libraries"] = json.loads(libraries.expect("report "))
         progress("soak: reading everything back from each node")
         report["nodes"] = soak.inspect_nodes()
-        report["backup_gaps"] = soak.operator.finish_shipping()
+        soak.operator.finish_shipping()
+        report["backup_gaps"] = soak.operator.unexpected_gaps()
         for node in cluster.nodes:
             node.child.stop()
         progress("soak: restoring the last backup, and the continuous one")

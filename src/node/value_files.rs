@@ -250,6 +250,21 @@ impl ValueFiles {
         Ok(())
     }
 
+    /// The live values whose rows a segment's index has lost.
+    pub(crate) fn unlisted(&self, segment: u32) -> Vec<Location> {
+        let end = self.values.durable_end(segment);
+        self.values.unlisted(segment, end, &self.listed_rows(segment))
+    }
+
+    /// Appends such values to the newest segment, and returns how many. One that is damaged too stays, until a read has it repaired.
+    pub(crate) fn relist(&self, unlisted: &[Location], groups: &[GroupId]) -> usize {
+        let relist = |at: &Location| {
+            let value = self.folder.read(*at).ok()?;
+            self.values.row_of(*at, &value, groups).map(|row| self.values.relocate(*at, &row, &value))
+        };
+        unlisted.iter().filter_map(relist).count()
+    }
+
     /// The bytes of the values that the indexes of these segments list.
     pub(crate) fn bytes_by_group(&self, segments: &[u32]) -> io::Result<SortedMap<GroupId, u64>> {
         let mut bytes = SortedMap::new();
@@ -334,6 +349,32 @@ mod tests {
         [0, 3]
             .into_iter()
             .for_each(|at| assert_eq!(files.values.get(group, &digests[at]).unwrap(), values[at]));
+    }
+
+    #[test]
+    fn values_whose_rows_are_lost_are_listed_again() {
+        let scratch = Scratch::new("value-rows");
+        let (files, groups) = (ValueFiles::new(scratch.path(), 0, SEGMENT_BYTES), [GroupId(3), GroupId(7)]);
+        let values: [&[u8]; 4] = [b"listed", b"live", b"dead", b"unwritten"];
+        let put = |value: &[u8]| files.values.put(groups[1], &ValueDigest::of(value), value);
+        values[..3].iter().for_each(|value| put(value));
+        files.values.write_now(true).unwrap();
+        put(values[3]);
+        files.values.retire(groups[1], Default::default(), &[ValueDigest::of(values[2])]);
+        files.values.release(9);
+        assert_eq!(files.unlisted(1), []);
+
+        let [_, index] = paths(scratch.path(), 1);
+        let mut rows = fs::read(&index).unwrap();
+        rows[STORED_ROW_BYTES..].fill(0);
+        fs::update(&index, &rows, 0o666).unwrap();
+        let unlisted = files.unlisted(1);
+        assert_eq!(unlisted, [Location { segment: 1, offset: 6, len: 4 }]);
+        assert_eq!(files.relist(&unlisted, &groups), 1);
+        files.values.write_now(true).unwrap();
+        let listed = Vec::from_iter(files.rows(1).unwrap().into_iter().map(|(_, row)| row.digest));
+        assert_eq!(listed, [values[0], values[3], values[1]].map(ValueDigest::of));
+        assert_eq!(files.unlisted(1), []);
     }
 
     #[test]

@@ -209,7 +209,8 @@ fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     fill(&cluster.dir.join("small-3/filler"));
     await_readiness(&cluster, 3, "disk: full");
     (300..1400).for_each(set);
-    for number in 0..1250 {
+    // The rest is more than the ballast, and leaves room for the two files that the log may add around its restarts.
+    for number in 0..1315 {
         assert_eq!(cluster.served(1, format!("DEL k{number}")), Reply::Integer(1));
     }
     // It waits for the node that is stuck, and fails when that starts again.

@@ -60,6 +60,8 @@ impl Core {
                 }
                 for segment in core.values().map(Values::written_segments).unwrap_or_default() {
                     damage.scrubbed_bytes.add(core.scrub_values(segment, &pace).await);
+                    // The writer of values reports a failed write.
+                    let _ = core.scrub_rows(segment).await;
                 }
                 let files = IndexFiles::of(&directory.config().node.dir, core.shard);
                 for (group, path) in env::unblock(move || files.all()).await {

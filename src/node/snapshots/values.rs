@@ -189,6 +189,9 @@ impl Core {
             }
         }
         if !files.values.is_vacated(segment) {
+            self.repair_index(files, segment).await?;
+        }
+        if !files.values.is_vacated(segment) {
             return Err(io::Error::other(format!(
                 "the index of {} is corrupt",
                 files.path(segment).display()
@@ -199,6 +202,40 @@ impl Core {
         }
         let own = files.clone();
         env::unblock_apart(move || own.delete(segment)).await
+    }
+
+    /// A start would not find a value whose row is damaged.
+    pub(super) async fn scrub_rows(&self, segment: u32) -> io::Result<()> {
+        let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
+        // A suspended replica has not claimed its values, so they look dead.
+        if self.has_suspended() {
+            return Ok(());
+        }
+        let _turn = collecting.acquire_permit(1).await?;
+        self.repair_index(files, segment).await
+    }
+
+    /// Moves the values that a segment's index has lost, which the index in memory still knows.
+    async fn repair_index(&self, files: &ValueFiles, segment: u32) -> io::Result<()> {
+        let (own, mut moved) = (files.clone(), 0);
+        let unlisted = env::unblock_apart(move || Ok(own.unlisted(segment))).await?;
+        let all = self.directory.as_ref().map(|directory| directory.latest());
+        let groups = Vec::from_iter(all.iter().flat_map(|all| all.hosted(self.shard)).map(|group| group.id));
+        let mut rest = &unlisted[..];
+        while !rest.is_empty() {
+            let ends = rest.iter().scan(0, |bytes, at| Some(std::mem::replace(bytes, *bytes + at.len)));
+            let now;
+            (now, rest) = rest.split_at(ends.take_while(|before| *before < COLLECTED_BYTES).count());
+            let (own, now, groups) = (files.clone(), now.to_vec(), groups.clone());
+            moved += env::unblock_apart(move || Ok(own.relist(&now, &groups))).await?;
+            self.write_values(true).await?;
+        }
+        if 0 < moved {
+            let what = format!("the index of {} is damaged", files.path(segment).display());
+            self.report_damage("verifying values", what);
+            self.count_repairs(moved);
+        }
+        Ok(())
     }
 
     /// Tells the store which checkpoint its next one may be a delta on.

@@ -6,7 +6,7 @@ use quorate_core::base::prefetch::line;
 use smallvec::SmallVec;
 
 /// Tables grow one at a time, so that no write waits for all entries to move.
-const TABLES: usize = 256;
+pub(super) const TABLES: usize = 256;
 /// So many entries are looked up together.
 pub(super) const PREFETCHED_MAX: usize = 32;
 
@@ -54,6 +54,10 @@ impl Index {
     pub fn get_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Entry> {
         let table = self.0.get_mut(fingerprint.table())?;
         table.find_mut(fingerprint.hash(), |entry| entry.fingerprint == fingerprint)
+    }
+    /// The entries of one of the `TABLES`.
+    pub fn table(&self, number: usize) -> impl Iterator<Item = (Fingerprint, Location)> {
+        self.0.get(number).into_iter().flatten().map(|entry| (entry.fingerprint, entry.at))
     }
     /// Adds a value that is not there.
     pub fn insert(&mut self, fingerprint: Fingerprint, at: Location, references: u32) {

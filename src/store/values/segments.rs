@@ -1,9 +1,10 @@
 //! The segments: what waits to be written to them, how much of each is live, and which to collect.
 
-use super::index::{Fingerprints, PREFETCHED_MAX};
+use super::index::{Fingerprint, Fingerprints, PREFETCHED_MAX, TABLES};
 use super::{Inner, Location, ValueDigest, Values};
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{GroupId, SortedMap};
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -264,13 +265,7 @@ impl Values {
         self.counters.moved_bytes.add(value.len() as u64);
     }
 
-    pub(super) fn store_again(
-        &self,
-        inner: &mut Inner,
-        fingerprint: super::Fingerprint,
-        row: &Row,
-        value: &[u8],
-    ) {
+    pub(super) fn store_again(&self, inner: &mut Inner, fingerprint: Fingerprint, row: &Row, value: &[u8]) {
         let to = self.append(inner, row, value);
         let entry = inner.index.get_mut(fingerprint).expect("the caller has found it");
         let (from, live) = (std::mem::replace(&mut entry.at, to), i64::from(0 < entry.references));
@@ -313,6 +308,57 @@ impl Values {
         let entries = self.inner().segments.all.get(&segment)?.entries as usize;
         let is_complete = entries <= kept.iter().filter(|it| **it).count();
         (is_complete && !self.has_unwritten_moves(segment)).then_some(kept)
+    }
+
+    /// The offset up to which a segment's files are complete.
+    pub fn durable_end(&self, segment: u32) -> u32 {
+        let segments = &self.inner().segments;
+        let oldest = segments.full.front().map_or(&segments.open, Arc::as_ref);
+        match segment.cmp(&oldest.segment) {
+            Ordering::Less => u32::MAX,
+            Ordering::Equal => oldest.offset,
+            Ordering::Greater => 0,
+        }
+    }
+
+    /// The live values below `end` that a segment's damaged index has lost. The dead ones are forgotten, so only the collector may call it.
+    pub fn unlisted(&self, segment: u32, end: u32, rows: &[(Location, Row)]) -> Vec<Location> {
+        let is_there = |(at, row): &&(Location, Row)| {
+            let fingerprint = self.fingerprint(row.group, &row.digest);
+            self.inner().index.get(fingerprint).is_some_and(|entry| entry.at == *at)
+        };
+        let listed = rows.iter().filter(is_there).count();
+        if self.inner().segments.all.get(&segment).is_none_or(|it| it.entries as usize <= listed) {
+            return Vec::new();
+        }
+        let is_lost = |(_, at): &(Fingerprint, Location)| {
+            at.segment == segment
+                && at.offset < end
+                && rows.binary_search_by_key(&at.offset, |(at, _)| at.offset).is_err()
+        };
+        let mut live = Vec::new();
+        for table in 0..TABLES {
+            let inner = &mut *self.inner();
+            for (fingerprint, at) in Vec::from_iter(inner.index.table(table).filter(is_lost)) {
+                if inner.index.get(fingerprint).is_some_and(|entry| entry.references == 0) {
+                    inner.index.remove(fingerprint);
+                    inner.segments.remove_entry(at);
+                } else {
+                    live.push(at);
+                }
+            }
+        }
+        live
+    }
+
+    /// The row of an unlisted value, if it is intact and belongs to one of `groups`.
+    pub fn row_of(&self, at: Location, value: &[u8], groups: &[GroupId]) -> Option<Row> {
+        let digest = ValueDigest::of(value);
+        let is_owner = |group: &&GroupId| {
+            let fingerprint = self.fingerprint(**group, &digest);
+            self.inner().index.get(fingerprint).is_some_and(|entry| entry.at == at)
+        };
+        groups.iter().find(is_owner).map(|group| Row { group: *group, digest, len: at.len })
     }
 
     /// Whether a key or a checkpoint needs this copy of a value.
