@@ -52,7 +52,8 @@ pub fn run_in_background(cores: &[usize]) {
             .filter(|core| **core < libc::CPU_SETSIZE as usize)
             .for_each(|core| libc::CPU_SET(*core, &mut set));
         libc::sched_setaffinity(0, size_of_val(&set), &set);
-        libc::setpriority(libc::PRIO_PROCESS, libc::gettid() as libc::id_t, BACKGROUND_NICENESS);
+        // On Linux, 0 is the calling thread.
+        libc::setpriority(libc::PRIO_PROCESS, 0, BACKGROUND_NICENESS);
     }
 }
 
