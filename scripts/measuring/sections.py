@@ -407,7 +407,7 @@ MAINTENANCE = Section(
     ),
 )
 
-HALF_LOAD = "--rate {half} --warm-up 3s -t 20s"
+HALF_LOAD = "--rate {half} --warm-up 10s -t 15s"
 BACKGROUND = Section(
     "background",
     [
