@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import pairwise
 from pathlib import Path
 
@@ -20,8 +20,12 @@ LOAD = "--spread --relaxed-order -c 12 -P 1024 --pipeline 1024 --warm-up 0"
 
 
 def _thread_us(node: Node) -> dict[str, float]:
-    tasks = Path(f"/proc/{node.child.process.pid}/task").iterdir()
-    return {task.name: int((task / "schedstat").read_text().split()[0]) / 1e3 for task in tasks}
+    found = {}
+    for task in Path(f"/proc/{node.child.process.pid}/task").iterdir():
+        # Helper threads end at any time.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            found[task.name] = int((task / "schedstat").read_text().split()[0]) / 1e3
+    return found
 
 
 def busiest(setup: Setup, flags: str) -> Report:
