@@ -19,17 +19,28 @@ FOUND = b"name=disk_damage"
 FOUND_WITHIN_SECONDS = 10
 
 
-def _flip(file: Path) -> bool:
-    """Changes a byte of a block that is not empty, if there is one."""
+def _flip(file: Path, count: int) -> bool:
+    """Inverts `count` bytes of a block that is not empty, if there is one."""
     with suppress(FileNotFoundError), file.open("r+b", buffering=0) as opened:
         data = opened.readall()
         if used := [at for at in range(0, len(data), BLOCK_BYTES) if any(data[at : at + 64])]:
             start = random.choice(used)
-            at = random.randrange(start, min(start + BLOCK_BYTES, len(data)))
+            at = random.randrange(start, min(start + BLOCK_BYTES, len(data)), count)
             opened.seek(at)
-            opened.write(bytes([data[at] ^ 0xFF]))
+            opened.write(bytes(byte ^ 0xFF for byte in data[at : at + count]))
             return True
     return False
+
+
+def _damage(kind: str, files: list[Path]) -> Path | None:
+    """Returns the damaged file or directory."""
+    random.shuffle(files)
+    if kind != "log":
+        return next((file for file in files if _flip(file, 1)), None)
+    # Nearly all bytes of a log are in free files or in entries that a snapshot covers, where damage is harmless. A block has headers too.
+    log = files[0].parent
+    flipped = [_flip(file, BLOCK_BYTES) for file in files if file.parent == log]
+    return log if any(flipped) else None
 
 
 class Damage:
@@ -42,12 +53,11 @@ class Damage:
         return all(self.counts.values())
 
     def take_turn(self) -> None:
-        """The byte may be garbage, which no node reports."""
+        """The bytes may be garbage, which no node reports."""
         kind, node = next(self._kinds), random.choice([node for node in self.cluster.nodes if node is not self.cluster.spared])
         before, files = self._reports(node), [file for file in node.dir.glob(FILES[kind]) if file.is_file()]
-        random.shuffle(files)
-        if file := next(filter(_flip, files), None):
-            progress(f"soak: {time.strftime('%T')} damage {file.relative_to(self.cluster.dir)}")
+        if damaged := _damage(kind, files):
+            progress(f"soak: {time.strftime('%T')} damage {damaged.relative_to(self.cluster.dir)}")
             deadline = time.monotonic() + FOUND_WITHIN_SECONDS
             while self._reports(node) == before and time.monotonic() < deadline:
                 time.sleep(0.2)
