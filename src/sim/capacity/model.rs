@@ -26,7 +26,7 @@ const PHASE_MAX: Duration = Duration::from_secs(30);
 const KEPT_UP: f64 = 0.95;
 /// Each doubling of the busy shards multiplies the work per command by this, because more batches cross threads and connections spread
 /// unevenly. It is fitted to the table in `docs/reference/performance.md#scaling-and-resizing`, and a test compares the two.
-const SHARD_DOUBLING: f64 = 1.27;
+const SHARD_DOUBLING: f64 = 1.55;
 
 /// The generator answers so many pipelines in a turn, because its first requests are served while it writes the others.
 const GENERATOR_BURST: usize = 16;
