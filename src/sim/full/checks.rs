@@ -195,21 +195,27 @@ impl Checks {
         self.digest(id.group, id.slot.0, digest, node);
     }
 
-    /// Whether all these nodes have applied the same, have nothing left to do, and have equal digests.
-    pub fn are_equal(&self, nodes: &[Node], live: &[usize]) -> bool {
+    /// Whether all these nodes have applied the same, and have equal digests. A replica that is cut off from its group may lag.
+    pub fn are_equal(
+        &self,
+        nodes: &[Node],
+        live: &[usize],
+        is_cut_off: impl Fn(usize, GroupId) -> bool,
+    ) -> bool {
         // `digest` has compared the digests of equal slots.
         let is_current = |group: &Group| {
             let (applied, slot) = (group.store.applied.get(), group.store.digest_slot.get());
             applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
         };
-        let are_current = |life: &Life| {
+        let are_current = |node: usize, life: &Life| {
             life.directory.latest().all.values().all(|group| {
                 !(group.id == GROUP_ONE || group.is_settled_member())
                     || !is_ordered(group)
                     || is_current(group)
+                    || is_cut_off(node, group.id)
             })
         };
-        live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(are_current))
+        live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(|life| are_current(*node, life)))
     }
 
     /// Holds what clients were told against the specification. Gives back how many keys are undecided.

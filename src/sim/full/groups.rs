@@ -165,6 +165,13 @@ impl GroupRun {
         Some(node)
     }
 
+    /// Whether `node` cannot follow `group`, because its region has no majority among `nodes`.
+    pub fn is_cut_off(&self, node: usize, group: GroupId, nodes: &[usize]) -> bool {
+        self.catalog
+            .active()
+            .any(|class| class.groups().any(|it| it == group) && !self.has_region(class, node, nodes))
+    }
+
     /// A member of a hierarchical class serves it only while its own region has a majority.
     fn has_region(&self, class: &Class, node: usize, nodes: &[usize]) -> bool {
         let up: NodeSet = nodes.iter().copied().map(id).collect();

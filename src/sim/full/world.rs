@@ -770,9 +770,11 @@ impl World {
             let version = self.nodes[*node].life.as_ref().map(|life| life.directory.latest().catalog.version);
             self.groups.as_ref().is_none_or(|groups| version == Some(groups.catalog.version))
         };
+        let is_cut_off =
+            |node, group| self.groups.as_ref().is_some_and(|it| it.is_cut_off(node, group, live));
         self.tampered_links() == 0
             && live.iter().all(is_current)
-            && self.checks.are_equal(&self.nodes, live)
+            && self.checks.are_equal(&self.nodes, live, is_cut_off)
             && self.excess_on_disk(live).is_none()
     }
 

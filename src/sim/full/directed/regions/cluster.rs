@@ -150,7 +150,7 @@ impl Cluster {
     pub fn finish(mut self) -> Outcome {
         self.has_load = false;
         self.wait_until("catch up and rest", |Cluster { world, .. }, node| {
-            world.checks.are_equal(&world.nodes, &[node])
+            world.checks.are_equal(&world.nodes, &[node], |_, _| false)
                 && (world.regions.byzantine.is_some() || !world.is_awake(node, GLOBAL))
         });
         // A slot takes up to six regional entries. PBFT keeps 16 snapshots' worth of log for a peer that lags, which a Byzantine region
