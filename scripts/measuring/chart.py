@@ -54,6 +54,6 @@ def draw(result: Result) -> str:
             parts += _bar(x, TOP + ROW * row, longest * value / max(medians), value, figure, color)
     host = result["host"]
     machine = f"All nodes and the load share {host['cores']} cores and one disk."
-    commit = result["build"].partition(",")[0]
-    parts.append(_text(MARGIN, height - 16, f"{machine} Runs per system: {result['rounds']}. Quorate at {commit}.", FAINT, 12))
+    release = result.get("version") or f"at {result['build'].partition(',')[0]}"
+    parts.append(_text(MARGIN, height - 16, f"{machine} Runs per system: {result['rounds']}. Quorate {release}.", FAINT, 12))
     return "\n".join([*parts, "</svg>\n"])
