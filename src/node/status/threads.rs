@@ -1,4 +1,4 @@
-//! [`ThreadTimes`]: the CPU time of each data-plane thread, for `bench` and `ctl top`.
+//! `ThreadTimes`: the CPU time of each data-plane thread, for `bench` and `ctl top`.
 
 use quorate_core::base::{SortedMap, lock};
 use quorate_runtime::io::process::ThreadClock;

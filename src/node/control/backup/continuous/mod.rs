@@ -3,7 +3,7 @@
 //!
 //! - `ledger` decides who ships what, without I/O. `agent` feeds it, and `upload` and `retention` do the slow work on threads.
 //! - [`Destination`] stores the `objects`.
-//! - [`Timeline`] finds out which moments they cover, and `startup::recovery::continuous` turns one into a backup file. `cut` keeps transactions whole.
+//! - `Timeline` finds out which moments they cover, and `startup::recovery::continuous` turns one into a backup file. `cut` keeps transactions whole.
 
 pub(crate) mod agent;
 pub(crate) mod cut;
