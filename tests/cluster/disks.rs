@@ -104,7 +104,10 @@ fn every_log_is_damaged(protocol: &str, count: usize) {
     (1..=count).for_each(|node| await_keys(&cluster, node, &[""]));
     kill_when_mirrored(&mut cluster);
     damage(&first_segment(&cluster, 1), |bytes, end| {
-        bytes[end / 5..][..2 * BLOCK].iter_mut().step_by(509).for_each(|byte| *byte ^= 4);
+        // From a batch header on: between small batches, every flip could land in padding, which nothing reads.
+        let is_batch = |at: &usize| bytes[at + 16..].starts_with(b"QUOBATCH");
+        let batch = ((end / 5).next_multiple_of(BLOCK)..end).step_by(BLOCK).find(is_batch).expect("a batch");
+        bytes[batch..][..2 * BLOCK].iter_mut().step_by(509).for_each(|byte| *byte ^= 4);
     });
     damage(&first_segment(&cluster, 2), |bytes, end| bytes[end / 2 / BLOCK * BLOCK..][..3 * BLOCK].fill(0));
     std::fs::remove_file(first_segment(&cluster, 3)).expect("it is ours");
