@@ -156,6 +156,19 @@ impl World {
         self.members.destroyed.insert(node);
         self.take_out(node, "it is destroyed");
     }
+    /// Stops each Byzantine node that ignores a change of members while it hosts a class that tolerates only crashes. As that class's
+    /// leader it would keep a new member out, and such a class promises nothing against it.
+    pub(super) fn stop_outdated_liars(&mut self) {
+        let (catalog, epoch) = (self.catalog(), self.members.newest().epoch);
+        for node in self.liars.and(self.members.newest().nodes()).iter() {
+            let life = self.nodes[index(node)].life.as_ref();
+            let is_outdated = life.is_some_and(|it| it.directory.roster().latest().membership.epoch < epoch);
+            let mut hosted = catalog.active().filter(|class| class.members.contains(node));
+            if is_outdated && hosted.any(|class| !class.protocol.capabilities().is_byzantine()) {
+                self.destroy(node);
+            }
+        }
+    }
     fn take_out(&mut self, node: NodeId, why: &str) {
         self.say_of(index(node), format_args!("stays down: {why}"));
         self.crash(index(node), false);

@@ -759,6 +759,9 @@ impl World {
                 Phase::Rest if self.is_at_rest(&live) => return true,
                 _ => (),
             }
+            if HEALING_MAX / 2 < passed {
+                self.stop_outdated_liars();
+            }
             if HEALING_MAX < passed {
                 self.stuck(behind.copied());
             }
