@@ -159,19 +159,35 @@ async fn replay(host: &Host, old: MemberId, spare: u32) -> Result<String, String
     let new = terms.spare.joiner(terms.region.clone()).ok_or(missing)?;
     let replayer = Arc::new(Replayer::new(host.directory().operator().ok_or(missing)?, &terms));
     let request = Request::Replace(old, new.clone());
-    while let Err(why) = submit(host, &request, Signer::Key(replayer.clone())).await {
+    loop {
+        let before = version_and_epoch(host);
+        let Err(why) = submit(host, &request, Signer::Key(replayer.clone())).await else { break };
         let due =
             replayer.take_wanted().and_then(|id| stages.iter().position(|it| it.messages().contains(&id)));
-        replayer.add(collect(host, old, &stages.remove(due.ok_or(why)?)).await?);
+        let due = due.ok_or(why)?;
+        match collect(host, old, &stages[due], before).await {
+            Ok(signatures) => {
+                stages.remove(due);
+                replayer.add(signatures);
+            }
+            // Another controller may have taken this step, and then nobody releases its shares any more.
+            Err(_) if version_and_epoch(host) != before => {}
+            Err(why) => return Err(why),
+        }
     }
     await_service(host, &new).await
 }
 
-/// Asks the members for their shares of a stage, until enough have released them.
+fn version_and_epoch(host: &Host) -> (u64, u64) {
+    (host.directory().latest().catalog.version, host.directory().roster().latest().membership.epoch)
+}
+
+/// Asks the members for their shares of a stage, until enough have released them or the cluster has left the state `before`.
 async fn collect(
     host: &Host,
     old: MemberId,
     stage: &Presigned,
+    before: (u64, u64),
 ) -> Result<SortedMap<String, HybridSignature>, String> {
     let (begun, mut shares, mut refusal) = (env::now(), SortedMap::new(), String::new());
     let path = format!("/healing/share?stage={}", stage.index());
@@ -192,8 +208,9 @@ async fn collect(
         let stored =
             |index| shares::read(&host.config().node.dir, (stage.replacement.spare, old.get()), index);
         let is_renewed = || stored(0).is_some() && stored(stage.index()).as_ref() != Some(stage);
+        let may_be_due = || !is_renewed() && version_and_epoch(host) == before;
         match stage.combine(&shares) {
-            Err(_) if env::since(begun) < WAIT && !is_renewed() => env::sleep(PAUSE).await,
+            Err(_) if env::since(begun) < WAIT && may_be_due() => env::sleep(PAUSE).await,
             result => return result.map_err(|why| why + &refusal),
         }
     }
