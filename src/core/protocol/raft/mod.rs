@@ -104,6 +104,8 @@ pub struct Raft {
     memory_mib_max: u32,
     /// See `Lead::trim_log`.
     trimmed: Slot,
+    /// The next snapshot logs the floor even if it stays. After a start, the log on disk may still hold entries below it.
+    owes_floor: bool,
     cluster: ClusterId,
     configurations: Configurations,
     prng: Prng,

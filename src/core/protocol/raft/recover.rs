@@ -218,6 +218,7 @@ impl Raft {
             generation: 0,
             memory_mib_max: 0,
             trimmed: Slot::ZERO,
+            owes_floor: false,
             configurations,
             now,
             term,

@@ -98,7 +98,7 @@ impl lead::Control for Raft {
         self.set_eligible(is_eligible);
     }
     fn trim_log(&mut self, through: Slot) {
-        self.trimmed = through;
+        (self.trimmed, self.owes_floor) = (through, true);
     }
     fn is_transferring(&self) -> bool {
         self.is_transferring()

@@ -238,8 +238,13 @@ impl Raft {
         self.recount = true;
         let usual = Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries, bytes)));
         let floor = self.kept_above(now, usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1)))));
-        if self.tail.floor().slot < floor {
+        let rises = self.tail.floor().slot < floor;
+        if rises {
             self.tail.compact(floor);
+        }
+        // A reset that is owed voids the whole log, and must come first.
+        let is_owed = std::mem::take(&mut self.owes_floor) && !self.owes_reset;
+        if rises || is_owed && self.tail.floor().slot != Slot::ZERO {
             self.write_floor(self.tail.floor(), false, out);
         }
     }

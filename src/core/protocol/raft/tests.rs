@@ -376,6 +376,20 @@ fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
 }
 
 #[test]
+fn the_snapshot_after_a_trim_logs_the_floor_even_if_it_stays() {
+    let mut bed = Bed::leader(Options { trailing_entries: 2, ..Options::default() });
+    (1..=9).for_each(|sequence| bed.propose(sequence));
+    bed.durable();
+    bed.acknowledge(B, 10, 0);
+    bed.input(Input::Applied { slot: Slot(9) });
+    bed.input(Input::Snapshotted { slot: Slot(9), bytes: 5 });
+    bed.clear();
+    crate::protocol::lead::Control::trim_log(&mut bed.raft, Slot(7));
+    (0..2).for_each(|_| bed.input(Input::Snapshotted { slot: Slot(9), bytes: 5 }));
+    assert!(matches!(bed.out.records[..], [Record::Floor { slot: Slot(7), reset: false, .. }]));
+}
+
+#[test]
 fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
     const D: NodeId = NodeId(4);
     const E: NodeId = NodeId(5);

@@ -172,7 +172,7 @@ fn log_id(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
 
-/// A Raft core starts compacted up to its snapshot, and logs only a compaction that goes further.
+/// A Raft core starts compacted up to its snapshot, and logs that only with its next one.
 fn drop_covered_log(group: &Group, engine: &mut Engine, snapshot: Slot) {
     let floor = snapshot.next();
     engine.trim_log(floor);
