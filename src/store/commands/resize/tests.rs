@@ -184,6 +184,28 @@ fn fields_expire_in_the_new_group_and_not_in_the_frozen_one() {
 }
 
 #[test]
+fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
+    use quorate_resp::coordination::locks::{Locks, WHOLE, of_key};
+    use quorate_resp::coordination::{Message, Part, Status, Verb};
+    let (mut rig, old) = (Rig::new(1, 1), GroupId(2));
+    let send = |rig: &mut Rig, id: u8, verb, body: &[u8]| {
+        rig.send(old, &Message { number: 1, body, ..Message::new(verb, [id; 18]) }.encode()).into_bytes()
+    };
+    let (groups, locks) = (&[2, 0, 0, 0], &Locks::new(vec![of_key(b"a", true)]).encode());
+    let (commands, program) = Default::default();
+    let part = Part { priority: 1000, patience_ms: 200, is_barrier: false, groups, locks, commands, program };
+    rig.begin();
+    [1, 2].into_iter().for_each(|id| _ = send(&mut rig, id, Verb::Enqueue, &part.encode()));
+    // The node that sends the fence claims the group, so the fence comes before transaction 2.
+    send(&mut rig, 0, Verb::Resume, &batch(FENCE, &[&WHOLE.to_le_bytes()]));
+    send(&mut rig, 1, Verb::Commit, &[]);
+    rig.finish();
+    send(&mut rig, 0, Verb::Release, &[]);
+    assert_eq!(send(&mut rig, 2, Verb::Poll, &[]), Status::Stuck.reply(0, &[]));
+    assert_eq!(send(&mut rig, 2, Verb::Commit, &[]), Status::Gone.reply(0, &[]));
+}
+
+#[test]
 fn a_gap_a_second_stream_and_a_flush_are_noticed() {
     let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
     (0..50).for_each(|n| _ = rig.write(&format!("SET a{n} {}", "v".repeat(1000))));

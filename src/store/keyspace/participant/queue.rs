@@ -4,8 +4,8 @@
 //! Waiters are served oldest first. A holder gives way to an older waiter only when its coordinator makes a new attempt, which it does
 //! while it waits in another group. So no cycle of waits lasts, and a coordinator that has seen all its locks granted still has them.
 
-use super::Keyspace;
 use super::table::{self, Open, Phase};
+use super::{Keyspace, bare};
 use quorate_core::base::Arrange;
 use quorate_resp::coordination::locks::Locks;
 use quorate_resp::coordination::{Id, Status};
@@ -37,8 +37,11 @@ impl Keyspace {
             || self.rivals(id, own).any(is_older)
     }
 
+    /// The fence of a resize waits only for holders. A waiter that ran behind it would fail here, and succeed in its other groups.
     fn may_lock(&self, id: &Id, own: &Open) -> bool {
-        !self.rivals(id, own).any(|(_, other)| other.holds_locks()) && !self.is_wanted(id, own)
+        !self.state.routing.is_frozen()
+            && !self.rivals(id, own).any(|(_, other)| other.holds_locks())
+            && !self.is_wanted(id, own)
     }
 
     /// Gives a part its locks, unless its commands would not run. Locks keep that verdict true.
@@ -82,6 +85,9 @@ impl Keyspace {
         }
         if own.holds_locks() {
             return Some(self.timed_reply(Status::Ok, 1, |out| out.integer(self.is_wanted(id, own).into())));
+        }
+        if self.state.routing.is_frozen() {
+            return Some(bare(Status::Stuck));
         }
         let (now, holders) = (self.state.now, self.rivals(id, own).map(|(_, other)| other));
         let mut late = Vec::from_iter(holders.filter(|other| other.holds_locks() && other.is_late(now)));
