@@ -77,6 +77,16 @@ impl Driver {
             return Err(Failure::new(Kind::ServerError, message));
         }
         if current.needs_signature(&next) {
+            // That command signs nothing, and after this version nobody could continue from the members that it commits.
+            if let Some(operation) =
+                current.sections().operations.first().filter(|_| !current.needs_signature(current))
+            {
+                let message = format!(
+                    "{} is unfinished; wait for it, or run `quorate ctl members resume`, and repeat this command",
+                    operation.change
+                );
+                return Err(Failure::new(Kind::ServerError, message));
+            }
             sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
         }
         let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"]).await?)?;
