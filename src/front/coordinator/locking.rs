@@ -12,7 +12,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
-use quorate_resp::coordination::{Id, Message, Part, STUCK, Status, Verb};
+use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb};
 use quorate_resp::read;
 use std::time::Duration;
 
@@ -315,7 +315,8 @@ fn obstacles(group: GroupId, answer: &Answer) -> Vec<Obstacle> {
         }
     };
     let (mut rest, mut found) = (&items[..], Vec::new());
-    integer(&mut rest);
+    // Only a frozen group leaves out the log's time.
+    let cause = if integer(&mut rest).is_some() { STUCK } else { FROZEN };
     match status {
         Status::Refused => {
             while let (Some(index), Some(error)) = (integer(&mut rest), read::reply(&mut rest)) {
@@ -327,7 +328,7 @@ fn obstacles(group: GroupId, answer: &Answer) -> Vec<Obstacle> {
             }
         }
         Status::Stuck => {
-            let error = (integer(&mut rest) != Some(0)).then(|| format!("-{STUCK}\r\n").into());
+            let error = (integer(&mut rest) != Some(0)).then(|| format!("-{cause}\r\n").into());
             let commands =
                 read::bulk(rest).map_or(Commands::All, |locks| Commands::With(Locks::decode(locks)));
             found.push(Obstacle { group, commands, error });
@@ -335,4 +336,17 @@ fn obstacles(group: GroupId, answer: &Answer) -> Vec<Obstacle> {
         _ => {}
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frozen_group_and_a_stuck_lock_give_their_own_errors() {
+        for (items, cause) in [("", FROZEN), (":7\r\n", STUCK), (":7\r\n:1\r\n$0\r\n\r\n", STUCK)] {
+            let found = obstacles(GroupId(2), &Ok((Status::Stuck, items.into())));
+            assert_eq!(found[0].error, Some(format!("-{cause}\r\n").into()));
+        }
+    }
 }
