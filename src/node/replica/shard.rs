@@ -50,6 +50,9 @@ const TIMEOUTS_PER_TURN: usize = 32;
 /// The most groups that refresh their read index without a read, per call of `refresh_read_indexes`.
 const REFRESHES_MAX: usize = 16;
 
+/// A group takes no writes while its leader asks a member to take over, so repeated drains begin new attempts only this often.
+const YIELD_AGAIN_AFTER: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// The configuration of a shard.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -141,6 +144,8 @@ pub struct Shard<E> {
     log_space: u64,
     /// Whether this node may lead. It is false while an operator has drained the node.
     is_eligible: bool,
+    /// When a repeated drain may begin new attempts to transfer leadership.
+    yield_again_at: Instant,
     /// The groups whose files are damaged. That outlasts a change of the era.
     suspended: SortedSet<GroupId>,
     /// How many markers of compactions it has sent.
@@ -180,6 +185,7 @@ impl<E: Lead> Shard<E> {
             messages_dropped: 0,
             log_space: u64::MAX,
             is_eligible: true,
+            yield_again_at: Instant::ZERO,
             markers: 0,
             suspended: SortedSet::new(),
         }
@@ -552,7 +558,17 @@ impl<E: Lead> Shard<E> {
     /// Sets whether this node may lead. If it may not, its leaders transfer their leadership.
     pub(super) fn set_eligible(&mut self, now: Instant, is_eligible: bool) {
         self.is_eligible = is_eligible;
-        self.replicas.values_mut().for_each(|replica| replica.engine.set_eligible(is_eligible));
+        let yields_again = !is_eligible && self.yield_again_at <= now;
+        if yields_again {
+            self.yield_again_at = now.after(YIELD_AGAIN_AFTER);
+        }
+        for Seat { engine, .. } in self.replicas.values_mut() {
+            // An ineligible leader asks each member once, and one may have been drained or stopping then. This makes it forget them.
+            if yields_again && !engine.is_transferring() {
+                engine.set_eligible(true);
+            }
+            engine.set_eligible(is_eligible);
+        }
         self.touched.extend(self.replicas.keys());
         // Where leadership rotates, the core has no notion of eligibility.
         let transfer =

@@ -259,6 +259,17 @@ fn a_drain_leaves_only_the_groups_without_another_voter() {
 }
 
 #[test]
+fn a_repeated_drain_asks_the_members_that_declined_before() {
+    let cluster = Cluster::init_flags("drain-again", 3, &["--group", "notes:multi-paxos:notes:"]).serving();
+    assert_eq!(cluster.served(1, "SET notes:a v"), Reply::ok());
+    done(&cluster, "drain --id 1");
+    done(&cluster, "drain --id 2");
+    refused(&cluster, "drain --id 3 --wait 2", "node 3 still leads");
+    done(&cluster, "drain --id 1 --undo");
+    assert_eq!(done(&cluster, "drain --id 3")["drained"], true);
+}
+
+#[test]
 fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
     let flags = ["--partitions", "8", "--shards", "2", "--group", "rules:pbft:rules:"];
     let cluster = Cluster::init_flags("drain", 4, &flags).serving();

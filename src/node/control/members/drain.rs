@@ -8,7 +8,7 @@ use quorate_runtime::http::client::PATIENCE;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A Byzantine-tolerant group declines a transfer now and then, so the request is repeated this often.
+/// A group declines a transfer now and then, so the request is repeated this often.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
 impl Control<'_> {
@@ -79,7 +79,7 @@ impl Control<'_> {
             if self.wait <= env::since(begun) {
                 let message = format!(
                     "node {id} still leads {led} of its groups after {} s, because no other voter has taken over; start the nodes that \
-                     are down (`quorate ctl groups list` shows the leaders), or undo this with `quorate ctl drain --undo`",
+                     are down or undo their drains (`quorate ctl groups list` shows the leaders), or undo this with `quorate ctl drain --undo`",
                     self.wait.as_secs()
                 );
                 return Err(Failure::new(Kind::Unhealthy, message));
