@@ -69,6 +69,25 @@ fn is_no_demonstration(mut cluster: Cluster, members: [usize; 4]) {
 }
 
 #[test]
+fn a_repeated_add_writes_the_charter_of_a_node_that_the_quorum_needs() {
+    let mut cluster =
+        Cluster::init_flags("add-again", 4, &["--protocol", "pbft", "--partitions", "2"]).serving();
+    let fifth = cluster.join(5);
+    let (add, charter) =
+        (["members", "add", "--member", &fifth], cluster.config_path(5).with_extension("charter"));
+    let mut first = cluster.ctl_command(add.as_slice()).spawn().expect("it starts");
+    await_true(|| charter.exists(), || "`add` writes the charter".into());
+    first.kill().and_then(|()| first.wait()).expect("it is ours");
+    std::fs::remove_file(&charter).expect("`add` wrote it");
+    await_epoch(&cluster, 1..=4, &1.into());
+    cluster.kill(4);
+    let why = refusal(&cluster, &add);
+    assert!(why.contains("node 5 is a member already"), "{why}");
+    cluster.start_node(5);
+    assert_eq!(cluster.served(1, "SET a v"), Reply::ok());
+}
+
+#[test]
 fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let mut cluster = Cluster::start_pbft("members", 4);
     let load = Load::through(&cluster, vec![1, 2]);

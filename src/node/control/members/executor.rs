@@ -62,10 +62,6 @@ impl<'a> Executor<'a> {
         (observed, view): (&'a Observed, View),
         (request, options): (&'a Request, &Options),
     ) -> Result<Executor<'a>, Failure> {
-        let joiner = match request {
-            Request::Add(new, _) | Request::Replace(_, new) => Some(new),
-            _ => None,
-        };
         let (catalog, force) = (observed.catalog.clone(), options.force);
         let executor = Executor {
             control,
@@ -73,7 +69,7 @@ impl<'a> Executor<'a> {
             operator,
             observed,
             force,
-            joiner,
+            joiner: request.joiner(),
             is_resumed: matches!(request, Request::Resume),
             has_begun: false,
             view,

@@ -61,6 +61,16 @@ pub enum Request {
     Cancel,
 }
 
+impl Request {
+    /// The node that it adds.
+    pub(super) fn joiner(&self) -> Option<&Joiner> {
+        match self {
+            Request::Add(new, _) | Request::Replace(_, new) => Some(new),
+            _ => None,
+        }
+    }
+}
+
 /// A change of one class. The nodes are members of group 1.
 #[derive(Clone, Copy, Debug)]
 pub enum ClassChange<Node = NodeId> {

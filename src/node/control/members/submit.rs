@@ -1,7 +1,7 @@
 //! [`Control`]: the entry point. It observes, plans, and hands the plan to the executor.
 
 use super::catalog::Driver;
-use super::editor::{Editor, View};
+use super::editor::{Editor, Group, View};
 use super::executor::{Ended, Executor};
 use super::nodes::{ANSWER_WITHIN, admins};
 use super::operator::Rotating;
@@ -13,6 +13,7 @@ use super::{
     rekey,
 };
 use crate::identity::members::has_learners;
+use crate::identity::members::plan::has_joined;
 use crate::sync::env::{self, Client};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::{Joiner, NewKeys};
@@ -90,7 +91,12 @@ impl<'a> Control<'a> {
         let mut remote = Remote::connect(self).await?;
         remote.how_to_start = options.how_to_start.as_deref().unwrap_or(remote.how_to_start);
         for _ in 0..PLANS_MAX {
-            let (mut observed, view, mut plan) = self.plan(&remote, request, options).await?;
+            let (mut observed, view, mut plan) = match self.plan(&remote, request, options).await {
+                Err(why) if !options.dry_run => {
+                    return Err(self.equip_joiner(&remote, request, why).await.into());
+                }
+                planned => planned?,
+            };
             if options.dry_run {
                 let (View { membership, charters, .. }, catalog) = (view, Some(observed.catalog));
                 return Ok(Outcome { plan, membership, charters, catalog, ..Outcome::default() });
@@ -123,6 +129,26 @@ impl<'a> Control<'a> {
             }
         }
         Err(contended().into())
+    }
+
+    /// Hands out the charter of a node that an interrupted command has added. It votes already, so the quorum that a plan needs may
+    /// depend on its start.
+    async fn equip_joiner(&self, remote: &Remote<'_>, request: &Request, why: Failure) -> Failure {
+        let Some((new, admitted)) = request.joiner().zip(self.admitted) else { return why };
+        if remote.rules.protocol.has_learners() {
+            return why;
+        }
+        let Ok(view) = remote.view(None).await else { return why };
+        if !has_joined(new.id, &new.member, &view.membership) {
+            return why;
+        }
+        admitted(&view.charters, None).err().unwrap_or_else(|| {
+            let (id, advice) = (new.id, remote.how_to_start);
+            let cure = format!(
+                "; node {id} is a member already, so if it is not running, {advice}, and repeat the command"
+            );
+            Failure::new(why.kind, why.message + &cure)
+        })
     }
 
     pub(super) async fn plan(
