@@ -549,7 +549,11 @@ impl Change {
             if *version < current.nodes_changed {
                 return Err(ChangeError::NodesChanged);
             }
-            if let Some(id) = ids.iter().copied().find(|id| is_member(id) && current.has_departed(*id)) {
+            // A recorded removal was planned without this class, and might be unable to leave it.
+            let operations = &current.sections().operations;
+            let leaves =
+                |id| current.has_departed(id) || operations.iter().any(|it| it.change.leaver() == Some(id));
+            if let Some(id) = ids.iter().copied().find(|id| is_member(id) && leaves(*id)) {
                 return Err(ChangeError::Leaving(id));
             }
         }

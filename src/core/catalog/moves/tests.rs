@@ -5,6 +5,7 @@ use crate::base::hex::{from_hex, to_hex};
 use crate::base::{Slot, level};
 use crate::catalog::Definition;
 use crate::catalog::change::{Change, ChangeError, Cluster, Finding, Nodes, Request};
+use crate::catalog::operation::{NodeChange, Operation};
 use crate::crypto::{ClusterId, SigningKey};
 use crate::protocol::ProtocolKind;
 use crate::wire::members::{Amendment, Members, client_position};
@@ -204,6 +205,16 @@ fn a_creation_and_a_change_of_nodes_exclude_each_other() {
     assert_eq!(create(None, 0, all, &removing), Err(ChangeError::NodesChanged));
     assert_eq!(create(None, 1, all, &removing), Err(ChangeError::Leaving(id(5))));
     assert!(create(Some(&[1, 2]), 1, all, &removing).is_ok());
+    let recorded = genesis().with_operations(vec![Operation {
+        change: NodeChange::Remove(id(5)),
+        faulty: None,
+        accepts_loss: false,
+        is_final: false,
+        by_healing: false,
+        is_undo: false,
+    }]);
+    assert_eq!(create(None, 1, all, &recorded), Err(ChangeError::Leaving(id(5))));
+    assert!(create(Some(&[1, 2]), 1, all, &recorded).is_ok());
     let later = create(None, 1, [1, 2, 3, 4, 68], &removing).unwrap();
     assert_eq!(placement(&later, "new").host(id(68)), Some(Host { node: id(68), member: id(5) }));
 }
