@@ -173,6 +173,10 @@ impl Pbft {
             return;
         }
         account.hear(now, self.executed);
+        // Until a later view begins, others may still take this replica for the primary, and relay their requests to it.
+        if !self.active && self.floods.former.0 == self.me {
+            self.floods.former.1 = now;
+        }
         if self.is_due(now, from, &message) || self.goes_on(from, &message) {
             return self.on_message(now, from, message, out);
         }
