@@ -10,8 +10,10 @@ pub const GROUPS: u64 = 3;
 pub const METERING: u64 = 4;
 /// Adds the expiry of hash fields, and accepts the search and JSON syntax of level 3 again.
 pub const CAPACITY: u64 = 5;
+/// Undoes a transaction or script that a limit stops, and corrects what some commands answer or refuse.
+pub const ATOMICITY: u64 = 6;
 /// The highest level that this build supports.
-pub const NEWEST: u64 = CAPACITY;
+pub const NEWEST: u64 = ATOMICITY;
 
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]

@@ -330,7 +330,7 @@ fn a_transaction_with_a_step_that_cannot_be_read_runs_nothing() {
 fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
     let (mut store, mut silent) = (Store::new(OPTIONS), Store::new(OPTIONS));
     let replies = apply(&mut store, with_opcode(250));
-    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 250) at feature level 5;"), "{replies}");
+    assert!(replies.starts_with(":1 | -ERR unknown command (opcode 250) at feature level 6;"), "{replies}");
     assert!(replies.ends_with(" | :2"));
     silent.apply(&entry_after(&silent, NOW, with_opcode(250)), None);
     assert_eq!(store.digest(), silent.digest());
