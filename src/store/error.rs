@@ -140,6 +140,9 @@ pub enum CommandError {
     /// The whole text of an error that only one module gives.
     #[error("{0}")]
     Text(Cow<'static, str>),
+    /// The same, for a refusal by a limit that Redis does not have.
+    #[error("{0}")]
+    Limit(Cow<'static, str>),
 }
 
 impl CommandError {
