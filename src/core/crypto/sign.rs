@@ -14,7 +14,7 @@ use super::{HexError, Signer, read_hex, write_hex};
 use crate::base::{NodeId, NodeSet, SortedMap};
 use ed25519_dalek::Signer as _;
 use ed25519_zebra::{VerificationKey, batch};
-use rand_core::{CryptoRng, RngCore};
+use rand_core::{Infallible, TryCryptoRng, TryRng};
 use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -394,19 +394,18 @@ fn decompressed((id, key): (NodeId, VerifyingKey)) -> Option<(NodeId, Verificati
 /// Bytes that follow from a seed.
 struct Coefficients(blake3::OutputReader);
 
-impl CryptoRng for Coefficients {}
-impl RngCore for Coefficients {
-    fn next_u32(&mut self) -> u32 {
-        rand_core::impls::next_u32_via_fill(self)
+impl TryCryptoRng for Coefficients {}
+impl TryRng for Coefficients {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        rand_core::utils::next_word_via_fill(self)
     }
-    fn next_u64(&mut self) -> u64 {
-        rand_core::impls::next_u64_via_fill(self)
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        rand_core::utils::next_word_via_fill(self)
     }
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         self.0.fill(bytes);
-    }
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), rand_core::Error> {
-        self.fill_bytes(bytes);
         Ok(())
     }
 }
