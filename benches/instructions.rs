@@ -14,12 +14,13 @@ mod fixtures {
 
 use fixtures::front::{Front, command};
 use fixtures::group::{Group, raft_trio};
-use fixtures::store::{BATCH, bodies, entry_after, filled};
+use fixtures::store::{BATCH, bodies, entry_after, filled, key};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp, level};
 use quorate_core::protocol::Protocol;
 use quorate_core::protocol::pbft::{self, Pbft};
 use quorate_core::wire::frame::Lane;
 use quorate_core::wire::{Batch, Message};
+use quorate_resp::transaction::Ticket;
 use quorate_resp::{Op, batch};
 use quorate_sim::full::{Swarm, World};
 use quorate_sim::pbft_cluster;
@@ -35,6 +36,8 @@ const CASES: &[Case] = &[
     ("front-get", 16_384, |count| front(&[b"GET", &[b'k'; 16]], count)),
     ("store-set", 16_384, store_set),
     ("store-get", 16_384, store_get),
+    ("store-transaction", 1_024, store_transaction),
+    ("store-enqueue", 1_024, store_enqueue),
     ("store-script", 2_048, store_script),
     ("store-json", 512, store_json),
     ("store-zadd", 8_192, store_zadd),
@@ -149,6 +152,40 @@ fn apply(store: &mut Store, op: Op, args: &[&[u8]], around: fn(&mut dyn FnMut())
     let (entry, mut replies) = (entry_after(store, Body::new(bytes.into())), Replies::default());
     around(&mut || _ = store.apply(&entry, Some(&mut replies)));
     replies.bytes
+}
+
+/// Applies an entry with one transaction, and returns its reply.
+fn transact(store: &mut Store, steps: &[u8]) -> Vec<u8> {
+    apply(store, Op::Exec, &[&Ticket { connection: 0, token: 0 }.encode(), steps], quorate_measured)
+}
+
+/// One operation: a transaction of ten SETs of existing keys.
+fn store_transaction(count: u64) -> u64 {
+    let (mut store, mut prng) = (filled(STORE_KEYS), Prng::from_seed(1));
+    for _ in 0..count {
+        let mut steps = Vec::new();
+        for _ in 0..10 {
+            steps.extend(batch::encode(Op::Set, &[&key(prng.below(STORE_KEYS)), &[b'v'; 256]]));
+        }
+        assert_eq!(transact(&mut store, &steps), [b"*10\r\n", &OK.repeat(10)[..]].concat());
+    }
+    count
+}
+
+/// One operation: a transaction that adds a job to a list and a sorted set, and counts it in a hash of 20 fields.
+fn store_enqueue(count: u64) -> u64 {
+    let mut store = filled(0);
+    for number in 0..count {
+        let (job, counter) = (format!("job:{number}"), format!("worker:{}", number % 20));
+        let steps = [
+            batch::encode(Op::Rpush, &[b"waiting", job.as_bytes()]),
+            batch::encode(Op::Zadd, &[b"due", number.to_string().as_bytes(), job.as_bytes()]),
+            batch::encode(Op::Hincrby, &[b"counts", counter.as_bytes(), b"1"]),
+        ];
+        let expected = format!("*3\r\n:{}\r\n:1\r\n:{}\r\n", number + 1, number / 20 + 1);
+        assert_eq!(transact(&mut store, &steps.concat()), expected.as_bytes());
+    }
+    count
 }
 
 /// One operation: a turn is appended to a JSON document with 5,000 or more.
