@@ -143,6 +143,15 @@ impl Events {
     pub fn position(&self) -> usize {
         self.items.len()
     }
+    /// Takes back the events from `position` on. `had_lost` is what `has_lost` said there.
+    pub fn truncate(&mut self, position: usize, had_lost: bool) {
+        if let Some((_, subject, _)) = self.items.get(position) {
+            self.bytes.truncate(subject.start);
+        }
+        self.items.truncate(position);
+        self.undone.split_off(&position);
+        self.has_lost = had_lost;
+    }
     /// The events from `start` on were those of one script or transaction.
     pub fn end_atomic(&mut self, start: usize) {
         let mut deleted = BTreeSet::new();

@@ -9,6 +9,23 @@
 //!
 //! From feature level 5 on, an `EXEC` in a class with partitions has the locks on its watched keys (`coordination::locks`).
 
+use crate::Op;
+
+/// A flag of an `EXEC` that a coordinator has made: other groups run the rest of the transaction, so this one may not stop it. On the
+/// command of a program, it says that the steps are tentative. It counts from feature level 6 on.
+pub const FLAG_SHARE: u8 = 4;
+
+/// The error of a command that has had no effect because of `cause`.
+pub fn stopped(op: Op, cause: &str) -> String {
+    match op {
+        Op::Exec => format!("EXECABORT Transaction discarded because of: {cause}"),
+        Op::Eval | Op::Evalsha if !cause.ends_with("changed nothing") => {
+            format!("{}. The script has changed nothing.", cause.trim_end_matches('.'))
+        }
+        _ => cause.into(),
+    }
+}
+
 /// A step whose only argument is its reply: a command such as `PING` that the front has answered.
 pub const LITERAL: u8 = 254;
 /// A step that replies with the timestamp of its log entry.

@@ -150,6 +150,19 @@ impl CommandError {
     pub(crate) fn text(text: impl Into<Cow<'static, str>>) -> CommandError {
         CommandError::Text(text.into())
     }
+    /// The same, for a refusal by a limit that Redis does not have.
+    pub(crate) fn limit(text: impl Into<Cow<'static, str>>) -> CommandError {
+        CommandError::Limit(text.into())
+    }
+    /// Whether one of Quorate's own limits has refused the command, which stops its transaction or script.
+    pub(crate) fn is_limit(&self) -> bool {
+        use CommandError::*;
+        matches!(
+            self,
+            Limit(_) | OutOfMemory | TooLong | ValueTooLong { .. } | Pattern | BatchTooCostly { .. }
+        ) || matches!(self, ReplyTooLong { .. } | RepliesTooLong { .. } | ReplyLost { .. })
+            || matches!(self, Fenced { .. } | ReservedKey | ReservedValue)
+    }
 }
 
 /// A command either writes its reply or says why not.

@@ -224,4 +224,6 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::BatchOvertakesLocked,
     Canary::PreparedAfterAbort,
     Canary::AbortOnTimeout,
+    Canary::GrantWithoutRehearsal,
+    Canary::StopKeepsOtherWrites,
 ];

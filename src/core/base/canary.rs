@@ -365,6 +365,10 @@ canaries! {
     PreparedAfterAbort = "prepared-after-abort", "Taft et al., CockroachDB: parallel commits";
     /// A coordinator aborts although every group may have granted its locks.
     AbortOnTimeout = "abort-on-timeout", "Gray and Lamport, Consensus on Transaction Commit";
+    /// A group grants its locks without finding out whether its share stays within the limits.
+    GrantWithoutRehearsal = "grant-without-rehearsal", "Gray and Lamport, Consensus on Transaction Commit: a prepared group must be able to commit";
+    /// The writes of a transaction that a limit has stopped in one partition stay in the others.
+    StopKeepsOtherWrites = "stop-keeps-other-writes", "Haerder and Reuter, Principles of Transaction-Oriented Database Recovery";
     /// A backup captures each partition at a moment of its own.
     BackupWithoutBarrier = "backup-without-barrier", "Chandy and Lamport, Distributed Snapshots";
     /// A resize leaves out the keys that have changed just before the old groups froze.

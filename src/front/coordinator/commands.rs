@@ -160,7 +160,7 @@ impl Program<'_> {
             let Some(keys) = read::bulk(&reply) else { return Some(reply.into()) };
             copies.extend_from_slice(keys);
             if CARRIED_BYTES_MAX < copies.len() {
-                return Some(format!("-{}\r\n", too_much_carried()).into());
+                return self.refuse(too_much_carried());
             }
         }
         let reply = self.step(Verb::Borrow, home, &copies, &[self.scope, whole].concat()).await?;

@@ -252,7 +252,9 @@ impl Link {
         for bytes in message.chunks(CHUNKS_PER_BATCH * CHUNK_BYTES) {
             let mut batch = Vec::new();
             for body in bytes.chunks(CHUNK_BYTES) {
-                batch.extend(Message { verb: Verb::Chunk, id, number, extra: &upload, body }.encode());
+                batch.extend(
+                    Message { number, extra: &upload, body, ..Message::new(Verb::Chunk, id) }.encode(),
+                );
                 number += 1;
             }
             if answer_of(self.call(vec![(group, batch.into())], None).await.remove(0))?.0 != Status::Ok {

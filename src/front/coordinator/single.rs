@@ -3,16 +3,16 @@
 use super::batch::{self, push_reply};
 use super::link::Link;
 use super::locking::{Request, Share, Tries};
-use super::split::{self, Atomic, OK, group_of, is_dependent};
+use super::split::{self, Atomic, OK, group_of, needs_program};
 use super::transaction::items;
 use super::{Job, program, search};
 use crate::outcome::Outcome;
 use crate::replies::order::failure_text;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, ReadMode, SortedMap};
+use quorate_core::base::{GroupId, ReadMode, SortedMap, level};
 use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
-use quorate_resp::batch::{Command, Frames, encode};
+use quorate_resp::batch::{Command, encode};
 use quorate_resp::coordination::locks::WHOLE;
 use quorate_resp::coordination::search::names_index;
 use quorate_resp::coordination::{Scoped, unnamed};
@@ -30,9 +30,7 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
         peek(link, class, &command).await.unwrap_or_else(|why| failure_text(why).into())
     } else if names_index(command.op) {
         search::run(link, class, item.scope, &command).await.unwrap_or_else(|why| failure_text(why).into())
-    } else if command.op == Op::Once
-        || Frames::new(&split::steps_of(&command)).any(|step| is_dependent(class, &step))
-    {
+    } else if command.op == Op::Once || needs_program(class, &split::steps_of(&command)) {
         run_program(job, class, (batch, &unnamed(command))).await
     } else {
         match batch::run(job, class, batch, None).await {
@@ -54,6 +52,9 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
 async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Command<'_>)) -> Vec<u8> {
     let mut shares = Atomic::of(class, command).shares;
     shares.values_mut().for_each(|share| share.commands = Vec::new());
+    let routes = job.link.routes();
+    let can_undo = |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
+    let program = &program::encode(program, !command.op.is_read() && shares.keys().all(can_undo));
     let (request, mut tries) = (Request { shares, program, is_barrier: false }, Tries::new(job));
     loop {
         let transaction = match tries.lock_whole(&request).await {

@@ -14,7 +14,7 @@ use quorate_resp::coordination::search::{is_scattered, names_index};
 use quorate_resp::coordination::{Scoped, decode_groups, frame, unnamed};
 use quorate_resp::read::{self, Kind};
 use quorate_resp::reply::{Version, Writer};
-use quorate_resp::transaction::Ticket;
+use quorate_resp::transaction::{FLAG_SHARE, Ticket};
 
 pub(super) const OK: &[u8] = b"+OK\r\n";
 
@@ -38,10 +38,21 @@ pub(crate) fn is_separable(op: Op) -> bool {
 }
 
 /// Whether a step of a transaction takes rounds of its own.
-pub(crate) fn is_dependent(class: &Class, step: &Frame<'_>) -> bool {
+pub(super) fn is_dependent(class: &Class, step: &Frame<'_>) -> bool {
     step.command().is_some_and(|command| {
         !is_separable(command.op) && reach(class, &command).is_some_and(|(_, spans)| spans)
     })
+}
+
+/// Whether a transaction runs as a program. A script's keys and work can differ from run to run, so no rehearsal can vouch for it.
+pub(crate) fn needs_program(class: &Class, steps: &[u8]) -> bool {
+    let commands = || Frames::new(steps).filter_map(|step| step.command());
+    let spans = || {
+        let mut reaches = commands().filter_map(|command| reach(class, &command));
+        reaches.next().is_some_and(|first| first.1 || reaches.any(|other| other != first))
+    };
+    Frames::new(steps).any(|step| is_dependent(class, &step))
+        || commands().any(|command| command.op.group() == Group::Scripting) && spans()
 }
 
 /// The steps of an `EXEC`, or else the command as the only step.
@@ -118,6 +129,8 @@ pub(super) struct Atomic<'a> {
     tickets: Vec<(GroupId, &'a [u8])>,
     /// For each step, the groups of its pieces.
     merges: Vec<(Merge, Vec<GroupId>)>,
+    /// Whether no group may stop its share alone.
+    pub is_shared: bool,
 }
 
 impl<'a> Atomic<'a> {
@@ -125,8 +138,14 @@ impl<'a> Atomic<'a> {
     pub fn new(class: &'a Class, steps: &[u8], home: Option<GroupId>) -> Atomic<'a> {
         let lowest = || Frames::new(steps).filter_map(|step| Some(reach(class, &step.command()?)?.0)).min();
         let home = home.or_else(lowest).unwrap_or(class.first_group);
-        let mut atomic =
-            Atomic { class, home, shares: SortedMap::new(), tickets: Vec::new(), merges: Vec::new() };
+        let mut atomic = Atomic {
+            class,
+            home,
+            shares: SortedMap::new(),
+            tickets: Vec::new(),
+            merges: Vec::new(),
+            is_shared: false,
+        };
         for step in Frames::new(steps) {
             let merge = match step.command().and_then(|command| Some((command, reach(class, &command)?))) {
                 Some((command, (_, true))) => atomic.split(&command),
@@ -142,6 +161,8 @@ impl<'a> Atomic<'a> {
             };
             atomic.merges.push(merge);
         }
+        let writes = || Frames::new(steps).filter_map(|step| step.command()).any(|step| !step.op.is_read());
+        atomic.is_shared = 1 < atomic.shares.len() && writes();
         atomic
     }
 
@@ -222,7 +243,7 @@ impl<'a> Atomic<'a> {
         write_frame(
             &mut out,
             Op::Exec as u8,
-            flags & FLAGS_CONNECTION,
+            flags & FLAGS_CONNECTION | if self.is_shared { FLAG_SHARE } else { 0 },
             [ticket, &self.shares[&group].commands].into_iter(),
         );
         out

@@ -378,7 +378,8 @@ fn ask(group: GroupId, gate: &mut Gate, question: Question, now: Instant) -> Req
     let (body, waited_ms) = (&gate.list_owners(), now.since(gate.since(now)).as_millis() as u64);
     let verb = if question == Question::Release { Verb::Release } else { Verb::Resume };
     let number = u32::from(question == Question::Probe);
-    let message = Message { verb, id: Id::default(), number, extra: &waited_ms.to_le_bytes(), body };
+    let message =
+        Message { number, extra: &waited_ms.to_le_bytes(), body, ..Message::new(verb, Id::default()) };
     let demand =
         Demand::Write { sequence: 0, body: Body::new(message.encode().into()), growth: 0, left: now };
     Request { group, demand, requester: Requester::Gate(group, question) }

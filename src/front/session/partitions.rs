@@ -6,7 +6,7 @@ use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::{Coordination, Destination};
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
-use crate::coordinator::split::{is_dependent, is_separable, write_watch};
+use crate::coordinator::split::{is_separable, needs_program, write_watch};
 use crate::replies::order::failure_text;
 use quorate_core::base::{GroupId, SortedMap, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BULK_BYTES_MAX, REPLY_BYTES_MAX};
@@ -142,7 +142,7 @@ impl Desk {
     pub(super) fn plan_exec(&mut self, coordinator: Handle, steps: &[u8], runs_alone: bool) -> (Handle, u64) {
         let first = self.groups[coordinator].id.group();
         let class = self.groups.routes().and_then(|routes| routes.router.class_with(first));
-        let is_simple = class.is_some_and(|class| !Frames::new(steps).any(|step| is_dependent(class, &step)));
+        let is_simple = class.is_some_and(|class| !needs_program(class, steps));
         let mut reply = SMALL_BYTES;
         for step in Frames::new(steps) {
             let args = Vec::from_iter(step.args());

@@ -5,7 +5,7 @@
 //! part      0 [priority u64 · patience u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program]
 //! reply     an array of the status and the items
 //! ```
-//! A batch has either only messages or none.
+//! The lowest flag of a message says that it is tentative. A batch has either only messages or none.
 
 pub mod locks;
 pub mod search;
@@ -32,6 +32,8 @@ pub const KEYS_MOVED: &str =
 pub const LOCKED: &[u8] = b"!6\r\nLOCKED\r\n";
 /// Begins the reply of a script that needs another partition.
 pub const SUSPENDED: &[u8] = b">2\r\n";
+/// Precedes the error of a tentative step that a limit has stopped.
+pub const STOPPED: &[u8] = b">1\r\n";
 /// The reply of [`Verb::LookUp`] for a command that has not run.
 pub const UNRECORDED: &[u8] = b">0\r\n";
 /// The error for a command on a key whose transaction cannot end.
@@ -120,13 +122,15 @@ pub enum Verb {
     Poll,
     /// Tells an enqueued part that was taken over that another group has begun to run the transaction.
     Confirm,
+    /// A step that drops the writes of all tentative steps, from feature level 6 on.
+    Discard,
 }
 
 #[rustfmt::skip]
-const VERBS: [Verb; 23] = {
+const VERBS: [Verb; 24] = {
     use Verb::*;
     [Prepare, Commit, Abort, Forget, Inquire, List, Resume, Release, Chunk, Large, Run, Inline, Check, Rehearse, Export, Borrow, Remove,
-     LookUp, Record, Script, Enqueue, Poll, Confirm]
+     LookUp, Record, Script, Enqueue, Poll, Confirm, Discard]
 };
 
 /// A request to one group. Its [`Verb`] gives the other fields their meaning.
@@ -138,17 +142,19 @@ pub struct Message<'a> {
     pub number: u32,
     pub extra: &'a [u8],
     pub body: &'a [u8],
+    /// The writes of this step take effect only with the commit, and any limit stops it. It counts from feature level 6 on.
+    pub is_tentative: bool,
 }
 
 impl<'a> Message<'a> {
     /// A message without a number or data.
     pub fn new(verb: Verb, id: Id) -> Message<'a> {
-        Message { verb, id, number: 0, extra: &[], body: &[] }
+        Message { verb, id, number: 0, extra: &[], body: &[], is_tentative: false }
     }
     /// A batch of this message.
     pub fn encode(&self) -> Vec<u8> {
         let head = [&[self.verb as u8][..], &self.id, &self.number.to_le_bytes()].concat();
-        frame(OPCODE, 0, &[&head, self.extra, self.body])
+        frame(OPCODE, self.is_tentative.into(), &[&head, self.extra, self.body])
     }
     /// `None` for a frame that `encode` cannot have written.
     pub fn decode(frame: &Frame<'a>) -> Option<Message<'a>> {
@@ -156,7 +162,8 @@ impl<'a> Message<'a> {
         let (verb, rest) = args.next()?.split_first()?;
         let (id, mut number) = rest.split_first_chunk()?;
         let (verb, number) = (*VERBS.get(usize::from(*verb))?, number.try_get_u32_le().ok()?);
-        Some(Message { verb, id: *id, number, extra: args.next()?, body: args.next()? })
+        let (extra, body, is_tentative) = (args.next()?, args.next()?, frame.flags & 1 != 0);
+        Some(Message { verb, id: *id, number, extra, body, is_tentative })
     }
 }
 

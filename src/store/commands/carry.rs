@@ -87,7 +87,7 @@ pub(crate) fn export<'a>(
             let value = Value::of(stored, state.level);
             left = left
                 .checked_sub(32 + key.name.len() + value.len())
-                .ok_or_else(|| CommandError::text(too_much_carried()))?;
+                .ok_or_else(|| CommandError::limit(too_much_carried()))?;
             let head = head(if matches!(value, Value::Inline(_)) { 0 } else { LARGE }, tree, key).to_vec();
             args.extend([
                 head.into(),

@@ -44,7 +44,7 @@ pub(crate) fn encode(
     bytes_max: usize,
 ) -> Result<write::Value, CommandError> {
     let too_large = || {
-        CommandError::text(format!(
+        CommandError::limit(format!(
             "ERR the value exceeds {bytes_max} bytes, the limit of DUMP; use `quorate export`"
         ))
     };
@@ -246,7 +246,7 @@ pub(crate) fn restore(
 
 fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
     let too_large = || {
-        CommandError::text(format!(
+        CommandError::limit(format!(
             "ERR the value exceeds {DECODED_BYTES_MAX} bytes when it is decoded; use `quorate import`"
         ))
     };
@@ -277,7 +277,7 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
     let max = super::keys::name_bytes_max(state.level);
     let check_name = |name: &[u8]| match name.len() {
         len if len <= max => Ok(()),
-        len => Err(CommandError::text(format!(
+        len => Err(CommandError::limit(format!(
             "ERR a name has {len} bytes, above the limit of {max}; shorten it"
         ))),
     };

@@ -2,13 +2,13 @@
 
 use super::channels::{Class, atomically};
 use super::reply::Reply;
-use super::state::{EntryContext, LocalCaches, State};
+use super::state::{EntryContext, LocalCaches, Mode, State};
 use super::system::acl::author;
 use super::system::acl::scope::metered;
 use super::system::named;
 use super::types::{blob, hashes, model, strings};
 use super::work::{self, Cost};
-use super::{expiry, keys, scan, transaction, upload};
+use super::{atomic, expiry, keys, scan, transaction, upload};
 use crate::error::{CommandError, Outcome};
 use crate::table::hidden::is_hidden;
 use quorate_core::base::{Stamp, level};
@@ -29,6 +29,7 @@ pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
     match command.op {
         Op::Staged => return upload::run(state, command, replies),
         Op::Exec => atomically(state, |state| transaction::exec(state, command, replies.as_deref_mut())),
+        Op::Eval | Op::Evalsha => run_script(state, command, replies.as_deref_mut()),
         Op::Once => named::once(state, command, replies.as_deref_mut()),
         Op::Deferred => super::system::deferred::run(state, command, replies.as_deref_mut()),
         _ => answer_counted(state, command, replies.as_deref_mut(), None),
@@ -36,6 +37,18 @@ pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
     if let Some(replies) = replies {
         replies.ends.push(replies.bytes.len() as u32);
     }
+}
+
+#[inline(never)]
+fn run_script(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+    // A script that spans partitions can be undone only as a whole.
+    let is_part = state.entry.atomic.is_active || matches!(state.entry.mode, Mode::Script(_));
+    if is_part || state.level < level::ATOMICITY {
+        return answer_write(state, command, replies, REPLY_BYTES_MAX, false);
+    }
+    atomic::run(state, command.op, replies, |state, made| {
+        answer_write(state, command, Some(made), REPLY_BYTES_MAX, false)
+    });
 }
 
 /// Whether a feature is in use that `execute_plain_set` lacks. It names every field, so that a new one does not compile until it is judged.
@@ -73,6 +86,8 @@ fn needs_general_path(state: &State) -> bool {
         upload: _,
         mode: _,
         held_locks: _,
+        // The table has the savepoint, and a tentative step has no plain commands.
+        atomic: _,
     } = entry;
     access.scope.is_some()
         || access.author.is_some()
@@ -158,7 +173,7 @@ fn answer_write(
     let before = state.entry.work;
     match work::begin(state, command, is_step) {
         Ok(()) => answer(state, command, replies, limit),
-        Err(error) => replies.into_iter().for_each(|replies| write_error(replies, &error)),
+        Err(error) => replies.into_iter().for_each(|replies| fail(state, replies, &error)),
     }
     work::end(state, command.op, before);
 }
@@ -173,7 +188,7 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
     let mut spent = replies.spent;
     if REPLIES_MADE_MAX < spent {
         if is_read && BATCH_REPLIES_MAX <= spent {
-            return write_error(replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+            return fail(state, replies, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
         }
         spent = state.entry.reserve.spent_before(command.op, state.level, replies);
     }
@@ -191,8 +206,15 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
         }
         // A command that fails has written nothing, one whose reply is too long a part of it.
         replies.bytes.truncate(start);
-        write_error(replies, &error);
+        fail(state, replies, &error);
     }
+}
+
+/// A command of a transaction or script that can be stopped always has a reply, so none of its errors misses this.
+#[cold]
+fn fail(state: &mut State, replies: &mut Replies, error: &CommandError) {
+    atomic::note_error(state, error);
+    write_error(replies, error);
 }
 
 /// Replies with an error.
@@ -221,6 +243,9 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     }
     if state.is_full_for(command) {
         return Err(CommandError::OutOfMemory);
+    }
+    if state.entry.atomic.writes.is_some() {
+        atomic::note_write(state, command)?;
     }
     if state.entry.eviction.follows_use && !op.is_read() {
         super::eviction::note_use(state, command);

@@ -7,6 +7,7 @@
 //! - `upload`: commands that do not fit a log entry. `system`: commands on the records that clients do not see.
 //! - `syntax`: the grammar of searches and JSON paths at each feature level.
 
+pub(crate) mod atomic;
 #[cfg(feature = "canaries")]
 pub(crate) mod canary;
 pub(crate) mod carry;

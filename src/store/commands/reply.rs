@@ -45,30 +45,29 @@ impl Reserve {
     pub const fn beside(shared: usize) -> Reserve {
         Reserve { shared, used: 0 }
     }
-    /// Its size for a command. `GETEX` leaves its value in the store. Writes that skip [`Self::admit`], such as scripts, can use up
+    /// Its size for a command. `GETEX` leaves its value in the store. Writes that skip [`Self::admit`], such as `XREADGROUP`, can use up
     /// only half, so that an admitted reply always fits.
     pub fn bytes_for(&self, op: Op, level: u64) -> usize {
         let has_none = level < level::METERING || op.is_read() || op == Op::Getex;
-        if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) << u8::from(needs_admission(op)) }
+        if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) << u8::from(needs_admission(op, level)) }
     }
     /// What counts as spent before the reply to a command. Discarded replies take time, so too many leave room only for admitted ones.
     #[cold]
     pub fn spent_before(&self, op: Op, level: u64, replies: &Replies) -> usize {
         match self.bytes_for(op, level) {
             0 => replies.spent,
-            _ if 2 * BATCH_REPLIES_MAX < replies.spent && !needs_admission(op) => replies.spent,
+            _ if 2 * BATCH_REPLIES_MAX < replies.spent && !needs_admission(op, level) => replies.spent,
             bytes => (BATCH_REPLIES_MAX + replies.bytes.len()).saturating_sub(self.shared + bytes),
         }
     }
     /// Refuses a write whose reply of `bytes` would not fit. Call it before changing anything.
     pub fn admit(&mut self, bytes: usize, level: u64) -> Outcome {
-        // The rest is left to the replies of other writes.
-        let limit = self.shared.min(REPLY_BYTES_MAX).saturating_sub(128 << 10);
+        let limit = self.limit();
         if level < level::METERING || self.used + bytes <= limit {
             self.used += bytes;
             return Ok(());
         }
-        Err(CommandError::text(match limit < bytes {
+        Err(CommandError::limit(match limit < bytes {
             true => format!(
                 "ERR the reply would take {bytes} bytes, above the limit of {limit}; nothing was removed, so pop fewer elements"
             ),
@@ -77,9 +76,29 @@ impl Reserve {
             ),
         }))
     }
+    /// The same for a transaction or script that has run, and can be undone.
+    pub fn admit_whole(&mut self, bytes: usize) -> Outcome {
+        let limit = self.limit();
+        if limit < bytes {
+            return Err(CommandError::ReplyTooLong { limit });
+        }
+        if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level::ATOMICITY) }
+    }
+    /// Counts a reply that cannot be refused.
+    pub fn charge(&mut self, bytes: usize) {
+        self.used += bytes;
+    }
+    /// Whether a reply that was not admitted may follow the others of its batch.
+    pub fn fits(replies: &Replies, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES || replies.spent + bytes <= BATCH_REPLIES_MAX
+    }
+    /// The rest is left to the replies of other writes.
+    fn limit(&self) -> usize {
+        self.shared.min(REPLY_BYTES_MAX).saturating_sub(128 << 10)
+    }
     /// Refuses a transaction as a whole if earlier writes have left so little that its steps could be refused one by one.
     pub fn admit_transaction(&self, level: u64) -> Outcome {
-        if level < level::METERING || self.used <= REPLY_BYTES_MAX / 2 {
+        if !(level::METERING..level::ATOMICITY).contains(&level) || self.used <= REPLY_BYTES_MAX / 2 {
             return Ok(());
         }
         Err(CommandError::text(format!(
@@ -94,10 +113,11 @@ impl Reserve {
     }
 }
 
-/// The commands that return data which they remove, and so call [`Reserve::admit`].
-fn needs_admission(op: Op) -> bool {
+/// The commands that may return data which they remove, and so call [`Reserve::admit`].
+fn needs_admission(op: Op, level: u64) -> bool {
     use Op::*;
-    matches!(op, Set | Getset | Getdel | Hgetex | Hgetdel | Spop | JsonArrpop)
+    matches!(op, Exec | Eval | Evalsha) && level::ATOMICITY <= level
+        || matches!(op, Set | Getset | Getdel | Hgetex | Hgetdel | Spop | JsonArrpop)
         || matches!(op, Lpop | Rpop | Blpop | Brpop | Lmpop | Blmpop)
         || matches!(op, Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop)
 }

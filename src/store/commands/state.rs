@@ -55,7 +55,7 @@ pub(crate) struct EntryContext {
     pub work: u64,
     /// The work of the running command, which is charged when it ends.
     pub measured: Cell<u64>,
-    /// The cost of the replies to the entry's named commands, which every replica produces.
+    /// The cost of the replies to the entry's named commands and transactions, which every replica produces.
     pub named_reply_bytes: usize,
     /// The space for the replies to its writes.
     pub reserve: Reserve,
@@ -65,6 +65,7 @@ pub(crate) struct EntryContext {
     /// The rules of the running command's user.
     pub access: super::system::acl::Access,
     pub mode: Mode,
+    pub atomic: super::atomic::Atomic,
     /// The locks of other transactions, while commands with undeclared keys run beside them.
     pub held_locks: Vec<Locks>,
 }
@@ -102,6 +103,7 @@ impl Default for EntryContext {
             upload: None,
             access: Default::default(),
             mode: Mode::Whole,
+            atomic: Default::default(),
             held_locks: Vec::new(),
         }
     }

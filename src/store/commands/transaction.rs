@@ -1,8 +1,7 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
-use super::eviction;
 use super::execute::{answer_counted, write_error};
-use super::reply::Reply;
+use super::reply::{Reply, Reserve};
 use super::state::{Mode, State};
 use super::system::acl::author;
 use super::system::named::records;
@@ -10,15 +9,17 @@ use super::types::blob::{self, collect};
 use super::types::hashes::deadlines::next_expiry;
 use super::types::strings::next;
 use super::work::{self, Cost};
+use super::{atomic, eviction};
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Record;
-use quorate_core::base::{SortedMap, level};
-use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_core::base::{Prng, SortedMap, level};
+use quorate_core::limits::{REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command, Frame, Frames};
 use quorate_resp::reply::{Version, Writer};
-use quorate_resp::transaction::{LITERAL, TIME, Ticket};
+use quorate_resp::transaction::{FLAG_SHARE, LITERAL, TIME, Ticket, stopped};
+use std::mem::take;
 
 /// WATCH key...
 pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -34,35 +35,105 @@ pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
+/// What a limit does to a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limits {
+    /// It refuses that step alone: below feature level 6, and among reads.
+    Skip,
+    /// It stops the transaction.
+    Stop,
+    /// Nothing, because the transaction has been decided.
+    Passed,
+}
+
 /// EXEC: runs all steps or none. Appends one reply to `replies.bytes`.
-pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
-    let admitted = admit(state, command.args());
+pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+    let version = Version::of_flags(command.flags);
+    let steps = match admit(state, command.args()) {
+        Ok(Some(steps)) if !matches!(state.entry.mode, Mode::Check) => steps,
+        verdict => return replies.into_iter().for_each(|replies| write_verdict(replies, version, &verdict)),
+    };
+    if state.entry.atomic.is_active {
+        return run_steps(state, (steps, version), replies, Limits::Stop);
+    }
+    let is_share = matches!(state.entry.mode, Mode::Admitted) && command.flags & FLAG_SHARE != 0;
+    let writes = || steps.clone().any(|step| step.command().is_some_and(|step| !step.op.is_read()));
+    if state.level < level::ATOMICITY
+        || matches!(state.entry.mode, Mode::Rehearsal)
+        || !(is_share || writes())
+    {
+        return run_steps(state, (steps, version), replies, Limits::Skip);
+    }
+    // Only the replica that owes replies has run the reads before this.
+    state.entry.prng = Prng::from_seed(state.entry.write_prng.next_u64());
+    let limits = if is_share && !state.entry.atomic.is_rehearsal { Limits::Passed } else { Limits::Stop };
+    let run = |state: &mut State, made: &mut Replies| {
+        // All replicas make these replies, so an entry's time depends on their sum.
+        if limits == Limits::Stop && REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
+            return state.entry.atomic.stop = Some(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
+        }
+        run_steps(state, (steps, version), Some(made), limits);
+        state.entry.named_reply_bytes += made.spent;
+    };
+    match limits {
+        Limits::Passed => atomic::run_decided(state, replies, run),
+        _ => atomic::run(state, Op::Exec, replies, run),
+    }
+}
+
+/// The reply to a transaction that does not run.
+#[cold]
+fn write_verdict(
+    replies: &mut Replies,
+    version: Version,
+    verdict: &Result<Option<Frames<'_>>, CommandError>,
+) {
+    let mut out = Writer::new(&mut replies.bytes, version);
+    match verdict {
+        Ok(Some(_)) => out.ok(),
+        Ok(None) => out.null_array(),
+        // Clients retry on this code, and would not on EXECABORT.
+        Err(error @ CommandError::Fenced { .. }) => out.error(&error.to_string()),
+        Err(error) => out.error(&stopped(Op::Exec, &error.to_string())),
+    }
+}
+
+fn run_steps(
+    state: &mut State,
+    (steps, version): (Frames<'_>, Version),
+    mut replies: Option<&mut Replies>,
+    limits: Limits,
+) {
     let start = replies.as_ref().map_or(0, |replies| replies.bytes.len());
     if let Some(replies) = &mut replies {
-        let mut out = Writer::new(&mut replies.bytes, Version::of_flags(command.flags));
-        match &admitted {
-            Ok(Some(_)) if matches!(state.entry.mode, Mode::Check) => return out.ok(),
-            Ok(Some(steps)) => out.array(steps.clone().count()),
-            Ok(None) => out.null_array(),
-            // Clients retry on this code, and would not on EXECABORT.
-            Err(error @ CommandError::Fenced { .. }) => out.error(&error.to_string()),
-            Err(error) => out.error(&format!("EXECABORT Transaction discarded because of: {error}")),
-        }
+        Writer::new(&mut replies.bytes, version).array(steps.clone().count());
     }
-    let Ok(Some(steps)) = admitted else { return };
     let memory_max = state.entry.memory_max;
     // The commands of other clients in this entry must not cut it short.
-    let work_before = if level::METERING <= state.level { std::mem::take(&mut state.entry.work) } else { 0 };
+    let mut other_work = if level::METERING <= state.level { take(&mut state.entry.work) } else { 0 };
     for step in steps {
-        let used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
+        let mut used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
         match (step.command_at(state.level), replies.as_deref_mut()) {
             (Some(command), None) if command.op.is_read() => {}
             (Some(command), replies) => {
                 // `admit` has checked memory for all other steps together, so they must not be refused on their own.
-                let is_checked = level::METERING <= state.level && grows_with_data(command.op);
+                let is_checked =
+                    memory_max != 0 && level::METERING <= state.level && grows_with_data(command.op);
                 state.entry.memory_max = if is_checked { memory_max } else { 0 };
-                let used = used.saturating_sub(state.entry.reserve.bytes_for(command.op, state.level));
+                match limits {
+                    Limits::Skip => {
+                        used = used.saturating_sub(state.entry.reserve.bytes_for(command.op, state.level))
+                    }
+                    Limits::Stop => state.entry.reserve = Reserve::WHOLE,
+                    Limits::Passed => {
+                        other_work += take(&mut state.entry.work);
+                        (state.entry.reserve, used) = (Reserve::WHOLE, 0);
+                    }
+                }
                 answer_counted(state, &command, replies, Some(REPLY_BYTES_MAX.saturating_sub(used)));
+                if state.entry.atomic.stop.is_some() {
+                    break;
+                }
             }
             (None, Some(replies)) => answer_local(state, &step, replies),
             (None, None) => {}
@@ -70,7 +141,23 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, mut replies: Option
         collect::after_command(state);
     }
     state.entry.memory_max = memory_max;
-    state.entry.work += work_before;
+    state.entry.work += other_work;
+}
+
+/// Whether the command is a share of a transaction across partitions that a limit could stop although `Mode::Check` has admitted it.
+pub(crate) fn needs_rehearsal(state: &State, command: &Command<'_>) -> bool {
+    use Op::*;
+    // These have short replies, and take work and memory in proportion to their arguments.
+    let is_certain = |step: Command<'_>| match step.op {
+        Set => step.argument_count() == 2,
+        Setex | Psetex | Setnx | Mset | Incr | Incrby | Decr | Decrby | Del | Unlink | Exists | Touch => true,
+        Lpush | Rpush | Sadd | Srem | Zadd | Zincrby | Zrem => true,
+        Expire | Pexpire | Expireat | Pexpireat | Persist | Ttl | Pttl => true,
+        Hset | Hmset | Hsetnx | Hincrby | Hdel => !state.local.search.is_charged,
+        _ => false,
+    };
+    let steps = || Frames::new(command.args().nth(1).unwrap_or_default()).filter_map(|step| step.command());
+    command.op == Exec && command.flags & FLAG_SHARE != 0 && !steps().all(is_certain)
 }
 
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.

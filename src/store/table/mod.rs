@@ -33,6 +33,7 @@ pub(crate) mod record;
 pub(crate) mod saving;
 pub(crate) mod storage;
 pub(crate) mod timers;
+pub(crate) mod undo;
 pub(crate) mod usage;
 pub(crate) mod watches;
 pub(crate) mod work;
@@ -149,6 +150,7 @@ pub(super) struct Table {
     pub storage: Storage,
     /// `None` if the next checkpoint must be full.
     delta: Option<Box<delta::Delta>>,
+    undo: undo::Undo,
 }
 
 /// What a change needs of the old value.
@@ -192,6 +194,7 @@ impl Table {
             journal: None,
             storage: Storage::default(),
             delta: None,
+            undo: Default::default(),
         }
     }
 
@@ -383,7 +386,7 @@ impl Table {
     pub fn overwrite(&mut self, (place, slot): (Place, usize), key: &[u8], value: &[u8]) -> bool {
         self.touch(place);
         let Some(record) = self.buckets.in_slot(place, slot) else { return false };
-        if !record.overwrite(key, value) {
+        if self.undo.is_active() || !record.overwrite(key, value) {
             return false;
         }
         if let Some(journal) = &mut self.journal {
@@ -392,10 +395,13 @@ impl Table {
         self.watches.changed(place);
         true
     }
-    /// Tells search indexes that the record of `key` is going to change.
+    /// Tells search indexes and savepoints that the record of `key` is going to change.
     pub fn note_change(&mut self, place: Place, key: &[u8]) {
         if let Some(record) = self.buckets.find(place, |record| record.key() == key) {
             self.changes.note(record);
+            if self.undo.is_active() {
+                self.undo.copy(place, record, &self.storage);
+            }
         }
     }
     /// Changes the record that `which` accepts. `is_noted` says that the command has called `note_change`.
@@ -432,6 +438,9 @@ impl Table {
     ) -> Option<R> {
         self.touch(place);
         let record = self.buckets.find_mut(place, which)?;
+        if self.undo.is_active() && !is_noted {
+            self.undo.copy(place, record, &self.storage);
+        }
         let flags = cache::before_change(record, access, &mut self.storage, &self.hasher);
         let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
         let (was_plain, mut references) = (record.is_plain(), Before::default());
@@ -495,6 +504,9 @@ impl Table {
         self.touch(place);
         let record = self.buckets.find_mut(place, |record| record.key() == key);
         let record = record.expect("a branch lists only pages that exist");
+        if self.undo.is_active() {
+            self.undo.copy(place, record, &self.storage);
+        }
         let flags = cache::before_change(record, Access::Edit, &mut self.storage, &self.hasher);
         let node = record.node_mut().expect("it is a page");
         let before = node.encoded_len();
@@ -512,6 +524,9 @@ impl Table {
         assert!(!record.is_cold() || self.storage.acquire(&record), "a stub's value is stored");
         record.set_flags(0, CHANGED | NEW | USED);
         cache::note_change(&mut self.delta, place);
+        if self.undo.is_active() {
+            self.undo.note_absent(place, record.key());
+        }
         self.add(place, record);
     }
     /// Adds a record of a snapshot. Returns false for a stub whose value is not stored.
@@ -574,6 +589,9 @@ impl Table {
     /// Removes the record of `key` and returns it.
     pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
         let record = self.take_where(place, |r| r.key() == key)?;
+        if self.undo.is_active() {
+            self.undo.copy(place, &record, &self.storage);
+        }
         Some(if record.is_cold() { self.copy(&record) } else { record })
     }
 
@@ -610,6 +628,7 @@ impl Table {
     /// Takes all records out. They are dropped in later steps. A few are dropped at once, so that repeated clearing cannot outrun
     /// the dropping.
     pub fn clear(&mut self) {
+        self.keep_released();
         let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
         let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
         // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
@@ -641,7 +660,11 @@ impl Table {
         }
         for record in self.take_buckets().into_slots().flatten() {
             self.storage.release(&record);
-            self.graveyard.bury_record(record);
+            if self.undo.is_active() && !record.is_vacant() {
+                self.discard(self.hash(record.key()), record);
+            } else {
+                self.graveyard.bury_record(record);
+            }
         }
     }
     fn take_buckets(&mut self) -> Buckets {
@@ -656,7 +679,7 @@ impl Table {
         }
         self.digesting.freeze(&buckets);
         self.export.iter_mut().for_each(|export| export.freeze(&buckets));
-        self.graveyard.bury_buckets(buckets);
+        if self.undo.is_active() { self.undo.keep_all(buckets) } else { self.graveyard.bury_buckets(buckets) }
     }
 
     /// Takes over what an abandoned table still has to drop, and its records.
@@ -755,7 +778,7 @@ impl Table {
 
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
-        assert!(self.hashed.is_none(), "no batch is running");
+        assert!(self.hashed.is_none() && !self.undo.is_active(), "no batch is running");
         let records = || self.used.iter().flat_map(|at| self.buckets.get(at).iter().map(move |r| (at, r)));
         assert_eq!(self.len, records().count());
         assert_eq!(self.memory, records().map(|(_, r)| r.weight()).sum::<u64>());
@@ -808,7 +831,15 @@ impl Table {
     }
 
     fn remove_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> bool {
-        self.take_where(place, which).map(|record| self.graveyard.bury_record(record)).is_some()
+        self.take_where(place, which).map(|record| self.discard(place, record)).is_some()
+    }
+
+    /// Frees a record that has left the table, unless a savepoint needs it.
+    #[inline(always)]
+    fn discard(&mut self, place: Place, record: Record) {
+        let unneeded =
+            if self.undo.is_active() { self.undo.keep(place, record, &self.storage) } else { Some(record) };
+        unneeded.into_iter().for_each(|record| self.graveyard.bury_record(record));
     }
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {

@@ -52,6 +52,8 @@ pub(crate) struct Watches {
     by_key: SortedSet<(Place, Owner)>,
     /// Invariant: one element for each watch.
     by_age: SortedSet<(Stamp, Owner)>,
+    /// While the table has a savepoint: what each changed watch was before, oldest first.
+    earlier: Option<Vec<(Owner, Option<Watch>)>>,
 }
 
 fn owner(origin: Origin, ticket: Ticket) -> Owner {
@@ -72,6 +74,7 @@ impl Watches {
         keys: &[(Place, Option<Stamp>)],
     ) -> Outcome {
         let (owner, boot, token) = (owner(origin, ticket), origin.boot, ticket.token);
+        self.earlier.iter_mut().for_each(|earlier| earlier.push((owner, self.by_owner.get(&owner).cloned())));
         let is_extended = |watch: &Watch| previous != 0 && (watch.boot, watch.token) == (boot, previous);
         if !self.by_owner.get(&owner).is_some_and(is_extended) {
             self.remove(owner);
@@ -147,13 +150,39 @@ impl Watches {
         }
     }
 
-    fn remove(&mut self, owner: Owner) -> Option<Watch> {
-        let watch = self.by_owner.remove(&owner)?;
+    /// Records changes from now on, and returns the position that `undo` takes.
+    #[inline]
+    pub(super) fn record(&mut self) -> usize {
+        self.earlier.get_or_insert_default().len()
+    }
+    #[inline]
+    pub(super) fn stop_recording(&mut self) {
+        self.earlier = None;
+    }
+    pub(super) fn undo(&mut self, position: usize) {
+        let Some(mut earlier) = self.earlier.take() else { return };
+        for (owner, watch) in earlier.drain(position..).rev() {
+            self.remove(owner);
+            watch.into_iter().for_each(|watch| self.insert(owner, watch));
+        }
+        self.earlier = Some(earlier);
+    }
+
+    fn insert(&mut self, owner: Owner, watch: Watch) {
+        self.by_key.extend(watch.keys.iter().map(|key| (*key, owner)));
+        self.by_age.insert((watch.since, owner));
+        self.by_owner.insert(owner, watch);
+    }
+
+    fn remove(&mut self, owner: Owner) {
+        let Some(watch) = self.by_owner.remove(&owner) else { return };
         self.by_age.remove(&(watch.since, owner));
         for key in &watch.keys {
             self.by_key.remove(&(*key, owner));
         }
-        Some(watch)
+        if let Some(earlier) = &mut self.earlier {
+            earlier.push((owner, Some(watch)));
+        }
     }
 
     /// Bytes of the encoding.
@@ -192,10 +221,7 @@ impl Watches {
                 return None;
             }
             let (since, deadline) = (Stamp(since), Stamp(deadline));
-            all.by_key.extend(keys.iter().map(|key| (*key, owner)));
-            all.by_age.insert((since, owner));
-            all.by_owner
-                .insert(owner, Watch { boot, token, since, deadline, keys: keys.into_iter().collect() });
+            all.insert(owner, Watch { boot, token, since, deadline, keys: keys.into_iter().collect() });
         }
         (all.by_key.len() <= TOTAL_KEYS_MAX).then_some(all)
     }

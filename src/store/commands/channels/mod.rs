@@ -36,7 +36,7 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
     let message =
         if state.entry.staged.is_some() { Value::of(message, state.level) } else { Value::Inline(message) };
     if MESSAGE_BYTES_MAX < message.len() {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "ERR a message of {} bytes exceeds the limit of {MESSAGE_BYTES_MAX}; store it under a key, and publish the key",
             message.len()
         )));

@@ -44,6 +44,7 @@ const NUMERIC_BYTES: usize = 256;
 
 pub(super) struct Budget {
     steps: Cell<u64>,
+    is_ended: Cell<bool>,
     meter: Option<Meter>,
     /// What the script's costliest string adds to the price of an instruction.
     surcharge: Cell<usize>,
@@ -59,6 +60,7 @@ impl Budget {
     pub fn new(level: u64, steps: u64) -> Budget {
         Budget {
             steps: Cell::new(steps),
+            is_ended: Cell::new(false),
             meter: (level::METERING <= level).then(Meter::enable),
             surcharge: Cell::new(0),
             baseline: Cell::new(0),
@@ -96,10 +98,14 @@ impl Budget {
         self.steps.set(self.steps.get().max(steps));
     }
     pub fn steps_left(&self) -> u64 {
-        STEPS_MAX - self.steps()
+        if self.is_ended.get() { 0 } else { STEPS_MAX - self.steps() }
+    }
+    /// Ends the run as if it were out of steps, without charging those.
+    pub fn end(&self) {
+        self.is_ended.set(true);
     }
     pub fn is_exhausted(&self) -> bool {
-        STEPS_MAX < self.steps.get()
+        STEPS_MAX < self.steps.get() || self.is_ended.get()
     }
     /// An estimate for traversing the largest table that the script could have.
     pub fn traversal_steps(&self) -> u64 {

@@ -59,7 +59,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     while SCRIPTS_MAX < count || BYTES_MAX < bytes {
         let age = |at: &usize| (candidates[*at].value().get(..HEAD_BYTES), candidates[*at].name());
         let Some(oldest) = (0..candidates.len()).min_by_key(age) else {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR the loaded scripts would exceed {SCRIPTS_MAX} scripts or {BYTES_MAX} bytes; send SCRIPT FLUSH, \
                  and pass varying data in ARGV"
             )));

@@ -3,6 +3,7 @@
 use super::budget::{STEP_BYTES, STEPS_MAX};
 use super::memory::with_overdraft;
 use super::source;
+use crate::commands::atomic;
 use crate::commands::carry::inline_values;
 use crate::commands::execute::execute;
 use crate::commands::keys::name_bytes_max;
@@ -103,12 +104,25 @@ impl Host<'_> {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
         // No `pcall` catches the end of the budget.
-        if matches!(&self.state.entry.mode, Mode::Script(replay) if replay.call.is_some()) {
+        if self.is_suspended() {
             return (replies.bytes, STEPS_MAX + 1);
         }
         let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
         let work = std::mem::take(&mut self.state.entry.work) as usize;
         (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
+    }
+
+    /// Whether it has called a key of another partition.
+    pub fn is_suspended(&self) -> bool {
+        matches!(&self.state.entry.mode, Mode::Script(replay) if replay.call.is_some())
+    }
+
+    /// Refuses a call because of a limit, which stops the script.
+    #[cold]
+    fn stop(&mut self, text: impl Into<Refused>) -> Refused {
+        let text = text.into();
+        atomic::note_error(self.state, &CommandError::Limit(text.clone()));
+        text
     }
 
     fn dispatch(&mut self, words: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
@@ -191,12 +205,11 @@ impl Host<'_> {
         if let Some(key) =
             op.keys(words.clone()).map(database::name).find(|key| !replay.declared.contains(*key))
         {
-            return Err(format!(
+            return Err(self.stop(format!(
                 "CROSSSLOT Script attempted to access the undeclared key '{}', and its KEYS span partitions; pass that key in KEYS \
                  too, or give all its keys the same {{hash tag}}",
                 key[..key.len().min(128)].escape_ascii()
-            )
-            .into());
+            )));
         }
         if let Some(reply) = replay.next_reply() {
             (replies.bytes, replies.spent) = (reply.to_vec(), reply.len());
@@ -227,7 +240,7 @@ impl Host<'_> {
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let args = args.iter().map(Vec::as_slice);
-        self.check_keys(op, args.clone())?;
+        self.check_keys(op, args.clone()).map_err(|text| self.stop(text))?;
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
         if !op.is_read() {
             self.free_garbage();
@@ -239,13 +252,13 @@ impl Host<'_> {
                 && op.may_grow()
                 && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
             {
-                return Err(CommandError::OutOfMemory.to_string().into());
+                return Err(self.stop(CommandError::OutOfMemory.to_string()));
             }
         }
         let (mut encoded, max) = (Vec::<Cow<'_, [u8]>>::new(), name_bytes_max(self.state.level));
         for (arg, is_value) in mark_values(op, args) {
             encoded.push(match arg.len() {
-                _ if is_value && is_reference(arg) => return Err(RESERVED_VALUE.into()),
+                _ if is_value && is_reference(arg) => return Err(self.stop(RESERVED_VALUE)),
                 ..=BULK_BYTES_MAX => arg.into(),
                 _ if is_value && !op.is_read() => {
                     let mut builder = Builder::default();
@@ -254,16 +267,16 @@ impl Host<'_> {
                 }
                 len if len <= max => arg.into(),
                 len => {
-                    return Err(
-                        format!("ERR an argument of {len} bytes exceeds {max}, and is not a value").into()
-                    );
+                    return Err(self
+                        .stop(format!("ERR an argument of {len} bytes exceeds {max}, and is not a value")));
                 }
             });
         }
         let mut frame = Vec::new();
         write(&mut frame, op, self.run.command_flags(), encoded.iter().map(|arg| &**arg));
         if Reader::new(&frame).any(|command| self.state.is_locked(&command)) {
-            return Err(if self.run.has_written { LOCKED_AFTER_WRITES } else { STUCK }.into());
+            let writes_remain = self.run.has_written && !self.state.entry.atomic.is_active;
+            return Err(self.stop(if writes_remain { LOCKED_AFTER_WRITES } else { STUCK }));
         }
         // As in a staged command, the references among the values are genuine.
         self.state.entry.staged = Some(0);

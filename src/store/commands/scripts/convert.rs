@@ -140,7 +140,7 @@ struct Encoder<'a, 'r> {
 }
 
 pub(super) fn unreadable(_: mlua::Error) -> CommandError {
-    CommandError::text("ERR the script ran, but its result does not fit its memory budget")
+    CommandError::limit("ERR the script ran, but its result does not fit its memory budget")
 }
 
 impl Encoder<'_, '_> {
@@ -157,7 +157,7 @@ impl Encoder<'_, '_> {
             Value::Boolean(value) if self.version == Version::Resp3 => self.reply.boolean(*value),
             Value::Boolean(true) => self.reply.integer(1),
             Value::Table(_) if depth == DEPTH_MAX => {
-                return Err(CommandError::text(format!(
+                return Err(CommandError::limit(format!(
                     "ERR the script ran, but its result is nested deeper than {DEPTH_MAX} levels"
                 )));
             }
@@ -169,7 +169,7 @@ impl Encoder<'_, '_> {
 
     fn charge(&self, steps: usize) -> Outcome {
         self.budget.charge_metered(steps).map_err(|_| {
-            CommandError::text(format!(
+            CommandError::limit(format!(
                 "ERR the script ran, but its result exceeded its budget of {STEPS_MAX} steps; return less"
             ))
         })

@@ -186,28 +186,39 @@ impl Interpreter {
             natives::serve(lua, budget, host, || self.main.call((chunk, keys, argv)))
         });
         budget.stop_meter();
-        let (line, text) = match ended {
-            _ if budget.is_exhausted() => (None, stopped(&format!("its budget of {STEPS_MAX} steps"), host)),
-            Ok((true, result)) => return encode(lua, budget, host, &result, reply),
+        match ended {
+            _ if budget.is_exhausted() => {
+                Err(stopped(&format!("its budget of {STEPS_MAX} steps"), host, sha))
+            }
+            Ok((true, result)) => encode(lua, budget, host, &result, reply),
             Ok((false, Value::Table(failure))) => {
                 let line = failure.raw_get::<usize>("line").ok();
                 let text = failure.raw_get::<LuaString>("err").map_err(unreadable)?;
                 let text = text.as_bytes();
-                (line, String::from_utf8_lossy(&text[..text.len().min(4 * ERROR_CHARS_MAX)]).into_owned())
+                let text = String::from_utf8_lossy(&text[..text.len().min(4 * ERROR_CHARS_MAX)]);
+                let place = line.map_or(String::new(), |line| format!(", on {CHUNK_NAME}:{line}"));
+                Err(CommandError::text(format!("{text:.ERROR_CHARS_MAX$} script: {sha}{place}.")))
             }
-            _ => (
-                None,
-                stopped(&format!("its budget of {MEMORY_BYTES_MAX} bytes of memory, or its stack"), host),
-            ),
-        };
-        let place = line.map_or(String::new(), |line| format!(", on {CHUNK_NAME}:{line}"));
-        Err(CommandError::text(format!("{text:.ERROR_CHARS_MAX$} script: {sha}{place}.")))
+            _ => Err(stopped(
+                &format!("its budget of {MEMORY_BYTES_MAX} bytes of memory, or its stack"),
+                host,
+                sha,
+            )),
+        }
     }
 }
 
-fn stopped(limit: &str, host: &Host<'_>) -> String {
-    let effect = if host.run.has_written { "its earlier writes remain" } else { "it has written nothing" };
-    format!("ERR the script exceeded {limit} and was stopped; {effect}. Do less in one call.")
+fn stopped(limit: &str, host: &Host<'_>, sha: &str) -> CommandError {
+    let effect = match host.run.has_written {
+        // It goes on in another partition, and nobody gets this reply.
+        _ if host.is_suspended() => return CommandError::Syntax,
+        _ if host.state.entry.atomic.is_active => "",
+        true => "; its earlier writes remain",
+        false => "; it has written nothing",
+    };
+    CommandError::limit(format!(
+        "ERR the script exceeded {limit} and was stopped{effect}. Do less in one call. script: {sha}."
+    ))
 }
 
 fn strings<'a>(

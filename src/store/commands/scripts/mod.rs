@@ -134,7 +134,9 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
 
     (state.entry.prng, state.entry.work, state.entry.staged) = (outer_prng, outer_work, staged);
     account(state, op, budget.steps(), reply);
+    state.entry.atomic.has_written |= run.has_written;
     outcome.map_err(|error| match error.to_string() {
+        _ if error.is_limit() && state.entry.atomic.is_active => error,
         // These two codes tell clients and `ONCE` that nothing has happened.
         text if run.has_written && (text.starts_with("TRYAGAIN ") || text.starts_with("OOM ")) => {
             CommandError::text(format!("ERR the script failed after it had written: {text}"))
@@ -191,8 +193,11 @@ fn find(
     }
     let source = check(state, op, script, reply)?;
     if op == Op::Eval {
+        // As in Redis, a script stays loaded whatever becomes of its run.
+        let savepoints = state.table.pause_undo();
         let _is_only_a_cache =
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
+        state.table.resume_undo(savepoints);
     }
     Script::get(state.level, &sha, script, Some(source)).map(|script| (sha, script))
 }

@@ -173,6 +173,10 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
         words.push(word);
     }
     let (reply, steps) = host.call(&words);
+    // No `pcall` catches the end of the budget.
+    if host.state.entry.atomic.stop.is_some() {
+        budget.end();
+    }
     budget.charge(lua, steps)?;
     Decoder { lua, budget, records: &host.state.table, rest: &reply }.value(0)
 }

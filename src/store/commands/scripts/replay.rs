@@ -7,7 +7,7 @@
 //! ```
 
 use quorate_core::base::{Prng, SortedSet, Stamp};
-use quorate_resp::coordination::{CARRIED_BYTES_MAX, Id, SUSPENDED, too_much_carried};
+use quorate_resp::coordination::{CARRIED_BYTES_MAX, Id, SUSPENDED};
 use quorate_resp::read;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::waiting::hash;
@@ -65,19 +65,14 @@ impl Replay {
         }
     }
 
-    /// The reply to the step, unless the script has ended.
-    pub fn suspension(self) -> Option<Vec<u8>> {
-        let (call, mut reply) = (self.call?, Vec::new());
-        let mut out = Writer::new(&mut reply, Version::Resp2);
-        match self.added.filter(|_| call.len() <= CARRIED_BYTES_MAX) {
-            Some(added) => {
-                out.raw(SUSPENDED);
-                out.bulk(&added);
-                out.bulk(&call);
-            }
-            None => out
-                .error(&format!("{}. The script was stopped; its earlier writes remain", too_much_carried())),
-        }
-        Some(reply)
+    /// The reply to the step, unless the script has ended. The inner `None` says that it has too much to carry.
+    pub fn suspension(self) -> Option<Option<Vec<u8>>> {
+        let (call, mut reply) = (self.call?, SUSPENDED.to_vec());
+        Some(self.added.filter(|_| call.len() <= CARRIED_BYTES_MAX).map(|added| {
+            let mut out = Writer::new(&mut reply, Version::Resp2);
+            out.bulk(&added);
+            out.bulk(&call);
+            reply
+        }))
     }
 }

@@ -46,7 +46,7 @@ impl Source {
     /// Fails unless the script compiles.
     pub fn check(script: &[u8], budget: &Budget) -> Result<Source, CommandError> {
         if SCRIPT_BYTES_MAX < script.len() {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR the script has {} bytes, above the limit of {SCRIPT_BYTES_MAX}; pass data in ARGV",
                 script.len()
             )));

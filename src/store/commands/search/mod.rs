@@ -121,7 +121,7 @@ pub(crate) struct Search {
     /// The host expects that the next entry needs the exact charges.
     pub(crate) is_tight: bool,
     /// The memory limit of the running entry. A transaction hides it from its steps.
-    memory_max: u64,
+    pub(crate) memory_max: u64,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
     admitted: SortedMap<Box<[u8]>, Vec<Option<Cost>>>,
     /// The nanoseconds of indexing since `limit_growth` last added up the sizes.
@@ -210,6 +210,16 @@ pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
     state.local.search.memory_max = state.entry.memory_max;
     if !state.local.search.indexes.is_empty() {
         catch_up(state);
+    }
+}
+
+/// The records have returned to a savepoint. `has_changed` says whether an index was added or removed since.
+pub(crate) fn after_undo(state: &mut State, has_changed: bool) {
+    if has_changed {
+        restore(state);
+        state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
+    } else if state.local.search.is_charged {
+        state.local.search.charge_changes(&mut state.table);
     }
 }
 

@@ -212,7 +212,7 @@ pub(crate) fn keyversion(state: &State, mut args: Args<'_>, reply: &mut Reply<'_
 fn version(state: &State, key: &[u8]) -> Result<u64, CommandError> {
     let Some(record) = state.look(key) else { return Ok(0) };
     if VERSIONED_BYTES_MAX < record.size() {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "ERR the key has {} bytes, and only keys of up to {VERSIONED_BYTES_MAX} bytes have a version; make the write conditional \
              on a smaller key, or unconditional",
             record.size()

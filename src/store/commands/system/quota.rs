@@ -55,13 +55,10 @@ impl MemoryQuota {
         refuses(limit).then_some(limit).inspect(|_| self.is_exceeded.set(true))
     }
 
-    /// Makes an error that the quota has caused name it. `reply` is the batch's replies, and where the last one starts.
-    pub fn end(&self, user: &User, reply: Option<(&mut Replies, usize)>) {
+    /// Makes an error that the quota has caused name it. `reply` is the batch's replies, and where the last one starts. `stop` is
+    /// the cause that has stopped a tentative step.
+    pub fn end(&self, user: &User, reply: Option<(&mut Replies, usize)>, stop: &mut Option<CommandError>) {
         let (true, Some((replies, start))) = (self.is_exceeded.take(), reply) else { return };
-        let Ok(text) = std::str::from_utf8(&replies.bytes[start..]) else { return };
-        if !text.starts_with('-') {
-            return;
-        }
         let named = format!(
             "QUOTA user '{}' would exceed its quota {}={} ({} bytes in this group); delete keys, or raise the quota",
             user.name,
@@ -69,7 +66,13 @@ impl MemoryQuota {
             user.quota.memory,
             self.bytes
         );
-        let text = text.replace(&CommandError::OutOfMemory.to_string(), &named);
+        let rename = |text: &str| text.replace(&CommandError::OutOfMemory.to_string(), &named);
+        stop.iter_mut().for_each(|cause| *cause = CommandError::limit(rename(&cause.to_string())));
+        let Ok(text) = std::str::from_utf8(&replies.bytes[start..]) else { return };
+        if !text.starts_with('-') {
+            return;
+        }
+        let text = rename(text);
         replies.bytes.truncate(start);
         replies.bytes.extend_from_slice(text.as_bytes());
         replies.ends.pop();
@@ -90,7 +93,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
 
 pub(crate) fn admit_large_element(state: &State) -> Outcome {
     if let Some(scope) = state.entry.access.scope.as_ref().filter(|scope| scope.memory.is_some()) {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "QUOTA user '{}' has the quota {}={}, so a large command cannot store a value of more than {CHUNK_BYTES} bytes in a hash, \
              list or stream; store it as a string",
             scope.user.name,

@@ -83,7 +83,7 @@ pub(crate) fn admit_metered(state: &State) -> Outcome {
     if state.entry.work < 4 * WORK_MAX {
         return Ok(());
     }
-    Err(CommandError::text(
+    Err(CommandError::limit(
         "ERR the scripts, JSON commands and ZRANGESTOREs of this transaction did too much work; this step was not executed",
     ))
 }
@@ -108,7 +108,7 @@ fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
     if is_step {
         let limit = if 0 < work { MEASURED_MAX } else { 2 * MEASURED_MAX };
         if limit <= state.entry.work {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR the transaction has passed the work limit of {limit} bytes, so this step was not executed; split it, or send a \
                  pipeline without MULTI"
             )));
@@ -135,7 +135,7 @@ pub(crate) fn admit_measured(state: &State) -> Outcome {
     if state.entry.work < MEASURED_MAX || state.level < level::METERING {
         return Ok(());
     }
-    Err(CommandError::text(format!(
+    Err(CommandError::limit(format!(
         "TRYAGAIN the commands sent together exceed the work limit of {MEASURED_MAX} bytes; this command changed nothing"
     )))
 }
@@ -145,7 +145,7 @@ pub(crate) fn admit_repeated_name(state: &State, len: usize, times: usize) -> Ou
     if len as u64 * times as u64 <= MEASURED_MAX || state.level < level::METERING {
         return Ok(());
     }
-    Err(CommandError::text(format!(
+    Err(CommandError::limit(format!(
         "ERR the command uses a name of {len} bytes {times} times, above the limit of {MEASURED_MAX} bytes; split it, or use a shorter name"
     )))
 }

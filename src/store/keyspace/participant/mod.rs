@@ -1,10 +1,11 @@
 //! A group's side of transactions across partitions: it answers their messages. `guard` keeps other batches away from their locks, and
-//! `queue` decides who gets a lock next.
+//! `queue` decides who gets a lock next. `tentative` makes a transaction all or nothing under the limits of its groups.
 
 mod guard;
 mod queue;
 mod steps;
 mod table;
+mod tentative;
 #[cfg(test)]
 mod tests;
 
@@ -22,10 +23,11 @@ use quorate_core::limits::{BATCH_REPLIES_MAX, MIB};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
+use quorate_resp::coordination::locks::UNDECLARED;
 use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb, decode_groups};
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
-use table::{Open, Phase};
+use table::{Open, Phase, Terms};
 
 /// A committed part keeps its replies this long for a slow coordinator.
 const COMMITTED_PATIENCE_MS: u32 = 30_000;
@@ -41,6 +43,11 @@ pub type Notify = Arc<dyn Fn(&Id) + Send + Sync>;
 
 fn bare(status: Status) -> Vec<u8> {
     status.reply(0, &[])
+}
+
+/// A group's part of the space for the replies to a commit. `groups` are those of the transaction.
+fn commit_reply_bytes(groups: &[u8]) -> usize {
+    BATCH_REPLIES_MAX.min(COMMIT_REPLIES_MAX / (groups.len() / 4).max(1))
 }
 
 fn push(replies: &mut Option<&mut Replies>, reply: &[u8]) {
@@ -104,10 +111,14 @@ impl Keyspace {
             return self.run_unless_locked(batch, is_entry, replies);
         }
         let (has_queue, mut has_changes) = (self.has_queue(), false);
+        let last_verb = match self.state.level {
+            level::ATOMICITY.. => Verb::Discard,
+            level::CAPACITY => Verb::Confirm,
+            _ => Verb::Script,
+        };
         for frame in Frames::new(batch) {
-            let is_known = |message: &Message<'_>| has_queue || message.verb < Verb::Enqueue;
             let message = Message::decode(&frame).filter(|message| {
-                is_known(message) && (is_entry || matches!(message.verb, Verb::List | Verb::Poll))
+                message.verb <= last_verb && (is_entry || matches!(message.verb, Verb::List | Verb::Poll))
             });
             has_changes |= is_entry && message.is_some_and(|message| message.verb != Verb::Forget);
             let reply = message.and_then(|message| self.receive(message, replies.is_some()));
@@ -146,7 +157,7 @@ impl Keyspace {
 
     /// The reply to a message. `None` stands for `Status::Gone`.
     fn receive(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
-        let (Message { verb, id, number, extra, body }, node) = (message, self.sender());
+        let (Message { verb, id, number, extra, body, .. }, node) = (message, self.sender());
         let phase = self.parts.open.get(&id).map(|open| open.phase);
         // Any member could have forged the message, so such a group only finishes what an earlier protocol has begun.
         if self.authority.is_some_and(|authority| authority.is_byzantine) && self.parts.is_empty() {
@@ -225,6 +236,9 @@ impl Keyspace {
             *bytes = self.run_one(Mode::Check, bytes);
             bytes != b"+OK\r\n"
         });
+        if verdicts.is_empty() && level::ATOMICITY <= self.state.level {
+            verdicts = self.rehearse_share(id);
+        }
         let write = |out: &mut Writer<'_>| {
             for (index, verdict) in &verdicts {
                 out.integer(*index as i64);
@@ -282,22 +296,29 @@ impl Keyspace {
             );
         }
         let mut open = self.parts.open.remove(&id)?;
-        let now = self.state.now;
+        let (now, has_steps) = (self.state.now, 0 < open.step);
         self.expose_held_locks(open.terms.locks.as_slice());
         open.began = open.frozen_time().unwrap_or(now);
         (open.phase, open.step, open.changed, self.state.now) = (Phase::Running, step, now, open.began);
         let (is_recorded, mut made) = (!is_commit || message.number == 1, Replies::default());
         let reserve = std::mem::replace(&mut self.state.entry.reserve, Reserve::WHOLE);
         let reply = if is_commit {
+            if has_steps {
+                self.commit_deferred_writes(&id);
+            }
             let record = open.commit(&mut self.state, &id);
             let commands = record.as_ref().and_then(table::part_in).map_or(&[][..], |part| part.commands);
-            made.spent =
-                BATCH_REPLIES_MAX.saturating_sub(COMMIT_REPLIES_MAX / (open.groups.len() / 4).max(1));
+            made.spent = BATCH_REPLIES_MAX - commit_reply_bytes(&open.groups);
             self.state.entry.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
             self.run_as(Mode::Admitted, commands, (is_recorded || is_answered).then_some(&mut made));
             Status::Ok.reply(made.ends.len(), &made.bytes)
         } else {
-            Status::Ok.reply(1, &self.run_step(message))
+            let is_tentative = message.is_tentative && level::ATOMICITY <= self.state.level;
+            let reply = if is_tentative { self.run_tentative_step(message) } else { self.run_step(message) };
+            if open.terms.locks.as_slice().contains(&UNDECLARED) {
+                open.terms = Terms::load(&self.state, &id);
+            }
+            Status::Ok.reply(1, &reply)
         };
         (self.state.now, self.state.entry.reserve) = (now, reserve);
         self.state.entry.held_locks.clear();

@@ -1,14 +1,14 @@
 //! Runs the commands and steps of a transaction that holds its locks.
 
-use super::Keyspace;
+use super::{Keyspace, table};
 use crate::commands::scripts::Replay;
 use crate::commands::state::{Mode, State};
-use crate::commands::{carry, search};
+use crate::commands::{atomic, carry, search};
 use crate::error::CommandError;
 use quorate_core::base::Prng;
 use quorate_core::machine::Replies;
 use quorate_resp::batch::Frames;
-use quorate_resp::coordination::{Message, Verb, too_much_carried};
+use quorate_resp::coordination::{Message, Scoped, Verb, frame, too_much_carried};
 use quorate_resp::reply::{Version, Writer};
 
 fn reply_of(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
@@ -61,25 +61,52 @@ impl Keyspace {
             Verb::Record => self.run_one(Mode::Record(extra.into()), body),
             Verb::Inline => {
                 let reply = self.run_one(Mode::Admitted, body);
-                carry::inline_values(&self.state, &reply).unwrap_or_else(|| error(&too_much_carried()))
+                let inlined = carry::inline_values(&self.state, &reply);
+                inlined.unwrap_or_else(|| self.refuse_step(&CommandError::limit(too_much_carried())))
             }
             Verb::Export => {
                 match carry::export(&self.state, Frames::new(body).flat_map(|frame| frame.args())) {
                     Ok(keys) => reply_of(|out| out.bulk(&keys)),
-                    Err(why) => error(&why.to_string()),
+                    Err(why) => self.refuse_step(&why),
                 }
             }
-            Verb::Borrow => self.run_with(extra, body),
+            Verb::Borrow => {
+                // Its command has an effect only together with the keys.
+                let mut writes = self.state.entry.atomic.writes.take();
+                let reply = self.run_with(extra, body);
+                if let (Some(writes), Some(command)) = (&mut writes, Scoped::all(body).next())
+                    && command.frame.command().is_some_and(|command| !command.op.is_read())
+                {
+                    writes.extend(frame(verb as u8, 0, &[extra, &command.bytes[command.scope.len()..]]));
+                }
+                self.state.entry.atomic.writes = writes;
+                reply
+            }
             Verb::Remove => {
-                self.state.remove(extra);
-                charge_indexes(&mut self.state);
+                self.state
+                    .entry
+                    .atomic
+                    .writes
+                    .iter_mut()
+                    .for_each(|it| it.extend(frame(verb as u8, 0, &[extra])));
+                self.remove_key(extra);
+                reply_of(|out| out.ok())
+            }
+            Verb::Discard => {
+                table::take_deferred_writes(&mut self.state, &id);
                 reply_of(|out| out.ok())
             }
             Verb::Script => {
                 let reply =
                     self.run_one(Mode::Script(Box::new(Replay::new(&id, extra, self.state.now))), body);
                 match std::mem::take(&mut self.state.entry.mode) {
-                    Mode::Script(replay) => replay.suspension().unwrap_or(reply),
+                    Mode::Script(replay) => replay.suspension().unwrap_or(Some(reply)).unwrap_or_else(|| {
+                        self.refuse_step(&CommandError::limit(too_much_carried()));
+                        error(&format!(
+                            "{}. The script was stopped; its earlier writes remain",
+                            too_much_carried()
+                        ))
+                    }),
                     _ => reply,
                 }
             }
@@ -87,12 +114,23 @@ impl Keyspace {
         }
     }
 
+    /// The reply to a step that fails. A tentative one is stopped instead.
+    fn refuse_step(&mut self, why: &CommandError) -> Vec<u8> {
+        atomic::note_error(&mut self.state, why);
+        error(&why.to_string())
+    }
+
+    pub(super) fn remove_key(&mut self, key: &[u8]) {
+        self.state.remove(key);
+        charge_indexes(&mut self.state);
+    }
+
     /// The borrowed keys belong to other partitions, so they replace none, and no other command can see them.
-    fn run_with(&mut self, keys: &[u8], command: &[u8]) -> Vec<u8> {
+    pub(super) fn run_with(&mut self, keys: &[u8], command: &[u8]) -> Vec<u8> {
         let is_write =
             Frames::new(command).filter_map(|frame| frame.command()).any(|command| !command.op.is_read());
         if is_write && self.state.entry.memory_max != 0 && self.state.is_full_by(keys.len() as u64) {
-            return error(&CommandError::OutOfMemory.to_string());
+            return self.refuse_step(&CommandError::OutOfMemory);
         }
         let borrowed = carry::import(&mut self.state, keys);
         charge_indexes(&mut self.state);

@@ -6,6 +6,7 @@
 //! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · group u32...
 //! PREFIX · p · id                the part, until it commits
 //! PREFIX · r · id · step u32     a recorded reply; for step 0, the refusal of an enqueued part
+//! PREFIX · d · id · step u32     the writes of a tentative step, until the commit; the step is in big endian
 //! PREFIX · f · coordinator       the highest number of that coordinator that may no longer be prepared
 //! PREFIX · w · node u8           is stopped u8 · reserved until u64 · from feature level 5 on: priority u64 · lock u64...
 //! origin                         node u8 · shard u8 · incarnation u64
@@ -17,7 +18,8 @@ use crate::table::audit::{PREFIX, TRANSACTIONS};
 use crate::table::record::Record;
 use bytes::{Buf, BufMut};
 use quorate_core::base::{NodeId, Origin, SortedMap, Stamp};
-use quorate_resp::coordination::locks::{Locks, WHOLE};
+use quorate_resp::batch::{Frames, Reader};
+use quorate_resp::coordination::locks::{self, Locks, UNDECLARED, WHOLE};
 use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Part, Status};
 
 /// Commands stop waiting for a part that is this far beyond its patience, and fail.
@@ -32,6 +34,7 @@ const IS_REFUSED: u8 = 4;
 const HEADER: u8 = b'h';
 const PART: u8 = b'p';
 const REPLY: u8 = b'r';
+const DEFERRED: u8 = b'd';
 const FENCE: u8 = b'f';
 const WAITER: u8 = b'w';
 
@@ -131,6 +134,23 @@ pub(super) fn record(state: &mut State, id: &Id, step: u32, reply: &[u8]) {
     put(state, REPLY, &[&id[..], &step.to_le_bytes()].concat(), reply);
 }
 
+pub(super) fn defer_writes(state: &mut State, id: &Id, step: u32, writes: &[u8]) {
+    if !writes.is_empty() {
+        put(state, DEFERRED, &[&id[..], &step.to_be_bytes()].concat(), writes);
+    }
+}
+
+/// The writes of all tentative steps, in order.
+pub(super) fn deferred_writes(state: &State, id: &Id) -> Vec<u8> {
+    Vec::from_iter(names(state, DEFERRED, id).iter().filter_map(|name| get(state, DEFERRED, name))).concat()
+}
+
+pub(super) fn take_deferred_writes(state: &mut State, id: &Id) -> Vec<u8> {
+    let writes = deferred_writes(state, id);
+    names(state, DEFERRED, id).iter().for_each(|name| _ = state.remove(&key(DEFERRED, name)));
+    writes
+}
+
 fn is_fenced(state: &State, id: &Id) -> bool {
     let (coordinator, number) = id.split_at(COORDINATOR_BYTES);
     Some(number) <= get(state, FENCE, coordinator)
@@ -146,6 +166,18 @@ pub(super) fn fence(state: &mut State, id: &Id) {
 impl Terms {
     fn of(Part { priority, patience_ms, is_barrier, locks, .. }: Part<'_>) -> Terms {
         Terms { priority, patience_ms, is_barrier, locks: Locks::decode(locks) }
+    }
+
+    /// Also locks the undeclared keys that a script has written tentatively, which others could use once the part is late.
+    pub fn load(state: &State, id: &Id) -> Terms {
+        let terms = part(state, id).map(Terms::of).unwrap_or_default();
+        let mut all = terms.locks.as_slice().to_vec();
+        if all.contains(&UNDECLARED) {
+            let writes = deferred_writes(state, id);
+            let commands = Frames::new(&writes).filter_map(|write| Reader::new(write.args().nth(1)?).next());
+            commands.for_each(|command| all.extend(command.keys().map(|key| locks::of_key(key, true))));
+        }
+        Terms { locks: Locks::new(all), ..terms }
     }
 }
 
@@ -176,7 +208,7 @@ impl Open {
             changed: Stamp(head.get_u64_le()),
             began: Stamp(head.get_u64_le()),
             groups: groups.into(),
-            terms: part(state, id).map(Terms::of).unwrap_or_default(),
+            terms: Terms::load(state, id),
         })
     }
 

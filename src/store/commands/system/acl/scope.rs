@@ -97,7 +97,7 @@ pub(crate) fn run(
     state.entry.memory_max = memory_max;
     let scope = state.entry.access.scope.take().expect("no command ends a scope");
     if let Some(quota) = &scope.memory {
-        quota.end(&scope.user, replies.map(|replies| (replies, start)));
+        quota.end(&scope.user, replies.map(|replies| (replies, start)), &mut state.entry.atomic.stop);
     }
     state.entry.access.last = Some(scope);
 }
@@ -128,7 +128,7 @@ pub(crate) fn metered(
         state.measure(work);
     }
     match scope.budget.is_exhausted() {
-        true => Err(CommandError::text(format!("NOPERM {}", Budget::EXHAUSTED))),
+        true => Err(CommandError::limit(format!("NOPERM {}", Budget::EXHAUSTED))),
         false => outcome,
     }
 }

@@ -57,6 +57,7 @@ fn pack(state: &mut State) {
 
 #[inline(never)]
 fn collect(state: &mut State) {
+    state.table.keep_released();
     let recent = state.table.blobs_mut().take_recent();
     let mut retired = recent.released;
     retired.extend(recent.released_before);

@@ -40,7 +40,7 @@ pub(crate) fn refuse_named(command: &Command<'_>) -> CommandError {
 }
 
 fn needs_consensus(command: &str) -> CommandError {
-    CommandError::text(format!(
+    CommandError::limit(format!(
         "ERR {command} needs consensus, which the replicas of an eventual class do not have; use a key of another class"
     ))
 }
@@ -122,7 +122,7 @@ fn is_recorded(command: &Command<'_>) -> Result<bool, CommandError> {
         // SCRIPT goes to every group.
         _ if op.is_read() || op.is_internal() || op == Script => Ok(false),
         _ if op.flags().has(Flags::BLOCKING) => Err(needs_consensus(op.name())),
-        _ => Err(CommandError::text(format!(
+        _ => Err(CommandError::limit(format!(
             "ERR {} needs consensus, because an eventual class merges only strings, counters, hashes and sets, and only their plain \
              writes; use a key of another class",
             op.name()
@@ -132,7 +132,7 @@ fn is_recorded(command: &Command<'_>) -> Result<bool, CommandError> {
 
 fn check_sizes(command: &Command<'_>) -> Outcome {
     if let Some(large) = command.args().find(|arg| is_reference(arg)) {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "ERR a value of {} bytes is too large for an eventual class: the limit is {BULK_BYTES_MAX}, or {CHUNK_BYTES} in a command \
              that is longer than that; split it, or use a key of another class",
             Value::of(large, u64::MAX).len()
@@ -145,7 +145,7 @@ fn check_sizes(command: &Command<'_>) -> Outcome {
     };
     let longest = command.keys().map(<[u8]>::len).max().unwrap_or(0) + elements.unwrap_or(0);
     if NAME_BYTES_MAX < longest {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "ERR a key and its field or member have {longest} bytes, and an eventual class allows {NAME_BYTES_MAX}; use shorter names"
         )));
     }
@@ -366,7 +366,7 @@ impl Replica {
             "ERR invalid token; pass the first element of the reply of CONFLICT.LIST",
         ))?;
         if !self.vector.covers(&seen) {
-            return Err(CommandError::text(
+            return Err(CommandError::limit(
                 "TRYAGAIN this replica does not have all values of the token yet; retry, or ask the node that listed them",
             ));
         }
@@ -379,7 +379,7 @@ impl Replica {
         let unseen: Vec<_> =
             old.values().iter().map(|one| one.dot).filter(|dot| !seen.contains(*dot)).collect();
         if UNRESOLVED_MAX < unseen.len() {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR the token misses {} concurrent values, and the limit is {UNRESOLVED_MAX}; get a new one from CONFLICT.LIST",
                 unseen.len()
             )));

@@ -9,6 +9,7 @@
 
 use super::Replica;
 use super::item::{Change, Content, Item, Kind, Name, Overwrite, Plain, Version};
+use super::merkle::MerkleTree;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::table::chunks::PREFIX;
@@ -89,8 +90,15 @@ impl Replica {
         self.vector = VersionVector::decode(&mut meta).unwrap_or_default();
         self.is_admitted = meta.first().map(|flag| *flag != 0);
         self.is_rebuilding = meta.get(1).is_some();
+        self.index_items(state);
+    }
+
+    /// Derives what follows from the items anew.
+    pub(super) fn index_items(&mut self, state: &State) {
+        self.tree = MerkleTree::new(state.table.key_check(), state.table.bits());
+        (self.tombstones, self.elements, self.deadline_items, self.hidden) = Default::default();
         let before = self.vector.total().saturating_sub(1);
-        for entry in reader.tree(ITEMS).iter() {
+        for entry in reader(state).tree(ITEMS).iter() {
             let item = Item::decode(entry.value);
             self.tree.toggle(entry.key.order, item.dots(), before);
             self.tombstones.extend(item.tombstones().map(|version| (version.dot, entry.key.name.into())));

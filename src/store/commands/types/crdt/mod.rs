@@ -91,7 +91,36 @@ pub(crate) struct Replica {
     pub(crate) statistics: Statistics,
 }
 
+/// What the commands of a transaction change in a replica, apart from what follows from its items.
+pub(crate) struct Savepoint {
+    clock: u64,
+    vector: VersionVector,
+    unsent_bytes: Option<usize>,
+}
+
+impl Savepoint {
+    /// Call it once the records have returned. It reads all items if any record had changed.
+    pub fn undo(self, state: &mut State, had_changes: bool) {
+        with_replica(state, |replica, state| {
+            (replica.clock, replica.vector) = (self.clock, self.vector);
+            replica.unsent = replica.unsent.take().zip(self.unsent_bytes).map(|(mut unsent, len)| {
+                unsent.1.truncate(len);
+                unsent
+            });
+            if had_changes {
+                replica.index_items(state);
+            }
+        });
+    }
+}
+
 impl Replica {
+    #[inline(never)]
+    pub(crate) fn savepoint(&self) -> Box<Savepoint> {
+        let unsent_bytes = self.unsent.as_ref().map(|(_, changes)| changes.len());
+        Box::new(Savepoint { clock: self.clock, vector: self.vector.clone(), unsent_bytes })
+    }
+
     /// The replica of the items in `state`. It reads all of them.
     pub(crate) fn load(state: &State) -> Box<Replica> {
         let mut replica = Box::new(Replica {

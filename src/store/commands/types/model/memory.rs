@@ -14,7 +14,7 @@ pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
     }
     let free = |limit: Limit| limit.free(state.level).min(limit.bytes.saturating_sub(limit.reserved.total));
     let Some(limit) = state.find_limit(|limit| free(limit) < bytes) else { return Ok(()) };
-    Err(CommandError::text(format!(
+    Err(CommandError::limit(format!(
         "{} (The model needs {bytes} bytes for its open and retained rounds, and {} of {} are free; lower DIM, WORKERS or STALENESS, \
          delete keys, or raise the limit.)",
         CommandError::OutOfMemory,

@@ -98,7 +98,7 @@ pub(crate) fn sources<'s, 'k>(
         }
     }
     if REPEATED_MAX < repeated {
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "ERR the repeated keys have {repeated} members, above the limit of {REPEATED_MAX}; name each key once"
         )));
     }

@@ -1,0 +1,209 @@
+//! Makes a transaction or a script all or nothing under Quorate's own limits, from feature level 6 on.
+//!
+//! It runs after a [`Savepoint`]. The first command that a limit refuses *stops* it, and everything returns to the savepoint. Other errors
+//! remain the replies of single commands, as in Redis.
+//!
+//! All replicas must stop the same ones. So each runs the reads too and makes the whole reply, apart from the batch's other replies.
+
+use super::execute::write_error;
+use super::reply::Reserve;
+use super::search;
+use super::state::State;
+use super::types::blob::Value;
+use super::types::crdt;
+use crate::error::CommandError;
+use crate::table::format::LENGTH_MAX;
+use crate::table::undo;
+use quorate_core::base::Prng;
+use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::machine::Replies;
+use quorate_resp::Op;
+use quorate_resp::batch::{Command, FLAGS_CONNECTION, write_frame};
+use quorate_resp::blob::{is_reference, mark_values};
+use quorate_resp::coordination::Verb;
+use quorate_resp::transaction::stopped;
+use std::borrow::Cow;
+
+/// The writes that a transaction across partitions may leave to its commit in one group. Changing it needs a new feature level.
+pub(crate) const DEFERRED_BYTES_MAX: usize = LENGTH_MAX;
+/// The buffer for replies keeps at most this much memory.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The running transaction or script.
+#[derive(Default)]
+pub(crate) struct Atomic {
+    /// Whether a limit that refuses a command stops it.
+    pub is_active: bool,
+    /// Why it was stopped.
+    pub stop: Option<CommandError>,
+    /// Whether it has run a write. A transaction always counts as such.
+    pub has_written: bool,
+    /// The group is finding out whether its share of a transaction across partitions fits.
+    pub is_rehearsal: bool,
+    /// During a tentative step: its writes, each a frame `Verb::Run [seed u64] [command]`.
+    pub writes: Option<Vec<u8>>,
+    replies: Replies,
+}
+
+/// A state to which records, watches, indexes and events can return.
+#[must_use]
+pub(crate) struct Savepoint {
+    pub table: undo::Savepoint,
+    events: (usize, bool),
+    index_generation: u64,
+    crdt: Option<Box<crdt::Savepoint>>,
+}
+
+impl Savepoint {
+    #[inline]
+    pub fn new(state: &mut State) -> Savepoint {
+        let events = &state.local.events;
+        Savepoint {
+            events: (events.position(), events.has_lost()),
+            index_generation: state.local.search.generation,
+            crdt: state.crdt.as_ref().map(|replica| replica.savepoint()),
+            table: state.table.savepoint(),
+        }
+    }
+
+    #[cold]
+    pub fn undo(self, state: &mut State) {
+        let has_changes = state.table.has_changes_since(&self.table);
+        state.table.undo_changes(self.table);
+        state.local.events.truncate(self.events.0, self.events.1);
+        self.crdt.into_iter().for_each(|savepoint| savepoint.undo(state, has_changes));
+        search::after_undo(state, state.local.search.generation != self.index_generation);
+    }
+}
+
+/// Stops the running transaction or script if this is the first refusal by a limit.
+#[cold]
+pub(crate) fn note_error(state: &mut State, error: &CommandError) {
+    use CommandError::{RepliesTooLong, ReplyLost, ReplyTooLong};
+    let atomic = &mut state.entry.atomic;
+    if atomic.is_active && atomic.stop.is_none() && error.is_limit() {
+        atomic.stop = Some(match error {
+            // It shares its space with no other command, so a retry would not help.
+            RepliesTooLong { .. } | ReplyLost { .. } => ReplyTooLong { limit: REPLY_BYTES_MAX },
+            _ => error.clone(),
+        });
+    }
+}
+
+/// Runs a transaction or a script, and appends its reply to `replies.bytes`. `body` makes that reply.
+#[inline]
+pub(crate) fn run(
+    state: &mut State,
+    op: Op,
+    replies: Option<&mut Replies>,
+    body: impl FnOnce(&mut State, &mut Replies),
+) {
+    let savepoint = Savepoint::new(state);
+    (state.entry.atomic.is_active, state.entry.atomic.has_written) = (true, op == Op::Exec);
+    let mut made = make_reply(state, body);
+    let Atomic { is_active, stop, has_written, .. } = &mut state.entry.atomic;
+    let (stop, has_written) = (stop.take(), *has_written);
+    *is_active = false;
+    // Only the reply of a write needs space that all replicas agree on.
+    let stop =
+        stop.or_else(|| has_written.then(|| state.entry.reserve.admit_whole(made.bytes.len()).err())?);
+    if let Some(cause) = stop {
+        savepoint.undo(state);
+        made.bytes.clear();
+        write_error(&mut made, &CommandError::text(stopped(op, &cause.to_string())));
+    } else {
+        state.table.keep_changes(savepoint.table);
+        if !has_written && replies.as_ref().is_some_and(|replies| !Reserve::fits(replies, made.bytes.len())) {
+            made.bytes.clear();
+            write_error(&mut made, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+        }
+    }
+    send_reply(state, made, replies);
+}
+
+/// Like `run`, for a share of a transaction that other groups run too, and that no limit may stop any more.
+pub(crate) fn run_decided(
+    state: &mut State,
+    replies: Option<&mut Replies>,
+    body: impl FnOnce(&mut State, &mut Replies),
+) {
+    let made = make_reply(state, |state, made| without_memory_limits(state, |state| body(state, made)));
+    state.entry.reserve.charge(made.bytes.len());
+    send_reply(state, made, replies);
+}
+
+fn without_memory_limits<R>(state: &mut State, body: impl FnOnce(&mut State) -> R) -> R {
+    use std::mem::take;
+    let State { entry, local, .. } = &mut *state;
+    let limits = (
+        take(&mut entry.memory_max),
+        take(&mut entry.eviction.checks_fit),
+        take(&mut local.search.memory_max),
+    );
+    let result = body(state);
+    (state.entry.memory_max, state.entry.eviction.checks_fit, state.local.search.memory_max) = limits;
+    result
+}
+
+#[inline]
+fn make_reply(state: &mut State, body: impl FnOnce(&mut State, &mut Replies)) -> Replies {
+    let mut made = std::mem::take(&mut state.entry.atomic.replies);
+    let reserve = std::mem::replace(&mut state.entry.reserve, Reserve::WHOLE);
+    body(state, &mut made);
+    state.entry.reserve = reserve;
+    made
+}
+
+#[inline]
+fn send_reply(state: &mut State, mut made: Replies, replies: Option<&mut Replies>) {
+    if let Some(replies) = replies {
+        replies.bytes.extend_from_slice(&made.bytes);
+        replies.spent += made.spent;
+    }
+    if made.bytes.capacity() <= KEPT_BYTES_MAX {
+        made.bytes.clear();
+        made.spent = 0;
+        state.entry.atomic.replies = made;
+    }
+}
+
+/// Adds a write that is about to run to those of a tentative step, in a form that has the same effect when it is repeated.
+#[cold]
+pub(crate) fn note_write(state: &mut State, command: &Command<'_>) -> Result<(), CommandError> {
+    // A script's calls come here themselves.
+    if command.op.is_read() || matches!(command.op, Op::Eval | Op::Evalsha) {
+        return Ok(());
+    }
+    let seed = state.entry.write_prng.next_u64();
+    state.entry.write_prng = Prng::from_seed(seed);
+    let Some(writes) = &mut state.entry.atomic.writes else { return Ok(()) };
+    let (mut args, mut bytes) = (Vec::new(), writes.len());
+    for (arg, is_value) in mark_values(command.op, command.args()) {
+        let is_large = is_value && is_reference(arg);
+        let value = if is_large { Value::of(arg, state.level) } else { Value::Inline(arg) };
+        bytes += 8 + value.len();
+        if DEFERRED_BYTES_MAX < bytes {
+            return Err(too_much_deferred());
+        }
+        // The chunks of a large value are undone with the step.
+        args.push(match is_large {
+            true => Cow::from(Vec::from_iter(value.chunks(&state.table)).concat()),
+            false => Cow::from(arg),
+        });
+    }
+    let mut frame = Vec::new();
+    write_frame(
+        &mut frame,
+        command.op as u8,
+        command.flags & FLAGS_CONNECTION,
+        args.iter().map(|arg| &**arg),
+    );
+    write_frame(writes, Verb::Run as u8, 0, [&seed.to_le_bytes()[..], &frame].into_iter());
+    Ok(())
+}
+
+pub(crate) fn too_much_deferred() -> CommandError {
+    CommandError::limit(format!(
+        "ERR the writes to one partition exceed {DEFERRED_BYTES_MAX} bytes; split the command, or give its keys the same {{hash tag}}"
+    ))
+}
