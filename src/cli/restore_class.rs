@@ -133,7 +133,7 @@ type Visit<'a> = &'a mut dyn FnMut(&mut Target, Key) -> Result<(), Failure>;
 
 /// Visits the cluster's keys with this prefix, in all databases.
 fn scan(target: &mut Target, prefix: &str, visit: Visit<'_>) -> Result<(), Failure> {
-    let pattern = Vec::from_iter(prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']));
+    let pattern = Vec::from_iter(prefix.bytes().flat_map(|byte| [b'\\', byte]).chain(*b"*"));
     target.scan(&pattern, &mut |target, database, names| {
         let mut keys = names.iter().map(|name| Key { database, name: name.text().into(), deadline: None });
         keys.try_for_each(|key| visit(target, key))

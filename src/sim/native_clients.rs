@@ -203,7 +203,7 @@ impl World {
             }
             let from = [WRITER, READER][client];
             self.network.extend(self.clients[client].outgoing.drain(..).map(|outgoing| (from, outgoing)));
-            let answers: Vec<Answer> = self.clients[client].answers.drain(..).collect();
+            let answers: Vec<Answer> = std::mem::take(&mut self.clients[client].answers);
             answers.into_iter().try_for_each(|answer| self.book.hear(answer))?;
         }
         Ok(())

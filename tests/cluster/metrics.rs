@@ -26,7 +26,7 @@ fn sample(line: &str) -> Option<Sample<'_>> {
     let first = name.chars().next()?;
     let is_name =
         !first.is_ascii_digit() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_:".contains(c));
-    Some(Sample { name, labels, value: value.parse().ok()? }).filter(|_| is_name)
+    is_name.then_some(Sample { name, labels, value: value.parse().ok()? })
 }
 
 /// Panics unless `text` obeys the exposition format: each family announced once, its samples together behind that, no series twice,

@@ -113,7 +113,9 @@ impl Opener {
     /// Cuts the bodies out and hashes each, once for this node.
     fn bodies(&mut self, header: &Header, payload: &Bytes) -> Result<(), FrameError> {
         let mut at = header.front();
-        for (index, line) in payload[..header.bodies * TABLE_LINE].chunks_exact(TABLE_LINE).enumerate() {
+        for (index, line) in
+            payload[..header.bodies * TABLE_LINE].as_chunks::<TABLE_LINE>().0.iter().enumerate()
+        {
             let digest = Digest(line[..32].try_into().expect("32 bytes"));
             let len = u32::from_le_bytes(line[32..36].try_into().expect("four bytes")) as usize;
             let left = payload.len() - at;

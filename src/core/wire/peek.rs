@@ -16,7 +16,7 @@ pub fn peek(frame: &[u8]) -> Option<Vec<Message>> {
     let payload = Bytes::copy_from_slice(&frame[HEADER_BYTES..]);
     let (table, mut at) = (header.bodies * TABLE_LINE, header.front());
     let mut bodies = Vec::with_capacity(header.bodies);
-    for line in payload.get(..table)?.chunks_exact(TABLE_LINE) {
+    for line in payload.get(..table)?.as_chunks::<TABLE_LINE>().0 {
         let len = u32::from_le_bytes(line[32..36].try_into().expect("four bytes")) as usize;
         payload.get(at..at + len)?;
         bodies.push(Body::new(payload.slice(at..at + len)));

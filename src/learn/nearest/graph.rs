@@ -139,7 +139,7 @@ impl Graph {
             neighbours.into_iter().for_each(|neighbour| self.link(rows, layer, neighbour, row));
         }
         let raise = |entry| (Graph::level(entry) < level).then_some(row);
-        _ = self.shared.entry.fetch_update(Relaxed, Relaxed, raise);
+        _ = self.shared.entry.try_update(Relaxed, Relaxed, raise);
     }
 
     fn link(&self, rows: &Rows, layer: usize, from: u32, to: u32) {

@@ -103,7 +103,7 @@ pub(super) async fn serve_guarded(
     guard: Guard,
 ) {
     let server = Rc::new(Server { context, counts, guard, strangers: RefCell::default() });
-    for id in 0u64.. {
+    for id in 0u64..=u64::MAX {
         // Connections that were displaced end now, and those that were accepted get to read their request.
         env::yield_now().await;
         let Ok((mut stream, peer)) = listener.accept().await else {

@@ -50,7 +50,7 @@ impl Topic {
     /// The topic and the payload. `None` for an unknown topic, or a payload that is too long.
     pub(crate) fn unwrap(body: &Body) -> Option<(Topic, &[u8])> {
         let (topic, payload) = body.bytes().split_first()?;
-        Some((*Topic::ALL.get(usize::from(*topic))?, payload)).filter(|_| payload.len() <= PAYLOAD_BYTES_MAX)
+        (payload.len() <= PAYLOAD_BYTES_MAX).then_some((*Topic::ALL.get(usize::from(*topic))?, payload))
     }
 }
 

@@ -154,7 +154,7 @@ impl Log {
             Preparing { named: false, .. } => Some(Step::Name),
             Preparing { allocated: false, .. } if !is_full && !self.cannot_allocate => Some(Step::Allocate),
             Preparing { ready: false, .. } if is_usable => Some(Step::Header),
-            _ => Some(Step::Zeros).filter(|_| !self.is_ahead(preparing)),
+            _ => (!self.is_ahead(preparing)).then_some(Step::Zeros),
         }
     }
     /// Whether the segment in the making is far enough for what the present one holds, or the disk has no time for it. The next write looks

@@ -123,7 +123,7 @@ impl Log {
         let mut completions = Vec::new();
         while !self.is_quiet() || self.active().sequence == 0 {
             if self.active().sequence == 0 && !self.spares.is_empty() {
-                self.segments = self.spares.drain(..).collect();
+                self.segments = std::mem::take(&mut self.spares);
             }
             let is_begun = self.active().sequence != 0;
             if is_begun && !self.carry.is_empty() {

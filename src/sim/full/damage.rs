@@ -50,7 +50,7 @@ fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
     let bytes = disk.readable_content(&path);
     let read = |at: usize| {
         let (header, _) = BatchHeader::read(keys, &bytes[at..]).ok()?;
-        let range = Some(at..at + header.length as usize).filter(|_| header.position as usize == at)?;
+        let range = (header.position as usize == at).then_some(at..at + header.length as usize)?;
         let next = bytes.get(range.end..).and_then(|rest| BatchHeader::read(keys, rest).ok());
         let is_followed = next.is_some_and(|(next, _)| header.number < next.number);
         let (mut records, mut bodies, mut is_whole) =

@@ -61,8 +61,7 @@ impl World {
     /// The name and the prefix of the class that gets them.
     fn large_class(&self) -> Option<(String, String)> {
         let class = self.swarm.groups.as_ref().filter(|_| self.swarm.has_large_values)?.classes.first()?;
-        Some((class.name.clone(), class.prefix.clone()))
-            .filter(|_| !class.protocol.capabilities().is_eventual())
+        (!class.protocol.capabilities().is_eventual()).then_some((class.name.clone(), class.prefix.clone()))
     }
 
     /// One hash tag keeps them in one partition.

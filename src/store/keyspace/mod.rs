@@ -371,7 +371,7 @@ impl StateMachine for Keyspace {
         if self.state.table.blobs().first_unused().is_some() || self.state.table.pages().has_orphans() {
             return Some(self.state.now);
         }
-        let table = Some(&self.state.table).filter(|_| !self.state.is_importing)?;
+        let table = (!self.state.is_importing).then_some(&self.state.table)?;
         // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
         // asks for one more entry.
         let timer = table.timers().first().map(|(due, _)| due);

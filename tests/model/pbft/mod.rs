@@ -31,7 +31,7 @@ fn bounds(text: &str) -> Bounds {
     let [views, impatient, requests, liar, lies, fast] = numbers[..] else {
         panic!("six numbers, not {text}")
     };
-    let liar = Some(NodeId(liar)).filter(|_| liar != 0);
+    let liar = (liar != 0).then_some(NodeId(liar));
     Bounds { views: views.into(), impatient, two_requests: requests == 2, liar, lies, fast_path: fast == 1 }
 }
 

@@ -133,7 +133,7 @@ impl Epoch {
         match outcome {
             Outcome::Encrypted(values, own) => {
                 out.sends.extend(values.sends);
-                self.own = Some(own).filter(|_| !self.is_fixed());
+                self.own = (!self.is_fixed()).then_some(own);
             }
             Outcome::Verified { proposer, valid: None } => {
                 out.faults.push((proposer, Violation::InvalidCiphertext));

@@ -282,7 +282,7 @@ impl Protocol for Pbft {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let status = Some(self.peers.status_at()).filter(|_| self.is_member() && !self.is_quiescent());
+        let status = (self.is_member() && !self.is_quiescent()).then_some(self.peers.status_at());
         [status, self.work_deadline()].into_iter().flatten().min()
     }
 

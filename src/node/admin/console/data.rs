@@ -109,7 +109,7 @@ fn text(reply: &Reply) -> String {
 }
 
 fn scan(link: &mut Link, query: &Query) -> io::Result<Value> {
-    let pattern = Vec::from_iter(query.prefix.bytes().flat_map(|byte| [b'\\', byte]).chain([b'*']));
+    let pattern = Vec::from_iter(query.prefix.bytes().flat_map(|byte| [b'\\', byte]).chain(*b"*"));
     let cursor = if query.cursor.is_empty() { "0" } else { &query.cursor };
     let found = link.call(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", PAGE_KEYS])?;
     let mut keys = Vec::new();

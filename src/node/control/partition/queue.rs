@@ -80,7 +80,7 @@ pub(super) fn decode_write(mut record: &[u8]) -> Option<(u64, Write)> {
         (record.split_off(..9)?.strip_prefix(&[WRITE])?.get_u64_le(), record.try_get_u32_le().ok()?);
     let user = record.split_off(..length as usize)?.to_vec();
     let (group, is_conditional) = (GroupId(record.try_get_u32_le().ok()?), record.try_get_u8().ok()? != 0);
-    let version = Some(record.try_get_u64_le().ok()?).filter(|_| is_conditional);
+    let version = is_conditional.then_some(record.try_get_u64_le().ok()?);
     let (credentials, command) = (record.try_get_u64_le().ok()?, Bytes::copy_from_slice(record));
     Some((sequence, Write { group, user, credentials, version, command }))
 }

@@ -37,7 +37,7 @@ impl<E: Lead> Shard<E> {
     ) {
         let (me, is_low) = (self.origin().node, self.is_low_on_space());
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let linked = Some(linked).filter(|_| !members.and(replica.members()).is_empty());
+        let linked = (!members.and(replica.members()).is_empty()).then_some(linked);
         let unreachable = linked.map(|it| replica.members().without(it.or([me].into_iter().collect())));
         let members = members.or(unreachable.unwrap_or_default());
         if replica.short_members == members {

@@ -287,7 +287,7 @@ impl Core {
                         (tally.comparisons, tally.compared_slot) =
                             (tally.comparisons + 1, tally.compared_slot.max(slot.0));
                     });
-                    agreed = Some(slot).filter(|_| self.verdict(group) == Verdict::Sound);
+                    agreed = (self.verdict(group) == Verdict::Sound).then_some(slot);
                 }
                 Effect::Changed { slot, from, to } => self.verdict_changed(group, slot, from, to),
                 Effect::PeersDiffer(slot, peers) => {

@@ -109,7 +109,7 @@ pub fn extract(
     replay.prepare(std::slice::from_ref(&first), progress)?;
     let state = replay.recover(&first, &SortedSet::new())?;
     let (manifest, locations) = describe(&directory, &state.store, descriptions);
-    let (all, mut state) = (directory.latest(), Some(state).filter(|_| !is_transactional(&first.whole)));
+    let (all, mut state) = (directory.latest(), (!is_transactional(&first.whole)).then_some(state));
     let (mut gaps, mut chosen) = (Gaps::default(), SortedSet::new());
     for (id, class) in manifest.groups() {
         match (wanted.is_wanted)(&manifest, id) {

@@ -445,7 +445,7 @@ impl<'a> Loader<'a> {
         let start =
             || if state.number < era { Start::default() } else { Start::of(snapshot, store.borrow()) };
         let bodies = self.missing.remove(&log_id(group)).unwrap_or_default();
-        let covered = Some(start().id).filter(|_| self.directory.may_take_snapshot(group));
+        let covered = self.directory.may_take_snapshot(group).then_some(start().id);
         let last_missing = bodies.iter().map(|body| body.slot).max();
         let outcome = match last_missing {
             Some(slot) if covered.is_none_or(|snapshot| snapshot.slot < slot) => Err(slot),

@@ -239,7 +239,7 @@ impl Index {
     /// The slot of the document that was read from an equal record. That may be a stub.
     pub fn slot_of_equal(&self, record: &Record) -> Option<u32> {
         let slot = *self.slots.get(record.key())?;
-        Some(slot).filter(|_| fingerprint(record) == self.document(slot).map(|document| document.fingerprint))
+        (fingerprint(record) == self.document(slot).map(|document| document.fingerprint)).then_some(slot)
     }
 
     /// The charge of the record, if the index knows it.

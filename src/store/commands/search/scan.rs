@@ -38,7 +38,7 @@ impl Pass {
             Pass::ExactCharges => {
                 index.account.as_ref().filter(|account| account.has_bounds())?.next_exact_bucket
             }
-            Pass::Documents => Some(index.next_bucket).filter(|_| index.demand != Demand::Suspended)?,
+            Pass::Documents => (index.demand != Demand::Suspended).then_some(index.next_bucket)?,
         };
         Some(next).filter(|next| *next < table.bucket_count())
     }

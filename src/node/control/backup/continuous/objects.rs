@@ -175,6 +175,7 @@ impl Genesis {
 }
 
 /// The public keys that objects are encrypted to. Without any, they are plain.
+#[expect(deprecated, reason = "the keys that `age-keygen` makes by default are X25519")]
 pub(crate) struct Recipients(Vec<x25519::Recipient>);
 
 impl Recipients {
@@ -254,6 +255,7 @@ pub(crate) fn read_header(destination: &Destination, name: &str) -> Result<Heade
 pub struct Identities(Vec<x25519::Identity>);
 
 /// The text of a new private key's file, as `age-keygen` writes it, and the public key.
+#[expect(deprecated, reason = "as for `Recipients`")]
 pub fn new_identity() -> (zeroize::Zeroizing<String>, String) {
     let identity = x25519::Identity::generate();
     let public = identity.to_public().to_string();
