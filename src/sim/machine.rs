@@ -109,8 +109,7 @@ impl Machine {
     /// The state that was saved; panics when the bytes are others, for the simulated network changes none.
     pub fn load(bytes: &[u8]) -> Machine {
         assert_eq!(bytes.len() % 8, 0);
-        let mut words =
-            bytes.as_chunks::<8>().0.iter().map(|c| u64::from_le_bytes(c.try_into().expect("eight bytes")));
+        let mut words = bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
         let mut word = || words.next().expect("a snapshot is whole");
         let (applied, term, stamp) = (Slot(word()), Term(word()), Stamp(word()));
         let (chain, count) = (word(), word());

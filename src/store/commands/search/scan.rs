@@ -38,7 +38,8 @@ impl Pass {
             Pass::ExactCharges => {
                 index.account.as_ref().filter(|account| account.has_bounds())?.next_exact_bucket
             }
-            Pass::Documents => (index.demand != Demand::Suspended).then_some(index.next_bucket)?,
+            Pass::Documents if index.demand == Demand::Suspended => return None,
+            Pass::Documents => index.next_bucket,
         };
         Some(next).filter(|next| *next < table.bucket_count())
     }
