@@ -4,7 +4,6 @@ use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
 use quorate_core::catalog::{SLOTS, key_slot};
 use serde_json::{Value, json};
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Writes after a fault that show that the cluster has recovered.
@@ -204,11 +203,8 @@ fn ctl_addresses_a_group_by_name_partition_or_id() {
     assert!(text.contains("3 groups on 1 shard"), "{text}");
 }
 
-/// A Raft cluster as release 0.1.0 made it. With `QUORATE_OLD_BINARY`, that release also writes its data.
+/// A Raft cluster as release 0.1.0 made it.
 fn cluster_of_the_first_release(name: &str) -> Cluster {
-    if let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) {
-        return Cluster::init_by(&old, name, 4, &[]);
-    }
     let cluster = Cluster::init(name, 4);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
     for node in 1..=4 {
@@ -227,7 +223,6 @@ fn a_cluster_of_the_first_release_gets_an_operator_key_and_more_groups() {
     for node in 1..=4 {
         assert_eq!(cluster.stop(node), Some(0));
         cluster.set(node, "cluster", "operator", made["operator"].as_str().expect("the public key"));
-        cluster.programs[node - 1] = None;
         cluster.start_node(node);
         cluster.await_all();
     }

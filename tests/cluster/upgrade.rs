@@ -1,9 +1,9 @@
-//! The feature level of real clusters. The rolling upgrades need binaries of the releases in `QUORATE_OLD_BINARY`,
-//! `QUORATE_SECOND_BINARY` and `QUORATE_THIRD_BINARY`, which `scripts/check full` builds.
+//! The feature level of real clusters. The rolling upgrades need a binary of the last release in `QUORATE_OLD_BINARY`,
+//! which `scripts/check full` builds.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
-use quorate_core::base::level::NEWEST;
+use quorate_core::base::level::{CAPACITY, NEWEST};
 use std::path::PathBuf;
 
 /// Writes after a restart that show that the cluster has recovered.
@@ -116,110 +116,30 @@ fn a_witness_learns_that_the_level_has_risen() {
     await_some(|| level(&cluster, 3).filter(|level| *level == NEWEST), || "the witness has the level".into());
 }
 
-fn rolls_from_the_first_release(name: &str, count: usize, flags: &[&str]) {
-    let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
-        return crate::skip("QUORATE_OLD_BINARY names no binary of release 0.1.0");
-    };
-    let mut cluster =
-        Cluster::init_by(&old, name, count, flags).with("raft", "snapshot_threshold", 300).serving();
-    let load = Load::start(&cluster);
-    load.await_more(ENOUGH);
-    let restart = |cluster: &mut Cluster, node: usize, program: Option<&PathBuf>| {
-        let fault = load.fault(&format!("node {node} changes its release"));
-        assert_eq!(cluster.stop(node), Some(0));
-        cluster.programs[node - 1] = program.cloned();
-        cluster.start_node(node);
-        cluster.await_all();
-        fault.recovered(ENOUGH);
-    };
-    // Before the level rises, a node may go back.
-    restart(&mut cluster, 1, None);
-    restart(&mut cluster, 1, Some(&old));
-    for node in 1..count {
-        restart(&mut cluster, node, None);
-        // Long enough for PBFT checkpoints, which compare the digests of both releases.
-        load.await_more(30 * ENOUGH);
-        assert_eq!(level(&cluster, node), Some(1));
-        refuses_new_commands(&cluster, node);
-    }
-    restart(&mut cluster, count, None);
-    await_newest_level(&cluster);
-    cluster.ctl_ok("groups resize --name default --partitions 3");
-    load.await_each(ENOUGH);
-    load.finish(&cluster);
-
-    assert_eq!(cluster.stop(1), Some(0));
-    cluster.programs[0] = Some(old);
-    assert_eq!(cluster.spawn_node(1).wait().expect("it ends").code(), Some(6));
-    assert!(cluster.stderr(1).contains("format version 2"), "{}", cluster.stderr(1));
-}
-
-#[test]
-fn raft_rolls_from_the_first_release_under_verified_load() {
-    rolls_from_the_first_release("upgrade", 3, &[]);
-}
-
-#[test]
-fn pbft_rolls_from_the_first_release_under_verified_load() {
-    rolls_from_the_first_release("upgrade-pbft", 4, &["--protocol", "pbft"]);
-}
-
-/// Each would store something else at level 4.
-fn write_what_the_level_decides(cluster: &Cluster, node: usize, prefix: &str) -> [Reply; 2] {
-    let order = "local t, s = {}, '' for i = 1, 9 do t[string.rep('k', 70) .. i .. 'k'] = i end \
-                 for _, i in pairs(t) do s = s .. i end redis.call('SET', KEYS[1], s) return s";
-    assert_eq!(cluster.ask(node, format!("JSON.SET {prefix}doc $ [1]")), Reply::ok());
-    assert_eq!(cluster.ask(node, format!("JSON.DEL {prefix}doc $[0]")), Reply::Integer(1));
-    let order = cluster.client(node).call(["EVAL", order, "1", &format!("{prefix}order")]);
-    let stored = [order, cluster.ask(node, format!("JSON.GET {prefix}doc"))];
+/// Whether a transaction that a limit stops keeps its first step, which it does below level 6.
+fn keeps_half_a_transaction(cluster: &Cluster, prefix: &str) -> bool {
+    let (done, long) = (format!("{prefix}done"), format!("{prefix}long"));
+    let mut client = cluster.client(1);
+    assert!(matches!(client.call(["DEL", &done]), Reply::Integer(_)));
+    client.call(["MULTI"]);
+    client.call(["SET", &done, "1"]);
+    client.call(["SETRANGE", &long, "300000000", "x"]);
+    let is_discarded = client.call(["EXEC"]).is_error_with("EXECABORT");
     for node in cluster.running() {
-        let lines = [format!("GET {prefix}order"), format!("JSON.GET {prefix}doc")];
-        assert_eq!(lines.map(|line| cluster.ask(node, &line)), stored, "node {node}");
+        assert_eq!(cluster.ask(node, format!("EXISTS {done}")), Reply::Integer((!is_discarded).into()));
     }
-    stored
+    !is_discarded
 }
 
-#[test]
-fn a_cluster_rolls_from_the_second_release_without_diverging() {
-    let Some(old) = std::env::var_os("QUORATE_SECOND_BINARY").map(PathBuf::from) else {
-        return crate::skip("QUORATE_SECOND_BINARY names no binary of release 0.2.0-pre");
+/// `prefixes` has one prefix of each class.
+fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'static str], groups: u32) {
+    let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
+        return crate::skip("QUORATE_OLD_BINARY names no binary of release 0.3.0");
     };
-    let (flags, prefixes) = (["--group", "rules:pbft:rules:"], &["", "rules:"]);
-    let mut cluster = Cluster::init_by(&old, "upgrade-second", 4, &flags).serving();
-    let load = Load::with_prefixes(&cluster, prefixes);
-    let before = write_what_the_level_decides(&cluster, 1, "");
-    for node in 1..=4 {
-        for prefix in prefixes {
-            assert_eq!(write_what_the_level_decides(&cluster, 1, prefix), before);
-        }
-        let fault = load.fault(&format!("node {node} changes its release"));
-        assert_eq!(cluster.stop(node), Some(0));
-        cluster.programs[node - 1] = None;
-        cluster.start_node(node);
-        cluster.await_all();
-        fault.recovered(ENOUGH);
-    }
-    await_some(
-        || level_at(&cluster, 1, "/statusz?group=2").filter(|level| *level == NEWEST),
-        || "the level rises".into(),
-    );
-    for prefix in prefixes {
-        let after = write_what_the_level_decides(&cluster, 1, prefix);
-        assert!(after[0] != before[0] && after[1] == Reply::Bulk(None), "{before:?} {after:?}");
-    }
-    load.finish(&cluster);
-}
-
-#[test]
-fn a_cluster_rolls_from_the_third_release_under_verified_load() {
-    let Some(old) = std::env::var_os("QUORATE_THIRD_BINARY").map(PathBuf::from) else {
-        return crate::skip("QUORATE_THIRD_BINARY names no binary of release 0.2.0");
-    };
-    let flags = "--partitions 2 --group b:pbft:b: --group p:multi-paxos:p: --group h:honeybadger:h:";
-    let (flags, prefixes) = (Vec::from_iter(flags.split(' ')), &["", "b:", "p:", "h:"]);
+    let flags = Vec::from_iter(flags.split(' '));
     let mut cluster =
-        Cluster::init_by(&old, "upgrade-third", 4, &flags).with("raft", "snapshot_threshold", 300).serving();
-    // From level 5 on, such a value lies in a file of its own kind.
+        Cluster::init_by(&old, name, 4, &flags).with("raft", "snapshot_threshold", 300).serving();
+    // Such a value lies in a file of its own kind.
     let long = "v".repeat(1000);
     for prefix in prefixes {
         cluster.ask_until(1, format!("SET {prefix}long {long}"), Reply::is_ok);
@@ -238,20 +158,40 @@ fn a_cluster_rolls_from_the_third_release_under_verified_load() {
     restart(&mut cluster, 1, Some(&old));
     for node in 1..4 {
         restart(&mut cluster, node, None);
+        // Long enough for PBFT checkpoints, which compare the digests of both releases.
         load.await_more(30 * ENOUGH);
-        assert_eq!(level(&cluster, node), Some(4));
+        assert_eq!(level(&cluster, node), Some(CAPACITY));
+        assert!(prefixes.iter().all(|prefix| keeps_half_a_transaction(&cluster, prefix)));
     }
     restart(&mut cluster, 4, None);
-    for group in 1..=5 {
+    for group in 1..=groups {
         await_true(
             || level_at(&cluster, 1, &format!("/statusz?group={group}")) == Some(NEWEST),
             || format!("the level of group {group} rises"),
         );
     }
+    assert!(!prefixes.iter().any(|prefix| keeps_half_a_transaction(&cluster, prefix)));
+    // This node replays entries of both levels.
+    restart(&mut cluster, 3, None);
     cluster.ctl_ok("compact");
     restart(&mut cluster, 2, None);
     load.finish(&cluster);
     for prefix in prefixes {
         assert_eq!(cluster.ask(2, format!("GET {prefix}long")), Reply::Bulk(Some(long.clone().into())));
     }
+
+    assert_eq!(cluster.stop(1), Some(0));
+    cluster.programs[0] = Some(old);
+    assert_eq!(cluster.spawn_node(1).wait().expect("it ends").code(), Some(6), "{}", cluster.stderr(1));
+}
+
+#[test]
+fn a_cluster_with_every_protocol_rolls_from_the_last_release_under_verified_load() {
+    let flags = "--partitions 2 --group b:pbft:b: --group p:multi-paxos:p: --group h:honeybadger:h:";
+    rolls_from_the_last_release("upgrade", flags, &["", "b:", "p:", "h:"], 5);
+}
+
+#[test]
+fn pbft_rolls_from_the_last_release_under_verified_load() {
+    rolls_from_the_last_release("upgrade-pbft", "--protocol pbft", &[""], 1);
 }
