@@ -56,7 +56,9 @@ impl<'t> Plan<'t> {
                 exec if exec.op == Op::Exec => {
                     let steps =
                         Frames::new(exec.args().nth(1).unwrap_or_default()).filter_map(|it| it.command());
-                    steps.for_each(|step| self.add_command(&step, runs_reads || is_named));
+                    // Every replica runs the reads of a transaction that a limit could stop.
+                    let runs_reads = runs_reads || is_named || steps.clone().any(|step| !step.op.is_read());
+                    steps.for_each(|step| self.add_command(&step, runs_reads));
                 }
                 command => self.add_command(&command, runs_reads || is_named),
             }

@@ -5,6 +5,7 @@ use super::reply::{Reply, Reserve};
 use super::state::{Mode, State};
 use super::system::acl::author;
 use super::system::named::records;
+use super::system::quota;
 use super::types::blob::{self, collect};
 use super::types::hashes::deadlines::next_expiry;
 use super::types::strings::next;
@@ -186,6 +187,9 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
                 state.routing.admit(&command)?;
                 records::admit(state, &command)?;
                 blob::admit(state, &command)?;
+                if level::ATOMICITY <= state.level {
+                    quota::admit(state, &command)?;
+                }
             }
             Some(command) => state.routing.admit(&command).and_then(|()| author::admit(state, &command))?,
         }

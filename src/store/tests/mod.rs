@@ -1,5 +1,6 @@
 //! Tests of the store as a whole.
 
+mod all_or_nothing;
 mod blobs;
 mod collections;
 mod conversations;

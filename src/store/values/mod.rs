@@ -12,7 +12,7 @@ mod index;
 mod reads;
 mod segments;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use hashing::SHORT_BYTES_MAX as HASHED_TOGETHER_BYTES_MAX;
 pub use hashing::hash_all;

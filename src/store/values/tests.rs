@@ -48,9 +48,9 @@ impl Files for Memory {
 }
 
 /// Does for one store what a node does.
-struct Host {
-    store: Store,
-    values: Arc<Values>,
+pub(crate) struct Host {
+    pub store: Store,
+    pub values: Arc<Values>,
     disk: Memory,
     /// The newest checkpoint, and its files from the newest on.
     id: SnapshotId,
@@ -65,7 +65,7 @@ impl Host {
         store.use_values(&values);
         Host { store, values, disk, id: SnapshotId::default(), chain: Vec::new() }
     }
-    fn new(cache_bytes: u64) -> Host {
+    pub fn new(cache_bytes: u64) -> Host {
         Host::on(Memory::default(), cache_bytes)
     }
 
@@ -74,7 +74,7 @@ impl Host {
     }
 
     /// Evicts, writes and collects.
-    fn settle(&mut self) {
+    pub fn settle(&mut self) {
         self.store.drop_step(usize::MAX);
         while self.values.is_cache_full() {
             keyspace(&mut self.store).evict(usize::MAX);
@@ -160,7 +160,7 @@ impl Host {
 }
 
 /// `K` stands for a number below 12, `N` for one below 400, and `V` for a value that is usually long.
-const COMMANDS: &str = "SET sK V|SET sK V PX 9000|SET sK V NX|SET sK V GET|GET sK|APPEND sK V|STRLEN sK|GETRANGE sK 3 9|SETRANGE sK 5 x|\
+pub(crate) const COMMANDS: &str = "SET sK V|SET sK V PX 9000|SET sK V NX|SET sK V GET|GET sK|APPEND sK V|STRLEN sK|GETRANGE sK 3 9|SETRANGE sK 5 x|\
     GETDEL sK|GETEX sK PERSIST|MGET sK sK hK|DEL sK|EXPIRE sK N|PERSIST sK|TTL sK|TYPE hK|EXISTS jK|RENAME sK sK|COPY hK hK REPLACE|\
     SET hK V|DEL hK|HSET hK fK V|HGET hK fK|HDEL hK fK|HGETALL hK|HINCRBY hK n 1|HPEXPIRE hK 500 FIELDS 1 fK|MEMORY USAGE hK|DUMP hK|\
     JSON.SET jK $ {\"a\":\"V\",\"n\":N}|JSON.GET jK|JSON.NUMINCRBY jK $.n 1|JSON.DEL jK|RPUSH lK V|LPOP lK|LRANGE lK 0 -1|\
@@ -168,7 +168,7 @@ const COMMANDS: &str = "SET sK V|SET sK V PX 9000|SET sK V NX|SET sK V GET|GET s
     EVAL return(redis.call('GET','sK')) 0|RPUSH list V V V|LPOP list 2|LSET list N V|LREM list 1 V|COPY list copy REPLACE|LINDEX copy N|\
     HSET hash N V|HDEL hash N|ZADD zset N N-V|ZREMRANGEBYRANK zset N N|SADD set N-V|SPOP set|XADD stream MAXLEN 300 * f V";
 
-fn line(pattern: &str, prng: &mut Prng) -> String {
+pub(crate) fn line(pattern: &str, prng: &mut Prng) -> String {
     let (name, rest) = pattern.split_once(' ').unwrap_or((pattern, ""));
     let word = |word: &str| {
         let is_keyword = 1 < word.len() && word.bytes().all(|byte| byte.is_ascii_uppercase());

@@ -14,6 +14,7 @@ pub(super) use table::Parts;
 use super::Keyspace;
 use crate::commands::reply::Reserve;
 use crate::commands::state::Mode;
+use crate::commands::transaction::needs_rehearsal;
 use crate::commands::upload;
 use crate::table::format::LENGTH_MAX;
 use quorate_core::base::canary::{self, Canary};
@@ -24,7 +25,7 @@ use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::locks::UNDECLARED;
-use quorate_resp::coordination::{Id, Message, OPCODE, Scoped, Status, Verb, decode_groups};
+use quorate_resp::coordination::{Id, Message, OPCODE, Part, Scoped, Status, Verb, decode_groups};
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
 use table::{Open, Phase, Terms};
@@ -141,6 +142,13 @@ impl Keyspace {
                     table::part(&self.state, &message.id).into_iter().for_each(|part| each(part.commands))
                 }
                 Verb::Run | Verb::Inline | Verb::Check | Verb::Rehearse => each(message.body),
+                Verb::Enqueue => {
+                    let commands = Part::decode(message.body).map_or(&[][..], |part| part.commands);
+                    let mut decoded = Frames::new(commands).filter_map(|frame| frame.command());
+                    if decoded.any(|command| needs_rehearsal(&self.state, &command)) {
+                        each(commands);
+                    }
+                }
                 _ => {}
             }
         }

@@ -148,3 +148,26 @@ fn the_stored_format_of_level_3_is_fixed() {
     group.call(1, "SET s v EX 1000; INCR c; SET c 5; INCR c; HSET h f v; SADD t m; SREM t m");
     assert_eq!(quorate_core::base::hex::to_hex(&group.node(1).store.digest().0[..8]), "a52a78e9aad4a22f");
 }
+
+#[test]
+fn a_stopped_transaction_reaches_no_replica() {
+    const STATE: &str = "GET a; GET n; GET b; HGET h f; HGET h g; PTTL a; DBSIZE";
+    let steps = ["DEL a", "INCRBY n 5", "SET b 1 PX 9000", "HSET h g 2", "HDEL h f", "SET a 2", "FLUSHALL"];
+    let mut group = Group::new(3);
+    group.call(1, "SET a 1; INCR n; HSET h f 1");
+    group.converge();
+    let before = group.agreed(STATE);
+    for count in 1..=steps.len() {
+        let mut body = encode(&steps[..count].join("; "));
+        batch::write(&mut body, Op::Set, 0, [&b"large"[..], &vec![b'x'; (1 << 20) + 1]].into_iter());
+        let reply = group.call_encoded(2, crate::tests::transactions::exec(0, 0, &body));
+        assert!(reply.starts_with("-EXECABORT"), "{reply}");
+        group.converge();
+        assert_eq!(group.agreed(STATE), before);
+    }
+    group.call(2, "INCR n; DEL a; DEL h");
+    group.converge();
+    assert_eq!(group.agreed("GET n; DBSIZE"), "2 1");
+    group.call(3, "DEL n");
+    group.assert_empty();
+}

@@ -229,9 +229,13 @@ impl Group {
 
     /// Runs a batch at a node, and returns its replies.
     fn call(&mut self, id: u8, commands: &str) -> String {
+        self.call_encoded(id, encode(commands))
+    }
+
+    fn call_encoded(&mut self, id: u8, batch: Vec<u8>) -> String {
         let (now, node) = (self.now, self.node(id));
         (node.sequence, node.replies) = (node.sequence + 1, Replies::default());
-        let (origin, sequence, body) = (node.origin, node.sequence, Body::new(encode(commands).into()));
+        let (origin, sequence, body) = (node.origin, node.sequence, Body::new(batch.into()));
         node.propose(now, Batch { origin, sequence, floor: sequence, body, ..Batch::default() });
         self.run(2 * STEP_MS);
         render(&self.node(id).replies)

@@ -13,7 +13,7 @@ fn three(level: u64) -> (Cluster, [Client; 3]) {
 }
 
 /// The scenario has this result, and another one with the canary.
-fn guards(canary: Canary, expected: &str, levels: &[u64], scenario: fn(u64) -> String) {
+pub(super) fn guards(canary: Canary, expected: &str, levels: &[u64], scenario: fn(u64) -> String) {
     for level in levels {
         assert_eq!(scenario(*level), expected, "without {canary:?} at level {level}");
         #[cfg(feature = "canaries")]

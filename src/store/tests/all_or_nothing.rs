@@ -1,0 +1,171 @@
+//! A transaction or script that one of Quorate's limits stops has no effect.
+
+use super::support::{ask, entry_after, keyspace, store_at};
+use super::transactions::{apply, batch_of, exec, replies_to, runs, watch};
+use crate::Store;
+use crate::transcript::words;
+use crate::values::tests::{COMMANDS, Host, line};
+use quorate_core::base::{Number, Prng, Stamp, level};
+use quorate_core::wire::Entry;
+use quorate_resp::{Op, batch};
+
+/// A limit refuses this at no cost.
+const STOP: &str = "SETRANGE stop 300000000 x";
+/// Runs commands that each follow their number of words, and ignores their errors.
+const INTERPRETER: &str = "local at = 1 while ARGV[at] do local n = tonumber(ARGV[at]) \
+    redis.pcall(unpack(ARGV, at + 1, at + n)) at = at + n + 1 end return at";
+/// In the notation of `COMMANDS`.
+const MORE_COMMANDS: &str = "PUBLISH channel V|RENAME list lK|RENAME lK list|RENAME hash hK|DEL list zset|COPY zset zK REPLACE|\
+    SUNIONSTORE tK set tK|ZUNIONSTORE zK 2 zset zK|SMOVE tK tK V|LMOVE list lK LEFT RIGHT|LTRIM list 3 -4|LINSERT lK BEFORE V V|\
+    HSETEX hash PX 700 FIELDS 1 N V|HPERSIST hK FIELDS 1 fK|PEXPIRE hK N|PEXPIRE list 3000|MOVE sK 1|HSET hK tag tK n N|\
+    XGROUP CREATE stream gK 0|XREADGROUP GROUP gK cK COUNT 9 STREAMS stream >|XAUTOCLAIM stream gK cK 0 0|XTRIM stream MAXLEN N|\
+    SETRANGE large 1200000 V|APPEND large V|COPY large sK REPLACE|DEL large|JSON.SET jK $.n N|\
+    FT.CREATE iK PREFIX 1 h SCHEMA n NUMERIC|FT.DROPINDEX iK|FLUSHALL";
+const INDEXES: [&str; 2] = [
+    "FT.CREATE hashes PREFIX 1 h SCHEMA tag TAG n NUMERIC f1 TEXT",
+    "FT.CREATE documents ON JSON PREFIX 1 j SCHEMA $.n AS n NUMERIC",
+];
+
+fn transaction(steps: &[impl AsRef<str>]) -> Vec<u8> {
+    exec(0, 0, &batch_of(&Vec::from_iter(steps.iter().map(AsRef::as_ref))))
+}
+
+fn script(steps: &[impl AsRef<str>]) -> Vec<u8> {
+    let mut args = vec![Vec::from(INTERPRETER), Vec::from("0")];
+    for step in steps.iter().map(|step| words(step.as_ref())) {
+        args.push(step.len().to_string().into());
+        args.extend(step);
+    }
+    batch::encode(Op::Eval, &Vec::from_iter(args.iter().map(Vec::as_slice)))
+}
+
+fn random_steps(prng: &mut Prng, count: u64) -> Vec<String> {
+    let patterns = Vec::from_iter(COMMANDS.split('|').chain(MORE_COMMANDS.split('|')));
+    let mut step = |_| line(patterns[prng.below(patterns.len() as u64) as usize], prng);
+    (0..count).map(&mut step).collect()
+}
+
+/// Gives the collections several pages, and the store its indexes.
+fn filling(prng: &mut Prng) -> Vec<u8> {
+    let patterns =
+        ["RPUSH list V V", "HSET hash N V", "ZADD zset N N-V", "SADD set N-V", "XADD stream * f V"];
+    let lines = Vec::from_iter(patterns.iter().cycle().take(600).map(|pattern| line(pattern, prng)));
+    batch_of(&Vec::from_iter(INDEXES.into_iter().chain(lines.iter().map(String::as_str))))
+}
+
+/// What clients can see, apart from the values, which the digest covers.
+fn visible(store: &mut Store) -> String {
+    while keyspace(store).index_step() {}
+    let mut seen = format!("{:?}", (store.len(), store.memory(), store.expiring(), store.next_deadline()));
+    let queries =
+        ["hashes *", "hashes @tag:{t1|t2|t3}", "hashes \"@n:[0 200]\"", "documents *", "i1 *", "i2 *"];
+    for query in queries {
+        seen += &ask(store, &format!("FT.SEARCH {query} NOCONTENT SORTBY n LIMIT 0 99"));
+    }
+    seen + &ask(store, "FT._LIST")
+}
+
+/// `tried` gets each transaction or script with the stop after each of its steps, and `spared` gets the stop alone.
+fn stop_at_every_step(seed: u64, cache_bytes: u64) {
+    let prng = &mut Prng::from_seed(seed);
+    let (mut tried, mut spared, mut follower) =
+        (Host::new(cache_bytes), Host::new(cache_bytes), Host::new(0));
+    keyspace(&mut tried.store).events().listen(Number::new(u64::MAX));
+    let mut now = Stamp(1000);
+    let mut run = |[body, other]: [Vec<u8>; 2], millis: u64, hosts: [&mut Host; 2]| {
+        now.0 += millis;
+        let [tried, spared] = hosts;
+        let entries = [body, other].map(|body| entry_after(&tried.store, now, body));
+        keyspace(&mut tried.store).events().clear();
+        let replies = [replies_to(&mut tried.store, &entries[0]), replies_to(&mut spared.store, &entries[1])];
+        follower.store.apply(&entries[0], None);
+        assert_eq!(replies[0], replies[1], "seed {seed}");
+        [&mut *tried, &mut *spared, &mut follower].into_iter().for_each(Host::settle);
+        let digests = [&mut tried.store, &mut spared.store, &mut follower.store].map(Store::digest);
+        (replies[0].clone(), digests.iter().all(|digest| *digest == digests[0]))
+    };
+    for round in 0..40 {
+        let make = |steps: &[String]| if round % 2 == 0 { transaction(steps) } else { script(steps) };
+        let steps = random_steps(prng, 8);
+        let setup = if round % 20 == 0 { filling(prng) } else { transaction(&random_steps(prng, 6)) };
+        let setup = [setup, script(&[""; 0]), watch(1, round + 1, 0, "s1 h1 list hash zset")].concat();
+        assert!(run([setup.clone(), setup], prng.below(300), [&mut tried, &mut spared]).1, "seed {seed}");
+        // What has expired by now goes in an entry of its own.
+        run([Vec::new(), Vec::new()], 0, [&mut tried, &mut spared]);
+        let before = visible(&mut tried.store);
+        for count in 0..=steps.len() {
+            let stopped = [&steps[..count], &[STOP.into()], &steps[count..]].concat();
+            let bodies = [make(&stopped), make(&[STOP.into()])];
+            let (reply, is_equal) = run(bodies, 0, [&mut tried, &mut spared]);
+            assert!(reply.contains("Transaction discarded") || reply.contains("changed nothing"), "{reply}");
+            assert!(is_equal, "seed {seed}: {stopped:.60?}");
+            assert!(keyspace(&mut tried.store).events().is_empty(), "seed {seed}: {stopped:.60?}");
+            assert_eq!(visible(&mut tried.store), before, "seed {seed}: {stopped:.60?}");
+            tried.store.check();
+        }
+        let whole = [exec(1, round + 1, &[]), make(&steps)].concat();
+        assert!(run([whole.clone(), whole], 0, [&mut tried, &mut spared]).1, "seed {seed}: {steps:.60?}");
+        assert_eq!(visible(&mut tried.store), visible(&mut spared.store), "seed {seed}: {steps:.60?}");
+    }
+    assert_eq!(0 < tried.values.counters.blocking_reads.get(), cache_bytes == 0);
+}
+
+#[test]
+fn random_transactions_and_scripts_that_are_stopped_at_any_step_leave_nothing() {
+    (0..3).for_each(|seed| stop_at_every_step(seed, u64::MAX));
+}
+
+#[test]
+fn they_leave_nothing_of_cold_values_either() {
+    (3..6).for_each(|seed| stop_at_every_step(seed, 0));
+}
+
+#[test]
+fn a_stopped_transaction_does_not_trip_a_watch() {
+    let mut store = store_at(level::NEWEST);
+    apply(&mut store, [batch_of(&["SET a 1"]), watch(1, 1, 0, "a b")].concat());
+    apply(&mut store, transaction(&["DEL a", "SET b 1", "FLUSHALL", STOP]));
+    assert!(runs(&mut store, 1, 1));
+}
+
+#[test]
+fn errors_that_redis_has_too_stop_nothing() {
+    let mut store = store_at(level::NEWEST);
+    let reply = apply(&mut store, transaction(&["SET a x", "INCR a", "LPUSH a 1", "SET b 1"]));
+    assert!(reply.contains("not an integer") && reply.contains("WRONGTYPE"), "{reply}");
+    let reply = ask(&mut store, "EVAL \"redis.call('SET', 'c', 1) error('own')\" 0");
+    assert!(reply.contains("own") && !reply.contains("changed nothing"), "{reply}");
+    assert_eq!(ask(&mut store, "EXISTS a b c"), ask(&mut store, "DBSIZE"));
+    assert_eq!(store.len(), 3);
+}
+
+/// Each runs `SET done 1` and then passes a limit. Returns how many of them have left that key.
+fn halves_left(level: u64) -> usize {
+    let budget = "EVAL \"redis.call('SET', 'done', 1) pcall(string.rep, 'x', 2^30) while true do end\" 0";
+    let reads = [&["SET done 1"][..], &["GET long"; 600]].concat();
+    let bodies = [
+        (0, transaction(&reads)),
+        (0, script(&["SET done 1", STOP])),
+        (0, batch_of(&[budget])),
+        (1, transaction(&["SET done 1", "ZRANGESTORE copy zset 0 -1"])),
+    ];
+    let leaves_half = |(memory_mib_max, body): &(u32, Vec<u8>)| {
+        let mut store = store_at(level);
+        ask(&mut store, "SETRANGE long 60000 x");
+        (0..300).for_each(|member| _ = ask(&mut store, &format!("ZADD zset 0 {member:01000}")));
+        let entry = Entry { memory_mib_max: *memory_mib_max, ..entry_after(&store, Stamp(1), body.clone()) };
+        replies_to(&mut store, &entry);
+        store.len() == 3
+    };
+    bodies.iter().filter(|body| leaves_half(body)).count()
+}
+
+#[test]
+fn each_kind_of_limit_undoes_the_earlier_steps() {
+    assert_eq!(halves_left(level::ATOMICITY), 0);
+}
+
+#[test]
+fn entries_of_level_5_keep_their_earlier_steps() {
+    assert_eq!(halves_left(level::CAPACITY), 4);
+}
