@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 LOOPBACK = "127.0.0.1"
-T = TypeVar("T")
 # Below the ports of `quorate bench`, and below the ephemeral range, so that no connection takes the port of a stopped node.
 # The offset avoids the ports of the Rust tests, which use the same step.
 PORTS = range(10_020, 19_000, 250)
@@ -162,7 +161,7 @@ def free_ports(count: int = 250) -> int:
     raise LaunchError(f"found no {count} consecutive free ports from 10000 to 20000; stop the programs that use them")
 
 
-def wait_for(what: str, attempt: Callable[[], T | None], seconds: float = 60) -> T:
+def wait_for[T](what: str, attempt: Callable[[], T | None], seconds: float = 60) -> T:
     """Repeats `attempt` while it returns None or cannot connect."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

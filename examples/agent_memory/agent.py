@@ -45,8 +45,9 @@ class Embedder:
         def file(name: str) -> str:
             return str(Path(model, name)) if Path(model).is_dir() else str(hf_hub_download(model, name))
 
-        self._tokenizer = Tokenizer.from_file(file("tokenizer.json"))
-        self._tokenizer.no_padding()
+        tokenizer = Tokenizer.from_file(file("tokenizer.json"))
+        tokenizer.padding = None
+        self._tokenizer = tokenizer.compile()
         self._session = onnxruntime.InferenceSession(file("onnx/model.onnx"))
 
     def __call__(self, texts: Sequence[str]) -> list[list[float]]:
@@ -100,7 +101,7 @@ def find_leader(url: str) -> str:
 
 
 @contextlib.contextmanager
-def cluster(binary: str, base_port: int, native: bool) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+def cluster(binary: str, base_port: int, native: bool) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     """The nodes of a cluster in a temporary directory, by their URLs, and then its native client."""
     nodes = {}
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:

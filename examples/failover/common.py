@@ -6,19 +6,15 @@ import sys
 import time
 import zlib
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 from redis import RedisError
 from redisvl.exceptions import RedisVLError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # Every node is a Sentinel, and the service is named `default`.
 URL = sys.argv[1] if len(sys.argv) > 1 else "redis+sentinel://127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003/default"
 
 
-def retry(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def retry[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Repeats a call for up to 30 s. A call that failed may have taken effect, so it must be safe to run twice.
 
     The option `retry` of redis-py 8.2 is no substitute: it reconnects to the dead node without asking the Sentinels.

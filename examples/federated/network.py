@@ -1,14 +1,13 @@
 """A perceptron with one hidden layer for scikit-learn's digits, and the split of the data among workers."""
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
 from sklearn.datasets import load_digits  # type: ignore[import-untyped]
 
-Floats: TypeAlias = NDArray[np.float32]
-Tensors: TypeAlias = dict[str, Floats]
+type Floats = NDArray[np.float32]
+type Tensors = dict[str, Floats]
 
 PIXELS, HIDDEN, CLASSES = 64, 32, 10
 
@@ -18,7 +17,7 @@ class Data:
     images: Floats
     labels: NDArray[np.int64]
 
-    def take(self, rows: NDArray[np.int64]) -> "Data":
+    def take(self, rows: NDArray[np.int64]) -> Data:
         return Data(self.images[rows], self.labels[rows])
 
 

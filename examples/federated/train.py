@@ -27,7 +27,7 @@ LEARNING_RATE = 0.3
 
 
 @contextlib.contextmanager
-def cluster(binary: str, base_port: int, native: list[str]) -> Iterator[dict[str, "subprocess.Popen[bytes]"]]:
+def cluster(binary: str, base_port: int, native: list[str]) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     """Four PBFT nodes in a temporary directory, by their client addresses. Native clients listen at `native`."""
     nodes = {}
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:

@@ -107,7 +107,7 @@ class Ledger:
             self.sessions += 1
         self._end_gap()
 
-    def so_far(self) -> "Ledger":
+    def so_far(self) -> Ledger:
         """A copy that later writes do not change. It reports its problems to this ledger."""
         earlier = copy.copy(self)
         earlier.outcomes = self.outcomes.copy()

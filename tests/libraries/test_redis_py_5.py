@@ -52,7 +52,9 @@ def test_mem0_vector_store(cluster, tmp_path, monkeypatch):
     store = VectorStoreFactory.create(
         "redis", {"redis_url": cluster.url, "collection_name": "m", "embedding_model_dims": DIMENSIONS}
     )
-    store.insert([embed(word) for word in WORDS], list(map(payload, WORDS, ["u1", "u1", "u2"])), list(WORDS))
+    store.insert(
+        [embed(word) for word in WORDS], list(map(payload, WORDS, ["u1", "u1", "u2"], strict=True)), list(WORDS)
+    )
     cluster.kill_leader()
     assert recall("cat rain") == ["cat", "pizza"]
     store.delete("cat")

@@ -1,6 +1,6 @@
 module dragonboat-node
 
-go 1.25
+go 1.27
 
 require github.com/lni/dragonboat/v4 v4.0.0-20221229082114-168790480b9e
 

@@ -17,7 +17,7 @@ needs_binary = pytest.mark.skipif(not BINARY, reason="set QUORATE to the path of
 
 
 @contextlib.contextmanager
-def processes(directory: Path, *flags: str, size: int = 3) -> Iterator[dict[str, "subprocess.Popen[str]"]]:
+def processes(directory: Path, *flags: str, size: int = 3) -> Iterator[dict[str, subprocess.Popen[str]]]:
     """Running nodes by their client addresses."""
     with sandbox(directory) as box:
         cluster = LocalCluster(BINARY, box, size, " ".join(["--segment-bytes 4MiB", *flags]))

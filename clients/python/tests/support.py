@@ -6,7 +6,7 @@ import itertools
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from local_cluster import free_ports
 
@@ -22,15 +22,13 @@ from quorate import (
     UnavailableError,
 )
 
-T = TypeVar("T")
-
 # Long enough that a busy machine does not depose a leader.
 TIMES: dict[str, Any] = {"election_timeout_ms": (800, 1600), "request_timeout_ms": 10_000}
 NEVER = (60_000, 120_000)
 WAIT_SECONDS = 60
 
 
-async def until(condition: Callable[[], T | None], what: str) -> T:
+async def until[T](condition: Callable[[], T | None], what: str) -> T:
     deadline = time.monotonic() + WAIT_SECONDS
     while not (result := condition()):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"

@@ -279,7 +279,7 @@ async def test_membership_change_joint_consensus(cluster: Cluster) -> None:
     await cluster.start_node(new_id, join=True)
     written = [0]
 
-    async def write_until(change: "asyncio.Task[bool]") -> bool:
+    async def write_until(change: asyncio.Task[bool]) -> bool:
         while not change.done():
             written.append((await leader.propose(len(written))).command)
         return change.result()
@@ -332,7 +332,7 @@ async def test_concurrent_proposals_linearizability(cluster: Cluster) -> None:
                 history.append(Operation(start, next(clock), length, command))
             except IndeterminateError:
                 unknown.add(command or "")
-            except (NotLeaderError, UnavailableError):
+            except NotLeaderError, UnavailableError:
                 await asyncio.sleep(0.02)
 
     async def progress(count: int) -> None:

@@ -34,7 +34,7 @@ def wait_of(words: Sequence[Any]) -> Wait | None:
                 return _wait_for_streams(words)
             case _:
                 return None
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return None
 
 

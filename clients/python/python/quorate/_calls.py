@@ -4,11 +4,8 @@ import asyncio
 import itertools
 import select
 import weakref
-from typing import TypeVar
 
 from . import _native
-
-T = TypeVar("T")
 
 
 class _Dispatcher:
@@ -26,10 +23,10 @@ class _Dispatcher:
                 future.set_result(None)
 
 
-_dispatchers: "weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Dispatcher]" = weakref.WeakKeyDictionary()
+_dispatchers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Dispatcher] = weakref.WeakKeyDictionary()
 
 
-async def wait(call: "_native.Call[T]") -> T:
+async def wait[T](call: _native.Call[T]) -> T:
     loop = asyncio.get_running_loop()
     dispatcher = _dispatchers.get(loop)
     if dispatcher is None:
@@ -45,7 +42,7 @@ async def wait(call: "_native.Call[T]") -> T:
     return result[0]
 
 
-def block_on(call: "_native.Call[T]") -> T:
+def block_on[T](call: _native.Call[T]) -> T:
     wakeups = _native.Wakeups()
     poller = select.poll()
     poller.register(wakeups.fileno(), select.POLLIN)

@@ -53,7 +53,7 @@ def decode(data: bytes) -> Any:
 def decode_json(data: bytes) -> Any:
     try:
         return _load(data)
-    except (ValueError, TypeError, OverflowError, RecursionError):
+    except ValueError, TypeError, OverflowError, RecursionError:
         return data
 
 

@@ -1,14 +1,13 @@
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeAlias, TypeVar, final
+from typing import Any, final
 
 from ._tensors import Layout, Tensors, Vector
 from .config import ConsensusConfig
 from .machine import Adapter
 
-_T_co = TypeVar("_T_co", covariant=True)
-_Entry: TypeAlias = tuple[int, int, bytes, float, str]
-_Stages: TypeAlias = tuple[bool, float | None, bool, int, int, int]
+type _Entry = tuple[int, int, bytes, float, str]
+type _Stages = tuple[bool, float | None, bool, int, int, int]
 
 VERSION: str
 PROTOCOLS: list[str]
@@ -25,8 +24,8 @@ class Wakeups:
     def take(self) -> list[int]: ...
 
 @final
-class Call(Generic[_T_co]):
-    def poll(self, wakeups: Wakeups, token: int) -> tuple[_T_co] | None: ...
+class Call[T]:
+    def poll(self, wakeups: Wakeups, token: int) -> tuple[T] | None: ...
 
 @final
 class Engine:

@@ -1,7 +1,7 @@
 """Sends the commands of models and versions to a cluster or to an engine."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 import redis
 from redis.client import NEVER_DECODE
@@ -11,8 +11,8 @@ from .engine import ConsensusEngine
 from .errors import InvalidArgumentError, ModelError
 from .redis import Redis
 
-Client: TypeAlias = redis.Redis | ConsensusEngine
-Cluster: TypeAlias = Client | str | Iterable[str]
+Client = redis.Redis | ConsensusEngine
+type Cluster = Client | str | Iterable[str]
 """A Redis client, a running engine, or the client addresses of one or more nodes."""
 
 _REFUSALS = frozenset({"BUSYKEY", "CONFLICT", "EARLY", "FORK", "NOPARENT", "NOVERSION", "STALE", "WRONGTYPE"})

@@ -4,17 +4,17 @@ import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from .errors import InvalidArgumentError
 
-Vector: TypeAlias = NDArray[np.float32]
-Tensors: TypeAlias = ArrayLike | Mapping[str, ArrayLike]
+type Vector = NDArray[np.float32]
+type Tensors = ArrayLike | Mapping[str, ArrayLike]
 """One array, or arrays by name."""
-Shape: TypeAlias = tuple[int, ...]
+type Shape = tuple[int, ...]
 
 FLOAT32 = np.dtype("<f4")
 
@@ -26,7 +26,7 @@ class Layout:
     shapes: Shape | dict[str, Shape]
 
     @staticmethod
-    def of(tensors: Tensors) -> "Layout":
+    def of(tensors: Tensors) -> Layout:
         if not isinstance(tensors, Mapping):
             return Layout(np.shape(tensors))
         if not tensors or not all(isinstance(name, str) for name in tensors):
@@ -36,13 +36,13 @@ class Layout:
         return Layout({name: np.shape(tensors[name]) for name in sorted(tensors)})
 
     @staticmethod
-    def decode(text: bytes, size: int) -> "Layout":
+    def decode(text: bytes, size: int) -> Layout:
         """Falls back to a flat vector, because another client may have stored anything in the model's metadata."""
         try:
             shapes = json.loads(text)["shapes"]
             is_named = isinstance(shapes, dict)
             layout = Layout({name: _shape(shapes[name]) for name in sorted(shapes)} if is_named else _shape(shapes))
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return Layout((size,))
         return layout if layout.size == size else Layout((size,))
 

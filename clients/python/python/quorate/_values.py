@@ -7,11 +7,9 @@ import base64
 import dataclasses
 import math
 import re
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
-
-T = TypeVar("T")
 
 TAG = "$quorate"
 # Long doubles are left out: their padding is not initialised, so equal states would not give equal snapshots.
@@ -21,7 +19,7 @@ _AXES_MAX = 32
 _classes: dict[str, type] = {}
 
 
-def register(cls: type[T]) -> type[T]:
+def register[T](cls: type[T]) -> type[T]:
     """Lets a dataclass arrive as itself, and not as a dict. Every replica must register it before it starts."""
     if not isinstance(cls, type) or not hasattr(cls, "__dataclass_fields__"):
         raise TypeError(f"{cls!r} is not a dataclass; put @quorate.register above @dataclass")

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from . import _native
 
 
-class ConsensusProtocol(str, enum.Enum):
+class ConsensusProtocol(enum.StrEnum):
     """The protocols that an engine can run."""
 
     RAFT = "raft"

@@ -9,7 +9,7 @@ import os
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
 from . import _codec, _native
 from ._calls import block_on, wait
@@ -18,7 +18,7 @@ from .errors import InvalidArgumentError, QuorateError
 from .machine import Adapter, StateMachine
 
 
-class NodeState(str, enum.Enum):
+class NodeState(enum.StrEnum):
     """The role of a node. The primary of a PBFT view is its leader."""
 
     FOLLOWER = "follower"
@@ -65,7 +65,7 @@ class ConsensusEngine:
         self._native = _native.Engine(self._config, new_adapter)
         _engines.add(self)
 
-    async def __aenter__(self) -> "ConsensusEngine":  # noqa: PYI034 - typing.Self needs Python 3.11
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -216,7 +216,7 @@ def _check_unsigned(**numbers: int) -> None:
             raise InvalidArgumentError(f"{name} is {number!r}, but must be an int from 0 to 2**64 - 1")
 
 
-_engines: "weakref.WeakSet[ConsensusEngine]" = weakref.WeakSet()
+_engines: weakref.WeakSet[ConsensusEngine] = weakref.WeakSet()
 # A child has none of the node's threads, so it must not wait for them at its exit.
 os.register_at_fork(after_in_child=_engines.clear)
 

@@ -55,7 +55,7 @@ class Model:
         bucket: int | None = None,
         trusted: int | None = None,
         one_worker_per_node: bool = False,
-    ) -> "Model":
+    ) -> Model:
         """`init` is version 0 of the parameters, and fixes the names and shapes. `deadline` is in seconds."""
         client, layout = connect(cluster), Layout.of(init)
         options = {
@@ -79,7 +79,7 @@ class Model:
         return cls(client, key)
 
     @classmethod
-    def load(cls, cluster: Cluster, key: str, path: str | os.PathLike[str], **options: Any) -> "Model":
+    def load(cls, cluster: Cluster, key: str, path: str | os.PathLike[str], **options: Any) -> Model:
         """Creates a model whose version 0 is a safetensors file. The options are those of `create`."""
         try:
             tensors = safetensors.numpy.load_file(path)

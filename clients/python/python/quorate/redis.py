@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import redis
 from redis import exceptions
@@ -24,11 +24,10 @@ from .errors import IndeterminateError
 
 __all__ = ["IndeterminateCommandError", "Pipeline", "Redis"]
 
-T = TypeVar("T")
-_Command: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+type _Command = tuple[tuple[Any, ...], dict[str, Any]]
 # redis-py has no annotations for most methods of a connection.
-_Connection: TypeAlias = Any
-_Connect: TypeAlias = Callable[[redis.ConnectionPool], contextlib.AbstractContextManager["_Attempt"]]
+type _Connection = Any
+type _Connect = Callable[[redis.ConnectionPool], contextlib.AbstractContextManager[_Attempt]]
 
 # Reads, and commands that a node answers itself. They are safe to repeat. Any other command is named.
 _UNNAMED = frozenset(
@@ -157,11 +156,11 @@ class _Received:
 class _Modules:
     """redis-py's namespaces for JSON and search would make pipelines of their own, which are neither named nor retried."""
 
-    def json(self, *args: Any, **options: Any) -> "_Json":
+    def json(self, *args: Any, **options: Any) -> _Json:
         make: Callable[..., _Json] = _Json
         return make(self, **dict(zip(("encoder", "decoder"), args, strict=False)), **options)
 
-    def ft(self, index_name: str = "idx") -> "_Search":
+    def ft(self, index_name: str = "idx") -> _Search:
         make: Callable[..., _Search] = _Search
         return make(self, index_name)
 
@@ -197,7 +196,7 @@ class Redis(_Modules, redis.Redis):
         self.retry_timeout = retry_timeout
 
     @classmethod
-    def from_url(cls, url: str, **options: Any) -> "Redis":
+    def from_url(cls, url: str, **options: Any) -> Redis:
         own = {
             name: options.pop(name) for name in options.keys() & {"nodes", "retry_timeout", "single_connection_client"}
         }
@@ -214,13 +213,13 @@ class Redis(_Modules, redis.Redis):
             client.close()
         super().close()
 
-    def client(self) -> "Redis":
+    def client(self) -> Redis:
         client = type(self)(connection_pool=self.connection_pool, single_connection_client=True)
         client._pools, client._current, client.retry_timeout = self._pools, self._current, self.retry_timeout
         client._addresses, client._arguments = self._addresses, self._arguments
         return client
 
-    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> "Pipeline":
+    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> Pipeline:
         return Pipeline(self, transaction)
 
     def pubsub(self, **options: Any) -> Any:
@@ -284,7 +283,7 @@ class Redis(_Modules, redis.Redis):
                     break
         return received
 
-    def _write(self, run: Callable[[_Attempt], T], connect: _Connect) -> T:
+    def _write[T](self, run: Callable[[_Attempt], T], connect: _Connect) -> T:
         try:
             return self._retry(run, connect, named=True)
         except exceptions.ResponseError as error:
@@ -292,7 +291,7 @@ class Redis(_Modules, redis.Redis):
                 raise
         return self._retry(run, connect, named=False, repeatable=False)
 
-    def _retry(self, run: Callable[[_Attempt], T], connect: _Connect, *, named: bool, repeatable: bool = True) -> T:
+    def _retry[T](self, run: Callable[[_Attempt], T], connect: _Connect, *, named: bool, repeatable: bool = True) -> T:
         deadline, pause = 0.0, 0.005
         identity: _Identity | None = None
         may_have_run = False
@@ -404,7 +403,7 @@ class Pipeline(_Modules, redis.client.Pipeline):
         super().__init__(client.connection_pool, client.response_callbacks, transaction, None)
         self._client, self._is_transaction = client, transaction
 
-    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> "Pipeline":
+    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> Pipeline:
         return Pipeline(self._client, transaction)
 
     def immediate_execute_command(self, *args: Any, **options: Any) -> Any:
