@@ -221,6 +221,7 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::SecondLeader,
     Canary::CommitWraps,
     Canary::ReadIgnoresLocks,
+    Canary::ListingIgnoresBalance,
     Canary::BatchOvertakesLocked,
     Canary::PreparedAfterAbort,
     Canary::AbortOnTimeout,

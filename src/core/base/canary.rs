@@ -359,6 +359,8 @@ canaries! {
     // Transactions across partitions.
     /// A read does not wait for a transaction that has run only in other partitions.
     ReadIgnoresLocks = "read-ignores-locks", "Bailis et al., RAMP transactions: fractured reads";
+    /// A listing or search returns what it has read while a transaction had committed in only some partitions.
+    ListingIgnoresBalance = "listing-ignores-balance", "Bailis et al., RAMP transactions: fractured reads";
     /// A batch runs while an earlier one of its node waits for a lock.
     BatchOvertakesLocked = "batch-overtakes-locked", "docs/using/clients.md: commands take effect in the order sent";
     /// A late part gets its locks after recovery has aborted the transaction for lack of it.

@@ -10,9 +10,10 @@ use crate::replies::order::failure_text;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
+use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
-use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb};
+use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb, balance};
 use quorate_resp::read;
 use std::time::Duration;
 
@@ -36,6 +37,19 @@ pub(super) struct Request<'a> {
     pub shares: SortedMap<GroupId, Share>,
     pub program: &'a [u8],
     pub is_barrier: bool,
+}
+
+impl Request<'_> {
+    /// Keeps all transactions away from a class.
+    pub fn barrier(class: &Class) -> Request<'static> {
+        let whole = |group| (group, Share { locks: vec![WHOLE], ..Share::default() });
+        Request { shares: class.groups().map(whole).collect(), program: &[], is_barrier: true }
+    }
+
+    fn may_write(&self) -> bool {
+        let is_write = |lock: &u64| lock & 1 == 1 || *lock == UNDECLARED;
+        !self.is_barrier && self.shares.values().any(|share| share.locks.iter().any(is_write))
+    }
 }
 
 /// Why some commands of a group's share could not run.
@@ -193,14 +207,19 @@ impl<'j> Tries<'j> {
             (Message { number: 1, ..Message::new(verb, transaction.id) }, request.program);
         let (priority, patience_ms, is_barrier) =
             (self.priority, patience.as_millis() as u32, request.is_barrier);
-        let encode = |(group, Share { commands, locks, .. }): (&GroupId, &Share)| {
+        let (routes, count) = (transaction.link.routes(), request.shares.len());
+        let has_balance =
+            |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
+        let is_counted = request.may_write() && transaction.groups.iter().all(has_balance);
+        let amounts = if is_counted { balance::amounts(&transaction.id, count) } else { vec![0; count] };
+        let encode = |((group, Share { commands, locks, .. }), amount): ((&GroupId, &Share), u64)| {
             let known = |lock: &u64| if *lock == UNDECLARED && !has_queues { WHOLE } else { *lock };
             let (locks, program) =
                 (&Locks::new(locks.iter().map(known).collect()).encode(), std::mem::take(&mut program));
-            let part = Part { priority, patience_ms, is_barrier, groups, locks, commands, program };
+            let part = Part { priority, patience_ms, is_barrier, groups, locks, commands, program, amount };
             (*group, Message { body: &part.encode(), ..message }.encode().into())
         };
-        request.shares.iter().map(encode).collect()
+        request.shares.iter().zip(amounts).map(encode).collect()
     }
 
     /// Whether a transaction with these answers waits for locks, and may go on doing so.

@@ -5,6 +5,7 @@
 mod batch;
 mod commands;
 mod link;
+mod listing;
 mod locking;
 pub(crate) mod offline;
 mod program;
@@ -179,7 +180,7 @@ impl Coordinator {
         (std::mem::take(&mut state.outbox), std::mem::take(&mut state.outcomes))
     }
 
-    /// Batches never share a connection, so they need no order. Barriers would only wait for each other in the groups.
+    /// Batches never share a connection, so they need no order. The barriers of backups take turns.
     fn may_begin(&self, at: usize) -> bool {
         let Entry { target, keys, .. } = &self.entries[at];
         let is_ahead = |other: &&Entry| {

@@ -1,6 +1,8 @@
-//! Carries the rounds of a command on an index that spans partitions. Outside a transaction it takes no locks.
+//! Carries the rounds of a command on an index that spans partitions. Outside a transaction, `listing` keeps its reads consistent.
 
+use super::Job;
 use super::link::{Link, last_reply, pause_after};
+use super::listing::Attempts;
 use super::program::Program;
 use bytes::Bytes;
 use quorate_core::base::lock;
@@ -8,9 +10,10 @@ use quorate_core::base::{GroupId, ReadMode};
 use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::{Command, Reader};
+use quorate_resp::coordination::balance::FLAG_BALANCE;
 use quorate_resp::coordination::search::Cursor;
 use quorate_resp::coordination::search::{Access, Partitions, Pending};
-use quorate_resp::coordination::{Verb, frame};
+use quorate_resp::coordination::{Scoped, Verb, frame, is_transactional};
 use quorate_resp::read;
 use std::time::Duration;
 
@@ -19,30 +22,35 @@ const OVERLOAD_MAX: Duration = Duration::from_secs(5);
 
 type Results = Vec<Result<Bytes, Failure>>;
 
-struct Direct<'a>(&'a Link, ReadMode);
+struct Direct<'a> {
+    link: &'a Link,
+    mode: ReadMode,
+    /// `None` if the class has no transactions across partitions, or the client accepts stale reads.
+    attempts: Option<Attempts<'a>>,
+}
 
 /// The program is taken away when a step fails, because no further one may follow.
 struct Steps<'a, 'p>(Option<&'a mut Program<'p>>);
 
 impl Partitions for Direct<'_> {
     fn keep(&mut self, cursor: Cursor) -> Result<u64, String> {
-        lock(&self.0.routes().fronts.cursors).keep(self.0.now(), cursor)
+        lock(&self.link.routes().fronts.cursors).keep(self.link.now(), cursor)
     }
 
     fn take(&mut self, id: u64, scope: &[u8]) -> Option<Cursor> {
-        lock(&self.0.routes().fronts.cursors).take(self.0.now(), id, scope)
+        lock(&self.link.routes().fronts.cursors).take(self.link.now(), id, scope)
     }
 
     fn ask(&mut self, commands: Vec<(GroupId, Vec<u8>)>, access: Access) -> Pending<'_, Results> {
         let mode = (access != Access::Write).then_some(if access == Access::Read {
-            self.1
+            self.mode
         } else {
             ReadMode::Linearizable
         });
-        let (link, round) = (
-            self.0,
-            Vec::from_iter(commands.into_iter().map(|(group, command)| (group, Bytes::from(command)))),
-        );
+        let (link, attempts) = (self.link, self.attempts.as_mut().filter(|_| access == Access::Read));
+        let encode =
+            |command: Vec<u8>| if attempts.is_some() { asking_for_balance(&command) } else { command };
+        let round = Vec::from_iter(commands.into_iter().map(|(group, it)| (group, Bytes::from(encode(it)))));
         Box::pin(async move {
             let (begun, mut results) = (link.now(), vec![Err(Failure::Overloaded); round.len()]);
             let mut missing = Vec::from_iter(0..round.len());
@@ -51,12 +59,26 @@ impl Partitions for Direct<'_> {
                 missing.iter().zip(new).for_each(|(at, result)| results[*at] = result.map(last_reply));
                 missing.retain(|at| results[*at] == Err(Failure::Overloaded));
                 if missing.is_empty() || OVERLOAD_MAX <= link.now().since(begun) {
-                    return results;
+                    break;
                 }
                 link.sleep(Duration::from_millis(1) + pause_after(link.now().since(begun))).await;
             }
+            let Some(attempts) = attempts else { return results };
+            let note = |((group, _), result): (&(GroupId, Bytes), Result<Bytes, Failure>)| {
+                result.map(|reply| attempts.note(*group, reply))
+            };
+            let results = Vec::from_iter(round.iter().zip(results).map(note));
+            // A failure ends the command before it advances a cursor. Then `run` repeats it.
+            if attempts.is_torn() { vec![Err(Failure::Behind); round.len()] } else { results }
         })
     }
+}
+
+fn asking_for_balance(batch: &[u8]) -> Vec<u8> {
+    let flagged = |Scoped { scope, frame: read, .. }| {
+        [scope, &frame(read.opcode, read.flags | FLAG_BALANCE, &Vec::from_iter(read.args()))].concat()
+    };
+    Scoped::all(batch).next().map(flagged).unwrap_or_default()
 }
 
 impl Partitions for Steps<'_, '_> {
@@ -75,16 +97,26 @@ impl Partitions for Steps<'_, '_> {
 
 /// The front end has appended the client's read mode to the command.
 pub(super) async fn run(
-    link: &Link,
+    job: &Job,
     class: &Class,
     scope: &[u8],
     command: &Command<'_>,
 ) -> Result<Vec<u8>, Failure> {
     let mut args = Vec::from_iter(command.args());
-    let mode = args.pop().and_then(read::number).unwrap_or_default();
+    let mode: ReadMode = args.pop().and_then(read::number).unwrap_or_default();
     let sent = frame(command.op as u8, command.flags, &args);
-    let (scatter, command) = link.scatter().zip(Reader::new(&sent).next()).ok_or(Failure::NoGroup)?;
-    scatter(&mut Direct(link, mode), class, scope, command).await
+    let (scatter, command) = job.link.scatter().zip(Reader::new(&sent).next()).ok_or(Failure::NoGroup)?;
+    let attempts = (is_transactional(class) && !mode.allows_stale()).then(|| Attempts::new(job, class));
+    let mut direct = Direct { link: &job.link, mode, attempts };
+    loop {
+        let reply = scatter(&mut direct, class, scope, command).await;
+        let Some(attempts) = &mut direct.attempts else { return reply };
+        match attempts.must_repeat().await {
+            Ok(true) => {}
+            Ok(false) => return reply,
+            Err(error) => return Ok(error.into()),
+        }
+    }
 }
 
 impl Program<'_> {

@@ -2,10 +2,9 @@
 
 use super::batch::{self, push_reply};
 use super::link::Link;
-use super::locking::{Request, Share, Tries};
+use super::locking::{Request, Tries};
 use super::split::{self, Atomic, OK, group_of, needs_program};
-use super::transaction::items;
-use super::{Job, program, search};
+use super::{Job, listing, program, search};
 use crate::outcome::Outcome;
 use crate::replies::order::failure_text;
 use bytes::Bytes;
@@ -13,9 +12,8 @@ use quorate_core::base::{GroupId, ReadMode, SortedMap, level};
 use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::{Command, encode};
-use quorate_resp::coordination::locks::WHOLE;
 use quorate_resp::coordination::search::names_index;
-use quorate_resp::coordination::{Scoped, unnamed};
+use quorate_resp::coordination::{Scoped, balance, unnamed};
 use quorate_resp::events::PEEK_IDS;
 use quorate_resp::{Op, read};
 
@@ -29,7 +27,9 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
     let reply = if command.op == Op::Peek {
         peek(link, class, &command).await.unwrap_or_else(|why| failure_text(why).into())
     } else if names_index(command.op) {
-        search::run(link, class, item.scope, &command).await.unwrap_or_else(|why| failure_text(why).into())
+        search::run(job, class, item.scope, &command).await.unwrap_or_else(|why| failure_text(why).into())
+    } else if balance::can_report(command.op) {
+        listing::run(job, class, command.op, item.bytes).await
     } else if command.op == Op::Once || needs_program(class, &split::steps_of(&command)) {
         run_program(job, class, (batch, &unnamed(command))).await
     } else {
@@ -75,18 +75,13 @@ async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Comm
 
 /// Runs a read in every partition while no transaction is partly applied. It fails with `Indeterminate` if the reads may have run without that.
 pub(super) async fn barrier(job: &Job, class: &Class, read: Bytes) -> Outcome {
-    let shares =
-        class.groups().map(|group| (group, Share { locks: vec![WHOLE], ..Share::default() })).collect();
-    let Ok(barrier) = Tries::new(job).lock_whole(&Request { shares, program: &[], is_barrier: true }).await
-    else {
+    let Ok(barrier) = Tries::new(job).lock_whole(&Request::barrier(class)).await else {
         return Outcome::Failed(Failure::NoLeader);
     };
     // No node has every partition of a spread class, so its other members must see the read too.
     let mode = (!job.link.routes().router.catalog().is_spread(class)).then_some(ReadMode::Linearizable);
     let reads = job.link.call(class.groups().map(|group| (group, read.clone())).collect(), mode).await;
-    let answers = barrier.commit(&mut |_| ()).await;
-    barrier.abort_if_unrun();
-    match answers.iter().all(|answer| items(answer).is_some()) && reads.iter().all(Result::is_ok) {
+    match listing::release(barrier).await && reads.iter().all(Result::is_ok) {
         true => Outcome::Replies(Bytes::new(), Vec::new()),
         false => Outcome::Failed(Failure::Indeterminate),
     }

@@ -10,7 +10,7 @@ use quorate_core::limits::{MIB, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::command::keys;
-use quorate_resp::coordination::KEYS_MOVED;
+use quorate_resp::coordination::{KEYS_MOVED, balance};
 use quorate_resp::read::{self, Kind};
 use quorate_resp::reply::{Version, Writer};
 use std::borrow::Cow;
@@ -66,6 +66,8 @@ pub(crate) struct Merge {
     is_uncertain: bool,
     /// Whether further parts are of no use: one has failed, or has the answer.
     is_decided: bool,
+    /// The sum of the balances that the parts have reported.
+    pub balance: u64,
 }
 
 impl Merge {
@@ -84,6 +86,7 @@ impl Merge {
             error: None,
             is_uncertain: false,
             is_decided: false,
+            balance: 0,
         }
     }
     /// The number of bytes that it holds.
@@ -104,7 +107,8 @@ impl Merge {
     }
 
     /// Takes the reply to the next part. `others` is the number of bytes that the other merges of this shard hold.
-    pub fn add(&mut self, reply: &[u8], is_uncertain: bool, others: usize) {
+    pub fn add(&mut self, mut reply: &[u8], is_uncertain: bool, others: usize) {
+        self.balance = self.balance.wrapping_add(balance::take(&mut reply).unwrap_or(0));
         if reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(KEYS_MOVED.as_bytes()))
             && self.op.key_layout() == keys::EVERY
         {

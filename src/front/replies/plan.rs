@@ -129,6 +129,7 @@ pub struct Flow {
     answered: AtomicU64,
     last_uncertain: AtomicU64,
     last_decisive: AtomicU64,
+    balance: AtomicU64,
     /// Bytes of messages that are planned and not yet in the outbox.
     queued: AtomicU64,
     unsent: AtomicU64,
@@ -178,6 +179,13 @@ impl Flow {
     }
     pub(crate) fn set_last_decisive(&self, count: u64) {
         self.last_decisive.store(count, Ordering::Relaxed);
+    }
+    /// The sum of the balances in the answered parts of the last command that spans groups. Set before `answered`.
+    pub(crate) fn balance(&self) -> u64 {
+        self.balance.load(Ordering::Relaxed)
+    }
+    pub(crate) fn set_balance(&self, sum: u64) {
+        self.balance.store(sum, Ordering::Relaxed);
     }
     pub(crate) fn dropped(&self) -> MutexGuard<'_, Option<Dropped>> {
         self.dropped.lock().unwrap_or_else(PoisonError::into_inner)

@@ -5,21 +5,27 @@
 //!
 //! A command without keys also waits for the answers. Group 1 orders the catalog, so once it has answered, this node knows every group
 //! that existed when the command arrived. The command then visits the groups that have appeared meanwhile.
+//!
+//! A listing that has seen half of a transaction, as the sum of the groups' balances shows, is repeated. It then leaves each class with
+//! transactions across partitions to the coordinator.
 
 use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
 use crate::arguments::Args;
+use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
 use crate::replies::merge::{End, Layout};
 use crate::replies::plan::{Plan, SpanPlan};
 use crate::replies::scan::{self, Step};
 use crate::shared::routes::Routes;
+use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GROUP_ONE, GroupId, Prng};
 use quorate_core::catalog::{Class, ClassState};
 use quorate_core::limits::is_client;
 use quorate_resp::Op;
 use quorate_resp::acl::{UNSIGNED, client_refusal, client_user};
 use quorate_resp::command::Command;
+use quorate_resp::coordination::balance;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::iter::{empty, once};
@@ -30,6 +36,10 @@ use std::sync::Arc;
 pub(crate) const PARTS_MAX: u64 = 64;
 /// The number of groups among which `RANDOMKEY` draws by size.
 const DRAWN_MAX: usize = 64;
+/// Only a front end without a coordinator repeats a listing more than once.
+const REPEATS_MAX: u8 = 16;
+const CONTENDED: &str =
+    "TRYAGAIN transactions across partitions kept committing while the command ran; try again, or use SCAN";
 const DROPPED: &str = "TRYAGAIN a group was dropped while the command ran; try again";
 
 /// A spanning command that is not yet submitted in full.
@@ -42,6 +52,7 @@ pub(crate) struct Span {
     routes: Arc<Routes>,
     is_silent: bool,
     has_skipped: bool,
+    repeats: u8,
     /// The connection's `planned` before the first part.
     start: u64,
     /// The command cannot go on before this many of the connection's commands are answered.
@@ -117,11 +128,11 @@ impl Work {
     }
 }
 
-/// The others leave out unavailable groups. Libraries send them before they use one key or index, whose own group reports its outage.
+/// The others leave out unavailable groups. Libraries load a script before they use one key, whose own group reports its outage.
 pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
     match op {
         Op::Script => args.is(1, "FLUSH"),
-        Op::FtList | Op::Randomkey => false,
+        Op::Randomkey => false,
         _ => true,
     }
 }
@@ -194,7 +205,17 @@ impl Session {
         desk.flush_replies();
         desk.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
         let (is_silent, start) = (self.output.is_silent(), self.output.planned);
-        let span = Span { command, op, work, routes, is_silent, has_skipped: false, start, resume_at: 0 };
+        let span = Span {
+            command,
+            op,
+            work,
+            routes,
+            is_silent,
+            has_skipped: false,
+            repeats: 0,
+            start,
+            resume_at: 0,
+        };
         self.continue_span(desk, Box::new(span), args, burst)
     }
 
@@ -261,8 +282,7 @@ impl Session {
                     span.work.advance(group)
                 }
                 (Some(group), _) if routes.groups.contains_key(&group) => {
-                    self.submit_part(desk, span, group, args, burst)?;
-                    span.work.advance(group);
+                    self.submit_part(desk, span, group, args, burst)?
                 }
                 // A dropped group has no keys to count, list or delete.
                 (Some(group), Work::Groups(_) | Work::Draw(_)) => span.work.advance(group),
@@ -287,20 +307,49 @@ impl Session {
                     span.work = Work::groups(routes, Some(&span.routes), span.op, args);
                     span.routes = routes.clone();
                 }
+                (None, _) if self.is_torn(span, args) => self.repeat_span(desk, span, args)?,
                 (None, _) => return Ok(()),
             }
         }
     }
 
+    /// Whether the answered parts of a listing show half of a transaction.
+    fn is_torn(&self, span: &Span, args: Args) -> bool {
+        let (routes, prefix) = (&span.routes, scan::prefix(span.op, args));
+        let classes = scan::classes(routes, &prefix).map(|class| class.first_group);
+        balance::can_report(span.op)
+            && span.start < self.output.planned
+            && !routes.fronts.transactions().is_balanced(self.flow.balance(), classes)
+            && !canary::on(Canary::ListingIgnoresBalance)
+    }
+
+    /// Discards the replies so far, and begins again.
+    fn repeat_span(&mut self, desk: &mut Desk, span: &mut Span, args: Args) -> Result<(), Refusal> {
+        if REPEATS_MAX <= span.repeats {
+            return Err(Refusal::Error(CONTENDED.into()));
+        }
+        let discarded = SpanPlan::end(End { layout: Layout::Plain, error: None, is_silent: true });
+        desk.plans.extend([discarded, SpanPlan::begin(span.op, true)].map(Plan::Span));
+        self.output.planned += 1;
+        span.work = Work::groups(&span.routes, None, span.op, args);
+        (span.start, span.repeats) = (self.output.planned, span.repeats + 1);
+        Ok(())
+    }
+
+    /// Submits the next part, which is for `group` or for its whole class, and passes over it.
     fn submit_part(
         &mut self,
         desk: &mut Desk,
-        span: &Span,
+        span: &mut Span,
         group: GroupId,
         args: Args,
         burst: &Burst,
     ) -> Result<(), Refusal> {
-        let handle = desk.groups.select(group);
+        let class = (0 < span.repeats).then(|| desk.coordinator_of(group.into())).flatten();
+        let handle = match class {
+            Some(class) => desk.coordinated(class, Coordination::Single),
+            None => desk.groups.select(group),
+        };
         if let Some(error) = desk.refusal(handle, span.command, span.op) {
             return Err(Refusal::Error(error));
         }
@@ -320,7 +369,12 @@ impl Session {
                 let options = args.from(2).map(|option| -> &[u8] { option });
                 self.submit_sized(desk, part, once(cursor.as_bytes()).chain(options), burst)
             }
+        }?;
+        match &mut span.work {
+            Work::Groups(ranges) if class.is_some() => drop(ranges.pop_front()),
+            work => work.advance(group),
         }
+        Ok(())
     }
 
     /// Fills in the sizes of a part, which never adds to a store, and submits it.

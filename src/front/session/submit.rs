@@ -11,6 +11,7 @@ use quorate_core::base::ReadMode;
 use quorate_resp::Op;
 use quorate_resp::batch::FLAG_OVERTAKES;
 use quorate_resp::command::Group;
+use quorate_resp::coordination::balance::{self, FLAG_BALANCE};
 use quorate_resp::coordination::locks::FLAG_UNLOCKED;
 use std::borrow::Cow;
 use std::iter::once;
@@ -98,7 +99,13 @@ impl Session {
             desk.report_use((handle, road), op, args.clone());
         }
         self.output.reserve(reply);
-        let mut flags = if road == Road::Read && mode.allows_stale() { FLAG_UNLOCKED } else { 0 };
+        let mut flags = 0;
+        if is_part && balance::can_report(op) {
+            let is_checked = desk.groups[handle].class.is_some() && !self.settings.read_mode.allows_stale();
+            flags = if is_checked { FLAG_BALANCE } else { 0 };
+        } else if road == Road::Read && mode.allows_stale() && !balance::can_report(op) {
+            flags = FLAG_UNLOCKED;
+        }
         if road == Road::Read && desk.groups[handle].isolates_reads && op.group() != Group::Search {
             flags |= FLAG_OVERTAKES;
         }

@@ -3,6 +3,7 @@
 pub use crate::batching::destination::Coordination;
 
 use quorate_core::base::{GroupId, SortedMap, lock};
+use quorate_resp::coordination::balance;
 use quorate_resp::coordination::search::Scatter;
 use quorate_resp::coordination::{COORDINATOR_BYTES, Id};
 use quorate_runtime::io::driver::Doorbell;
@@ -51,6 +52,8 @@ pub struct Transactions {
     pub(crate) coordinators: Mutex<SortedMap<[u8; COORDINATOR_BYTES], Arc<Signal>>>,
     /// The node sets it, because front ends do not know the store.
     pub scatter: OnceLock<Scatter>,
+    /// By its first group, each class whose balances were found not to sum to zero under a barrier, and their sum.
+    imbalances: Mutex<SortedMap<GroupId, u64>>,
     is_stopping: AtomicBool,
     running: AtomicUsize,
 }
@@ -80,6 +83,14 @@ impl Transactions {
         let mut groups = lock(&self.groups);
         groups.retain(|_, token| 0 < token.strong_count());
         groups.keys().copied().collect()
+    }
+
+    /// Whether a read of these classes, whose groups have reported balances with this sum, has seen only whole transactions.
+    pub(crate) fn is_balanced(&self, sum: u64, classes: impl Iterator<Item = GroupId>) -> bool {
+        sum == 0 || sum == balance::sum(classes.filter_map(|it| lock(&self.imbalances).get(&it).copied()))
+    }
+    pub(crate) fn set_imbalance(&self, class: GroupId, sum: u64) {
+        lock(&self.imbalances).insert(class, sum);
     }
 
     /// Lets no further transaction begin. Returns whether all have ended.

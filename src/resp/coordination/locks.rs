@@ -21,7 +21,7 @@ pub fn of_key(key: &[u8], is_write: bool) -> u64 {
     hash(crate::database::name(key)) << 1 | u64::from(is_write)
 }
 
-/// Adds the locks of a command that runs within one group. Listings and searches take none.
+/// Adds the locks of a command that runs within one group. Listings and searches take none, and rely on `balance` instead.
 pub fn of_command(command: Command<'_>, out: &mut Vec<u64>) {
     let command = unnamed(command);
     if command.op != Op::Exec {

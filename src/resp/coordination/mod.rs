@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! message   OPCODE [verb u8 · id · number u32] [extra] [body]
-//! part      0 [priority u64 · patience u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program]
+//! part      0 [priority u64 · patience u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program] [amount u64, unless it is 0]
 //! reply     an array of the status and the items
 //! ```
 //! The lowest flag of a message says that it is tentative. A batch has either only messages or none.
 
+pub mod balance;
 pub mod locks;
 pub mod search;
 
@@ -174,7 +175,7 @@ pub struct Part<'a> {
     pub priority: u64,
     /// After so long without progress, other nodes finish the transaction.
     pub patience_ms: u32,
-    /// Its locks exclude only other transactions.
+    /// Its locks exclude only other transactions. From feature level 6 on, barriers do not exclude each other.
     pub is_barrier: bool,
     /// All groups of the transaction.
     pub groups: &'a [u8],
@@ -184,6 +185,8 @@ pub struct Part<'a> {
     pub commands: &'a [u8],
     /// In the first group, the command from which the steps follow, if there are any.
     pub program: &'a [u8],
+    /// What the commit adds to the group's [`balance`].
+    pub amount: u64,
 }
 
 impl<'a> Part<'a> {
@@ -192,7 +195,8 @@ impl<'a> Part<'a> {
         let head =
             [&self.priority.to_le_bytes()[..], &self.patience_ms.to_le_bytes(), &[self.is_barrier.into()]]
                 .concat();
-        frame(0, 0, &[&head, self.groups, self.locks, self.commands, self.program])
+        let args = [&head, self.groups, self.locks, self.commands, self.program, &self.amount.to_le_bytes()];
+        frame(0, 0, &args[..args.len() - usize::from(self.amount == 0)])
     }
     /// `None` for bytes that `encode` cannot have written.
     pub fn decode(bytes: &'a [u8]) -> Option<Part<'a>> {
@@ -200,7 +204,8 @@ impl<'a> Part<'a> {
         let mut head = args.next().filter(|head| head.len() == 13)?;
         let (priority, patience_ms, is_barrier) = (head.get_u64_le(), head.get_u32_le(), head.get_u8() != 0);
         let [groups, locks, commands, program] = [args.next()?, args.next()?, args.next()?, args.next()?];
-        Some(Part { priority, patience_ms, is_barrier, groups, locks, commands, program })
+        let amount = args.next().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+        Some(Part { priority, patience_ms, is_barrier, groups, locks, commands, program, amount })
     }
 }
 

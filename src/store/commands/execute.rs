@@ -5,7 +5,7 @@ use super::reply::Reply;
 use super::state::{EntryContext, LocalCaches, Mode, State};
 use super::system::acl::author;
 use super::system::acl::scope::metered;
-use super::system::named;
+use super::system::{balance, named};
 use super::types::{blob, hashes, model, strings};
 use super::work::{self, Cost};
 use super::{atomic, expiry, keys, scan, transaction, upload};
@@ -322,6 +322,7 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
 #[inline(never)]
 fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (op, args, database) = (command.op, command.args(), database::of_flags(command.flags, state.level));
+    balance::report(state, command, reply);
     match op {
         Op::Scan => metered(state, op, reply, |state, reply| scan::scan(state, database, args, reply)),
         Op::Keys => metered(state, op, reply, |state, reply| scan::keys(state, database, args, reply)),

@@ -101,13 +101,14 @@ fn commands_that_can_do_without_a_group_leave_it_out() {
         node.view(down).leader.set(0);
         for is_known in [false, true] {
             node.asked.clear();
-            let commands = format!(
-                "SCRIPT LOAD 'return 1'; SCRIPT EXISTS {SHA} 0; EVALSHA {SHA} 1 b:1; RANDOMKEY; FT._LIST"
-            );
-            assert_eq!(node.ask(fd, &commands), format!("$40 {SHA} *2 :1 :0 :1 $3 b:1 *0"));
+            let commands =
+                format!("SCRIPT LOAD 'return 1'; SCRIPT EXISTS {SHA} 0; EVALSHA {SHA} 1 b:1; RANDOMKEY");
+            assert_eq!(node.ask(fd, &commands), format!("$40 {SHA} *2 :1 :0 :1 $3 b:1"));
             assert_eq!(node.asked.contains(&down), !is_known);
             assert!(node.ask(fd, "SCRIPT LOAD (").starts_with("-ERR"));
-            assert!(node.ask(fd, "SCRIPT FLUSH").starts_with("-CLUSTERDOWN"));
+            for command in ["SCRIPT FLUSH", "FT._LIST", "KEYS *", "DBSIZE"] {
+                assert!(node.ask(fd, command).starts_with("-CLUSTERDOWN"), "{command}");
+            }
             pass(&mut node, &mut watch, OUTAGE_AFTER);
         }
         assert!(node.ask(fd, "DEL b:1; RANDOMKEY").starts_with(":1 -CLUSTERDOWN"));

@@ -617,6 +617,7 @@ impl Order {
                         if let Some(merge) = &mut line.merge {
                             outcome.merge(range, merge, &mut self.merging);
                             parts += u64::from(range.count);
+                            line.flow.set_balance(merge.balance);
                             if merge.is_decided() {
                                 line.flow.set_last_decisive(answered);
                             }

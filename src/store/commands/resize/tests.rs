@@ -193,7 +193,16 @@ fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
     };
     let (groups, locks) = (&[2, 0, 0, 0], &Locks::new(vec![of_key(b"a", true)]).encode());
     let (commands, program) = Default::default();
-    let part = Part { priority: 1000, patience_ms: 200, is_barrier: false, groups, locks, commands, program };
+    let part = Part {
+        priority: 1000,
+        patience_ms: 200,
+        is_barrier: false,
+        groups,
+        locks,
+        commands,
+        program,
+        amount: 0,
+    };
     rig.begin();
     [1, 2].into_iter().for_each(|id| _ = send(&mut rig, id, Verb::Enqueue, &part.encode()));
     // The node that sends the fence claims the group, so the fence comes before transaction 2.

@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 pub mod audit;
+pub(crate) mod balance;
 pub(crate) mod catalog;
 pub mod deferred;
 pub(crate) mod named;

@@ -14,6 +14,7 @@ pub(super) use table::Parts;
 use super::Keyspace;
 use crate::commands::reply::Reserve;
 use crate::commands::state::Mode;
+use crate::commands::system::balance;
 use crate::commands::transaction::needs_rehearsal;
 use crate::commands::upload;
 use crate::table::format::LENGTH_MAX;
@@ -315,7 +316,9 @@ impl Keyspace {
                 self.commit_deferred_writes(&id);
             }
             let record = open.commit(&mut self.state, &id);
-            let commands = record.as_ref().and_then(table::part_in).map_or(&[][..], |part| part.commands);
+            let part = record.as_ref().and_then(table::part_in);
+            let (commands, amount) = part.map_or((&[][..], 0), |part| (part.commands, part.amount));
+            balance::add(&mut self.state, amount);
             made.spent = BATCH_REPLIES_MAX - commit_reply_bytes(&open.groups);
             self.state.entry.reserve = Reserve::beside(BATCH_REPLIES_MAX - made.spent);
             self.run_as(Mode::Admitted, commands, (is_recorded || is_answered).then_some(&mut made));

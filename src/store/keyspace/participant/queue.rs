@@ -6,7 +6,7 @@
 
 use super::table::{self, Open, Phase};
 use super::{Keyspace, bare};
-use quorate_core::base::Arrange;
+use quorate_core::base::{Arrange, level};
 use quorate_resp::coordination::locks::Locks;
 use quorate_resp::coordination::{Id, Status};
 
@@ -16,7 +16,10 @@ const REFUSAL_STEP: u32 = 0;
 impl Keyspace {
     /// The other parts with locks that exclude those of `own`.
     fn rivals<'a>(&'a self, id: &'a Id, own: &'a Open) -> impl Iterator<Item = (&'a Id, &'a Open)> {
-        let excludes = |other| self.is_excluded(own.terms.locks.as_slice(), other);
+        let is_shared = own.terms.is_barrier && level::ATOMICITY <= self.state.level;
+        let excludes = move |other: &Open| {
+            !(is_shared && other.terms.is_barrier) && self.is_excluded(own.terms.locks.as_slice(), other)
+        };
         self.parts.open.iter().filter(move |(other_id, other)| *other_id != id && excludes(other))
     }
 
@@ -113,7 +116,7 @@ impl Keyspace {
         Some(())
     }
 
-    /// A barrier changes nothing, so it needs no verdict of the other groups. If its coordinator returns, the backup fails.
+    /// A barrier changes nothing, so it needs no verdict of the other groups. If its coordinator returns, it learns of the loss.
     fn drop_stuck_barriers(&mut self) {
         let is_stuck = |(_, open): &(&Id, &Open)| open.terms.is_barrier && open.is_stuck(self.state.now);
         for id in Vec::from_iter(self.parts.open.iter().filter(is_stuck).map(|(id, _)| *id)) {

@@ -3,6 +3,7 @@
 mod commands;
 mod faults;
 mod limits;
+mod listing;
 mod outages;
 mod search;
 
