@@ -341,7 +341,8 @@ fn the_manual_leads_from_the_loss_of_every_host_to_a_serving_cluster() {
     }
     cluster.nodes = waiting.into_iter().map(Some).collect();
     let password = std::fs::read_to_string(here.join("ops/client.password")).unwrap();
-    std::fs::copy(here.join("ops/ca.crt"), cluster.dir.join("ca.crt")).unwrap();
+    let [old, new] = [&here.join("ops"), &cluster.dir].map(|dir| std::fs::read(dir.join("ca.crt")).unwrap());
+    assert!(old == new, "clients keep their CA");
     for (node, key) in (1..=4).flat_map(|node| ["a", "rules:a", "few:a"].map(|key| (node, key))) {
         let mut client = cluster.client(node);
         assert_eq!(client.served(["AUTH", password.trim()]), Reply::ok());
