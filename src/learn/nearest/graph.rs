@@ -15,6 +15,8 @@ const LAYERS: usize = 7;
 const LAYER_BITS: usize = 4;
 const PAGE_BITS: usize = 8;
 const LOCKS: usize = 64;
+/// See `diverse`. Vectors of few dimensions rarely get fewer.
+const ROUND_NEIGHBOURS_MIN: usize = 4;
 /// Ends a list.
 const NONE: u32 = u32::MAX;
 
@@ -196,20 +198,28 @@ fn by_distance(rows: &Rows, from: u32, others: &[u32]) -> Vec<Near> {
 }
 
 /// Adds those of the sorted candidates that are no nearer to a chosen neighbour than to the row itself.
+///
+/// A *hub*, such as a placeholder of zeros, is nearer to all vectors than they are to each other. It would be their only neighbour, and
+/// could link back to few of them. So if a round chooses too few, another follows in which those exclude no candidate.
 fn diverse(rows: &Rows, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
-    let mut target = Target::default();
-    for (near, code) in candidates.iter().filter_map(|near| Some((near, rows.codes.get(near.row())?))) {
-        if count <= chosen.len() {
-            break;
+    let (mut target, mut first) = (Target::default(), 0);
+    loop {
+        for (near, code) in candidates.iter().filter_map(|near| Some((near, rows.codes.get(near.row())?))) {
+            if count <= chosen.len() {
+                return chosen;
+            }
+            target.set(code);
+            let mut others = chosen[first..].iter().filter_map(|row| rows.codes.get(*row));
+            // Copies of one vector would otherwise fill each other's lists, and a search could not leave them.
+            let covers =
+                |other: &[u8]| rows.quantizer.estimate(&target, other) < near.distance() || other == code;
+            if !chosen[..first].contains(&near.row()) && !others.any(covers) {
+                chosen.push(near.row());
+            }
         }
-        target.set(code);
-        let mut others = chosen.iter().filter_map(|row| rows.codes.get(*row));
-        // Copies of one vector would otherwise fill each other's lists, and a search could not leave them.
-        let covers =
-            |other: &[u8]| rows.quantizer.estimate(&target, other) < near.distance() || other == code;
-        if !others.any(covers) {
-            chosen.push(near.row());
+        if !(1..ROUND_NEIGHBOURS_MIN).contains(&(chosen.len() - first)) {
+            return chosen;
         }
+        first = chosen.len();
     }
-    chosen
 }

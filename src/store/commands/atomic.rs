@@ -140,7 +140,9 @@ fn without_memory_limits<R>(state: &mut State, body: impl FnOnce(&mut State) -> 
         take(&mut entry.eviction.checks_fit),
         take(&mut local.search.memory_max),
     );
+    let refuses_excess = take(&mut local.search.refuses_excess);
     let result = body(state);
+    state.local.search.refuses_excess = refuses_excess;
     (state.entry.memory_max, state.entry.eviction.checks_fit, state.local.search.memory_max) = limits;
     result
 }

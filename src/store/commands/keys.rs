@@ -8,7 +8,7 @@ use super::system::named::records::flush_others;
 use super::types::collection::args::is;
 use super::types::model;
 use super::types::strings::next;
-use super::{memory, work};
+use super::{memory, search, work};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::bucket::Bucket;
@@ -58,6 +58,9 @@ pub(crate) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let (from, to) = (next(&mut args)?, next(&mut args)?);
     state.look(from).ok_or(CommandError::NoSuchKey)?;
     let moves = from != to && (op == Op::Rename || state.peek(to).is_none());
+    if moves {
+        search::admit_record(state, from, to)?;
+    }
     if moves && state.peek(to).is_none() {
         memory::admit_within_margin(state, to.len().saturating_sub(from.len()) as u64)?;
     }
@@ -93,6 +96,7 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     }
     let source = state.look(from).filter(|_| replace || state.peek(to).is_none());
     source.map_or(Ok(()), |source| model::admit_copy(state, source, state.peek(to)))?;
+    source.map_or(Ok(()), |_| search::admit_record(state, from, to))?;
     let copy = source.cloned();
     reply.integer(i64::from(copy.is_some()));
     if let Some(mut record) = copy {
@@ -128,6 +132,9 @@ pub(crate) fn move_key(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
         return Err(CommandError::SameKey);
     }
     let moves = state.look(from).is_some() && state.peek(to).is_none();
+    if moves {
+        search::admit_record(state, from, to)?;
+    }
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
         state.measure(record.weight());
         state.put_record(to, record);

@@ -33,7 +33,7 @@ pub(super) fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> V
     body
 }
 
-pub(super) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
+pub(crate) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
     batch::encode(Op::Exec, &[&Ticket { connection, token }.encode(), steps])
 }
 
@@ -49,7 +49,7 @@ pub(super) fn replies_to(store: &mut Store, entry: &Entry) -> String {
     texts.join(" | ")
 }
 
-pub(super) fn apply(store: &mut Store, body: Vec<u8>) -> String {
+pub(crate) fn apply(store: &mut Store, body: Vec<u8>) -> String {
     replies_to(store, &entry_after(store, NOW, body))
 }
 

@@ -25,9 +25,10 @@
 
 use super::Budget;
 use super::containment::contain;
+use super::excess::{self, INDEXED_BYTES_MAX};
 use super::index::Index;
 use super::schema::{Field, FieldKind, Schema, VectorOptions};
-use super::source::{INDEXED_BYTES_MAX, Source};
+use super::source::Source;
 use crate::commands::types::blob::Value;
 use crate::commands::types::hashes::Hash;
 use crate::commands::types::json::{self, Json};
@@ -35,7 +36,7 @@ use crate::table::Table;
 use crate::table::record::{Record, View};
 use quorate_core::base::{Stamp, level};
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const INDEX_BYTES: u64 = 8 << 10;
 const FIELD_BYTES: u64 = 1 << 10;
@@ -235,6 +236,11 @@ impl<'a> Stored<'a> {
         self.json.get().and(self.record).map_or(0, |record| json::document_bytes(self.table, record))
     }
 
+    /// Whether it passes a limit of `excess`.
+    pub fn exceeds(&self, schema: &Schema) -> bool {
+        self.record.is_some_and(|record| excess::exceeds(schema, self.table, record))
+    }
+
     /// Its cost under `key`. `None` if it is not of the schema's type.
     pub fn cost(&self, schema: &Schema, key: &[u8]) -> Option<Cost> {
         let (table, record) = (self.table, self.record?);
@@ -262,6 +268,8 @@ pub(crate) struct Account {
     /// The first buckets that `Pass::Charges` and `Pass::ExactCharges` have not read.
     pub next_bucket: usize,
     pub next_exact_bucket: usize,
+    /// Until the index is created: the documents that pass a limit of `excess`.
+    pub excessive: Option<BTreeSet<Box<[u8]>>>,
 }
 
 fn hashed(key: &[u8]) -> [u64; 2] {
@@ -273,7 +281,7 @@ impl Account {
     pub fn new(schema: &Schema, is_exempt: bool) -> Account {
         let (documents, work, bounds, next_bucket, next_exact_bucket) = Default::default();
         let bytes = INDEX_BYTES + FIELD_BYTES * schema.fields.len() as u64;
-        Account { documents, bytes, work, bounds, is_exempt, next_bucket, next_exact_bucket }
+        Account { documents, bytes, work, bounds, is_exempt, next_bucket, next_exact_bucket, excessive: None }
     }
 
     pub fn document_count(&self) -> usize {
@@ -316,12 +324,28 @@ impl Account {
         }
     }
 
+    pub(super) fn note_excess(&mut self, schema: &Schema, key: &[u8], stored: &Stored<'_>) {
+        if let Some(keys) = &mut self.excessive {
+            _ = if stored.exceeds(schema) { keys.insert(key.into()) } else { keys.remove(key) };
+        }
+    }
+
     /// A scan has found a record of an index's type. With `is_exact`, it replaces a bound.
     pub fn visit(index: &mut Index, table: &Table, record: &Record, is_exact: bool, budget: &mut Budget) {
         let (key, schema) = (record.key(), &index.schema);
         budget.spend(300);
         if is_exact && index.account.as_ref().and_then(|account| account.bound_for(key)).is_none() {
             return;
+        }
+        if let Some(account) = index.account.as_mut().filter(|it| !is_exact && it.excessive.is_some())
+            && excess::may_exceed(schema, table, record)
+        {
+            account.note_excess(schema, key, &Stored::new(table, Some(record)));
+            budget.spend(if schema.is_json {
+                10 * json::document_bytes(table, table.load(record))
+            } else {
+                300
+            });
         }
         let bound = schema.is_compact.then(|| Cost::bound(schema, table, record)).flatten();
         let saved = bound.and_then(|_| index.saved_cost(record));

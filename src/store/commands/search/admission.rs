@@ -4,13 +4,15 @@
 //! alike.
 
 use super::account::{BYTES_PER_WORK, Cost, Stored, value_bytes};
-use super::arguments::{Parsed, error};
+use super::arguments::{Parsed, limit};
 use super::containment::contain;
+use super::excess::{self, Allowance, INDEXED_BYTES_MAX};
 use super::prepare::Planned;
 use super::scan::Pass;
 use super::schema::{FieldKind, Schema};
-use super::source::{INDEXED_BYTES_MAX, from_hash};
+use super::source::from_hash;
 use super::{Budget, Search};
+use crate::commands::atomic::Savepoint;
 use crate::commands::eviction;
 use crate::commands::memory::Limit;
 use crate::commands::reply::Reply;
@@ -32,6 +34,8 @@ use std::cell::LazyCell;
 const TEST_WORK: u64 = 16;
 /// That of filling a byte of an index with the charges of `level::CAPACITY`.
 const WORK_PER_BYTE: u64 = 2;
+/// That of finding out that a JSON document is too large for an index.
+const REFUSAL_WORK: u64 = 4 * json::VISITS_MAX as u64;
 
 /// The fields that a command sets, or removes (`None`).
 type Written<'a> = SortedMap<&'a [u8], Option<&'a [u8]>>;
@@ -67,7 +71,7 @@ impl Effect {
                 + u64::from(work)
                 + if schema.is_compact { WORK_PER_BYTE * filled } else { filled / BYTES_PER_WORK };
             if WORK_MAX < self.work {
-                return Err(error(format_args!(
+                return Err(limit(format_args!(
                     "indexing this write takes at least {} units of work, and the limit is {WORK_MAX}; write smaller \
                      documents, or cover them with fewer indexes or fields",
                     self.work
@@ -124,9 +128,39 @@ pub(crate) fn run_charged(
     let mut effect = Effect::default();
     let estimate = estimate(state, command, &mut effect);
     effect.admit(state, estimate, command.growth())?;
-    let outcome = dispatch(state, command, reply);
+    let key = command.args().next().unwrap_or_default();
+    let outcome = if command.op == Op::Restore && is_charged_for(state, key) {
+        // Only the command can decode its document.
+        let savepoint = Savepoint::new(state);
+        let outcome = dispatch(state, command, reply);
+        if let Err(refusal) = outcome.as_ref().map_or(Ok(()), |()| admit_record(state, key, key)) {
+            savepoint.undo(state);
+            return Err(refusal);
+        }
+        state.table.keep_changes(savepoint.table);
+        outcome
+    } else {
+        dispatch(state, command, reply)
+    };
     state.local.search.charge_changes(&mut state.table);
     outcome
+}
+
+/// Refuses a document under `key` that `exceeds` the limits of an index.
+fn admit_size(state: &State, key: &[u8], mut exceeds: impl FnMut(&Schema) -> bool) -> Outcome {
+    let search = &state.local.search;
+    if !search.refuses_excess {
+        return Ok(());
+    }
+    let refusing = search.coverage.of(key).find(|name| exceeds(&search.indexes[&name[..]].schema));
+    refusing.map_or(Ok(()), |name| Err(excess::refusal(key, name)))
+}
+
+/// Refuses to put the record of `from` under `to` if it is too large for an index there.
+pub(crate) fn admit_record(state: &State, from: &[u8], to: &[u8]) -> Outcome {
+    admit_size(state, to, |schema| {
+        state.peek(from).is_some_and(|it| excess::exceeds(schema, &state.table, it))
+    })
 }
 
 /// Whether a write to this key must be admitted by an index.
@@ -144,6 +178,10 @@ pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], grow
     let (mut effect, mut admitted) = (Effect::default(), SortedMap::<_, Vec<_>>::new());
     let estimate = texts.into_iter().try_for_each(|(key, text)| {
         let root = LazyCell::new(|| contain(|| json::parse_bracketed(text).ok())?);
+        admit_size(state, key, |schema| {
+            schema.is_json && excess::json_exceeds(schema, text.len(), || root.as_ref())
+        })
+        .inspect_err(|_| effect.work += REFUSAL_WORK)?;
         effect.include(state, key, |schema| {
             let root = if schema.is_json { root.as_ref() } else { None };
             let cost = root.map(|root| Cost::of_json(schema, key, root, text.len()));
@@ -157,7 +195,7 @@ pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], grow
 }
 
 /// Completes the account of a new index, unless that does not fit.
-pub(super) fn admit_index(state: &mut State, planned: &mut Planned, growth: u64) -> Parsed<()> {
+pub(super) fn admit_index(state: &mut State, name: &[u8], planned: &mut Planned, growth: u64) -> Parsed<()> {
     planned.complete(&mut state.table, Pass::Charges);
     if !fits(state, growth + planned.account().bytes) {
         planned.complete(&mut state.table, Pass::ExactCharges);
@@ -168,9 +206,13 @@ pub(super) fn admit_index(state: &mut State, planned: &mut Planned, growth: u64)
     state.entry.work += TEST_WORK * tests as u64;
     if free < account.bytes {
         state.entry.work += WORK_MAX;
-        return Err(CommandError::text(format!(
+        return Err(CommandError::limit(format!(
             "OOM the index needs more than the {free} bytes that 'maxmemory' leaves; index fewer keys or fields, or raise the limit"
         )));
+    }
+    if let Some(key) = account.excessive.iter().flatten().next().filter(|_| level::ATOMICITY <= state.level) {
+        state.entry.work += WORK_MAX;
+        return Err(excess::refusal(key, name));
     }
     if !schema.is_compact {
         state.entry.work += account.work + account.bytes / BYTES_PER_WORK;
@@ -212,14 +254,20 @@ fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcom
         }
         _ => return Ok(()),
     };
-    match hashes::read(state, key) {
-        Ok(hash) if hash.is_some() || command.op.may_grow() => effect.include(state, key, |schema| {
-            let get = |name: &[u8]| written.get(name).copied().unwrap_or_else(|| hash?.get(name));
-            let rewritten = || hash.map_or(0, |hash| rewritten_bytes(&state.table, schema, hash, &written));
-            (!schema.is_json).then(|| (Cost::of_hash(schema, key, get), rewritten()))
-        }),
-        _ => Ok(()),
-    }
+    let hash = match hashes::read(state, key) {
+        Ok(hash) if hash.is_some() || command.op.may_grow() => hash,
+        _ => return Ok(()),
+    };
+    let get = |name: &[u8]| written.get(name).copied().unwrap_or_else(|| hash?.get(name));
+    admit_size(state, key, |schema| {
+        let bytes = if schema.is_json { 0 } else { excess::hash_bytes(schema, get) };
+        // A document that was stored above the limit may still change, as long as it does not grow.
+        INDEXED_BYTES_MAX < bytes && excess::hash_bytes(schema, |name| hash?.get(name)) < bytes
+    })?;
+    effect.include(state, key, |schema| {
+        let rewritten = || hash.map_or(0, |hash| rewritten_bytes(&state.table, schema, hash, &written));
+        (!schema.is_json).then(|| (Cost::of_hash(schema, key, get), rewritten()))
+    })
 }
 
 /// An index keeps the fields that a write leaves alone, unless the document was left out of it until now.
@@ -232,7 +280,10 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
         let may_repair =
             new.is_some() && matches!(field.kind, FieldKind::Numeric | FieldKind::Geo | FieldKind::Vector(_));
         if INDEXED_BYTES_MAX < old_len
-            || (may_repair && old.is_some_and(|old| from_hash(field, table, old, &mut 0).is_err()))
+            || (may_repair
+                && old.is_some_and(|old| {
+                    from_hash(field, table, old, &mut Allowance::new(INDEXED_BYTES_MAX)).is_err()
+                }))
         {
             return u64::MAX;
         }

@@ -2,7 +2,7 @@
 //!
 //! Every name has a position in the rows. A value of a document that no step reads is fetched only for the rows of the reply.
 
-use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
+use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::cost::Meter;
 use super::document::Value;
 use super::expression::{Cell, Expression};
@@ -169,9 +169,13 @@ pub(super) struct Row {
 }
 
 impl Pipeline {
+    pub fn origins(&self) -> impl Iterator<Item = &Origin> {
+        self.columns.iter().map(|(column, _)| &column.origin)
+    }
+
     pub fn new(steps: Vec<Step<'_>>, schema: &Schema, query: &Query) -> Parsed<Pipeline> {
         if STEPS_MAX < steps.len() {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "FT.AGGREGATE takes at most {STEPS_MAX} steps, not {}",
                 steps.len()
             )));
@@ -197,7 +201,7 @@ impl Pipeline {
     /// Gives a name a new position.
     fn define(&mut self, name: &[u8], origin: Origin) -> Parsed<usize> {
         if NAMES_MAX <= self.columns.len() {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "FT.AGGREGATE can load and compute at most {NAMES_MAX} values a row"
             )));
         }
@@ -268,7 +272,7 @@ impl Pipeline {
             Expression::parse(text, self.is_legacy, &mut |name| self.resolve(name, schema, query))?;
         self.instructions += expression.size();
         if INSTRUCTIONS_MAX < self.instructions {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "the expressions have more than {INSTRUCTIONS_MAX} operands and operators"
             )));
         }
@@ -407,12 +411,12 @@ impl Pipeline {
         cells: &mut dyn FnMut(u32) -> Parsed<Vec<Cell>>,
     ) -> Parsed<(usize, Vec<Row>)> {
         if ROWS_MAX < total {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "the query matches {total} documents, and FT.AGGREGATE takes at most {ROWS_MAX}; narrow the query"
             )));
         }
         if OPERATIONS_MAX < slots.len() * self.instructions {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "{} documents times {} operations in expressions exceed {OPERATIONS_MAX}; narrow the query",
                 slots.len(),
                 self.instructions
@@ -493,7 +497,7 @@ impl Pipeline {
             found.context.meter.charge(value.len())?;
             if is_reference(value) || LOADED_BYTES_MAX < *bytes {
                 let name = quoted(&column.name);
-                return Err(error(format_args!(
+                return Err(limit(format_args!(
                     "the values of {name} are too large to compute with; only LOAD them"
                 )));
             }

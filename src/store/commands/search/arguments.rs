@@ -11,6 +11,11 @@ pub(super) fn error(text: impl Display) -> CommandError {
     CommandError::text(format!("ERR {text}"))
 }
 
+/// The same, for a refusal by a limit that Redis does not have.
+pub(super) fn limit(text: impl Display) -> CommandError {
+    CommandError::limit(format!("ERR {text}"))
+}
+
 /// A client's bytes, shortened and quoted for an error.
 pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("'{}'", bytes[..bytes.len().min(64)].escape_ascii())
@@ -27,10 +32,12 @@ pub(super) fn parse_number(text: &[u8]) -> Option<f64> {
     (!number.is_nan()).then_some(number + 0.0)
 }
 
+/// `max` is one of Quorate's own limits.
 pub(super) fn parse_count(what: &str, text: &[u8], min: usize, max: usize) -> Parsed<usize> {
     let count = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     count.filter(|count| (min..=max).contains(count)).ok_or_else(|| {
-        error(format_args!("{what} must be an integer from {min} to {max}, not {}", quoted(text)))
+        let refusal = format!("{what} must be an integer from {min} to {max}, not {}", quoted(text));
+        if Some(max) < count { limit(refusal) } else { error(refusal) }
     })
 }
 

@@ -8,7 +8,7 @@
 use super::account::Account;
 use super::admission::{admit_index, free_bytes};
 use super::aliases;
-use super::arguments::{Arguments, Parsed, error, quoted, unsupported};
+use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::containment::contain;
 use super::index::Demand;
 use super::job::Job;
@@ -16,7 +16,7 @@ use super::partitions::{MARKER, Question, spans_partitions};
 use super::prepare::Planned;
 use super::scan::Pass;
 use super::schema::Schema;
-use super::{Budget, info};
+use super::{Budget, excess, info};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::{LocalCaches, State};
@@ -78,7 +78,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     if let Some(index) = index.filter(|_| !matches!(op, Op::FtCreate | Op::FtList)) {
         check_index(state, op, &index.schema.prefixes, if op == Op::FtDropindex { WRITE } else { READ })?;
         if is_current && !is_part && spans_partitions(state.share.as_ref(), &index.schema) {
-            return Err(CommandError::text(SPANS_PARTITIONS));
+            return Err(CommandError::limit(SPANS_PARTITIONS));
         }
     }
     if is_part {
@@ -113,6 +113,9 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
         Op::FtInfo => describe(state, name, reply),
         _ => {
             complete(state, name)?;
+            if let Some(key) = state.local.search.indexes[name].first_excessive() {
+                return Err(excess::refusal(key, name));
+            }
             let is_broken = state.local.search.indexes[name].is_broken();
             let outcome = if is_broken { None } else { contain(|| search(state, (op, name), args, reply)) };
             outcome.unwrap_or_else(|| {
@@ -349,8 +352,12 @@ fn definitions_changed(state: &mut State) {
 
 /// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
-    let State { local: LocalCaches { search, .. }, table, now, .. } = state;
-    search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?.demand = Demand::Used;
+    let State { local: LocalCaches { search, .. }, table, now, level, .. } = state;
+    let index = search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?;
+    index.demand = Demand::Used;
+    if level::ATOMICITY <= *level {
+        index.raise_limit(table);
+    }
     while !search.refresh(table, *now, &mut Budget::blocking()) {
         table.drop_loaded();
     }
@@ -361,7 +368,7 @@ fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
 /// An index must not miss documents that another group holds.
 fn check_fences(state: &State, schema: &Schema) -> Outcome {
     match schema.prefixes.iter().find_map(|prefix| state.routing.overlapping_fence(prefix)) {
-        Some(fence) => Err(CommandError::text(format!(
+        Some(fence) => Err(CommandError::limit(format!(
             "CROSSSLOT the index covers keys with the prefix {}, which belong to another group; give it a PREFIX within one group",
             quoted(fence.as_bytes())
         ))),
@@ -399,7 +406,7 @@ fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> O
 
 pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) -> Outcome {
     if NAME_BYTES_MAX < name.len() {
-        return Err(error(format_args!(
+        return Err(limit(format_args!(
             "an index's name may have {NAME_BYTES_MAX} bytes, not {}",
             name.len()
         )));
@@ -408,7 +415,7 @@ pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) ->
     if INDEXES_MAX <= count && self::definition(state, name).is_none()
         || DEFINITIONS_BYTES_MAX < bytes + definition.len() as u64
     {
-        return Err(error(format_args!(
+        return Err(limit(format_args!(
             "a group holds at most {INDEXES_MAX} indexes, with {DEFINITIONS_BYTES_MAX} bytes of definitions; drop one"
         )));
     }
@@ -417,13 +424,14 @@ pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) ->
 
 fn open_account(state: &mut State, schema: Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
     state.local.search.charge_changes(&mut state.table);
+    let name = args.clone().next().unwrap_or_default();
     let prepared = state
         .local
         .search
         .take_planned(args)
         .filter(|planned| planned.schema().is_compact == schema.is_compact);
     let mut planned = prepared.unwrap_or_else(|| Box::new(Planned::new(Vec::new(), schema)));
-    if let Err(error) = admit_index(state, &mut planned, growth as u64) {
+    if let Err(error) = admit_index(state, name, &mut planned, growth as u64) {
         state.local.search.free(planned.account().document_count(), planned);
         // Nothing would read the changes under the planned prefixes.
         if state.local.search.indexes.is_empty() {

@@ -3,7 +3,7 @@
 //! The scan for matches is estimated before it runs, from the query and the totals of the index, because its real work depends on slots and on
 //! where it was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they go.
 
-use super::arguments::{Parsed, error};
+use super::arguments::{Parsed, error, limit};
 use super::document::Value;
 use super::index::Index;
 use super::query::{Node, Query, Terms};
@@ -111,8 +111,8 @@ impl Meter {
         let (needed, timeout) =
             (work.saturating_sub(self.saved.get()).div_ceil(WORK_PER_MILLISECOND), self.timeout_ms.get());
         match self.limit.get() {
-            Some(limit) if limit < work => Err(error(format_args!(
-                "the search needs at least {work} units of work, and its limit is {limit}; \
+            Some(max) if max < work => Err(limit(format_args!(
+                "the search needs at least {work} units of work, and its limit is {max}; \
                  narrow it by a tag or a word, or use fewer clauses, patterns, fields and steps"
             ))),
             _ if 0 < timeout && timeout < needed => Err(error(format_args!(

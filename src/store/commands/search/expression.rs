@@ -1,6 +1,6 @@
 //! [`Expression`]: the arithmetic, comparisons and logic of `APPLY` and `FILTER` in `FT.AGGREGATE`.
 
-use super::arguments::{Parsed, choose, error, parse_number, quoted};
+use super::arguments::{Parsed, choose, error, limit, parse_number, quoted};
 use super::cost::Meter;
 use super::dictionary::Term;
 use super::functions::{self, Function};
@@ -289,7 +289,7 @@ impl Parser<'_, '_> {
 
     fn operand(&mut self, depth: usize) -> Parsed<()> {
         if DEPTH_MAX < depth {
-            return Err(error(format_args!("an expression has more than {DEPTH_MAX} levels of nesting")));
+            return Err(limit(format_args!("an expression has more than {DEPTH_MAX} levels of nesting")));
         }
         let instruction = if self.take("(") {
             return self.enclosed(depth);

@@ -1,6 +1,6 @@
 //! The functions of expressions from feature level 4 on: on dates, texts and points. Dates are Unix times in seconds, in UTC.
 
-use super::arguments::{Parsed, error, quoted, short_number_text};
+use super::arguments::{Parsed, limit, quoted, short_number_text};
 use super::cost::Meter;
 use super::expression::Cell;
 use super::geo;
@@ -59,7 +59,7 @@ impl Function {
         if let Some(Cell::Text(long)) =
             args.iter().find(|cell| matches!(cell, Cell::Text(it) if TEXT_BYTES_MAX < it.len()))
         {
-            return Err(error(format_args!(
+            return Err(limit(format_args!(
                 "the text {} exceeds the {TEXT_BYTES_MAX} bytes that a function takes",
                 quoted(long)
             )));

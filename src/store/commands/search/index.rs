@@ -8,6 +8,7 @@ use super::columns::Columns;
 use super::containment::contain;
 use super::dictionary::Dictionary;
 use super::document::{Document, Fingerprint, Key};
+use super::excess::{Allowance, INDEXED_BYTES_MAX, READ_BYTES_MAX};
 use super::postings::{Slots, add};
 use super::schema::Schema;
 use super::source::{Inputs, Invalid, Source, fingerprint};
@@ -48,6 +49,10 @@ pub(crate) struct Index {
     pub columns: Columns,
     /// The documents that cannot be indexed.
     pub failures: BTreeMap<Key, Failure>,
+    /// Those of them that pass a limit of `excess`.
+    excessive: BTreeSet<Key>,
+    /// The bytes of values that it reads of a document.
+    bytes_max: usize,
     /// The documents whose insertion has panicked. They are left out until they change.
     quarantined: BTreeSet<Key>,
     /// These count panics on this replica alone.
@@ -104,6 +109,7 @@ struct Reading {
     deadline: Stamp,
     fingerprint: Fingerprint,
     cost: Cost,
+    is_excessive: bool,
 }
 
 impl Index {
@@ -113,6 +119,8 @@ impl Index {
             columns: Columns::new(schema.clone()),
             schema,
             account,
+            excessive: BTreeSet::new(),
+            bytes_max: INDEXED_BYTES_MAX,
             quarantined: BTreeSet::new(),
             rebuilds: 0,
             failed_searches: 0,
@@ -187,12 +195,26 @@ impl Index {
             version: self.version + 1,
             next_bucket: 0,
             unverified: other.live.clone(),
+            excessive: BTreeSet::new(),
+            bytes_max: self.bytes_max,
             failures: BTreeMap::new(),
             quarantined: BTreeSet::new(),
             journal: VecDeque::new(),
             columns,
             ..other
         };
+    }
+
+    /// Applies the limits of `level::ATOMICITY`. The documents that the old ones have left out count as changed.
+    pub fn raise_limit(&mut self, table: &mut Table) {
+        if std::mem::replace(&mut self.bytes_max, READ_BYTES_MAX) < READ_BYTES_MAX {
+            table.changes_mut().keys.extend(self.excessive.iter().map(|key| (key[..].into(), Change::Value)));
+        }
+    }
+
+    /// The first document that is left out although `raise_limit` was called.
+    pub fn first_excessive(&self) -> Option<&Key> {
+        self.excessive.first().filter(|_| self.bytes_max == READ_BYTES_MAX)
     }
 
     pub fn is_broken(&self) -> bool {
@@ -213,6 +235,9 @@ impl Index {
         let mut keys = std::mem::take(&mut self.slots);
         let valid = self.failures.iter().filter(|(_, failure)| failure.invalid.is_none());
         keys.extend(valid.map(|(key, _)| (key.clone(), 0)));
+        if self.first_excessive().is_some() {
+            keys.extend(self.excessive.iter().map(|key| (key.clone(), 0)));
+        }
         keys.into_keys()
     }
 
@@ -294,7 +319,7 @@ impl Index {
     }
 
     fn read(&mut self, table: &Table, now: Stamp, key: &[u8], budget: &mut Budget) {
-        let (schema, before, mut bytes) = (&self.schema, budget.spent, 0);
+        let (schema, before, mut allowance) = (&self.schema, budget.spent, Allowance::new(self.bytes_max));
         let record = table
             .peek(table.place(key), key)
             .filter(|record| !record.is_expired(now) && schema.takes(record));
@@ -306,15 +331,16 @@ impl Index {
                 #[cfg(test)]
                 super::tests::failures::inject("read", key);
                 let cost = schema.is_compact.then(|| Cost::of(schema, key, &source, parsed));
-                Some((source.inputs(schema, &mut bytes), cost.unwrap_or_default()))
+                Some((source.inputs(schema, &mut allowance), cost.unwrap_or_default()))
             });
             let failed =
                 || Some((Err(Invalid { field: None, reason: INTERNAL_ERROR.into() }), Cost::default()));
             let (inputs, cost) = read.unwrap_or_else(failed)?;
-            budget.spend(2 * bytes + 10 * parsed);
-            let (deadline, fingerprint) =
-                (next_expiry(table, record, now), fingerprint(record).unwrap_or_default());
-            Some(Reading { inputs, deadline, fingerprint, cost })
+            budget.spend(2 * allowance.bytes + 10 * parsed);
+            // A saved index must not bring a large document back while older entries are replayed.
+            let fingerprint = fingerprint(record).filter(|_| allowance.bytes <= INDEXED_BYTES_MAX);
+            let (deadline, fingerprint) = (next_expiry(table, record, now), fingerprint.unwrap_or_default());
+            Some(Reading { inputs, deadline, fingerprint, cost, is_excessive: allowance.is_exceeded })
         });
         budget.spend(500 + 100 * schema.fields.len());
         if contain(|| self.replace(key, reading, budget)).is_none() {
@@ -331,6 +357,7 @@ impl Index {
             rebuilds: self.rebuilds + 1,
             has_restarted: true,
             demand: self.demand,
+            bytes_max: self.bytes_max,
             failed_searches: self.failed_searches,
             version: self.version + 1,
             ..Index::new(self.id, self.schema.clone(), self.account.take())
@@ -339,7 +366,7 @@ impl Index {
 
     fn replace(&mut self, key: &[u8], reading: Option<Reading>, budget: &mut Budget) {
         let old = self.take(key);
-        let Some(Reading { inputs, deadline, fingerprint, cost }) = reading else {
+        let Some(Reading { inputs, deadline, fingerprint, cost, is_excessive }) = reading else {
             return self.release(old, budget);
         };
         let key = Key::from(key);
@@ -365,6 +392,7 @@ impl Index {
             other => {
                 self.release(old, budget);
                 self.deadlines.extend((deadline != Stamp::ZERO).then(|| (deadline, key.clone())));
+                self.excessive.extend(is_excessive.then(|| key.clone()));
                 self.failures.insert(key, Failure { deadline, invalid: other.err() });
             }
         }
@@ -373,6 +401,7 @@ impl Index {
     /// Removes `key`, and returns its slot and document. The values stay in the columns, because they may not have changed.
     fn take(&mut self, key: &[u8]) -> Option<(u32, Document)> {
         if let Some((key, failure)) = self.failures.remove_entry(key) {
+            self.excessive.remove(&key);
             self.deadlines.remove(&(failure.deadline, key));
         }
         let slot = self.slots.remove(key)?;

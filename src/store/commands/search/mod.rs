@@ -9,7 +9,8 @@
 //! - A search: `request`, `tokens`, `parser`, `query`; then `job` and `progress` test and `rank` what `select` and `sources` yield, with
 //!   `evaluate`, `score` and `records`; then `results` or `explain`.
 //! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth. `aliases`: other names of indexes.
-//! - `account` and `admission` count indexes against the limits on memory and work. `coverage` finds the indexes of a key.
+//! - `account` and `admission` count indexes against the limits on memory and work. `excess` has the limits on one document.
+//!   `coverage` finds the indexes of a key.
 //! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions` spreads an index over groups.
 
 mod account;
@@ -27,6 +28,7 @@ mod dictionary;
 mod document;
 mod elements;
 mod evaluate;
+mod excess;
 mod explain;
 mod expression;
 mod functions;
@@ -63,7 +65,7 @@ use crate::table::Table;
 use crate::table::changes::Change;
 use crate::table::read_ahead::ReadAhead;
 use crate::values::{Readiness, Reads};
-pub(crate) use admission::{admit_json, is_charged_for, run_charged};
+pub(crate) use admission::{admit_json, admit_record, is_charged_for, run_charged};
 pub(crate) use aliases::alias_target;
 pub(crate) use commands::{
     creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, restore, run,
@@ -122,6 +124,8 @@ pub(crate) struct Search {
     pub(crate) is_tight: bool,
     /// The memory limit of the running entry. A transaction hides it from its steps.
     pub(crate) memory_max: u64,
+    /// The running entry refuses a write that passes the limits of `excess`.
+    pub(crate) refuses_excess: bool,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
     admitted: SortedMap<Box<[u8]>, Vec<Option<Cost>>>,
     /// The nanoseconds of indexing since `limit_growth` last added up the sizes.
@@ -208,6 +212,7 @@ impl Budget {
 pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
     (state.local.search.is_exact, state.local.search.entry_end) = (true, body.as_ptr_range().end.addr());
     state.local.search.memory_max = state.entry.memory_max;
+    state.local.search.refuses_excess = level::ATOMICITY <= state.level;
     if !state.local.search.indexes.is_empty() {
         catch_up(state);
     }

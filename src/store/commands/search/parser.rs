@@ -11,7 +11,9 @@
 //! attributes     "=>" "{" ( $name ":" value [ ";" ] )... "}"
 //! ```
 
-use super::arguments::{Parsed, choose, error, parse_count, parse_factor, parse_number, quoted, unsupported};
+use super::arguments::{
+    Parsed, choose, error, limit, parse_count, parse_factor, parse_number, quoted, unsupported,
+};
 use super::cost::Meter;
 use super::geo;
 use super::query::{Knn, Node, Probe, Query, Terms, Word};
@@ -165,7 +167,7 @@ fn within(count: usize, max: usize, what: &str) -> Parsed<()> {
     if count <= max {
         Ok(())
     } else {
-        Err(error(format_args!("the query has more than {max} {what}; shorten it")))
+        Err(limit(format_args!("the query has more than {max} {what}; shorten it")))
     }
 }
 

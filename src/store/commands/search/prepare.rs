@@ -89,8 +89,9 @@ pub(crate) struct Planned {
 
 impl Planned {
     pub(super) fn new(command: Vec<u8>, schema: Schema) -> Planned {
-        let (coverage, account) =
+        let (coverage, mut account) =
             (Coverage::new([(&[][..], &schema.prefixes[..])].into_iter()), Account::new(&schema, false));
+        account.excessive = Some(Default::default());
         let indexes = SortedMap::from_iter([(Box::default(), Index::new(0, schema.into(), Some(account)))]);
         Planned { command, indexes, coverage, reads: Default::default() }
     }
@@ -104,12 +105,16 @@ impl Planned {
     }
 
     pub(super) fn into_account(self) -> Account {
-        self.indexes.into_values().find_map(|index| index.account).expect("it has one")
+        let mut account = self.indexes.into_values().find_map(|index| index.account).expect("it has one");
+        account.excessive = None;
+        account
     }
 
     pub(super) fn charge(&mut self, key: &[u8], stored: &Stored<'_>) {
         for index in self.indexes.values_mut().filter(|_| self.coverage.of(key).next().is_some()) {
-            index.account.iter_mut().for_each(|account| account.set(key, stored.cost(&index.schema, key)));
+            let account = index.account.as_mut().expect("it has one");
+            account.set(key, stored.cost(&index.schema, key));
+            account.note_excess(&index.schema, key, stored);
         }
     }
 
@@ -250,7 +255,8 @@ impl Preparation {
             match op {
                 Op::Exec if 0 < wrappers => {
                     let inner = args.nth(1).unwrap_or_default();
-                    self.add_all(state, inner, has_replies, wrappers - 1);
+                    // Any read can stop its transaction, so every replica runs it.
+                    self.add_all(state, inner, has_replies || level::ATOMICITY <= state.level, wrappers - 1);
                 }
                 // An upload runs only once, so the bytes that are read here are limited too.
                 Op::Staged

@@ -4,6 +4,7 @@ use super::Budget;
 use super::dictionary::Term;
 use super::document::{Document, Terms};
 use super::evaluate::Evaluator;
+use super::excess::{Allowance, READ_BYTES_MAX};
 use super::expression::Cell as Value;
 use super::index::Index;
 use super::source::{Input, Source, cold_parts};
@@ -119,8 +120,9 @@ impl Evaluator<'_> {
         let (field, vector) = (self.query.probes[probe].field, &self.query.probes[probe].vector);
         budget.spend(4 * vector.singles.len());
         let distance = self.read(self.index.document(slot)?, budget, |source| {
-            let Ok(Input::Vector(stored)) =
-                source.input(&self.index.schema.fields[field], &mut 0, &mut 0).map(|it| it.0)
+            let Ok(Input::Vector(stored)) = source
+                .input(&self.index.schema.fields[field], &mut Allowance::new(READ_BYTES_MAX))
+                .map(|it| it.0)
             else {
                 return None;
             };
@@ -144,7 +146,7 @@ impl Evaluator<'_> {
         self.index.columns.first(field, terms).or_else(|| {
             budget.spend(terms.size / 4);
             self.read(document, budget, |source| {
-                match source.input(&self.index.schema.fields[field], &mut 0, &mut 0) {
+                match source.input(&self.index.schema.fields[field], &mut Allowance::new(READ_BYTES_MAX)) {
                     Ok((Input::Strings { strings, .. }, _)) => strings.into_iter().next(),
                     _ => None,
                 }

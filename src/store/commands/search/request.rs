@@ -10,6 +10,7 @@ use super::schema::{FIELDS_MAX, FieldKind, Schema};
 use super::score::Scorer;
 use crate::commands::syntax;
 use crate::commands::types::json::Path;
+use crate::error::CommandError;
 use quorate_core::base::level;
 use quorate_core::base::{Arrange, SortedSet};
 use quorate_resp::Op;
@@ -112,7 +113,17 @@ impl Request {
         if op == Op::FtAggregate && syntax::accepts_level_3(level) && rest.next() == Some(LEVEL_3_STEPS) {
             return Request::with_level_3_steps(rest, schema, meter);
         }
-        syntax::parse_at(level, |level| Request::parse_by(op, args.clone(), schema, [level; 2], meter))
+        let request =
+            syntax::parse_at(level, |level| Request::parse_by(op, args.clone(), schema, [level; 2], meter))?;
+        let check = |origin: &Origin| match origin {
+            Origin::Other(_, Some(path)) if level::ATOMICITY <= level => path.check_unambiguous(),
+            _ => Ok(()),
+        };
+        match &request.output {
+            Output::Page(page) => page.columns.iter().try_for_each(|column| check(&column.origin))?,
+            Output::Pipeline(pipeline) => pipeline.origins().try_for_each(check)?,
+        }
+        Ok(request)
     }
 
     /// An aggregation whose steps have failed on the values of its matches, as in arithmetic on a null. Level 3 may accept those values.
@@ -304,8 +315,11 @@ fn parse_search<'a>(
             b"INFIELDS" => options.fields = Some(args.list("INFIELDS", FIELDS_MAX)?),
             b"SORTBY" => sort = Some((args.value("SORTBY")?, !args.take("ASC") && args.take("DESC"))),
             b"LIMIT" => {
-                page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX)?;
-                page.count = args.count("the count of LIMIT", 0, RESULTS_MAX - page.offset)?;
+                // Redis has this limit too.
+                let shared = |refusal: CommandError| CommandError::text(refusal.to_string());
+                page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX).map_err(shared)?;
+                page.count =
+                    args.count("the count of LIMIT", 0, RESULTS_MAX - page.offset).map_err(shared)?;
             }
             _ if parse_option(&keyword, &mut args, &mut options, schema)? => {}
             _ => {

@@ -8,7 +8,7 @@
 //! stored.
 
 use super::Budget;
-use super::arguments::{Parsed, error, number_text, quoted, short_number_text};
+use super::arguments::{Parsed, limit, number_text, quoted, short_number_text};
 use super::cost::Meter;
 use super::dictionary::Term;
 use super::document::{Document, First, Terms, Value};
@@ -192,7 +192,7 @@ impl<'a> Found<'a> {
         self.context.meter.charge(32 * visits)?;
         selected.or_else(|| (!self.context.meter.has_limit()).then(Vec::new)).ok_or_else(|| {
             let (path, key) = (quoted(text), quoted(&self.document.key));
-            error(format_args!(
+            limit(format_args!(
                 "the path {path} passed its limit after {visits} visits in {key}; use a simpler path"
             ))
         })

@@ -100,7 +100,7 @@ impl IndexImage {
                 .chain(tags)
                 .map(|it| (it.words.clone(), it.end))
                 .collect(),
-            vectors: index.all_vectors().map(|vectors| vectors.layout.clone()).collect(),
+            vectors: index.all_vectors().map(Vectors::saved_layout).collect(),
             documents: (index.documents.clone(), index.slot_end),
         }
     }

@@ -3,6 +3,7 @@
 use super::Budget;
 use super::account::Account;
 use super::coverage::Coverage;
+use super::excess;
 use super::index::{Demand, Index};
 use super::source::cold_parts;
 use crate::table::Table;
@@ -52,11 +53,14 @@ impl Pass {
         }
     }
 
-    fn reads_value(self, index: &Index, record: &Record) -> bool {
+    fn reads_value(self, index: &Index, table: &Table, record: &Record) -> bool {
         let has_bound =
             || index.account.as_ref().and_then(|account| account.bound_for(record.key())).is_some();
         match self {
-            Pass::Charges => !index.schema.is_compact,
+            Pass::Charges => {
+                let is_planned = index.account.as_ref().is_some_and(|account| account.excessive.is_some());
+                !index.schema.is_compact || is_planned && excess::may_exceed(&index.schema, table, record)
+            }
             Pass::ExactCharges => has_bound() && index.saved_cost(record).is_none(),
             Pass::Documents => index.slot_of_equal(record).is_none(),
         }
@@ -107,7 +111,7 @@ impl Scan<'_> {
             let readers = indexes.filter(move |index| pass.position(index, table) == Some(start));
             readers.flat_map(move |index| {
                 Some(cold_parts(table, record, &index.schema))
-                    .filter(|parts| !parts.is_empty() && pass.reads_value(index, record))
+                    .filter(|parts| !parts.is_empty() && pass.reads_value(index, table, record))
             })
         };
         let records = |bucket| table.bucket(bucket).iter().flat_map(needed).flatten();

@@ -132,7 +132,17 @@ pub(crate) struct VectorOptions {
 impl Schema {
     /// `args` follow the index's name.
     pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
-        syntax::parse_at(level, |grammar| Schema::parse_by(args.clone(), grammar, level::CAPACITY <= level))
+        let schema = syntax::parse_at(level, |grammar| {
+            Schema::parse_by(args.clone(), grammar, level::CAPACITY <= level)
+        })?;
+        if level::ATOMICITY <= level {
+            schema
+                .fields
+                .iter()
+                .flat_map(|field| &field.attribute.path)
+                .try_for_each(Path::check_unambiguous)?;
+        }
+        Ok(schema)
     }
 
     /// Reads them by the grammar of `level`.

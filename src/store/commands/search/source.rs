@@ -4,6 +4,7 @@ use super::arguments::{parse_number, quoted};
 use super::dictionary::Term;
 use super::document::Fingerprint;
 use super::elements::Vector;
+use super::excess::{Allowance, INDEXED_BYTES_MAX};
 use super::schema::{Field, FieldKind, Schema};
 use super::text::{without_controls, words};
 use crate::commands::types::blob;
@@ -17,8 +18,6 @@ use quorate_core::base::{Stamp, level};
 use quorate_resp::blob::Reference;
 use std::borrow::Cow;
 
-/// A document is indexed in one step, so the bytes of its indexed values are limited.
-pub(super) const INDEXED_BYTES_MAX: usize = 4 << 20;
 /// Stands between the strings of a JSON array, so that a phrase cannot span two of them.
 pub(super) const GAP: &[u8] = b"\0";
 
@@ -80,11 +79,10 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// One input for each field, or why the document cannot be indexed. Adds the bytes that were read to `bytes`.
-    pub fn inputs(&self, schema: &Schema, bytes: &mut usize) -> Result<Inputs, Invalid> {
-        let mut visits = 0;
+    /// One input for each field, or why the document cannot be indexed.
+    pub fn inputs(&self, schema: &Schema, allowance: &mut Allowance) -> Result<Inputs, Invalid> {
         let input = |(at, field): (usize, &Field)| {
-            self.input(field, &mut visits, bytes).map_err(|cause| Invalid {
+            self.input(field, allowance).map_err(|cause| Invalid {
                 field: Some(at),
                 reason: format!("field {}: {cause}", quoted(&field.attribute.name)),
             })
@@ -95,17 +93,17 @@ impl<'a> Source<'a> {
     pub fn input(
         &self,
         field: &Field,
-        visits: &mut usize,
-        bytes: &mut usize,
+        allowance: &mut Allowance,
     ) -> Result<(Input, Option<SortKey>), String> {
         match self {
             Source::Hash(hash, table) => match hash.get(&field.attribute.identifier) {
-                Some(stored) => Ok((from_hash(field, table, stored, bytes)?, None)),
+                Some(stored) => Ok((from_hash(field, table, stored, allowance)?, None)),
                 None => Ok((Input::Missing, None)),
             },
             Source::Json(root) => {
-                let selected = select(field, root, visits)?;
-                let input = match from_json(field, &selected, bytes)? {
+                let selected = select(field, root, allowance)?;
+                allowance.charge_json(&selected)?;
+                let input = match from_json(field, &selected)? {
                     Input::Missing
                         if !selected.is_empty() && !field.is_legacy && field.has("INDEXMISSING") =>
                     {
@@ -158,30 +156,28 @@ pub(super) fn cold_parts<'t>(table: &'t Table, record: &'t Record, schema: &Sche
 }
 
 /// The fields of a document share one limit. In an older index each has its own, and is missing beyond it.
-fn select<'j>(field: &Field, root: &'j Json, visits: &mut usize) -> Result<Vec<&'j Json>, String> {
+fn select<'j>(field: &Field, root: &'j Json, allowance: &mut Allowance) -> Result<Vec<&'j Json>, String> {
     let Some(path) = &field.attribute.path else { return Ok(Vec::new()) };
     if field.is_legacy {
         return Ok(path.select_counted(root, &mut 0).unwrap_or_default());
     }
-    path.select_counted(root, visits).ok_or_else(|| "the paths of the index visit too many values".into())
+    let selected = path.select_counted(root, &mut allowance.visits);
+    selected.ok_or_else(|| allowance.refuse("the paths of the index visit too many values".into()))
 }
 
-fn charge(bytes: &mut usize, more: usize) -> Result<(), String> {
-    if INDEXED_BYTES_MAX < *bytes + more {
-        return Err(format!("the indexed values of the document exceed {INDEXED_BYTES_MAX} bytes"));
-    }
-    *bytes += more;
-    Ok(())
+/// The selected values, with the elements of each array in its place.
+pub(super) fn flattened<'j>(selected: &[&'j Json]) -> impl Iterator<Item = &'j Json> {
+    selected.iter().flat_map(|value| value.as_array().unwrap_or(std::slice::from_ref(*value)))
 }
 
 pub(super) fn from_hash(
     field: &Field,
     table: &Table,
     stored: &[u8],
-    bytes: &mut usize,
+    allowance: &mut Allowance,
 ) -> Result<Input, String> {
     let value = blob::Value::of(stored, level::GROUPS);
-    charge(bytes, value.len())?;
+    allowance.charge(value.len())?;
     let value = match value {
         blob::Value::Inline(bytes) => Cow::Borrowed(bytes),
         blob::Value::Large(_) => Cow::Owned(value.chunks(table).collect::<Vec<_>>().concat()),
@@ -207,16 +203,8 @@ fn is_in_range(number: f64, text: &[u8]) -> bool {
     (number.is_finite() && number != 0.0) || !mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
 }
 
-fn from_json(field: &Field, selected: &[&Json], bytes: &mut usize) -> Result<Input, String> {
-    let mut values = Vec::new();
-    for value in selected {
-        match value {
-            Json::Array(elements) => values.extend(elements),
-            other => values.push(*other),
-        }
-        charge(&mut bytes.clone(), 4 * values.len())?;
-    }
-    charge(bytes, values.iter().map(|value| value.as_str().map_or(4, str::len)).sum())?;
+fn from_json(field: &Field, selected: &[&Json]) -> Result<Input, String> {
+    let mut values = Vec::from_iter(flattened(selected));
     let is_vector = matches!(field.kind, FieldKind::Vector(_));
     values.retain(|value| !matches!(value, Json::Null) || (is_vector && !matches!(selected, [Json::Null])));
     let numbers = || values.iter().map(|value| value.as_f64().ok_or("a value is not a number"));

@@ -2,6 +2,9 @@
 //!
 //! A changed vector gets a new row, and is *pending* until a batch has put that into the graph. A search compares all pending vectors
 //! itself, so it sees every write. The graph leads through deleted rows until a *sweep* has repaired all links to them.
+//!
+//! Of equal codes only the first enters the graph, and stands for its *copies*. They would otherwise fill the candidates of every walk
+//! that comes near them.
 
 use super::Budget;
 use super::elements::Vector;
@@ -9,7 +12,9 @@ use super::postings::{Slots, add};
 use super::schema::VectorOptions;
 use quorate_learn::nearest::{Batch, Found, Graph, Operation, Quantizer, Reach, Rows, Target};
 use roaring::RoaringBitmap;
+use siphasher::sip::SipHasher13;
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -29,6 +34,8 @@ const LINKED_PER_DELETED: u64 = 10;
 /// About how many nanoseconds one insertion or repair takes.
 const INSERTION_WORK: usize = 150_000;
 const REPAIR_WORK: usize = 10_000;
+/// A loaded graph is built again if it has more copies than this. Release 0.3.0 has linked them.
+const LINKED_COPIES_MAX: usize = 32;
 const ABSENT: u32 = u32::MAX;
 
 impl VectorOptions {
@@ -45,7 +52,7 @@ pub(super) struct Layout {
     /// All rows are below this.
     pub end: u32,
     pub graph: Option<Graph>,
-    /// The slots whose rows are not in the graph. Without one, it is empty.
+    /// The slots whose rows have yet to enter the graph. Without one, it is empty. In a saved index it includes the copies.
     pub pending: Slots,
     /// The deleted rows that the graph still has.
     pub deleted: RoaringBitmap,
@@ -60,6 +67,11 @@ pub(crate) struct Vectors {
     free: RoaringBitmap,
     /// The slots whose vectors cannot be quantised. They never enter the graph.
     outliers: Slots,
+    /// If the field may have a graph: the hash of each distinct code, and its first row.
+    distinct: BTreeSet<(u32, u32)>,
+    /// The slots of the copies, by that row, and all together.
+    copies: BTreeMap<u32, Slots>,
+    copied: Slots,
     batch: Option<Arc<Batch>>,
     /// The deleted rows that the sweep in progress will free, and the rows that it has yet to repair.
     sweep: Option<(RoaringBitmap, Range<u32>)>,
@@ -67,6 +79,10 @@ pub(crate) struct Vectors {
     erased: RoaringBitmap,
     /// The graph has panicked. The field is searched exactly from then on.
     pub has_failed: Cell<bool>,
+}
+
+fn hash_of(code: &[u8]) -> u32 {
+    SipHasher13::new().hash(code) as u32
 }
 
 impl Vectors {
@@ -80,16 +96,51 @@ impl Vectors {
 
     pub(super) fn of(options: VectorOptions, layout: Layout) -> Vectors {
         let (row_of, count, free, outliers, batch, sweep, erased, has_failed) = Default::default();
-        let mut vectors =
-            Vectors { options, layout, row_of, count, free, outliers, batch, sweep, erased, has_failed };
+        let (distinct, copies, copied) = Default::default();
+        let mut vectors = Vectors {
+            options,
+            layout,
+            row_of,
+            count,
+            free,
+            outliers,
+            distinct,
+            copies,
+            copied,
+            batch,
+            sweep,
+            erased,
+            has_failed,
+        };
+        let (mut unlinked, mut linked_copies) = (Vec::new(), 0);
         for row in 0..vectors.layout.end {
-            match vectors.layout.rows.owner(row) {
-                Some(slot) => vectors.assign(slot, row),
-                None if vectors.layout.deleted.contains(row) => {}
-                None => add(&mut vectors.free, row),
+            let Some(slot) = vectors.layout.rows.owner(row) else {
+                if !vectors.layout.deleted.contains(row) {
+                    add(&mut vectors.free, row);
+                }
+                continue;
+            };
+            vectors.assign(slot, row);
+            if vectors.layout.graph.is_some() && vectors.is_linked(row) {
+                linked_copies += usize::from(vectors.register(row).is_some());
+            } else {
+                unlinked.push((slot, row));
             }
         }
+        if LINKED_COPIES_MAX < linked_copies {
+            vectors.drop_graph();
+            return Vectors::of(options, vectors.layout);
+        }
+        unlinked.into_iter().for_each(|(slot, row)| vectors.enqueue(slot, row));
         vectors
+    }
+
+    pub(super) fn saved_layout(&self) -> Layout {
+        let mut layout = self.layout.clone();
+        if layout.graph.is_some() {
+            layout.pending |= &self.copied;
+        }
+        layout
     }
 
     pub fn bytes(&self) -> usize {
@@ -139,19 +190,78 @@ impl Vectors {
         self.layout.rows.codes.get_mut(row).copy_from_slice(&code);
         self.layout.rows.set_owner(row, Some(slot));
         self.assign(slot, row);
-        if self.layout.graph.is_some() && Quantizer::is_bounded(&code) {
+        self.enqueue(slot, row);
+    }
+
+    /// The hash of a row's code, and the first row with that code.
+    fn lookup(&self, row: u32) -> (u32, Option<u32>) {
+        let (codes, code) = (&self.layout.rows.codes, self.layout.rows.codes.get(row));
+        let hash = hash_of(code.unwrap_or_default());
+        let mut rows = self.distinct.range((hash, 0)..=(hash, u32::MAX)).map(|(_, row)| *row);
+        (hash, rows.find(|other| codes.get(*other) == code))
+    }
+
+    /// Makes a row the first with its code, or else returns the one that is.
+    fn register(&mut self, row: u32) -> Option<u32> {
+        let (hash, first) = self.lookup(row);
+        self.distinct.extend(first.is_none().then_some((hash, row)));
+        first
+    }
+
+    /// Makes a vector that is not in the graph pending, or a copy.
+    fn enqueue(&mut self, slot: u32, row: u32) {
+        if !self.options.has_graph() || self.outliers.contains(slot) {
+            return;
+        }
+        if let Some(first) = self.register(row) {
+            self.layout.pending.remove(slot);
+            add(self.copies.entry(first).or_default(), slot);
+            add(&mut self.copied, slot);
+        } else if self.layout.graph.is_some() {
             add(&mut self.layout.pending, slot);
         }
     }
 
+    /// Undoes `register` and `enqueue` for a row that is about to be deleted. A copy takes the place of a first row.
+    fn unregister(&mut self, slot: u32, row: u32) {
+        let (hash, Some(first)) = self.lookup(row) else { return };
+        let mut copies = self.copies.remove(&first).unwrap_or_default();
+        let mut successor = Some(first);
+        if first == row {
+            self.distinct.remove(&(hash, row));
+            // Documents are often replaced from the oldest on, so the newest is likely to stay longest.
+            successor = copies.max().and_then(|heir| {
+                let row = self.row(heir)?;
+                _ = (copies.remove(heir), self.copied.remove(heir));
+                self.enqueue(heir, row);
+                Some(row)
+            });
+        }
+        copies.remove(slot);
+        self.copies.extend(successor.filter(|_| !copies.is_empty()).map(|row| (row, copies)));
+    }
+
+    fn copies_of(&self, slot: u32) -> Option<&Slots> {
+        self.copies.get(&self.row(slot)?)
+    }
+
+    /// The number of vectors that belong in the graph.
+    fn linkable(&self) -> u64 {
+        self.count - self.outliers.len() - self.copied.len()
+    }
+
     fn remove(&mut self, slot: u32) {
         let Some(row) = self.row(slot) else { return };
+        if self.options.has_graph() {
+            self.unregister(slot, row);
+        }
         (self.row_of[slot as usize], self.count) = (ABSENT, self.count - 1);
         self.layout.rows.set_owner(row, None);
         let is_inserted = |batch: &Arc<Batch>| {
             batch.operation == Operation::Insert && batch.items.binary_search(&row).is_ok()
         };
-        let is_outside = self.outliers.remove(slot) | self.layout.pending.remove(slot);
+        let is_outside =
+            self.outliers.remove(slot) | self.layout.pending.remove(slot) | self.copied.remove(slot);
         if self.layout.graph.is_none() || is_outside && !self.batch.as_ref().is_some_and(is_inserted) {
             self.release(row);
         } else {
@@ -167,14 +277,12 @@ impl Vectors {
 
     /// The number of vectors that are in the graph.
     fn linked(&self) -> u64 {
-        self.layout.graph.as_ref().map_or(0, |_| self.count - self.layout.pending.len() - self.outliers.len())
+        self.layout.graph.as_ref().map_or(0, |_| self.linkable() - self.layout.pending.len())
     }
 
     pub(super) fn is_linked(&self, row: u32) -> bool {
-        self.layout
-            .rows
-            .owner(row)
-            .is_some_and(|slot| !self.layout.pending.contains(slot) && !self.outliers.contains(slot))
+        let outside = [&self.layout.pending, &self.outliers, &self.copied];
+        self.layout.rows.owner(row).is_some_and(|slot| outside.iter().all(|slots| !slots.contains(slot)))
     }
 
     /// The number of vectors that have yet to enter the graph.
@@ -183,7 +291,7 @@ impl Vectors {
             Some(_) => self.layout.pending.len(),
             None => {
                 if self.wants_graph() {
-                    self.count - self.outliers.len()
+                    self.linkable()
                 } else {
                     0
                 }
@@ -192,9 +300,7 @@ impl Vectors {
     }
 
     fn wants_graph(&self) -> bool {
-        self.options.has_graph()
-            && !self.has_failed.get()
-            && GRAPH_VECTORS_MIN <= self.count - self.outliers.len()
+        self.options.has_graph() && !self.has_failed.get() && GRAPH_VECTORS_MIN <= self.linkable()
     }
 
     pub fn drop_graph(&mut self) {
@@ -249,7 +355,7 @@ impl Vectors {
         }
         if self.layout.graph.is_none() && self.wants_graph() {
             self.layout.graph = Some(Graph::new(self.options.m, self.options.ef_construction));
-            self.layout.pending = all - &self.outliers;
+            self.layout.pending = all - &self.outliers - &self.copied;
         }
         let swept = self.sweep.as_mut().map(|(_, left)| Vec::from_iter(left.by_ref().take(REPAIRED_MAX)));
         let (operation, items) = match swept {
@@ -270,12 +376,24 @@ impl Vectors {
 
     /// Whether a walk of the graph would spare most of a scan.
     pub fn has_useful_graph(&self) -> bool {
-        !self.has_failed.get() && GRAPH_VECTORS_MIN.max(self.count) <= 2 * self.linked()
+        !self.has_failed.get() && GRAPH_VECTORS_MIN.max(self.count - self.copied.len()) <= 2 * self.linked()
     }
 
-    /// The slots that a walk must be given besides those that it finds.
-    pub fn outside_graph(&self) -> Slots {
-        &self.layout.pending | &self.outliers
+    /// The slots that a search must compare after a walk has found these.
+    pub fn candidates(&self, found: Vec<u32>) -> Slots {
+        let firsts = Slots::from_iter(found) | &self.layout.pending;
+        let mut lists = vec![&firsts, &self.outliers];
+        if !self.copies.is_empty() {
+            lists.extend(firsts.iter().filter_map(|slot| self.copies_of(slot)));
+        }
+        roaring::MultiOps::union(lists)
+    }
+
+    /// Whether a filter accepts the vector of a slot that is in the graph, or one of its copies.
+    #[inline]
+    pub fn accepts_any(&self, slot: u32, accepts: &mut impl FnMut(u32) -> bool) -> bool {
+        accepts(slot)
+            || !self.copies.is_empty() && self.copies_of(slot).is_some_and(|it| it.iter().any(accepts))
     }
 
     pub fn walk(&self, target: &Target, reach: Reach, filter: Option<&mut dyn FnMut(u32) -> bool>) -> Found {

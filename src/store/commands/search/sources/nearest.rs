@@ -110,13 +110,13 @@ fn walk(
     let found = vectors.walk(
         &probe.target,
         Reach { breadth, radius: radius as f32 },
-        is_filtered.then_some(&mut accepts),
+        is_filtered.then_some(&mut |slot| vectors.accepts_any(slot, &mut accepts)),
     );
     budget.spend(tests.spent + 10 * found.tested + found.distances * (30 + probe.work() / 8));
     if !found.is_reliable || tests.is_spent() || ROWS_PER_MATCH_MAX * found.passed < found.tested {
         return None;
     }
-    let slots = Slots::from_iter(found.owners) | vectors.outside_graph();
+    let slots = vectors.candidates(found.owners);
     Some((if is_narrowed { slots & &*selection.slots } else { slots }, found.distances))
 }
 

@@ -3,6 +3,7 @@
 mod commands;
 mod costs;
 mod documents;
+mod excess;
 pub(super) mod failures;
 mod fuzz;
 mod levels;

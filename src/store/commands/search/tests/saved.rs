@@ -8,7 +8,8 @@ use crate::{IndexHold, SavedIndex, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Slot};
 
-const KEYS: u64 = 3600;
+/// Enough for a graph, although half of the vectors are copies.
+const KEYS: u64 = 4400;
 
 fn settle(store: &mut Store) -> usize {
     std::iter::from_fn(|| (keyspace(store).index_step() || keyspace(store).graph_step()).then_some(()))

@@ -153,3 +153,35 @@ fn a_fixed_point_graph_finds_near_duplicates_and_changes_no_distance() {
     while keyspace(&mut store).graph_step() {}
     assert!(replies(&mut store) == exact);
 }
+
+#[test]
+fn equal_vectors_hide_neither_other_vectors_nor_each_other() {
+    let prng = &mut Prng::from_seed(9);
+    let mut normal = || (0..6).map(|_| prng.below(2001) as f32 / 1000.0 - 1.0).sum::<f32>();
+    let points = Vec::from_iter((0..COUNT).map(|_| blob(&[(); 32].map(|()| normal()))));
+    let create = "FT.CREATE i SCHEMA t TEXT n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 32 DISTANCE_METRIC L2";
+    let (store, zeros) = (&mut store_with(&[create]), &blob(&[0.0; 32]));
+    (0..COUNT).for_each(|key| _ = ask(store, &format!("HSET z{key} v {zeros}")));
+    let settle = |store: &mut Store| while keyspace(store).index_step() || keyspace(store).graph_step() {};
+    settle(store);
+    points.iter().enumerate().for_each(|(key, point)| _ = ask(store, &format!("HSET k{key} v {point}")));
+    settle(store);
+    let nearest = |store: &mut Store, k: usize, point: &str| {
+        let search = format!(r#"FT.SEARCH i "*=>[KNN {k} @v $q]" NOCONTENT PARAMS 2 q {point}"#);
+        let body = batch_of(&[&search]);
+        while !keyspace(store).prepare(&body, BatchKind::Read).is_ready {}
+        assert_eq!(keyspace(store).state.local.search.read_method(), "graph");
+        keys(&ask(store, &search)).1
+    };
+    let found =
+        (0..300).filter(|key| nearest(store, 1, &points[4 * key]) == [format!("k{}", 4 * key)]).count();
+    assert!(299 <= found, "{found} of 300");
+    // The first of the equal vectors is the one in the graph.
+    for (deleted, expected) in [("none", ["z0", "z1"]), ("z0", ["z1", "z10"]), ("z1199 z1", ["z10", "z100"])]
+    {
+        ask(store, &format!("DEL {deleted}"));
+        assert_eq!(nearest(store, 2, zeros), expected);
+        settle(store);
+        assert_eq!(nearest(store, 2, zeros), expected);
+    }
+}

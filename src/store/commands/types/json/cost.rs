@@ -8,6 +8,7 @@ use super::{Json, Path, level3};
 use crate::commands::syntax;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
+use quorate_core::base::level;
 
 /// Visiting a value costs as much as parsing this many bytes.
 const VISIT_WORK: usize = 4;
@@ -57,11 +58,12 @@ impl Cost {
         self.add(PATH_BYTE_WORK * text.len());
         Path::parse(text, self.level)
     }
-    /// Like `parse_path`, but refuses a path that would change every value because of a misread filter.
+    /// Like `parse_path`, but level 5 refuses a path that would change every value because of a misread filter. Later levels have
+    /// `AmbiguousName` instead.
     pub fn parse_target(&mut self, text: &[u8]) -> Result<Path, CommandError> {
         let path = self.parse_path(text)?;
         if path.dialect == Dialect::Level3
-            && self.accepts_level_3()
+            && self.level == level::CAPACITY
             && let Some(name) = level3::misread_condition(&path.segments)
         {
             return Err(CommandError::text(format!(
@@ -90,7 +92,7 @@ impl Cost {
     pub fn add_document(&mut self, text: &[u8]) -> Outcome {
         self.parsed_bytes += text.len();
         if WORK_MAX < self.parsed_bytes as u64 {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR the documents exceed {WORK_MAX} bytes together; use fewer keys"
             )));
         }
@@ -103,7 +105,7 @@ impl Cost {
         if work <= limit {
             return Ok(());
         }
-        Err(CommandError::text(format!(
+        Err(CommandError::limit(format!(
             "ERR the JSON values take at least {work} units of work, above the limit of {limit} for one command; use fewer keys"
         )))
     }

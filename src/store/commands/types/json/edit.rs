@@ -122,7 +122,7 @@ pub(super) fn run(
         _ => return Err(too_many(op)),
     };
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
-    let found = locate(&path.segments, path.dialect, &document, cost)?;
+    let found = locate(&path, &path.segments, &document, cost)?;
     let locations =
         if op == Op::JsonClear { outermost(found.iter().collect()) } else { found.iter().collect() };
     check_copies(&locations, depth, size, cost)?;

@@ -3,7 +3,7 @@
 use super::parser::{self, Dialect};
 use super::path::{Filter, Operand, PATH_DEPTH_MAX, Segment, Selector};
 
-pub(super) fn parse(text: &str) -> Result<Vec<Segment>, String> {
+pub(super) fn parse(text: &str) -> parser::ParsedPath {
     parser::parse(&standardize(text)?, Dialect::Level3, false)
         .map_err(|_| "see RFC 9535 for the syntax".into())
 }
@@ -61,9 +61,7 @@ fn bracket_end(text: &str) -> Result<usize, String> {
                 return Err("the only supported functions are length, count and value".into());
             }
             b'[' | b'(' if depth == PATH_DEPTH_MAX => {
-                return Err(format!(
-                    "brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels"
-                ));
+                return Err(parser::too_deep());
             }
             b'[' | b'(' => depth += 1,
             b']' | b')' if depth == 1 => return Ok(at + 1),
@@ -101,7 +99,7 @@ fn misread_in(filter: &Filter, is_negated: bool) -> Option<&str> {
     }
 }
 
-fn has_operator(name: &str) -> bool {
+pub(super) fn has_operator(name: &str) -> bool {
     const OF_OTHER_LANGUAGES: &str = "and or not is eq ne lt le gt ge like between contains includes exists";
     name.to_ascii_lowercase().split_whitespace().skip(1).any(|word| {
         parser::word_operator(word).is_some() || OF_OTHER_LANGUAGES.split(' ').any(|other| other == word)

@@ -78,3 +78,38 @@ fn the_newer_commands_take_the_paths_of_level_3() {
     assert_eq!(ask(store, &["JSON.TOGGLE", "d", "$.a=b[0]"]), "[:0]");
     assert_eq!(ask(store, &["JSON.ARRINDEX", "d", "$.a=b", "false"]), "[:0]");
 }
+
+#[test]
+fn level_6_refuses_an_unknown_operator_and_accepts_a_name_that_looks_like_one() {
+    let document = r#"[{"id":1,"shirt size":2,"sha-256":"x"},{"id":3,"logged in":true,"shirt":0}]"#;
+    let store = &mut store_at(level::ATOMICITY, document);
+    const CONDITIONS: &str = "@.id not in [1,2];@.id frob [1];@.id defined;@.id mod 2==1;@.id%2==1;@.id+1>2;@.id-1==0;\
+        @.absent is null;@.id in [1] && @.shirt size==2;count($[?@.id eq 1])>0";
+    for condition in CONDITIONS.split(';') {
+        for path in [&format!("$[?({condition})]"), &format!("$[?!({condition})].id")] {
+            for command in
+                ["GET d P", "GET d $ P", "MGET d P", "TYPE d P", "DEL d P", "SET d P 0", "CLEAR d P"]
+            {
+                let line = format!("JSON.{command}");
+                let words = Vec::from_iter(line.split(' ').map(|word| if word == "P" { path } else { word }));
+                assert!(ask(store, &words).contains("is not a supported condition"), "{words:?}");
+            }
+        }
+    }
+    assert_eq!(text_of(store), document);
+    for (condition, ids) in
+        [("@.shirt size==2", "[1]"), ("@.logged in", "[3]"), ("@.sha-256", "[1]"), ("@.last name=='a'", "[]")]
+    {
+        assert_eq!(ask(store, &["JSON.GET", "d", &format!("$[?{condition}].id")]), format!(r#""{ids}""#));
+    }
+    let create =
+        |store: &mut _, path| ask(store, &["FT.CREATE", "i", "ON", "JSON", "SCHEMA", path, "NUMERIC"]);
+    let (unknown, known) = ("$[?@.id not in [1]].id", "$[?@.shirt size==2].id");
+    assert!(create(store, unknown).contains("is not a supported condition"));
+    assert_eq!(create(store, known), "+OK");
+    for (command, option) in [("FT.SEARCH", "RETURN"), ("FT.AGGREGATE", "LOAD")] {
+        assert!(
+            ask(store, &[command, "i", "*", option, "1", unknown]).contains("is not a supported condition")
+        );
+    }
+}

@@ -1,13 +1,14 @@
 //! JSON documents, with the commands and replies of RedisJSON.
 //!
 //! - `value`, `members`: a parsed document.
-//! - `path`, `parser`, `level3`: paths. `select`, `filter`: their evaluation.
+//! - `path`, `parser`, `level3`, `ambiguous`: paths. `select`, `filter`: their evaluation.
 //! - `read`, `write`, `edit`: the commands. `cost`: their work.
 //! - `scan`, `splice`: writes at a path of names and indexes, which edit the stored text.
 //!
 //! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
 //! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing.
 
+mod ambiguous;
 mod cost;
 mod edit;
 mod filter;
@@ -29,6 +30,7 @@ mod value;
 mod write;
 
 pub(crate) use path::Path;
+pub(crate) use select::VISITS_MAX;
 pub(crate) use value::Json;
 pub(crate) use write::{normalize, put_text, sums_text};
 

@@ -1,5 +1,6 @@
 //! Parses a path in one pass, without backtracking, so the time is linear in its length.
 
+use super::ambiguous::AmbiguousName;
 use super::members::Members;
 use super::path::{Filter, Function, Operand, Operator, PATH_DEPTH_MAX, Segment, Selector};
 use super::value::Json;
@@ -35,9 +36,18 @@ const SYMBOLS: [(&str, Operator, bool); 6] = [
     (">", Operator::Greater, false),
 ];
 
-pub(super) fn parse(text: &str, dialect: Dialect, is_legacy: bool) -> Parsed<Vec<Segment>> {
+pub(super) type ParsedPath = Parsed<(Vec<Segment>, Vec<AmbiguousName>)>;
+
+pub(super) fn parse(text: &str, dialect: Dialect, is_legacy: bool) -> ParsedPath {
     let is_redis = dialect == Dialect::Redis;
-    let mut parser = Parser { len: text.len(), rest: text, depth: 0, is_redis, has_space_after_dot: false };
+    let mut parser = Parser {
+        len: text.len(),
+        rest: text,
+        depth: 0,
+        is_redis,
+        has_space_after_dot: false,
+        ambiguous: Vec::new(),
+    };
     if let [b'-' | b'+', b'$'] | [b'-' | b'+', b'$', b'.' | b'[', ..] = text.as_bytes() {
         return Err("arithmetic is not supported".into());
     }
@@ -48,7 +58,11 @@ pub(super) fn parse(text: &str, dialect: Dialect, is_legacy: bool) -> Parsed<Vec
     if !parser.rest.is_empty() {
         return Err(parser.expected("'.' or '['") + "; write a name with special characters as [\"name\"]");
     }
-    Ok(segments)
+    Ok((segments, parser.ambiguous))
+}
+
+pub(super) fn too_deep() -> String {
+    format!("brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels")
 }
 
 pub(super) fn word_operator(word: &str) -> Option<(Operator, bool)> {
@@ -82,6 +96,7 @@ struct Parser<'t> {
     is_redis: bool,
     /// Describes the last query. Level 3 allows that only in an operand of a comparison.
     has_space_after_dot: bool,
+    ambiguous: Vec<AmbiguousName>,
 }
 
 impl<'t> Parser<'t> {
@@ -139,6 +154,9 @@ impl<'t> Parser<'t> {
                 "the only supported functions are length(x), count(x) and value(x), in a filter".into()
             );
         }
+        if 0 < self.depth {
+            self.ambiguous.extend(AmbiguousName::new(name.trim()));
+        }
         Ok(name.trim())
     }
 
@@ -184,6 +202,7 @@ impl<'t> Parser<'t> {
             // Parentheses keep a node of their own, because they count as a visit.
             return Ok(negated_if(is_negated, Filter::All(vec![self.until(")", Self::filter)?])));
         }
+        let earlier_names = self.ambiguous.len();
         let left = self.operand()?;
         let Some((operator, negates)) = self.operator()? else {
             self.require_at_level_3(!self.has_space_after_dot && !matches!(left, Operand::Literal(_)))?;
@@ -191,6 +210,7 @@ impl<'t> Parser<'t> {
             return Ok(negated_if(is_negated != is_false, Filter::Exists(left)));
         };
         let right = self.operand()?;
+        self.ambiguous[earlier_names..].iter_mut().for_each(|name| name.is_compared = true);
         let is_single = |operand: &Operand| !matches!(operand, Operand::Query { is_static: false, .. });
         self.require_at_level_3(!is_negated && is_single(&left) && is_single(&right))?;
         Ok(negated_if(is_negated != negates, Filter::Compare(left, operator, right)))
@@ -366,7 +386,7 @@ impl<'t> Parser<'t> {
     /// Parses what lies between an opening bracket, which is taken, and `close`. Every recursion passes through here.
     fn until<T>(&mut self, close: &str, inner: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
         if self.depth == PATH_DEPTH_MAX {
-            return Err(format!("brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels"));
+            return Err(too_deep());
         }
         self.depth += 1;
         let parsed = inner(self)?;

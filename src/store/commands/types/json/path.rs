@@ -1,11 +1,13 @@
 //! [`Path`]: a parsed JSONPath, or a legacy path of RedisJSON, which is one without the leading `$`.
 
+use super::ambiguous::AmbiguousName;
 use super::level3;
 use super::parser::{self, Dialect};
-use super::select::Selection;
+use super::select::{Selection, VISIT_BYTES, count};
 use super::value::Json;
 use crate::commands::syntax;
-use crate::error::CommandError;
+use crate::error::{CommandError, Outcome};
+use quorate_core::base::level;
 
 pub(super) const PATH_BYTES_MAX: usize = 1024;
 /// Each nested filter can descend through the whole document, so this bounds the stack of the evaluation too.
@@ -18,6 +20,8 @@ pub(crate) struct Path {
     pub(super) segments: Vec<Segment>,
     pub(super) dialect: Dialect,
     is_legacy: bool,
+    /// Empty in the path of a JSON command below `level::ATOMICITY`.
+    ambiguous: Vec<AmbiguousName>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,7 +88,11 @@ impl Path {
     /// A path of a JSON command, with its meaning at this feature level. `$a` is a legacy path to the member `$a`.
     pub fn parse(text: &[u8], level: u64) -> Result<Path, CommandError> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
-        syntax::parse_at(level, |level| Path::new(text, level, is_legacy))
+        let mut path = syntax::parse_at(level, |level| Path::new(text, level, is_legacy))?;
+        if level < level::ATOMICITY {
+            path.ambiguous.clear();
+        }
+        Ok(path)
     }
     /// A path of a search schema, `RETURN` or `LOAD`. There `$a` means `$.a`.
     pub fn of_attribute(text: &[u8], level: u64) -> Result<Path, CommandError> {
@@ -94,19 +102,43 @@ impl Path {
     fn new(text: &[u8], level: u64, is_legacy: bool) -> Result<Path, CommandError> {
         let invalid = |why: &str| {
             let shown = String::from_utf8_lossy(&text[..text.len().min(128)]);
-            CommandError::text(format!("ERR invalid JSON path '{shown}': {why}"))
+            let refusal = format!("ERR invalid JSON path '{shown}': {why}");
+            let is_limit = PATH_BYTES_MAX < text.len() || why == parser::too_deep();
+            if is_limit { CommandError::limit(refusal) } else { CommandError::text(refusal) }
         };
         if PATH_BYTES_MAX < text.len() {
             return Err(invalid(&format!("{} bytes exceed the limit of {PATH_BYTES_MAX}", text.len())));
         }
         let text = std::str::from_utf8(text).map_err(|_| invalid("it is not UTF-8"))?;
         let dialect = Dialect::at(level);
-        let segments = match (text, dialect) {
-            ("$" | ".", _) => Ok(Vec::new()),
+        let parsed = match (text, dialect) {
+            ("$" | ".", _) => Ok(Default::default()),
             (_, Dialect::Level3) => level3::parse(text),
             (_, Dialect::Redis) => parser::parse(text, dialect, is_legacy),
         };
-        Ok(Path { text: text.into(), segments: segments.map_err(|why| invalid(&why))?, dialect, is_legacy })
+        let (segments, ambiguous) = parsed.map_err(|why| invalid(&why))?;
+        Ok(Path { text: text.into(), segments, dialect, is_legacy, ambiguous })
+    }
+
+    /// Refuses a path for an index or a search whose filter may have an unknown operator. No single document can tell.
+    pub fn check_unambiguous(&self) -> Outcome {
+        self.ambiguous
+            .iter()
+            .find(|name| name.looks_like_condition())
+            .map_or(Ok(()), |name| Err(name.refusal()))
+    }
+
+    /// Evaluates `segments`, which are its own or the first of them, for a JSON command.
+    pub(super) fn select<'a>(
+        &self,
+        segments: &[Segment],
+        root: &'a Json,
+        visits: &mut usize,
+    ) -> Result<Selection<'a>, CommandError> {
+        for name in &self.ambiguous {
+            count(visits, name.check_in(root)?)?;
+        }
+        Ok(Selection::of(segments, self.dialect, root, visits)?)
     }
 
     /// The values at the path, or `None` once `visits`, which several paths can share, passes its limit.
@@ -120,6 +152,15 @@ impl Path {
     }
     pub(super) fn is_root(&self) -> bool {
         self.segments.is_empty()
+    }
+    /// At least the visits of an evaluation for each byte of a document, besides one for each segment. `None` unless the path selects
+    /// no value twice and none within another, and has no filter.
+    pub fn visits_per_byte(&self) -> Option<usize> {
+        let is_simple = |segment: &Segment| {
+            !segment.is_recursive
+                && matches!(&*segment.selectors, [only] if !matches!(only, Selector::Filter(_)))
+        };
+        self.segments.iter().all(is_simple).then(|| 2 + self.text.len() / VISIT_BYTES)
     }
     /// Whether it has only names and indexes.
     pub fn is_static(&self) -> bool {

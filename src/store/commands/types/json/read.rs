@@ -1,6 +1,5 @@
 //! The commands that only read documents.
 
-use super::select::Selection;
 use super::value::{Style, Text};
 use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
 use crate::commands::reply::Reply;
@@ -41,7 +40,7 @@ pub(super) fn run(
         reply.null();
         return if path.is_legacy() || op == Op::JsonType { Ok(()) } else { Err(no_key()) };
     };
-    let selection = Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?;
+    let selection = path.select(&path.segments, &document, &mut cost.visits)?;
     if !path.is_legacy() {
         reply.array(selection.values().len());
         return selection.values().try_for_each(|value| {
@@ -93,8 +92,7 @@ fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost
     let is_legacy = paths.iter().all(Path::is_legacy);
     let mut found = IndexMap::new();
     for path in &paths {
-        let values: Vec<&Json> =
-            Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?.values().collect();
+        let values: Vec<&Json> = path.select(&path.segments, &document, &mut cost.visits)?.values().collect();
         if is_legacy && values.is_empty() {
             return Err(no_path(path, ""));
         }
@@ -127,7 +125,7 @@ fn get_options<'a>(
                 ));
             }
             _ if paths.len() == PATHS_MAX => {
-                return Err(CommandError::text(format!("ERR JSON.GET takes at most {PATHS_MAX} paths")));
+                return Err(CommandError::limit(format!("ERR JSON.GET takes at most {PATHS_MAX} paths")));
             }
             _ => {
                 paths.push(cost.parse_path(arg)?);
@@ -136,7 +134,7 @@ fn get_options<'a>(
         };
         *whitespace = next(&mut args)?;
         if WHITESPACE_BYTES_MAX < whitespace.len() {
-            return Err(CommandError::text(format!(
+            return Err(CommandError::limit(format!(
                 "ERR INDENT, NEWLINE and SPACE take at most {WHITESPACE_BYTES_MAX} bytes"
             )));
         }
@@ -163,9 +161,7 @@ fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -
                 cost.admit_next()?;
                 let document = parse_stored(&state.table, stored, cost)?;
                 let values: Vec<&Json> =
-                    Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?
-                        .values()
-                        .collect();
+                    path.select(&path.segments, &document, &mut cost.visits)?.values().collect();
                 if path.is_legacy() && values.is_empty() {
                     reply.null();
                     continue;
@@ -219,7 +215,7 @@ fn arrindex(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
         return Err(CommandError::Arity("json.arrindex".into()));
     }
     let document = load(state, key, cost)?.ok_or_else(|| no_path(&path, ""))?;
-    let selection = Selection::of(&path.segments, path.dialect, &document, &mut cost.visits)?;
+    let selection = path.select(&path.segments, &document, &mut cost.visits)?;
     if !path.is_legacy() {
         reply.array(selection.values().len());
     } else if selection.values().next().and_then(Json::as_array).is_none() {

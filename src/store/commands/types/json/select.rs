@@ -6,7 +6,7 @@ use super::value::Json;
 use crate::error::CommandError;
 
 /// The values that one command may visit. Changing it needs a new feature level.
-pub(super) const VISITS_MAX: usize = 4_000_000;
+pub(crate) const VISITS_MAX: usize = 4_000_000;
 /// Comparing or hashing this many bytes of strings counts as a visit.
 pub(super) const VISIT_BYTES: usize = 64;
 
@@ -15,7 +15,7 @@ pub(super) struct TooCostly;
 
 impl From<TooCostly> for CommandError {
     fn from(_: TooCostly) -> CommandError {
-        CommandError::text(format!(
+        CommandError::limit(format!(
             "ERR the JSON path visits more than {VISITS_MAX} values; use a narrower path, or fewer paths"
         ))
     }

@@ -75,7 +75,7 @@ impl Json {
             _ => None,
         }
     }
-    pub(super) fn as_array(&self) -> Option<&[Json]> {
+    pub fn as_array(&self) -> Option<&[Json]> {
         if let Json::Array(elements) = self { Some(elements) } else { None }
     }
     /// The reply of `JSON.TYPE`.

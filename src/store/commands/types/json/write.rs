@@ -1,7 +1,7 @@
 //! The commands that change documents. Unless `splice` can do it, each edits a parsed copy and stores its text. One that fails changes nothing.
 
 use super::path::{Segment, Selector};
-use super::select::{Locations, Selection, count, follow};
+use super::select::{Locations, count, follow};
 use super::splice::Site;
 use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
@@ -104,7 +104,7 @@ pub(super) fn check_size(bytes: usize) -> Outcome {
     if bytes <= DOCUMENT_BYTES_MAX {
         return Ok(());
     }
-    Err(CommandError::text(format!(
+    Err(CommandError::limit(format!(
         "ERR the JSON document would have at least {bytes} bytes, above the limit of {DOCUMENT_BYTES_MAX}; split it over several keys"
     )))
 }
@@ -249,7 +249,7 @@ impl Rewrite {
             }
             let Some(root) = &self.parsed else { return Ok(()) };
             if new_member(&path).is_none()
-                && locate(&path.segments, path.dialect, root, cost)?.iter().next().is_none()
+                && locate(&path, &path.segments, root, cost)?.iter().next().is_none()
             {
                 return Ok(());
             }
@@ -316,10 +316,10 @@ fn put_resolved(
     cost: &mut Cost,
 ) -> Result<(usize, usize), CommandError> {
     cost.added_bytes += size.bytes;
-    let mut found = locate(&path.segments, path.dialect, original, cost)?;
+    let mut found = locate(path, &path.segments, original, cost)?;
     let member = new_member(path).filter(|_| found.iter().next().is_none());
     if let Some((parents, _)) = member {
-        found = locate(parents, path.dialect, original, cost)?;
+        found = locate(path, parents, original, cost)?;
     }
     let (locations, mut set) = (outermost(found.iter().collect()), 0);
     check_copies(&locations, value.depth() + usize::from(member.is_some()), size, cost)?;
@@ -361,7 +361,7 @@ fn put(
         return Ok(true);
     }
     let root = document.as_mut().ok_or(CommandError::text("ERR new objects must be created at the root"))?;
-    let locations = locate(&path.segments, path.dialect, root, cost)?;
+    let locations = locate(path, &path.segments, root, cost)?;
     let mut locations: Vec<&[u32]> = locations.iter().collect();
     let is_level_3 = path.dialect == Dialect::Level3;
     match mode {
@@ -411,7 +411,7 @@ fn not_static() -> CommandError {
 fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<bool, CommandError> {
     let (last, parents) = path.segments.split_last().filter(|_| path.is_static()).ok_or_else(not_static)?;
     let (locations, is_index) =
-        (locate(parents, path.dialect, root, cost)?, matches!(*last.selectors, [Selector::Index(_)]));
+        (locate(path, parents, root, cost)?, matches!(*last.selectors, [Selector::Index(_)]));
     let out_of_range = || CommandError::text("ERR array index out of range");
     let Some(location) = locations.iter().next() else {
         let is_refused = is_index && path.dialect == Dialect::Redis && !cost.accepts_level_3();
@@ -431,12 +431,12 @@ fn add(root: &mut Json, path: &Path, value: Json, cost: &mut Cost) -> Result<boo
 }
 
 pub(super) fn locate(
+    path: &Path,
     segments: &[Segment],
-    dialect: Dialect,
     root: &Json,
     cost: &mut Cost,
 ) -> Result<Locations, CommandError> {
-    Ok(Selection::of(segments, dialect, root, &mut cost.visits)?.locations(&mut cost.visits)?)
+    Ok(path.select(segments, root, &mut cost.visits)?.locations(&mut cost.visits)?)
 }
 
 /// Checks the limits before a value of this depth and size is copied to each location.
@@ -462,7 +462,7 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
     let removed = if path.is_root() {
         1
     } else {
-        let locations = locate(&path.segments, path.dialect, &document, cost)?;
+        let locations = locate(path, &path.segments, &document, cost)?;
         remove(&mut document, locations.iter().collect())
     };
     let is_emptied = 0 < removed && document.child_count() == Some(0);
@@ -508,7 +508,7 @@ fn numincrby(
     }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
     let (mut sums, mut integer_arrays) = (Vec::new(), SortedMap::new());
-    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    let locations = locate(path, &path.segments, &document, cost)?;
     for location in locations.iter() {
         // RedisJSON takes an integer above `i64::MAX` for a float, except in an array of integers.
         let is_large =
@@ -587,7 +587,7 @@ fn arrappend(
         return reply_lengths(path, vec![Some(length)], reply);
     }
     let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
-    let locations = locate(&path.segments, path.dialect, &document, cost)?;
+    let locations = locate(path, &path.segments, &document, cost)?;
     let is_array = |location: &&[u32]| matches!(document.descend(location), Some(Json::Array(_)));
     let arrays: Vec<&[u32]> = locations.iter().filter(is_array).collect();
     check_copies(&arrays, 1 + values.iter().map(Json::depth).max().unwrap_or(0), size, cost)?;
