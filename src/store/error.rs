@@ -12,6 +12,11 @@ use std::borrow::Cow;
 pub enum CommandError {
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
+    #[error(
+        "OOM command not allowed when used memory > 'store.ram_bytes' on a third of this group's nodes. Delete keys, raise that \
+         setting, or add nodes."
+    )]
+    OutOfRam,
     #[error("ERR syntax error")]
     Syntax,
     #[error("ERR wrong number of arguments for '{0}' command")]
@@ -159,7 +164,13 @@ impl CommandError {
         use CommandError::*;
         matches!(
             self,
-            Limit(_) | OutOfMemory | TooLong | ValueTooLong { .. } | Pattern | BatchTooCostly { .. }
+            Limit(_)
+                | OutOfMemory
+                | OutOfRam
+                | TooLong
+                | ValueTooLong { .. }
+                | Pattern
+                | BatchTooCostly { .. }
         ) || matches!(self, ReplyTooLong { .. } | RepliesTooLong { .. } | ReplyLost { .. })
             || matches!(self, Fenced { .. } | ReservedKey | ReservedValue)
     }

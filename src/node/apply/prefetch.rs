@@ -174,6 +174,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (resident_bytes, long_bytes) = keyspace.memory_needs();
         self.usage.resident_bytes.set(resident_bytes);
         self.usage.long_bytes.set(long_bytes);
+        self.usage.cacheable_bytes.set(keyspace.cacheable_bytes());
         self.usage.has_cold_values.set(keyspace.has_cold_values().into());
         if self.applier().is_full().is_some() {
             let sessions = self.applier().sessions();

@@ -23,6 +23,8 @@ pub(crate) struct Usage {
     pub resident_bytes: Number,
     /// The bytes that the cache could hold.
     pub long_bytes: Number,
+    /// The memory that those would take in the cache.
+    pub cacheable_bytes: Number,
     /// `long_bytes` when the last checkpoint began.
     pub saved_long_bytes: Number,
     pub has_cold_values: Number,
@@ -127,7 +129,7 @@ impl Storage {
         for (shard, usage) in replicas {
             resident_bytes += usage.resident_bytes.get();
             has_cold_values |= usage.has_cold_values.get();
-            wanted.entry(shard).and_modify(|bytes| *bytes += usage.long_bytes.get());
+            wanted.entry(shard).and_modify(|bytes| *bytes += usage.cacheable_bytes.get());
         }
         self.resident_bytes.set(resident_bytes);
         self.has_cold_values.set(has_cold_values);

@@ -265,7 +265,7 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
     match outcome {
         _ if DECODED_BYTES_MAX < input.spent() => Err(too_large()),
         Ok(()) if state.entry.memory_max != 0 && state.is_full_by(input.spent()) => {
-            Err(CommandError::OutOfMemory)
+            Err(state.out_of_memory())
         }
         Ok(()) if !pieces.is_empty() => Ok(pieces),
         _ => Err(CommandError::text("ERR Bad data format")),

@@ -242,7 +242,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         super::system::quota::admit(state, command)?;
     }
     if state.is_full_for(command) {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     if state.entry.atomic.writes.is_some() {
         atomic::note_write(state, command)?;

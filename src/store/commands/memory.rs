@@ -4,7 +4,7 @@
 //! Redis allows in a full store may pass the limit by a margin. Changing these rules needs a new feature level.
 
 use super::state::State;
-use crate::error::{CommandError, Outcome};
+use crate::error::Outcome;
 use crate::table::timers::Reservation;
 use quorate_core::base::level;
 
@@ -45,7 +45,7 @@ pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
     // Uploads have an allowance of their own, and end by themselves.
     let used = |limit: Limit| limit.used.saturating_sub(state.table.blobs().staged_bytes());
     match state.find_limit(|limit| limit.ceiling() < used(limit) + growth) {
-        Some(_) => Err(CommandError::OutOfMemory),
+        Some(_) => Err(state.out_of_memory()),
         None => Ok(()),
     }
 }

@@ -210,6 +210,12 @@ impl State {
                 )
                 .is_some()
     }
+    /// The error of a command that `find_limit` has refused. While the nodes are out of memory, no quota would let it run.
+    #[cold]
+    pub fn out_of_memory(&self) -> CommandError {
+        let names_setting = self.entry.is_full && level::ATOMICITY <= self.level;
+        if names_setting { CommandError::OutOfRam } else { CommandError::OutOfMemory }
+    }
     /// The group's limit, which must not be 0, or else the quota of the command's user, if it `refuses` the command.
     #[inline(always)]
     pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {

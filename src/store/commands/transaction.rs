@@ -198,7 +198,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
         return Err(CommandError::Syntax);
     }
     if state.entry.memory_max != 0 && is_too_large(state, steps.clone()) {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     if is_unchanged {
         let level = state.level;

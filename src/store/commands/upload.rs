@@ -70,7 +70,7 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
         false => state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD),
     };
     if state.entry.memory_max != 0 && !is_allowed && is_full() {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     if STAGED_BYTES_MAX < state.table.blobs().staged_bytes() + bytes.len() as u64 {
         return Err(CommandError::TooMuchStaged { limit: STAGED_BYTES_MAX });

@@ -68,15 +68,19 @@ impl Keyspace {
         self.state.table.storage.long_bytes()
     }
 
-    /// The bytes that must stay in memory, and those that the cache could hold.
+    /// The memory that the cache could use for it.
+    #[inline]
+    pub fn cacheable_bytes(&self) -> u64 {
+        let storage = &self.state.table.storage;
+        if storage.is_separated { storage.cacheable_bytes() } else { 0 }
+    }
+
+    /// The bytes that must stay in memory, and the logical bytes that the cache could hold.
     #[inline]
     pub fn memory_needs(&self) -> (u64, u64) {
         let (table, storage) = (&self.state.table, &self.state.table.storage);
-        let whole = table.memory() + self.state.local.search.resident_bytes;
-        match storage.is_separated {
-            true => (whole - storage.long_bytes() + storage.stub_bytes(), storage.long_bytes()),
-            false => (whole, 0),
-        }
+        let resident = table.resident_bytes() + self.state.local.search.resident_bytes;
+        (resident, if storage.is_separated { storage.long_bytes() } else { 0 })
     }
 
     /// Like `export_step`, but it reads cold values itself.

@@ -4,6 +4,7 @@
 //! [`ORDERED_MAX`] fields are found by their marks one after another, and removal keeps the order, as Redis does for small hashes.
 //! Above it an index finds them, and removal puts the last field into the hole.
 
+use super::footprint::block;
 use super::prefetch::Lines;
 use bytes::{Buf, BufMut};
 use hashbrown::HashTable;
@@ -69,6 +70,8 @@ pub(crate) struct Fields {
     index: Option<Box<HashTable<u32>>>,
     /// Logical bytes of the items.
     weight: u64,
+    /// The memory of their `bytes`.
+    block_bytes: usize,
     /// At least the length of the longest name and value.
     longest: usize,
     large: Option<Box<LargeValues>>,
@@ -102,6 +105,11 @@ impl Fields {
         self.longest
     }
 
+    #[inline]
+    pub fn allocated_bytes(&self) -> usize {
+        let index = self.index.as_ref().map_or(0, |index| index.allocation_size());
+        self.items.capacity() * size_of::<Field>() + self.block_bytes + index
+    }
     pub fn encoded_len(&self) -> usize {
         4 + self.weight as usize - self.len() * (FIELD_OVERHEAD as usize - 8)
     }
@@ -167,12 +175,16 @@ impl Fields {
             self.weight = self.weight + value.len() as u64 - (field.bytes.len() - start) as u64;
             match &mut field.bytes[start..] {
                 old if old.len() == value.len() => old.copy_from_slice(value),
-                _ => *field = Field::new(mark, name, value),
+                _ => {
+                    let old = std::mem::replace(field, Field::new(mark, name, value));
+                    self.block_bytes = self.block_bytes + block(field.bytes.len()) - block(old.bytes.len());
+                }
             }
             return false;
         }
         let field = Field::new(mark, name, value);
         self.weight += field.weight();
+        self.block_bytes += block(field.bytes.len());
         if self.items.len() < 8 && self.items.len() == self.items.capacity() {
             // Most hashes are small, and doubling would waste up to half.
             self.items.reserve_exact(if self.items.len() < 4 { 2 } else { 1 });
@@ -207,6 +219,7 @@ impl Fields {
             }
         };
         self.weight -= gone.weight();
+        self.block_bytes -= block(gone.bytes.len());
         if is_reference(gone.value()) {
             self.note_reference(gone.value().to_vec(), -1);
         }

@@ -17,6 +17,7 @@ pub(crate) mod delta;
 pub(crate) mod digest;
 pub(crate) mod extents;
 pub(crate) mod fields;
+pub(crate) mod footprint;
 pub(crate) mod format;
 pub(crate) mod hidden;
 pub(crate) mod journal;

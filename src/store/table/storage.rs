@@ -3,6 +3,7 @@
 //! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed.
 
 use super::bucket::{Buckets, Handle};
+use super::footprint::Excess;
 use super::prefetch::{self, GROUP_LEN, Group};
 use super::record::{HASHED, Record, STORED, USED};
 use crate::values::{Reads, ValueDigest, Values};
@@ -32,7 +33,8 @@ pub(crate) struct Storage {
     cold_bytes: u64,
     /// Invariant: the number of both.
     long_count: u64,
-    /// What the shard's sum has of `cached_bytes`.
+    pub(super) excess: Excess,
+    /// What the shard's sum has of the memory of the cached values.
     published_bytes: u64,
     /// The references that records have given up since `retire`.
     released: Vec<ValueDigest>,
@@ -58,6 +60,10 @@ impl Storage {
     pub fn long_bytes(&self) -> u64 {
         self.cached_bytes + self.cold_bytes
     }
+    /// At least the memory that they would take if all were cached.
+    pub fn cacheable_bytes(&self) -> u64 {
+        self.long_bytes().saturating_add_signed(self.excess.cached)
+    }
     /// About the memory that their stubs and their entries in the index take.
     pub fn stub_bytes(&self) -> u64 {
         self.long_count * STUB_MEMORY_BYTES
@@ -76,6 +82,7 @@ impl Storage {
     /// The table has gained (1) or lost (-1) this version of a record.
     #[inline(always)]
     pub fn count(&mut self, record: &Record, sign: i64) {
+        self.excess.count(record, sign);
         if record.is_long() {
             let sum = if record.is_cold() { &mut self.cold_bytes } else { &mut self.cached_bytes };
             *sum = sum.wrapping_add_signed(sign * record.long_bytes() as i64);
@@ -84,14 +91,15 @@ impl Storage {
     }
     /// The table has lost all its records. The caller releases them.
     pub fn clear(&mut self) {
-        (self.cached_bytes, self.cold_bytes, self.long_count) = (0, 0, 0);
+        (self.cached_bytes, self.cold_bytes, self.long_count, self.excess) = Default::default();
         self.loaded.as_mut().clear();
         self.publish();
     }
     /// Adds this table's part to the shard's cache.
     #[inline]
     pub fn publish(&mut self) {
-        let bytes = if self.may_evict() { self.cached_bytes } else { 0 };
+        let bytes =
+            if self.may_evict() { self.cached_bytes.saturating_add_signed(self.excess.cached) } else { 0 };
         if bytes != self.published_bytes {
             let before = std::mem::replace(&mut self.published_bytes, bytes);
             self.values().count_cached(before, bytes);
@@ -301,6 +309,7 @@ impl Storage {
             }
         }
         assert_eq!((self.cached_bytes, self.cold_bytes), (expected.cached_bytes, expected.cold_bytes));
+        assert_eq!(self.excess, expected.excess);
     }
 }
 

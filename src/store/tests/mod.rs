@@ -9,6 +9,7 @@ mod eventual;
 mod eviction;
 pub(crate) mod fences;
 mod field_expiry;
+mod footprint;
 mod memory;
 mod models;
 pub(crate) mod named;

@@ -316,7 +316,11 @@ fn a_full_group_refuses_growth_and_allows_the_rest() {
     for (line, is_refused) in [("SET new v", true), ("RPUSH l x", true), ("LPOP l", false), ("DEL s1", false)]
     {
         keyspace(&mut host.store).set_full(true);
-        assert_eq!(host.ask(line).0.starts_with("-OOM"), is_refused, "{line}");
+        assert_eq!(
+            host.ask(line).0.starts_with("-OOM command not allowed when used memory > 'store.ram_bytes'"),
+            is_refused,
+            "{line}"
+        );
     }
     assert_eq!(host.ask("SET new v").0, "+OK");
 }

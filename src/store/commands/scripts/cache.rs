@@ -48,7 +48,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     // A client may have to load the script that frees memory. `BYTES_MAX` bounds the growth.
     let is_exempt = pins && level::METERING <= state.level;
     if !is_exempt && state.entry.memory_max != 0 && state.is_full_by(value.len() as u64) {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     let others =
         fields(state).map_or(&[][..], Fields::items).iter().filter(|field| field.name() != sha.as_bytes());

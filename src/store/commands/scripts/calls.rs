@@ -252,7 +252,7 @@ impl Host<'_> {
                 && op.may_grow()
                 && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
             {
-                return Err(self.stop(CommandError::OutOfMemory.to_string()));
+                return Err(self.stop(self.state.out_of_memory().to_string()));
             }
         }
         let (mut encoded, max) = (Vec::<Cow<'_, [u8]>>::new(), name_bytes_max(self.state.level));

@@ -111,7 +111,7 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
     let compile_steps = COMPILE_STEPS * source.text.len() as u64;
     if replay.is_none_or(|(_, has_begun)| !has_begun) && is_too_full(state, flags, args.clone()) {
         account(state, op, compile_steps, reply);
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
     let seed = if op.is_read() { state.entry.prng.next_u64() } else { state.entry.write_prng.next_u64() };

@@ -86,7 +86,7 @@ impl Effect {
         state.entry.work += self.work;
         estimate?;
         if self.freed < self.added && !fits(state, growth + self.added - self.freed) {
-            return Err(CommandError::OutOfMemory);
+            return Err(state.out_of_memory());
         }
         Ok(())
     }

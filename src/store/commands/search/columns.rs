@@ -47,8 +47,7 @@ pub(crate) struct Columns {
     pub by_length: BTreeMap<u32, Slots>,
     pub length: u64,
     pub sizes: Sizes,
-    /// The number of entries in postings and in ordered sets, and the bytes of cells and sort keys.
-    postings: usize,
+    /// The number of entries in ordered sets, and the bytes of cells and sort keys.
     ordered: usize,
     bytes: usize,
 }
@@ -75,8 +74,8 @@ impl Columns {
         let all = schema.fields.iter().map(|field| column(field.kind)).collect();
         let is_only = |_: &usize| schema.text_count == 1 && level::METERING <= schema.level;
         let text = Dictionary::new(schema.fields.iter().position(Field::is_searched_text).filter(is_only));
-        let (by_length, length, sizes, postings, ordered, bytes) = Default::default();
-        Columns { schema, all, text, by_length, length, sizes, postings, ordered, bytes }
+        let (by_length, length, sizes, ordered, bytes) = Default::default();
+        Columns { schema, all, text, by_length, length, sizes, ordered, bytes }
     }
 
     /// That of a `TAG` or `TEXT` field.
@@ -101,11 +100,10 @@ impl Columns {
     /// Roughly their memory, with that of the cells.
     pub fn bytes(&self) -> usize {
         let column = |column: &Column| {
-            160 * column.tags.as_ref().map_or(0, |tags| tags.len())
+            column.tags.as_ref().map_or(0, |tags| tags.bytes())
                 + column.vectors.as_ref().map_or(0, |it| it.bytes())
         };
-        let terms = 256 * self.text.len() + self.all.iter().map(column).sum::<usize>();
-        terms + 4 * self.postings + 24 * self.ordered + self.bytes
+        self.text.bytes() + self.all.iter().map(column).sum::<usize>() + 24 * self.ordered + self.bytes
     }
 
     /// Stores a document's vectors, and returns its cells. The caller must `link` them.
@@ -246,7 +244,7 @@ impl Columns {
         if self.schema.fields[field].has("SORTABLE") {
             let first = self.first(field, terms).expect("a sortable field keeps its first string");
             let key = if self.schema.ignores_case(field, false) { fold_case(&first, false) } else { first };
-            self.bytes = self.bytes.wrapping_add_signed(sign * (16 + key.len() as isize));
+            self.bytes = self.bytes.wrapping_add_signed(sign * (36 + key.len() as isize));
             let added = set_ordered(&mut self.all[field].texts, (key, slot), 0 < sign);
             self.ordered = self.ordered.wrapping_add_signed(added);
         }
@@ -258,7 +256,6 @@ impl Columns {
         let (words, column) = (counted.iter().filter(count).count(), &mut self.all[field]);
         column.word_count = column.word_count.wrapping_add_signed(sign * words as isize);
         column.length = column.length.wrapping_add_signed((sign * terms.count as isize) as i64);
-        self.postings = self.postings.wrapping_add_signed(sign * counted.len() as isize);
         budget.spend(100 * counted.len() + 10 * terms.count);
     }
 
@@ -279,7 +276,6 @@ impl Columns {
             self.by_length.remove(&length);
         }
         self.length = self.length.wrapping_add_signed(sign * i64::from(length));
-        self.postings = self.postings.wrapping_add_signed(sign as isize * terms.len() as isize);
         budget.spend(100 * terms.len());
         [length, highest]
     }

@@ -4,6 +4,7 @@ use super::postings::{ImpactLists, Impacts, Postings};
 use super::score::Form;
 use super::source::GAP;
 use super::text::{Stemming, stem};
+use crate::table::footprint::block;
 use crate::table::prefetch::Lines;
 use quorate_learn::nearest::Pages;
 use smallvec::SmallVec;
@@ -12,6 +13,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 const LISTS_PER_PAGE: usize = 512;
+/// After so many changes of postings, the next page of lists is measured again. That costs less than to count each change.
+const CHANGES_PER_MEASUREMENT: u32 = 1024;
+/// A term's entry in `Dictionary::ids`, and the counters before its text.
+const ID_BYTES: usize = 36 + 16;
 
 /// A word or a tag.
 pub(super) type Term = Arc<[u8]>;
@@ -50,6 +55,12 @@ struct Use {
 }
 
 impl Lists {
+    fn allocated_bytes(&self) -> usize {
+        let uses = if self.uses.spilled() { self.uses.capacity() * size_of::<Use>() } else { 0 };
+        uses + self.uses.iter().map(|it| it.postings.allocated_bytes()).sum::<usize>()
+            + self.impacts.iter().flatten().map(|it| it.allocated_bytes()).sum::<usize>()
+    }
+
     fn of(&self, field: usize) -> Option<&Use> {
         self.uses.get(self.uses.binary_search_by_key(&field, |it| it.field.into()).ok()?)
     }
@@ -75,16 +86,47 @@ pub(crate) struct Dictionary {
     free: Vec<u32>,
     /// The field that scores depend on, if there is only one. Most of its words then need one list of documents, not two.
     scored_field: Option<usize>,
+    /// Invariant: the memory of the terms' texts and of `ids`.
+    term_bytes: usize,
+    /// What each page of `lists` referred to when it was last measured, and the sum.
+    page_bytes: Vec<usize>,
+    list_bytes: usize,
+    /// It counts the changes of postings, and so tells the page whose turn it is.
+    changes: u32,
 }
 
 impl Dictionary {
     pub fn new(scored_field: Option<usize>) -> Dictionary {
         let (words, lists) = (Pages::new(1, 8 << 10), Vec::new());
-        Dictionary { ids: BTreeMap::new(), words, lists, end: 0, free: Vec::new(), scored_field }
+        Dictionary {
+            ids: BTreeMap::new(),
+            words,
+            lists,
+            end: 0,
+            free: Vec::new(),
+            scored_field,
+            term_bytes: 0,
+            page_bytes: Vec::new(),
+            list_bytes: 0,
+            changes: 0,
+        }
     }
 
-    pub fn len(&self) -> usize {
-        self.ids.len()
+    /// About its memory.
+    pub fn bytes(&self) -> usize {
+        self.end as usize * (size_of::<Word>() + size_of::<Lists>()) + self.term_bytes + self.list_bytes
+    }
+
+    /// Measures the page whose turn it is, and those that have got new terms.
+    #[cold]
+    fn measure(&mut self) {
+        let turn = (self.changes / CHANGES_PER_MEASUREMENT) as usize % self.lists.len();
+        let unmeasured = self.page_bytes.len().saturating_sub(1)..self.lists.len();
+        self.page_bytes.resize(self.lists.len(), 0);
+        for page in unmeasured.chain([turn]) {
+            let bytes = self.lists[page].iter().map(Lists::allocated_bytes).sum();
+            self.list_bytes = self.list_bytes + bytes - std::mem::replace(&mut self.page_bytes[page], bytes);
+        }
     }
 
     pub fn id(&self, text: &[u8]) -> Option<u32> {
@@ -180,6 +222,7 @@ impl Dictionary {
         lists.is_stopword = is_stopword(text);
         lists.has_own_impacts |= has_own_impacts || lists.is_stopword;
         self.ids.insert(text.clone(), id);
+        self.term_bytes += ID_BYTES + block(text.len());
         word.stem.into_iter().for_each(|stem| self.link_stem(id, stem));
         self.words.get_mut(id)[0] = word;
     }
@@ -200,6 +243,10 @@ impl Dictionary {
         let has_changed = before == 0 || own.occurrences == 0;
         let of_stem = if stem == id { own } else { self.lists_mut(stem).of_mut(field) };
         of_stem.postings.set(slot, 0 < occurrences);
+        self.changes = self.changes.wrapping_add(1);
+        if self.changes.is_multiple_of(CHANGES_PER_MEASUREMENT) {
+            self.measure();
+        }
         has_changed
     }
 
@@ -231,6 +278,7 @@ impl Dictionary {
             let text = self.words.get_mut(id)[0].text.take().expect("it was just checked");
             *self.lists_mut(id) = Lists::default();
             self.ids.remove(&text);
+            self.term_bytes -= ID_BYTES + block(text.len());
             self.free.push(id);
         }
     }

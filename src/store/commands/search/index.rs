@@ -29,8 +29,12 @@ const JOURNAL_MAX: usize = 16 << 10;
 /// After this many panics that each took a rebuild, an index gives up until the node restarts.
 const REBUILDS_MAX: usize = 16;
 const INTERNAL_ERROR: &str = "indexing failed with an internal error; see the node's log";
-/// A document takes about this much besides its key and its cells.
-const DOCUMENT_BYTES: usize = 192;
+/// A document takes about this much besides its key, its cells and its place in `Index::documents`.
+const DOCUMENT_BYTES: usize = 96;
+/// About what a failure, a deadline and a document's entry in the account take.
+const FAILURE_BYTES: usize = 180;
+const DEADLINE_BYTES: usize = 48;
+const CHARGE_BYTES: usize = 42;
 
 pub(crate) struct Index {
     /// Tells an index from an earlier one of the same name.
@@ -172,8 +176,11 @@ impl Index {
 
     /// Roughly the memory that the contents take now.
     pub fn resident_bytes(&self) -> u64 {
-        let documents =
-            256 * self.failures.len() + DOCUMENT_BYTES * self.slots.len() + 64 * self.deadlines.len();
+        let documents = FAILURE_BYTES * self.failures.len()
+            + DOCUMENT_BYTES * self.slots.len()
+            + DEADLINE_BYTES * self.deadlines.len()
+            + size_of::<Option<Document>>() * self.slot_end as usize
+            + CHARGE_BYTES * self.account.as_ref().map_or(0, Account::document_count);
         (documents + self.key_bytes + self.columns.bytes()) as u64
     }
 

@@ -385,6 +385,9 @@ impl Search {
         {
             self.is_building = !self.build(table, now, None, budget);
             self.limit_growth(table, budget.spent);
+            if !self.is_building {
+                self.count_resident();
+            }
         }
         table.drop_loaded();
         0 < budget.spent && self.wait.is_none()

@@ -1,5 +1,6 @@
 //! [`Postings`]: a set of slots. [`Impacts`] also knows how often each document has a term.
 
+use crate::table::footprint::block;
 use crate::table::prefetch::word;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
@@ -32,6 +33,13 @@ pub(super) fn add(slots: &mut Slots, slot: u32) {
     }
 }
 
+/// Arrays grow by doubling, so a slot takes about three bytes in one.
+fn allocated_bytes(slots: &Slots) -> usize {
+    let parts = slots.statistics();
+    (32 * parts.n_containers.next_power_of_two().max(4) + 8192 * parts.n_bitset_containers) as usize
+        + 3 * parts.n_values_array_containers as usize
+}
+
 impl Postings {
     pub fn len(&self) -> usize {
         match self {
@@ -42,6 +50,14 @@ impl Postings {
 
     pub fn is_empty(&self) -> bool {
         matches!(self, Postings::Few(slots) if slots.is_empty())
+    }
+
+    pub fn allocated_bytes(&self) -> usize {
+        match self {
+            Postings::Few(slots) if slots.spilled() => 4 * slots.capacity(),
+            Postings::Few(_) => 0,
+            Postings::Many(slots) => size_of::<Slots>() + allocated_bytes(slots),
+        }
     }
 
     pub fn contains(&self, slot: u32) -> bool {
@@ -118,6 +134,14 @@ pub(super) struct ImpactLists {
 }
 
 impl ImpactLists {
+    /// With its own box.
+    pub fn allocated_bytes(&self) -> usize {
+        let lists = self.frequent.iter().map(|(_, postings)| postings).chain([&self.all]);
+        block(size_of::<ImpactLists>())
+            + block(self.frequent.capacity() * size_of::<(u64, Postings)>())
+            + lists.map(Postings::allocated_bytes).sum::<usize>()
+    }
+
     #[inline]
     pub fn set_frequent(&mut self, slot: u32, frequency: u64, is_member: bool) {
         let at = self.frequent.binary_search_by_key(&frequency, |(frequency, _)| *frequency).unwrap_or_else(

@@ -145,8 +145,11 @@ impl Vectors {
 
     pub fn bytes(&self) -> usize {
         let Layout { rows, end, graph, .. } = &self.layout;
-        let links = graph.as_ref().map_or(0, |_| Graph::row_bytes(self.options.m));
-        (*end as usize - self.free.len() as usize) * rows.quantizer.code_bytes() + *end as usize * (8 + links)
+        let links = if graph.is_some() || self.wants_graph() { Graph::row_bytes(self.options.m) } else { 0 };
+        (*end as usize - self.free.len() as usize) * rows.quantizer.code_bytes()
+            + *end as usize * (10 + links)
+            + 15 * self.distinct.len()
+            + 256 * self.copies.len()
     }
 
     pub fn quantizer(&self) -> Quantizer {

@@ -130,7 +130,7 @@ impl Keyspace {
         let is_write =
             Frames::new(command).filter_map(|frame| frame.command()).any(|command| !command.op.is_read());
         if is_write && self.state.entry.memory_max != 0 && self.state.is_full_by(keys.len() as u64) {
-            return self.refuse_step(&CommandError::OutOfMemory);
+            return self.refuse_step(&self.state.out_of_memory());
         }
         let borrowed = carry::import(&mut self.state, keys);
         charge_indexes(&mut self.state);

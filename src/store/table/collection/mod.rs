@@ -20,6 +20,7 @@ pub(crate) use field_deadlines::FieldDeadlines;
 pub(crate) use node::{Entry, Key, Node};
 pub(crate) use tree::{Reader, Tree};
 
+use super::footprint::block;
 use super::record::{Record, View};
 use crate::error::CommandError;
 use bytes::{Buf, BufMut};
@@ -104,6 +105,12 @@ impl Collection {
         self.roots.get(tree).unwrap_or(&node::EMPTY)
     }
 
+    /// Without the pages.
+    #[inline]
+    pub fn allocated_bytes(&self) -> usize {
+        let roots = self.roots.iter().map(Node::allocated_bytes).sum::<usize>();
+        block(self.meta.capacity()) + block(self.roots.capacity() * size_of::<Node>()) + roots
+    }
     /// The length of the encoding, which is also its logical size without the pages.
     pub fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.meta.len() + self.roots.iter().map(Node::encoded_len).sum::<usize>()

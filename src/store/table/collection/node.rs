@@ -1,6 +1,7 @@
 //! [`Node`]: one node of a collection's tree. Leaves and branches have the same layout.
 
 use super::pages::NUMBER_MAX;
+use crate::table::footprint::block;
 use crate::table::prefetch::{self, Lines};
 use bytes::{Buf, BufMut};
 use quorate_core::base::prefetch::LINE_BYTES;
@@ -340,6 +341,10 @@ impl Node {
         self.len() + other.len() <= ENTRIES_MAX * 3 / 4 && self.bytes + other.bytes <= BYTES_MAX * 3 / 4
     }
 
+    #[inline]
+    pub fn allocated_bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<Slot>() + block(self.data.capacity())
+    }
     pub fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.bytes
     }

@@ -20,7 +20,7 @@ use quorate_resp::blob::is_reference;
 /// A stub and its entry in the index of values take about as much memory as a value of this length.
 const SHORT_BYTES_MAX: usize = 128;
 const SUMMARY_BYTES: usize = 13;
-const STUB_BYTES: usize = SUMMARY_BYTES + ValueDigest::BYTES;
+pub(super) const STUB_BYTES: usize = SUMMARY_BYTES + ValueDigest::BYTES;
 
 /// What the table's accounts need to know of a long value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

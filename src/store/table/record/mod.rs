@@ -6,6 +6,7 @@ use super::Place;
 use super::collection::pages::{self, Page};
 use super::collection::{Collection, FieldDeadlines, Node, Type};
 use super::fields::Fields;
+use super::footprint::{ROUNDING_BYTES, block};
 use super::hidden::is_hidden;
 use super::prefetch::Lines;
 use crate::values::ValueDigest;
@@ -394,6 +395,27 @@ impl Record {
             View::Page(page) => return pages::weight(&page.node),
         };
         self.key().len() as u64 + value + RECORD_OVERHEAD
+    }
+
+    /// The memory that it takes beyond a plain string of its weight.
+    #[inline]
+    pub(super) fn excess_bytes(&self) -> i64 {
+        let Value::Other(other) = &self.value else { return 0 };
+        let (blocks, logical) = match &other.0 {
+            // A stub's weight includes its cold value.
+            Other::Growing(bytes, key_len) => (
+                block(bytes.capacity()),
+                if self.is_cold() { *key_len + long::STUB_BYTES } else { bytes.len() },
+            ),
+            Other::Hash(Hash { key, fields, .. }) => {
+                (block(key.len()) + fields.allocated_bytes(), key.len() + fields.weight() as usize)
+            }
+            Other::Collection(key, it) => {
+                (block(key.len()) + it.allocated_bytes(), key.len() + it.encoded_len())
+            }
+            Other::Page(page) => (page.node.allocated_bytes(), page.key().len() + page.node.encoded_len()),
+        };
+        (block(size_of_val(&**other)) + blocks) as i64 - (logical + ROUNDING_BYTES) as i64
     }
 
     /// The logical bytes of the whole value, which a copy adds to the store.

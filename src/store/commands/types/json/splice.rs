@@ -160,7 +160,7 @@ fn store(state: &mut State, key: &[u8], Edit(range, text): Edit) -> Outcome {
     if state.entry.memory_max != 0
         && state.is_full_by((copied + text.len()).saturating_sub(range.len()) as u64)
     {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     let mut builder = Builder::default();
     builder.push_range(state, old, 0, range.start);

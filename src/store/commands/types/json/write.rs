@@ -659,7 +659,7 @@ fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&m
     }
     // A path can put one argument in many places, so the length of the command is no bound.
     if state.entry.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;
     for (key, text) in texts {

@@ -17,7 +17,7 @@ pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
     Err(CommandError::limit(format!(
         "{} (The model needs {bytes} bytes for its open and retained rounds, and {} of {} are free; lower DIM, WORKERS or STALENESS, \
          delete keys, or raise the limit.)",
-        CommandError::OutOfMemory,
+        state.out_of_memory(),
         free(limit),
         limit.bytes
     )))
@@ -29,7 +29,7 @@ pub(super) fn admit_vector(state: &State, settings: &Settings, is_early: bool) -
     let growth = if state.entry.staged.is_some() { FIELD_BYTES } else { settings.vector_bytes() };
     let refuses = |limit: Limit| (is_early || !limit.covers_models()) && limit.free(state.level) < growth;
     if state.entry.memory_max != 0 && level::METERING <= state.level && state.find_limit(refuses).is_some() {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     Ok(())
 }

@@ -232,7 +232,7 @@ pub(crate) fn store(
     let replaced = state.peek(key).map_or(0, |record| record.size());
     let growth = (trees * bytes + key.len() as u64 + KEY_BYTES).saturating_sub(replaced);
     if state.entry.memory_max != 0 && state.is_full_by(growth) {
-        return Err(CommandError::OutOfMemory);
+        return Err(state.out_of_memory());
     }
     state.measure(trees * (bytes / 2 + work::EDIT * members.len().min(MEASURED_MEMBERS) as u64));
     let mut editor = Editor::replacing(state, key, kind);
