@@ -9,7 +9,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Slot};
 
 /// Enough for a graph, although half of the vectors are copies.
-const KEYS: u64 = 4400;
+const KEYS: u64 = 5400;
 
 fn settle(store: &mut Store) -> usize {
     std::iter::from_fn(|| (keyspace(store).index_step() || keyspace(store).graph_step()).then_some(()))
@@ -41,6 +41,9 @@ fn filled(prng: &mut Prng) -> Store {
     let mut store = store_with(&[&h, &j]);
     (0..KEYS).for_each(|key| _ = ask(&mut store, &write(prng, key)));
     settle(&mut store);
+    assert!(
+        keyspace(&mut store).state.local.search.indexes[&b"h"[..]].vectors(8).unwrap().has_useful_graph()
+    );
     store
 }
 
