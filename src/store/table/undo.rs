@@ -233,6 +233,10 @@ impl Table {
         }
         self.watches.undo(to.watches);
         self.blobs.recent_mut().released.extend(&self.undo.released);
+        // Without chunks, no collection at the end of the entry would forget the undone ones.
+        if !self.blobs.is_active() {
+            self.blobs.take_recent();
+        }
         (self.undo.bytes, self.undo.depth) = (bytes, depth);
         self.end_savepoint();
     }

@@ -1,12 +1,11 @@
 //! A transaction or script that one of Quorate's limits stops has no effect.
 
-use super::support::{ask, entry_after, keyspace, store_at};
-use super::transactions::{apply, batch_of, exec, replies_to, runs, watch};
-use crate::Store;
+use super::support::{apply_batch, ask, entry_after, keyspace, store_at};
+use super::transactions::{apply, batch_of, exec, runs, watch};
 use crate::transcript::words;
 use crate::values::tests::{COMMANDS, Host, line};
+use crate::{Replies, Store};
 use quorate_core::base::{Number, Prng, Stamp, level};
-use quorate_core::wire::Entry;
 use quorate_resp::{Op, batch};
 
 /// A limit refuses this at no cost.
@@ -40,7 +39,9 @@ fn script(steps: &[impl AsRef<str>]) -> Vec<u8> {
 }
 
 fn random_steps(prng: &mut Prng, count: u64) -> Vec<String> {
-    let patterns = Vec::from_iter(COMMANDS.split('|').chain(MORE_COMMANDS.split('|')));
+    // A script stays loaded even if it is stopped, so all use `INTERPRETER`.
+    let patterns = COMMANDS.split('|').filter(|pattern| !pattern.starts_with("EVAL"));
+    let patterns = Vec::from_iter(patterns.chain(MORE_COMMANDS.split('|')));
     let mut step = |_| line(patterns[prng.below(patterns.len() as u64) as usize], prng);
     (0..count).map(&mut step).collect()
 }
@@ -54,9 +55,11 @@ fn filling(prng: &mut Prng) -> Vec<u8> {
 }
 
 /// What clients can see, apart from the values, which the digest covers.
-fn visible(store: &mut Store) -> String {
+fn visible(store: &mut Store, is_cold: bool) -> String {
     while keyspace(store).index_step() {}
-    let mut seen = format!("{:?}", (store.len(), store.memory(), store.expiring(), store.next_deadline()));
+    // An index charges a cold document by a bound.
+    let memory = if is_cold { keyspace(store).checkpoint_bytes() } else { Some(store.memory()) };
+    let mut seen = format!("{:?}", (store.len(), memory, store.expiring(), store.next_deadline()));
     let queries =
         ["hashes *", "hashes @tag:{t1|t2|t3}", "hashes \"@n:[0 200]\"", "documents *", "i1 *", "i2 *"];
     for query in queries {
@@ -71,13 +74,17 @@ fn stop_at_every_step(seed: u64, cache_bytes: u64) {
     let (mut tried, mut spared, mut follower) =
         (Host::new(cache_bytes), Host::new(cache_bytes), Host::new(0));
     keyspace(&mut tried.store).events().listen(Number::new(u64::MAX));
-    let mut now = Stamp(1000);
+    let (mut now, visible) = (Stamp(1000), |store: &mut Store| visible(store, cache_bytes == 0));
     let mut run = |[body, other]: [Vec<u8>; 2], millis: u64, hosts: [&mut Host; 2]| {
         now.0 += millis;
         let [tried, spared] = hosts;
         let entries = [body, other].map(|body| entry_after(&tried.store, now, body));
         keyspace(&mut tried.store).events().clear();
-        let replies = [replies_to(&mut tried.store, &entries[0]), replies_to(&mut spared.store, &entries[1])];
+        let replies = [(&mut *tried, &entries[0]), (&mut *spared, &entries[1])].map(|(host, entry)| {
+            let mut replies = Replies::default();
+            host.store.apply(entry, Some(&mut replies));
+            replies.bytes.escape_ascii().to_string()
+        });
         follower.store.apply(&entries[0], None);
         assert_eq!(replies[0], replies[1], "seed {seed}");
         [&mut *tried, &mut *spared, &mut follower].into_iter().for_each(Host::settle);
@@ -85,7 +92,14 @@ fn stop_at_every_step(seed: u64, cache_bytes: u64) {
         (replies[0].clone(), digests.iter().all(|digest| *digest == digests[0]))
     };
     for round in 0..40 {
-        let make = |steps: &[String]| if round % 2 == 0 { transaction(steps) } else { script(steps) };
+        let make = |steps: &[String]| match round % 3 {
+            0 => transaction(steps),
+            1 => script(steps),
+            _ => {
+                let (first, second) = steps.split_at(steps.len() / 2);
+                exec(0, 0, &[script(first), script(second)].concat())
+            }
+        };
         let steps = random_steps(prng, 8);
         let setup = if round % 20 == 0 { filling(prng) } else { transaction(&random_steps(prng, 6)) };
         let setup = [setup, script(&[""; 0]), watch(1, round + 1, 0, "s1 h1 list hash zset")].concat();
@@ -153,8 +167,7 @@ fn halves_left(level: u64) -> usize {
         let mut store = store_at(level);
         ask(&mut store, "SETRANGE long 60000 x");
         (0..300).for_each(|member| _ = ask(&mut store, &format!("ZADD zset 0 {member:01000}")));
-        let entry = Entry { memory_mib_max: *memory_mib_max, ..entry_after(&store, Stamp(1), body.clone()) };
-        replies_to(&mut store, &entry);
+        apply_batch(&mut store, Stamp(1), *memory_mib_max, body.clone());
         store.len() == 3
     };
     bodies.iter().filter(|body| leaves_half(body)).count()

@@ -1,18 +1,21 @@
 //! Replies that are long.
 
-use super::support::{OPTIONS, call, command, entry_after};
+use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of};
 use crate::transcript::words;
 use crate::{Extent, Replies, Store};
-use quorate_core::base::Stamp;
 use quorate_core::base::bounds::SMALL_MAX;
+use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 const VALUE_BYTES: usize = 1 << 20;
 
 /// A store with a long string `long`, and a hash `wide` whose whole would be too long a reply.
 fn store() -> Store {
-    let mut store = Store::new(OPTIONS);
+    filled(Store::new(OPTIONS))
+}
+
+fn filled(mut store: Store) -> Store {
     let long = vec![b'v'; VALUE_BYTES];
     let mut body = Vec::new();
     command(&mut body, 0, &[b"SET".to_vec(), b"long".to_vec(), long.clone()]);
@@ -206,8 +209,11 @@ fn a_json_pop_returns_the_element_or_leaves_it() {
 #[test]
 fn other_writes_leave_room_for_the_reply_of_a_pop() {
     let lines = [&["GET long"; 96][..], &["LMOVE k k LEFT RIGHT"; 40], &["LPOP k"]].concat();
-    for body in [batch_of(&lines), super::named::exec(0, &lines[65..])] {
-        let (mut store, mut replies) = (store(), Replies::default());
+    // From level 6 on, such a transaction is undone.
+    for (level, body) in
+        [(level::NEWEST, batch_of(&lines)), (level::CAPACITY, super::named::exec(0, &lines[65..]))]
+    {
+        let (mut store, mut replies) = (filled(store_at(level)), Replies::default());
         call(&mut store, Stamp(2), 0, &[words("RPUSH k"), vec![vec![b'e'; VALUE_BYTES]]].concat());
         store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
         let text = String::from_utf8_lossy(&replies.bytes);

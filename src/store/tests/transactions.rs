@@ -212,8 +212,8 @@ fn a_transaction_that_could_pass_the_memory_limit_is_refused_whole() {
 }
 
 #[test]
-fn the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
-    let mut store = Store::new(OPTIONS);
+fn at_level_5_the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
+    let mut store = store_at(level::CAPACITY);
     apply(&mut store, batch_of(&[&format!("SET long {}", "x".repeat(1_000_000))]));
     let steps = batch_of(&[&["GET long"; 40][..], &["GETDEL long", "INCR n"]].concat());
     let replies = apply_batch(&mut store, NOW, 0, exec(1, 0, &steps));

@@ -276,10 +276,12 @@ fn unpack_returns_as_many_values_as_in_redis() {
 fn a_result_counts_against_the_entry_also_where_no_reply_is_owed() {
     let script =
         "redis.call('incr', 'n') local t = {('x'):rep(1e6)} for i = 1, 60 do t = {t, t} end return t";
+    let body = batch(&[&["EVAL", script, "0"], &["EVAL", "redis.call('incr', 'n')", "0"]]).repeat(6);
     for replies in [Some(&mut Replies::default()), None] {
         let mut store = Store::new(OPTIONS);
-        store.apply(&entry_after(&store, NOW, batch(&[&["EVAL", script, "0"]]).repeat(6)), replies);
-        assert_eq!(ask(&mut store, &["GET", "n"]), "\"4\"");
+        store.apply(&entry_after(&store, NOW, body.clone()), replies);
+        // The costly scripts are undone, and the fourth fills the entry.
+        assert_eq!(ask(&mut store, &["GET", "n"]), "\"3\"");
     }
     assert!(eval("return {err = ('x'):rep(2e7)}").contains("its result exceeded its budget"));
 }
@@ -310,7 +312,8 @@ fn an_entry_refuses_further_scripts_after_too_much_work() {
     let costly: &[&str] = &["EVAL", "redis.call('incr', 'n') table.insert({}, -1e9, 1)", "0"];
     store.apply(&entry_after(&store, NOW, batch(&[costly; 6])), Some(&mut replies));
     assert_eq!(String::from_utf8_lossy(&replies.bytes).matches("-TRYAGAIN").count(), 2);
-    assert_eq!(ask(&mut store, &["GET", "n"]), "\"4\"");
+    assert_eq!(String::from_utf8_lossy(&replies.bytes).matches("exceeded its budget").count(), 4);
+    assert_eq!(ask(&mut store, &["GET", "n"]), "nil");
 }
 
 #[test]

@@ -115,6 +115,38 @@ fn a_waiting_part_gets_its_locks_in_the_entry_that_frees_them() {
     }
 }
 
+/// Transaction 1 has incremented `a` twice, tentatively.
+fn with_tentative_writes() -> Store {
+    let mut store = Store::new(OPTIONS);
+    send(&mut store, 1000, (1, Verb::Enqueue, 1), &part("a", &[]));
+    for (number, sum) in [(1, b":1\r\n"), (2, b":2\r\n")] {
+        let step = Message {
+            number,
+            body: &batch("INCR a"),
+            is_tentative: true,
+            ..Message::new(Verb::Run, [1; 18])
+        };
+        assert_eq!(apply_batch(&mut store, Stamp(1000), 0, step.encode()).bytes, Status::Ok.reply(1, sum));
+    }
+    store
+}
+
+/// The fixture is a snapshot of `with_tentative_writes`. Never regenerate it.
+#[test]
+fn tentative_writes_take_effect_with_the_commit_unless_they_are_discarded() {
+    let stored = from_hex(include_str!("tentative.hex").trim()).unwrap();
+    for (is_discarded, value) in [(false, "\"2\""), (true, "nil")] {
+        for mut store in [with_tentative_writes(), restore(&stored)] {
+            assert_eq!(store.len(), 0);
+            if is_discarded {
+                send(&mut store, 1001, (1, Verb::Discard, 3), &[]);
+            }
+            send(&mut store, 1001, (1, Verb::Commit, 0), &[]);
+            assert_eq!(ask(&mut store, "GET a"), value);
+        }
+    }
+}
+
 #[test]
 fn a_part_that_was_taken_over_runs_only_once_it_is_confirmed() {
     let mut store = with_a_queue();

@@ -159,7 +159,7 @@ fn a_stopped_transaction_reaches_no_replica() {
     let before = group.agreed(STATE);
     for count in 1..=steps.len() {
         let mut body = encode(&steps[..count].join("; "));
-        batch::write(&mut body, Op::Set, 0, [&b"large"[..], &vec![b'x'; (1 << 20) + 1]].into_iter());
+        batch::write(&mut body, Op::Set, 0, [&[b'k'; 17 << 10][..], b"a key that is too long"].into_iter());
         let reply = group.call_encoded(2, crate::tests::transactions::exec(0, 0, &body));
         assert!(reply.starts_with("-EXECABORT"), "{reply}");
         group.converge();
