@@ -32,6 +32,11 @@ pub const PEEK_AWAITED: &[u8] = b"awaited";
 /// The `Contention` for some keys as a bulk string, or 0 if nobody waits. The `u64` kind of a queue precedes each key. The subject is two
 /// `u64` times: only those clients count that were renewed after the first, and blocked no later than the second.
 pub const PEEK_CONTENTION: &[u8] = b"contention";
+/// A bulk string: the newest `u64` time in the id of a client whose `ONCE` may have run in the group, or 0. Below feature level 6, this
+/// question and the next get the integer 0.
+pub const PEEK_NEWEST_CLIENT: &[u8] = b"client";
+/// A bulk string: the `u64` time of the log.
+pub const PEEK_TIME: &[u8] = b"time";
 
 /// The events of one entry may take this many bytes. Further ones are lost.
 const BYTES_MAX: usize = 64 << 20;

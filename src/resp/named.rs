@@ -4,14 +4,43 @@
 //! ONCE   [opcode u8 · is full u8 · sequence u64 · quota u64 · client id] [argument]...
 //! ```
 //! The opcode and the arguments are those of the named command.
+//!
+//! From feature level 6 on, the quota may be *extended*. Lower levels take that for a very large quota, which is harmless, so a native
+//! client need not know the level.
+//!
+//! ```text
+//! extended quota, from the top bit   1 · 0 · is probe · owner 31 bits · quota 30 bits
+//! ```
 
 use super::Op;
 use bytes::{Buf, BufMut};
-use quorate_core::base::Stamp;
+use quorate_core::base::{Stamp, level};
 
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
 const FIXED_BYTES: usize = 18;
 pub const NAME_BYTES_MAX: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX;
+
+const EXTENDED: u64 = 0b10 << 62;
+const IS_PROBE: u64 = 1 << 61;
+const QUOTA_BITS: u32 = 30;
+/// A larger quota gives the records no more space.
+const QUOTA_MAX: u64 = (1 << QUOTA_BITS) - 1;
+const OWNER_MAX: u32 = (1 << 31) - 1;
+
+/// Whose limits a client's record counts against.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Owner(pub u32);
+
+impl Owner {
+    /// That of all records below feature level 6.
+    pub const NONE: Owner = Owner(0);
+    /// That of the names which front ends give to blocking commands.
+    pub const NODES: Owner = Owner(1);
+
+    pub fn of_user(name: &str) -> Owner {
+        Owner((super::waiting::hash(name.as_bytes()) as u32 & OWNER_MAX).max(2))
+    }
+}
 
 /// `<Unix time in milliseconds>-<unique text>`. The time lets a group refuse an old client that it has forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,12 +69,35 @@ pub struct Name<'a> {
     /// The front found that the command could exceed the group's quota. The store may then only repeat a recorded reply.
     pub is_full: bool,
     pub sequence: u64,
-    /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it.
+    /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it. Read it with `quota_at`.
     pub quota: u64,
     pub client: ClientId<'a>,
 }
 
 impl<'a> Name<'a> {
+    /// Extends the quota with an owner.
+    pub fn owned_by(self, owner: Owner) -> Name<'a> {
+        Name { quota: EXTENDED | u64::from(owner.0) << QUOTA_BITS | self.quota.min(QUOTA_MAX), ..self }
+    }
+    /// Makes an owned name ask only whether its command has run. It names an `EXEC` whose steps are the error for a command that has not,
+    /// as a literal, and then reads of keys that the group must own.
+    pub fn into_probe(self) -> Name<'a> {
+        Name { op: Op::Exec, is_full: true, quota: self.quota | IS_PROBE, ..self }
+    }
+
+    fn extension(&self, level: u64) -> Option<u64> {
+        (level::ATOMICITY <= level && self.quota >> 62 == EXTENDED >> 62).then_some(self.quota)
+    }
+    pub fn owner(&self, level: u64) -> Owner {
+        self.extension(level).map_or(Owner::NONE, |bits| Owner((bits >> QUOTA_BITS) as u32 & OWNER_MAX))
+    }
+    pub fn is_probe(&self, level: u64) -> bool {
+        self.extension(level).is_some_and(|bits| bits & IS_PROBE != 0)
+    }
+    pub fn quota_at(&self, level: u64) -> u64 {
+        self.extension(level).map_or(self.quota, |bits| bits & QUOTA_MAX)
+    }
+
     pub fn encode<'b>(&self, buffer: &'b mut [u8; NAME_BYTES_MAX]) -> &'b [u8] {
         let mut out = &mut buffer[..];
         out.put_slice(&[self.op as u8, u8::from(self.is_full)]);

@@ -122,6 +122,11 @@ pub enum CommandError {
         "EXPIRED sequence {newer} has replaced the record of sequence {sequence}, so an earlier attempt may have run; this one has not"
     )]
     SequenceExpired { sequence: u64, newer: u64 },
+    #[error(
+        "EXPIRED the client id belongs to another user, so an earlier attempt may have run; this one has not. Use a new client id for \
+         each user"
+    )]
+    ClientOfOtherUser,
     #[error("EXECUTED the command ran in an earlier attempt, but its reply was too long to keep")]
     ReplyNotKept,
     #[error(

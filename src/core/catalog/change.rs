@@ -4,7 +4,7 @@
 //!
 //! 1. Give the newest committed catalog to [`Change::prepare`].
 //! 2. Do what the [`Preparation`] says in every group of the parent class.
-//! 3. Give the [`Finding`] to [`Change::next_version`].
+//! 3. Give the horizon that the groups report to [`Change::note_horizon`], and the [`Finding`] to [`Change::next_version`].
 //! 4. Compare-and-set that version in group 1. Whether it wins or loses, group 1 then holds a newer catalog.
 //!
 //! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
@@ -16,6 +16,7 @@
 //! A group that is created at run time starts without fences, because its replicas may create it from different versions. That is safe
 //! because every front end that knows the group also knows the classes below it.
 
+use super::handovers::Handover;
 use super::resize::Phase;
 use super::sets::{SETS_MAX, check_replicas};
 use super::tolerance::Tolerance;
@@ -23,7 +24,7 @@ use super::{
     CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
     SLOTS,
 };
-use crate::base::{Arrange, GroupId, NodeId, NodeSet, level};
+use crate::base::{Arrange, GroupId, NodeId, NodeSet, Stamp, level};
 use crate::crypto::VerifyingKey;
 use crate::wire::members::{Member, MemberId, Membership};
 use std::fmt::Write;
@@ -203,6 +204,7 @@ pub struct Change {
     example: Option<Vec<u8>>,
     versions: u32,
     replicas: Option<u8>,
+    horizon: Stamp,
 }
 
 impl Cluster {
@@ -450,7 +452,8 @@ impl Change {
             Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
             Request::Drop(_) => {}
         }
-        Ok(Change { request, cluster, nodes: None, class: None, example: None, versions: 0, replicas: None })
+        let (nodes, class, example, versions, replicas, horizon) = Default::default();
+        Ok(Change { request, cluster, nodes, class, example, versions, replicas, horizon })
     }
 
     /// Creates the class on these nodes, and only if no node has joined or begun to leave since they were read.
@@ -484,6 +487,15 @@ impl Change {
     /// Whether it has proposed a version. If not, a finished change found nothing to do.
     pub fn has_proposed(&self) -> bool {
         0 < self.versions
+    }
+
+    /// Whether it records a [`Handover`], for which the groups must be asked even if a preparation has nothing else to do.
+    pub fn needs_horizon(&self) -> bool {
+        level::ATOMICITY <= self.cluster.level
+    }
+    /// Takes a lower bound for the horizon of the class's [`Handover`].
+    pub fn note_horizon(&mut self, horizon: Stamp) {
+        self.horizon = self.horizon.max(horizon);
     }
 
     /// What must be done before the version after `current` is published. `None` when the change is complete.
@@ -589,7 +601,16 @@ impl Change {
             }
             _ => Some(ClassState::Dropping),
         };
-        Ok(current.with_state(class, state))
+        let (mut next, horizon) = (current.with_state(class, state), std::mem::take(&mut self.horizon));
+        let hands_over = match class.state {
+            ClassState::Creating => state == Some(ClassState::Active) && horizon != Stamp::ZERO,
+            ClassState::Active => self.needs_horizon() && !class.protocol.capabilities().is_eventual(),
+            ClassState::Dropping => current.has_open_handover(&class.prefix),
+        };
+        if hands_over {
+            next.hand_over(&class.prefix, Handover { horizon, is_open: class.state == ClassState::Active });
+        }
+        Ok(next)
     }
 
     fn with_new_class(&self, current: &Catalog, definition: &Definition) -> Catalog {

@@ -9,6 +9,7 @@ mod codec;
 #[doc(hidden)]
 pub mod database;
 mod dealings;
+pub mod handovers;
 pub mod moves;
 pub mod operation;
 mod placement;
@@ -306,7 +307,9 @@ impl Catalog {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
         let has_client =
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
-        if self.sections().backup.is_some() {
+        if !self.sections().handovers.is_empty() {
+            level::ATOMICITY
+        } else if self.sections().backup.is_some() {
             level::CAPACITY
         } else if moves_by_era
             || self.classes.iter().any(has_client)

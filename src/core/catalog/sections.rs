@@ -9,8 +9,10 @@
 //! tag 5     count u8 · (first group u32 · shards u8)...
 //! tag 6     policy
 //! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5
+//! tag 8     handovers                                                        Needs feature level 6
 //! ```
 
+use super::handovers::{self, Handovers};
 use super::operation::{OPERATIONS_MAX, Operation};
 use super::policy::Policy;
 use super::regions::Regions;
@@ -30,6 +32,7 @@ const RESIZE: u8 = 4;
 const SHARDS: u8 = 5;
 const POLICY: u8 = 6;
 const BACKUP: u8 = 7;
+const HANDOVERS: u8 = 8;
 /// The longest plan of a continuous backup.
 pub const BACKUP_BYTES_MAX: usize = 2048;
 
@@ -51,6 +54,8 @@ pub struct Sections {
     pub policy: Option<Box<Policy>>,
     /// Present while a continuous backup runs. Only the nodes interpret it.
     pub backup: Option<String>,
+    /// The prefixes whose keys have passed to another class.
+    pub handovers: Handovers,
 }
 
 impl Catalog {
@@ -134,6 +139,10 @@ impl Sections {
             out.push(BACKUP);
             out.extend((plan.len() as u16).to_le_bytes().into_iter().chain(plan.bytes()));
         }
+        if !self.handovers.is_empty() {
+            out.push(HANDOVERS);
+            handovers::put(&self.handovers, out);
+        }
         out.push(END);
     }
 
@@ -149,6 +158,7 @@ impl Sections {
                         (0..count).map(|_| Operation::take(bytes)).collect::<Option<_>>()?;
                 }
                 [QUOTAS] => sections.quotas = quotas::take(bytes)?,
+                [HANDOVERS] => sections.handovers = handovers::take(bytes)?,
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
                 [POLICY] => sections.policy = Some(Box::new(Policy::take(bytes)?)),

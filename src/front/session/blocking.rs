@@ -25,7 +25,7 @@ use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::command::Group;
 use quorate_resp::events::{PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
-use quorate_resp::named::{ClientId, Name, decimal};
+use quorate_resp::named::{ClientId, Name, Owner, decimal};
 use quorate_resp::waiting::{
     self, NOTICE_HEAD, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option,
 };
@@ -486,15 +486,10 @@ impl Session {
             (desk.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
         let Some((created, sequence)) = name else { return self.submit(desk, submission, arguments, burst) };
         let id = format!("{}-{}", created.0, blocked.origin);
-        let (client, quota) =
-            (ClientId { bytes: id.as_bytes(), created }, desk.groups[handle].view.memory_max);
-        self.submit_as(
-            desk,
-            Name { op, is_full: false, sequence, quota, client },
-            submission,
-            arguments,
-            burst,
-        )
+        let client = ClientId { bytes: id.as_bytes(), created };
+        let name =
+            desk.address(Name { op, is_full: false, sequence, quota: 0, client }, handle, Owner::NODES);
+        self.submit_as(desk, name, submission, arguments, burst)
     }
 
     /// Whether the blocked command has got its reply. `None` while its probe is unanswered.

@@ -18,6 +18,7 @@ mod outages;
 mod output;
 mod partitions;
 mod pause;
+mod retries;
 pub(crate) mod route;
 mod setup;
 pub(crate) mod span;
@@ -197,6 +198,9 @@ impl Session {
                     self.in_flight.partitions.has_more = used + length < bytes.len();
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
+                    }
+                    if let Some(Transaction::Failed(refused)) = &mut self.transaction {
+                        refused.add_input(desk, args);
                     }
                     self.end_blocking(desk, true);
                     (self.current.upload, self.login.is_charged) = (None, false);

@@ -1,15 +1,18 @@
 //! `ONCE client-id sequence command [argument...]`: checks the name, and submits the command to its group. The store deduplicates it.
 
 use super::groups::{FIRST, Handle};
+use super::retries::{Refused, handover_refusal, is_transient};
 use super::route::{CROSS_KEYS, owner};
+use super::transaction::{Transaction, discarded};
 use super::{Burst, Desk, Refusal, Session, Submission, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
 use quorate_core::base::{GROUP_ONE, level};
+use quorate_resp::batch::Frames;
 use quorate_resp::command::{Command, Kind, Local};
-use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, decimal};
+use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, Owner, decimal};
 use quorate_resp::{Op, table};
 use std::borrow::Cow;
 use std::iter::once;
@@ -20,16 +23,6 @@ const COMMAND_AT: usize = 3;
 const IN_TRANSACTION: &str =
     "ERR ONCE inside MULTI is not allowed; name the whole transaction with ONCE <id> <sequence> EXEC";
 const SPANS_GROUPS: &str = "CROSSSLOT This command spans several groups; send it without ONCE";
-
-/// The refusal of a named command that may have run before a resize or a new class separated its keys. The remedy stays last,
-/// because released Python clients recognise the error by its end.
-pub(super) fn warn_of_retry(error: &str) -> String {
-    const WARNING: &str = "if this is a retry, an earlier attempt may have run, so check its effect first";
-    match error.split_once("; ") {
-        Some((cause, remedy)) => format!("{cause}; {WARNING}; otherwise {remedy}"),
-        None => format!("{error}; {WARNING}"),
-    }
-}
 
 impl Session {
     /// Takes a `ONCE` whose number of arguments is valid.
@@ -45,30 +38,70 @@ impl Session {
             Some(inner) if inner.kind == Kind::Local(Local::Discard) => (table::find(b"exec"), true),
             inner => (inner, false),
         };
-        match self.check_named(desk, command, inner, args) {
-            Ok((name, handle)) if name.op == Op::Exec => {
-                // With a broken watch the transaction cannot run, so the reply is the recorded one or nil.
-                if is_discard && self.transaction.is_some() {
-                    self.fail_watch(desk);
-                }
-                self.exec(desk, handle, Some(name), burst)
-            }
-            Ok((name, handle)) => self.submit_named(desk, name, handle, args, burst),
+        let (name, inner) = match self.check_named(desk, inner, args) {
+            Ok(checked) => checked,
             Err(error) => {
                 self.reject(desk, inner, &error);
-                Taken::Yes
+                return Taken::Yes;
             }
+        };
+        if let Some(Transaction::Failed(refused)) =
+            self.transaction.take_if(|it| matches!(it, Transaction::Failed(_)))
+        {
+            return self.refuse_named_exec(desk, name, refused, burst);
         }
+        let steps = Frames::new(self.transaction.as_ref().map_or(&[], Transaction::steps));
+        let queued = steps.filter_map(|step| step.command()).flat_map(|step| step.keys());
+        let keys = name.op.keys(args.from(COMMAND_AT + 1)).map(|key| -> &[u8] { key }).chain(queued);
+        if let Some(error) = handover_refusal(desk.handover_of(keys), &name) {
+            return self.refuse_attempt(desk, name.op, &error);
+        }
+        let handle = match self.route_named(desk, name.op, args) {
+            Ok(handle) => handle,
+            Err(error) => return self.refuse_named(desk, name, error, args, burst),
+        };
+        if let Some(error) = desk
+            .refusal(handle, command, Op::Once)
+            .or_else(|| desk.groups[handle].level_refusal(inner.name, name.op.level()).map(Cow::Owned))
+        {
+            // Below the feature level that it needs, no attempt has run.
+            return match is_transient(&error) {
+                true => self.refuse_attempt(desk, name.op, &error),
+                false => self.refuse(desk, inner, &error),
+            };
+        }
+        let name = desk.address(name, handle, Owner::of_user(self.user_name()));
+        if name.op != Op::Exec {
+            return self.submit_named(desk, name, handle, args, burst);
+        }
+        // With a broken watch the transaction cannot run, so the reply is the recorded one or nil.
+        if is_discard && self.transaction.is_some() {
+            self.fail_watch(desk);
+        }
+        self.exec(desk, handle, Some(name), burst)
     }
 
-    /// The name and the group of the command `inner`, or why it is refused.
-    fn check_named<'a>(
-        &mut self,
-        desk: &mut Desk,
-        command: &Command,
-        inner: Option<&Command>,
+    /// Answers a named command or transaction that has no destination.
+    fn refuse_named(&mut self, desk: &mut Desk, name: Name, error: &str, args: Args, burst: &Burst) -> Taken {
+        if is_transient(error) {
+            return self.refuse_attempt(desk, name.op, error);
+        }
+        if let Some(transaction) = &self.transaction {
+            let refused = Refused::of_steps(desk, &discarded(error), transaction.steps());
+            return self.refuse_named_exec(desk, name, refused, burst);
+        }
+        let mut refused = Refused::new(desk, error);
+        refused.add(desk, name.op, args.from(COMMAND_AT + 1));
+        self.refuse_unless_run(desk, name, &refused, burst)
+    }
+
+    /// The name of the command `inner`, or why no attempt of it can run.
+    fn check_named<'a, 'c>(
+        &self,
+        desk: &Desk,
+        inner: Option<&'c Command>,
         args: Args<'a>,
-    ) -> Result<(Name<'a>, Handle), Cow<'static, str>> {
+    ) -> Result<(Name<'a>, &'c Command), Cow<'static, str>> {
         let quoted = |index: usize| {
             let arg = args.at(index);
             arg[..arg.len().min(128)].escape_ascii()
@@ -96,15 +129,7 @@ impl Session {
         if self.transaction.is_some() && op != Op::Exec {
             return Err(IN_TRANSACTION.into());
         }
-        let handle = self.route_named(desk, op, args).map_err(warn_of_retry)?;
-        if let Some(error) = desk
-            .refusal(handle, command, Op::Once)
-            .or_else(|| desk.groups[handle].level_refusal(inner.name, op.level()).map(Cow::Owned))
-        {
-            return Err(error);
-        }
-        let quota = desk.groups[handle].view.memory_max;
-        Ok((Name { op, is_full: false, sequence, quota, client }, handle))
+        Ok((Name { op, is_full: false, sequence, quota: 0, client }, inner))
     }
 
     fn route_named(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Handle, &'static str> {
@@ -173,7 +198,7 @@ impl Session {
     ) -> Result<(), Refusal> {
         let bytes = inner.bytes + 4 + name.encoded_len();
         // A full group must still answer the retry of a command that it has executed.
-        let is_full = desk.groups[inner.handle].is_full_by(inner.cost.growth);
+        let is_full = name.is_full || desk.groups[inner.handle].is_full_by(inner.cost.growth);
         let cost = Cost { growth: if is_full { 0 } else { inner.cost.growth }, ..inner.cost };
         let mut buffer = [0; NAME_BYTES_MAX];
         let args = once(Name { is_full, ..name }.encode(&mut buffer)).chain(args.map(|arg| -> &[u8] { arg }));

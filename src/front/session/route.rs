@@ -61,7 +61,15 @@ impl Session {
         if desk.groups.is_single()
             && !matches!(
                 op,
-                Op::Scan | Op::FtAggregate | Op::FtHybrid | Op::FtCursor | Op::FtExplain | Op::FtProfile
+                Op::Scan
+                    | Op::Keys
+                    | Op::Dbsize
+                    | Op::FtList
+                    | Op::FtAggregate
+                    | Op::FtHybrid
+                    | Op::FtCursor
+                    | Op::FtExplain
+                    | Op::FtProfile
             )
         {
             return Target::Group(FIRST);
@@ -89,6 +97,12 @@ impl Session {
             return Ok(of_index);
         }
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
+            return Ok(Some(GROUP_ONE.into()));
+        }
+        // A node that lags may be wrong that group 1 is the only group, which a span finds out. A pipeline would pay a round for each.
+        let is_direct =
+            is_queued || self.in_flight.partitions.has_more || self.settings.read_mode.allows_stale();
+        if op.key_layout() == keys::EVERY && op != Op::Scan && desk.groups.is_single() && is_direct {
             return Ok(Some(GROUP_ONE.into()));
         }
         if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {

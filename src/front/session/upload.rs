@@ -7,7 +7,7 @@
 //! sends one byte of each of their chunks, which spreads the hashing over turns.
 
 use super::groups::Handle;
-use super::named::warn_of_retry;
+use super::retries::warn_of_retry;
 use super::{Burst, Desk, Refusal, Session, Stop, Submission};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};

@@ -2,12 +2,14 @@
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, Stamp};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
-use quorate_core::catalog::{Catalog, Class};
+use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::hop::Failure;
+use quorate_resp::Op;
 use quorate_resp::batch::write_frame;
+use quorate_resp::events::{PEEK_NEWEST_CLIENT, PEEK_TIME};
 use quorate_resp::read::{self, Kind};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,6 +17,8 @@ use std::sync::Arc;
 
 /// The number of groups that a procedure calls at one time.
 pub const CALLS_OPEN_MAX: usize = 64;
+
+const PEEK: u8 = Op::Peek as u8;
 
 /// A batch of one command for a group. Sending it more than once does no harm.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,6 +40,8 @@ pub struct Outcome {
     pub finding: Option<Finding>,
     /// Whether a change had anything to do.
     pub has_changed: bool,
+    /// With a finding, the argument for [`Change::note_horizon`].
+    pub horizon: Stamp,
 }
 
 /// Why a procedure has stopped. Another procedure with the same request continues from there.
@@ -82,7 +88,37 @@ pub struct Procedure {
     open: SortedMap<GroupId, u8>,
     /// The first error of this phase. It takes effect when no call is open.
     error: Option<ProcedureError>,
+    /// Follows the present preparation, if that finds nothing.
+    inquiry: Option<Inquiry>,
+    horizon: Stamp,
     outcome: Option<Result<Outcome, ProcedureError>>,
+}
+
+/// Asks groups for the horizon of a handover.
+struct Inquiry {
+    groups: Range<u32>,
+    question: &'static [u8],
+    /// A class without a quorum can be dropped all the same.
+    may_fail: bool,
+}
+
+impl Inquiry {
+    fn after(Preparation { prefix, fence, .. }: &Preparation, catalog: &Catalog) -> Option<Inquiry> {
+        let class = catalog.owners().find(|class| class.prefix == *prefix)?;
+        let newest = |former: &Class, may_fail| {
+            let (groups, question) = (catalog.whole(former).ids(), PEEK_NEWEST_CLIENT);
+            (!former.protocol.capabilities().is_eventual()).then_some(Inquiry { groups, question, may_fail })
+        };
+        match (class.state, fence) {
+            (ClassState::Creating, true) => newest(catalog.parent(prefix), false),
+            (ClassState::Active, false) => newest(catalog.named(&class.name)?, true),
+            // The dropped groups have run commands since they were asked.
+            (ClassState::Dropping, true) if catalog.has_open_handover(prefix) => {
+                Some(Inquiry { groups: GROUP_ONE.0..GROUP_ONE.0 + 1, question: PEEK_TIME, may_fail: false })
+            }
+            _ => None,
+        }
+    }
 }
 
 enum Goal {
@@ -113,6 +149,7 @@ struct Visit {
     /// The prefix to search for.
     scan: Option<String>,
     finding: Finding,
+    may_fail: bool,
 }
 
 impl Procedure {
@@ -172,6 +209,8 @@ impl Procedure {
             ready,
             open,
             error: None,
+            inquiry: None,
+            horizon: Stamp::ZERO,
             outcome: None,
         }
     }
@@ -224,13 +263,18 @@ impl Procedure {
             (Phase::Visiting(_), FIND, Reply::Bucket(0)) => {}
             (Phase::Visiting(_), FIND, Reply::Bucket(next)) => self.find(group, next),
             (Phase::Visiting(visit), FIND, Reply::Bulk(key)) => visit.finding = Finding::Key(key.to_vec()),
+            (Phase::Visiting(_), PEEK, Reply::Bucket(0)) => {}
+            (Phase::Visiting(_), PEEK, Reply::Bulk(time)) => {
+                self.horizon = self.horizon.max(Stamp(u64::from_le_bytes(time.try_into().ok()?)))
+            }
             _ => return None,
         }
         Some(())
     }
 
     fn end_phase(&mut self) -> Result<(), ProcedureError> {
-        let error = self.error.take();
+        let may_fail = matches!(self.phase, Phase::Visiting(Visit { may_fail: true, .. }));
+        let error = self.error.take().filter(|_| !may_fail);
         let finding = match &self.phase {
             Phase::Visiting(visit) => Some(visit.finding.clone()),
             _ => None,
@@ -262,6 +306,9 @@ impl Procedure {
             }
             Goal::Single => None,
         };
+        let is_needless = matches!(&self.goal, Goal::Change(change) if !change.needs_horizon());
+        let inquiry = preparation.as_ref().and_then(|it| Inquiry::after(it, &self.current));
+        (self.inquiry, self.horizon) = (inquiry.filter(|_| !is_needless), Stamp::ZERO);
         let Some(Preparation { prefix, fence, scan }) = preparation else {
             self.finish(None);
             return Ok(());
@@ -280,10 +327,19 @@ impl Procedure {
     }
 
     fn prepared(&mut self, finding: Finding) -> Result<(), ProcedureError> {
+        if finding == Finding::Clear
+            && let Some(Inquiry { groups, question, may_fail }) = self.inquiry.take()
+        {
+            let first = (PEEK, batch(PEEK, &[question, &[]]));
+            self.phase = Phase::Visiting(Visit { left: groups, first, scan: None, finding, may_fail });
+            self.visit_more();
+            return Ok(());
+        }
         let Goal::Change(change) = &mut self.goal else {
             self.finish(Some(finding));
             return Ok(());
         };
+        change.note_horizon(self.horizon);
         let mut next = change.next_version(&self.current, finding)?;
         if let Some(seed) = &self.dealing_seed {
             // With an invalid signing key the dealing is missing, and the nodes refuse this version.
@@ -298,7 +354,8 @@ impl Procedure {
 
     fn finish(&mut self, finding: Option<Finding>) {
         let has_changed = matches!(&self.goal, Goal::Change(change) if change.has_proposed());
-        self.outcome = Some(Ok(Outcome { catalog: self.current.clone(), finding, has_changed }));
+        self.outcome =
+            Some(Ok(Outcome { catalog: self.current.clone(), finding, has_changed, horizon: self.horizon }));
     }
 
     fn begin_reading(&mut self, disputed: Option<u64>) {
@@ -312,7 +369,7 @@ impl Procedure {
     }
 
     fn begin_visit(&mut self, left: Range<u32>, first: (u8, Bytes), scan: Option<String>) {
-        self.phase = Phase::Visiting(Visit { left, first, scan, finding: Finding::Clear });
+        self.phase = Phase::Visiting(Visit { left, first, scan, finding: Finding::Clear, may_fail: false });
         self.visit_more();
     }
 
@@ -338,7 +395,8 @@ impl Procedure {
 
     fn call(&mut self, group: GroupId, opcode: u8, batch: Bytes) {
         assert!(self.open.insert(group, opcode).is_none(), "one call per group");
-        self.ready.push_back(Call { group, batch, is_write: matches!(opcode, SET | FENCE) });
+        // A read would see the time of the last entry.
+        self.ready.push_back(Call { group, batch, is_write: matches!(opcode, SET | FENCE | PEEK) });
     }
 }
 

@@ -1,12 +1,18 @@
 //! The records that clients do not see.
 
 use super::audit::is_audit;
-use super::record::Record;
+use super::record::{Record, View};
 use quorate_core::base::Stamp;
-use std::collections::BTreeSet;
+use quorate_resp::named::Owner;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Not UTF-8, so that no class prefix matches it. Its tail is arbitrary, so that no existing key does.
 pub(crate) const PREFIX: &[u8; 16] = b"\xffonce\xff\x9c\x41\xe7\x02\x5b\xd8\x36\xaf\x71\xc4";
+
+/// Follows the prefix in the key of an owner's horizon. No client id begins with it.
+pub(crate) const OWNED_HORIZON: u8 = 0xff;
+/// The field of a client's record that names its owner.
+pub(crate) const OWNER_FIELD: &[u8] = b"owner";
 
 /// Whether the key is reserved, for these records or for those of large values.
 #[inline]
@@ -20,10 +26,28 @@ pub(crate) fn is_named(key: &[u8]) -> bool {
     key.first_chunk() == Some(PREFIX)
 }
 
-/// These records in a table, by deadline. It is a function of the records, and is not stored.
+/// The owner of a record that `is_named`.
+pub(crate) fn owner_of(record: &Record) -> Owner {
+    let encoded = match record.view() {
+        View::Hash(fields) => fields.items().iter().find(|it| it.name() == OWNER_FIELD).map(|it| it.value()),
+        _ => record.key()[PREFIX.len()..].strip_prefix(&[OWNED_HORIZON]),
+    };
+    encoded.and_then(<[u8]>::first_chunk).map_or(Owner::NONE, |bytes| Owner(u32::from_le_bytes(*bytes)))
+}
+
+/// What the records of one owner take.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Share {
+    pub records: usize,
+    pub bytes: u64,
+}
+
+/// These records in a table, by owner and deadline. It is a function of the records, and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Hidden {
-    pub(crate) keys: BTreeSet<(Stamp, Box<[u8]>)>,
+    pub(crate) keys: BTreeSet<(Owner, Stamp, Box<[u8]>)>,
+    /// Invariant: none is empty.
+    pub(crate) shares: BTreeMap<Owner, Share>,
     /// Invariant: the sum of their weights.
     pub(crate) bytes: u64,
     /// The records of the audit trail, which neither expire nor are evicted.
@@ -38,8 +62,7 @@ impl Hidden {
     #[inline]
     pub fn add(&mut self, record: &Record) {
         if is_named(record.key()) {
-            self.keys.insert((record.deadline(), record.key().into()));
-            self.bytes += record.weight();
+            self.add_named(record);
         } else if is_audit(record.key()) {
             self.audit.add(record);
         }
@@ -48,10 +71,27 @@ impl Hidden {
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         if !self.keys.is_empty() && is_named(record.key()) {
-            self.keys.remove(&(record.deadline(), record.key().into()));
-            self.bytes -= record.weight();
+            self.remove_named(record);
         } else if is_audit(record.key()) {
             self.audit.remove(record);
+        }
+    }
+
+    #[inline(never)]
+    fn add_named(&mut self, record: &Record) {
+        let (owner, weight) = (owner_of(record), record.weight());
+        self.keys.insert((owner, record.deadline(), record.key().into()));
+        self.bytes += weight;
+        let share = self.shares.entry(owner).or_default();
+        (share.records, share.bytes) = (share.records + 1, share.bytes + weight);
+    }
+    #[inline(never)]
+    fn remove_named(&mut self, record: &Record) {
+        let (owner, weight) = (owner_of(record), record.weight());
+        self.keys.remove(&(owner, record.deadline(), record.key().into()));
+        self.bytes -= weight;
+        if let Some(Share { records, bytes }) = self.shares.remove(&owner).filter(|it| 1 < it.records) {
+            self.shares.insert(owner, Share { records: records - 1, bytes: bytes - weight });
         }
     }
 }

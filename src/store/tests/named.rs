@@ -6,12 +6,12 @@ use crate::commands::system::named::records::{RETENTION_MS, WINDOW};
 use crate::table::hidden::PREFIX;
 use crate::transcript::{render, words};
 use crate::{Replies, Store};
-use quorate_core::base::hex::to_hex;
+use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, FLAG_RESP3, Reader};
 use quorate_resp::blob::CHUNK_BYTES;
-use quorate_resp::named::{ClientId, Name};
+use quorate_resp::named::{ClientId, Name, Owner};
 
 const NOW: Stamp = Stamp(1000);
 pub(crate) const CLIENT: &str = "1000-a";
@@ -185,6 +185,65 @@ fn evicted_clients_are_refused_also_after_a_restore_and_new_ones_are_served() {
     let replies: Vec<_> = clients.iter().map(|client| once(&mut store, name(client, 1), "INCR n")).collect();
     assert!(replies[0].starts_with("-EXPIRED") && replies[199] == ":200");
     assert_eq!(once(&mut store, name("1200-new", 1), "INCR n"), ":201");
+}
+
+fn of_user<'a>(user: &str, client: &'a str, sequence: u64) -> Name<'a> {
+    Name { quota: 64 << 10, ..name(client, sequence) }.owned_by(Owner::of_user(user))
+}
+
+/// Uses so many client ids that the user's first records are evicted.
+fn flood(store: &mut Store, user: &str) {
+    for time in 2000..2200 {
+        assert!(once(store, of_user(user, &format!("{time}-{user}"), 1), "INCR flood").starts_with(':'));
+    }
+}
+
+#[test]
+fn a_user_evicts_only_its_own_records() {
+    let mut store = Store::new(OPTIONS);
+    assert_eq!(once(&mut store, name("1000-level-5", 1), "INCR old"), ":1");
+    assert_eq!(once(&mut store, of_user("ann", CLIENT, 1), "INCR n"), ":1");
+    (0..12).for_each(|number| flood(&mut store, &format!("user{number}")));
+    assert!(store.memory() < 48 << 10, "{} bytes", store.memory());
+    let mut store = restore(&snapshot(&mut store));
+    store.check();
+    for evicted in [of_user("user0", "2000-user0", 1), name("2000-user0", 1)] {
+        assert!(once(&mut store, evicted, "INCR flood").starts_with("-EXPIRED"));
+    }
+    assert_eq!(once(&mut store, of_user("ann", CLIENT, 1), "INCR n"), ":1");
+    assert_eq!(once(&mut store, of_user("ann", "1000-level-5", 1), "INCR old"), ":1");
+    assert_eq!(once(&mut store, of_user("ann", "1000-unused", 1), "INCR n"), ":2");
+}
+
+#[test]
+fn another_user_cannot_displace_the_replies_of_a_client() {
+    let mut store = Store::new(OPTIONS);
+    assert_eq!(once(&mut store, of_user("ann", CLIENT, 1), "INCR n"), ":1");
+    assert!(once(&mut store, of_user("bob", CLIENT, 1 + WINDOW), "INCR n").contains("another user"));
+    assert_eq!(once(&mut store, of_user("bob", CLIENT, 2), "INCR n"), ":2");
+    flood(&mut store, "bob");
+    assert_eq!(once(&mut store, of_user("ann", CLIENT, 1), "INCR n"), ":1");
+}
+
+#[test]
+fn below_level_6_an_owner_is_only_a_large_quota() {
+    let digest = |name: Name| {
+        let mut store = store_at(level::CAPACITY);
+        assert_eq!(once(&mut store, name, "INCR n"), ":1");
+        store.digest()
+    };
+    assert_eq!(digest(of_user("ann", CLIENT, 1)), digest(name(CLIENT, 1)));
+}
+
+/// The fixture has a named command with an owner, and a snapshot with its record and a horizon. Never regenerate it.
+#[test]
+fn stored_owners_keep_their_records_and_horizons() {
+    let mut lines = include_str!("owners.hex").lines().map(|line| from_hex(line).unwrap());
+    let (body, mut store) = (lines.next().unwrap(), restore(&lines.next().unwrap()));
+    assert_eq!(body, wrap(of_user("ann", CLIENT, 1), 0, &batch_of(&["INCR n"])));
+    assert!(once(&mut store, of_user("bob", "1000-b", 1), "INCR n").starts_with("-EXPIRED"));
+    flood(&mut store, "bob");
+    assert_eq!(ask(&mut store, body), ":1");
 }
 
 #[test]

@@ -1,13 +1,16 @@
 //! Procedures against one store per group, with interruptions, concurrent changes and clients that write meanwhile.
 
 use super::fences::{default_class, definition, operator};
+use super::named::{name, wrap};
 use super::support::{OPTIONS, call, entry_after};
+use super::transactions::batch_of;
 use crate::routing::procedure::batch;
 use crate::routing::{CALLS_OPEN_MAX, Call, FENCE, Outcome, Procedure, ProcedureError};
 use crate::transcript::words;
 use crate::{Options, Replies, Store};
-use quorate_core::base::{GROUP_ONE, GroupId, Prng, Stamp};
+use quorate_core::base::{GROUP_ONE, GroupId, Prng, Stamp, level};
 use quorate_core::catalog::change::{Change, ChangeError, Cluster, Finding, Preparation, Request};
+use quorate_core::catalog::handovers::Handover;
 use quorate_core::catalog::{Catalog, ClassState, Definition, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::wire::hop::Failure;
@@ -184,6 +187,35 @@ fn dropping_a_class_without_quorum_hands_its_children_to_its_parent() {
         ["a:1", "a:b:1", "a:c:1"].map(|key| world.write(stale.clone(), key).is_some()),
         [true, false, true]
     );
+}
+
+#[test]
+fn a_handover_covers_every_client_of_the_former_groups() {
+    let mut world = World::new("raft", 2);
+    world.cluster.level = level::ATOMICITY;
+    let run_once = |world: &mut World, client: &str| {
+        let group = Router::new(world.catalog()).group_of(b"a:n");
+        let batch = wrap(name(client, 1), 0, &batch_of(&["DEL a:n"])).into();
+        assert_eq!(world.execute(&Call { group, batch, is_write: true }).unwrap(), b":0\r\n");
+    };
+    let closed = |horizon| Some(Handover { horizon: Stamp(horizon), is_open: false });
+    world.run(&create("b:raft:b:")).unwrap();
+    assert_eq!(world.catalog().handover_of(b"b:n"), None, "nobody has used ONCE");
+    // The clocks of these clients are ahead of the log's.
+    run_once(&mut world, "20000-c");
+    world.run(&create("a:raft:a:")).unwrap();
+    assert_eq!(world.catalog().handover_of(b"a:n"), closed(20_000));
+    run_once(&mut world, "30000-c");
+    let mut interrupted = world.begin(&drop_of("a"));
+    while world.names().contains(&"a active".into()) {
+        world.step(&mut interrupted);
+    }
+    assert!(world.catalog().has_open_handover("a:"));
+    world.run(&drop_of("a")).unwrap();
+    assert_eq!(world.catalog().handover_of(b"a:n"), closed(30_000));
+    world.down = Some(GroupId(3));
+    world.run(&drop_of("b")).unwrap();
+    assert_eq!(world.catalog().handover_of(b"b:n"), closed(1), "the time of the log");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod blocking_tests;
 mod cluster_tests;
 mod group_tests;
 mod large_tests;
+mod named_tests;
 mod outage_tests;
 mod partitions;
 mod pubsub_tests;

@@ -213,3 +213,17 @@ fn a_rejected_pipeline_does_not_report_a_running_flush_as_not_executed() {
     assert!(replies.contains("vvv -INDETERMINATE FLUSHALL "), "{replies:.2400}");
     assert_eq!(replies.matches("-OVERLOADED").count(), 10_000);
 }
+
+#[test]
+fn a_listing_at_a_lagging_node_finds_the_second_group_of_its_cluster() {
+    for (command, expected) in [("DBSIZE", ":1"), ("KEYS *", "*1 $3 a:1")] {
+        let mut node = Node::new(routes(catalog(1, &[]), None));
+        let [reader, writer] = [(); 2].map(|()| node.front.connect());
+        node.stalled.insert(1);
+        assert_eq!(node.ask(reader, command), "");
+        node.publish(catalog(1, &["a:"]));
+        assert_eq!(node.ask(writer, "SET a:1 v"), "+OK");
+        node.stalled.clear();
+        assert_eq!(node.replies(reader), expected);
+    }
+}

@@ -87,6 +87,12 @@ impl Session {
         match self.admit(desk, outer, (command, args, first), burst) {
             Ok(()) => None,
             Err(Refusal::Wait(stop)) => Some(Taken::Not(stop)),
+            // `-EXECABORT` would say that no attempt of the named transaction has run.
+            Err(Refusal::Error(error))
+                if outer.kind == Kind::Data(Op::Once) && command.kind == Kind::Data(Op::Exec) =>
+            {
+                Some(self.refuse_attempt(desk, Op::Exec, &error))
+            }
             Err(Refusal::Error(error)) => Some(self.refuse(desk, command, &error)),
         }
     }

@@ -1,7 +1,6 @@
 //! [`Login`]: the user of a connection. It follows the changes of the table.
 
 use crate::session::local::client;
-use crate::session::transaction::Transaction;
 use crate::session::{Burst, Desk, Session, Stop};
 use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::Topic;
@@ -155,8 +154,8 @@ impl Session {
         self.login.is_provisional &= !desk.access.is_confirmed;
         // The queued commands were checked by other rules.
         let has_changed = (&old.user.selectors, old.user.worker) != (&new.user.selectors, new.user.worker);
-        if has_changed && new.is_restricted && matches!(self.transaction, Some(Transaction::Open(_))) {
-            self.transaction = Some(Transaction::Failed);
+        if has_changed && new.is_restricted {
+            self.fail_transaction(desk);
         }
         self.set_account(desk, Some(new.clone()));
     }

@@ -10,6 +10,7 @@
 use super::acl::commands::is_change;
 use super::groups::{FIRST, Handle};
 use super::local::{self, pubsub};
+use super::retries::{Refused, is_transient};
 use super::route::{CROSS_TRANSACTION, owner};
 use super::upload::is_large;
 use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
@@ -31,7 +32,7 @@ use std::iter::once;
 pub(crate) enum Transaction {
     Open(Queue),
     /// A command could not be queued. As in Redis, later ones are answered `QUEUED` and `EXEC` fails.
-    Failed,
+    Failed(Box<Refused>),
     /// `MULTI` itself was refused. A client may have sent the commands without waiting for that reply, so they are refused too.
     Refused,
 }
@@ -74,6 +75,11 @@ const ABORTED: &str = "EXECABORT Transaction discarded because of previous error
 const AFTER_REFUSAL: &str = "ERR command not executed, because MULTI was refused; send DISCARD to continue";
 const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
 const TOO_MANY: &str = "OVERLOADED the open transactions of this node use too much memory; try again later";
+
+/// The reply to an `EXEC` that is refused with this error.
+pub(super) fn discarded(error: &str) -> String {
+    format!("EXECABORT Transaction discarded because of: {}", error.strip_prefix("ERR ").unwrap_or(error))
+}
 
 /// Whether a command runs at once after `MULTI`, instead of being queued.
 pub(crate) fn ends_transaction(command: &Command) -> bool {
@@ -150,12 +156,18 @@ impl Session {
     /// Answers a command that is not executed or queued. An open transaction will fail.
     #[cold]
     pub(crate) fn reject(&mut self, desk: &mut Desk, command: Option<&Command>, error: &str) {
-        match (command.map(|command| command.kind), &self.transaction) {
-            (Some(Kind::Data(Op::Exec)), _) => return self.abort(desk, error),
-            (_, Some(Transaction::Open(_))) => self.transaction = Some(Transaction::Failed),
-            _ => {}
+        if command.is_some_and(|command| command.kind == Kind::Data(Op::Exec)) {
+            return self.abort(desk, error);
         }
+        self.fail_transaction(desk);
         self.error(desk, error);
+    }
+
+    /// Makes an open transaction fail at its `EXEC`.
+    pub(crate) fn fail_transaction(&mut self, desk: &Desk) {
+        if let Some(Transaction::Open(queue)) = &self.transaction {
+            self.transaction = Some(Transaction::Failed(Refused::of_steps(desk, ABORTED, &queue.steps)));
+        }
     }
 
     /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
@@ -167,8 +179,7 @@ impl Session {
 
     fn abort(&mut self, desk: &mut Desk, error: &str) {
         self.end_transaction();
-        let cause = error.strip_prefix("ERR ").unwrap_or(error);
-        self.error(desk, &format!("EXECABORT Transaction discarded because of: {cause}"));
+        self.error(desk, &discarded(error));
     }
 
     /// Takes a valid command after `MULTI`. `handle` is its group, if it is for the store.
@@ -292,7 +303,7 @@ impl Session {
     ) -> Taken {
         let queue = match self.transaction.take() {
             Some(Transaction::Open(queue)) => queue,
-            Some(Transaction::Failed | Transaction::Refused) => {
+            Some(Transaction::Failed(_) | Transaction::Refused) => {
                 self.end_transaction();
                 self.error(desk, ABORTED);
                 return Taken::Yes;
@@ -333,10 +344,17 @@ impl Session {
             Some(name) => self.submit_as(desk, name, exec, args, burst),
             None => self.submit(desk, exec, args, burst),
         };
-        match submitted {
-            Ok(()) => self.end_transaction(),
-            Err(Refusal::Error(error)) => self.abort(desk, &error),
-            Err(Refusal::Wait(stop)) => {
+        match (submitted, name) {
+            (Ok(()), _) => self.end_transaction(),
+            (Err(Refusal::Error(error)), None) => self.abort(desk, &error),
+            (Err(Refusal::Error(error)), _) if is_transient(&error) => {
+                return self.refuse_attempt(desk, Op::Exec, &error);
+            }
+            (Err(Refusal::Error(error)), Some(name)) => {
+                let refused = Refused::of_steps(desk, &discarded(&error), &queue.steps);
+                return self.refuse_named_exec(desk, name, refused, burst);
+            }
+            (Err(Refusal::Wait(stop)), _) => {
                 self.transaction = Some(Transaction::Open(queue));
                 return Taken::Not(stop);
             }

@@ -10,7 +10,7 @@ use super::survey::{Survey, catalog_in, require_all};
 use super::{Failure, Kind, Progress};
 use crate::sync::env::{self, Client};
 use quorate_core::base::hex::from_hex;
-use quorate_core::base::{Arrange, NodeSet, lock};
+use quorate_core::base::{Arrange, NodeSet, Stamp, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
 use quorate_core::crypto::SigningKey;
@@ -25,6 +25,8 @@ const ATTEMPTS_MAX: usize = 3;
 /// Once enough nodes serve the result, the others get this long.
 const GRACE: Duration = Duration::from_secs(10);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
+/// A faulty node could report any horizon, and so refuse `ONCE` on a prefix for ever. A true one is at most a minute ahead of the cluster.
+const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and publishes versions of the catalog through the nodes.
@@ -110,7 +112,7 @@ impl Driver {
     /// Publishes versions until the change is complete, and returns the last.
     pub async fn apply(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
         while let Some(preparation) = change.prepare(&current)? {
-            let (newest, finding) = self.prepare(&current, &preparation).await?;
+            let (newest, finding) = self.prepare(change, &current, &preparation).await?;
             let Some(finding) = finding else {
                 current = newest;
                 continue;
@@ -138,12 +140,14 @@ impl Driver {
     /// The newest catalog, and the finding if that is still `current`.
     async fn prepare(
         &self,
+        change: &mut Change,
         current: &Catalog,
         preparation: &Preparation,
     ) -> Result<(Catalog, Option<Finding>), Failure> {
         let Preparation { prefix, fence, scan } = preparation;
         let parent = &current.parent(prefix).name;
         match (fence, scan) {
+            (false, false) if change.needs_horizon() => {}
             (false, false) => return Ok((current.clone(), Some(Finding::Clear))),
             (false, true) => {
                 self.progress(&format!("looking for keys with the prefix {prefix:?} in {parent}"))
@@ -154,18 +158,37 @@ impl Driver {
             (true, false) => self.progress(&format!("returning the prefix {prefix:?} to {parent}")),
         }
         let body = json!({ "version": current.version, "prefix": prefix, "fence": fence, "scan": scan });
-        let answer = self.step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"]).await?;
+        let (answer, all) =
+            self.poll_step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"]).await?;
         let finding = match answer["finding"].as_str() {
             Some("clear") => Finding::Clear,
             Some("key") => Finding::Key(answer["key"].as_str().and_then(from_hex).unwrap_or_default()),
             Some("other_fences") => Finding::OtherFences,
             _ => return Ok((self.newer(current, &answer)?, None)),
         };
+        // Correct nodes report different horizons, and any of theirs will do.
+        let horizon = all.values.iter().filter_map(|(_, it)| it["horizon"].as_u64()).max().unwrap_or(0);
+        let limit = if self.needed == 1 {
+            u64::MAX
+        } else {
+            (env::unix_time() + HORIZON_AHEAD_MAX).as_millis() as u64
+        };
+        change.note_horizon(Stamp(horizon.min(limit)));
         Ok((current.clone(), Some(finding)))
     }
 
     /// Posts to as many nodes as it takes to get `needed` answers with equal `fields`.
     pub(super) async fn step(&self, path: &str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
+        Ok(self.poll_step(path, body, fields).await?.0)
+    }
+
+    /// Like `step`, and also returns all answers.
+    async fn poll_step(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        fields: &[&str],
+    ) -> Result<(Value, Answers), Failure> {
         let mut attempts = 0;
         loop {
             let (mut addresses, answered) = (self.addresses.clone(), lock(&self.answered).clone());
@@ -175,8 +198,8 @@ impl Driver {
             let answers = poll(&addresses, self.needed, Duration::ZERO, ask, is_enough).await;
             *lock(&self.answered) = answers.values.iter().map(|(address, _)| address.clone()).collect();
             attempts += 1;
-            match answers.agreed(self.needed, fields) {
-                Some(answer) => return Ok(answer.clone()),
+            match answers.agreed(self.needed, fields).cloned() {
+                Some(answer) => return Ok((answer, answers)),
                 None if attempts < ATTEMPTS_MAX && self.needed <= answers.values.len() => {}
                 None => return Err(answers.failure(self.needed)),
             }

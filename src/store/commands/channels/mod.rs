@@ -8,6 +8,7 @@ pub(crate) use quorate_resp::events::{Class, Events};
 
 use super::reply::Reply;
 use super::state::State;
+use super::system::named::records;
 use super::types::blob::Value;
 use super::types::streams;
 use super::types::strings::next;
@@ -18,7 +19,8 @@ use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command};
 use quorate_resp::command::Flags;
 use quorate_resp::events::{
-    MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, RelayHead,
+    MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_NEWEST_CLIENT,
+    PEEK_TIME, RelayHead,
 };
 use quorate_resp::named::Name;
 use quorate_resp::waiting::{
@@ -87,6 +89,10 @@ pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
             Some(contention) => reply.bulk(&contention.encode()),
             None => reply.count(0),
         },
+        PEEK_NEWEST_CLIENT if level::ATOMICITY <= state.level => {
+            reply.bulk(&records::newest_client(state).0.to_le_bytes())
+        }
+        PEEK_TIME if level::ATOMICITY <= state.level => reply.bulk(&state.now.0.to_le_bytes()),
         _ => reply.count(args.any(|key| has_type(state, key, subject)).into()),
     }
     Ok(())

@@ -5,13 +5,16 @@ use crate::commands::carry;
 use crate::routing::FENCE;
 use crate::routing::procedure::batch;
 use crate::table::hidden::is_hidden;
+use crate::tests::named::{name, wrap};
 use crate::tests::support::{OPTIONS, apply_batch, ask, call, keyspace, tick};
+use crate::tests::transactions::batch_of;
 use crate::transcript::words;
 use crate::{Options, Store};
 use quorate_core::base::{GroupId, NodeSet, Prng, Stamp, level};
 use quorate_core::catalog::resize::{Phase, Size};
 use quorate_core::catalog::{Catalog, Class, Definition, key_slot};
 use quorate_core::protocol::ProtocolKind;
+use quorate_resp::named::{Name, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 
 struct Rig {
@@ -235,4 +238,22 @@ fn a_gap_a_second_stream_and_a_flush_are_noticed() {
     assert!(rig.send(new, &other).contains("another node"));
     ask(rig.store(old), "FLUSHALL");
     assert!(matches!(rig.step(old), CopyStep::Failed(why) if why.contains("flushed")));
+}
+
+#[test]
+fn each_user_keeps_its_records_and_its_horizon_in_a_merge() {
+    let (mut rig, [first, second, new]) = (Rig::new(2, 1), [2, 3, 4].map(GroupId));
+    let once = |user, client| {
+        let name = Name { quota: 2048, ..name(client, 1) }.owned_by(Owner::of_user(user));
+        wrap(name, 0, &batch_of(&["DEL a"]))
+    };
+    assert_eq!(rig.send(first, &once("ann", "1000-ann")), ":0\r\n");
+    for client in ["1000-bob", "1001-bob"] {
+        assert_eq!(rig.send(second, &once("bob", client)), ":0\r\n");
+    }
+    rig.begin();
+    rig.finish();
+    assert!(rig.send(new, &once("bob", "1000-bob")).starts_with("-EXPIRED"));
+    assert_eq!(rig.send(new, &once("ann", "1000-ann")), ":0\r\n");
+    rig.store(new).check();
 }

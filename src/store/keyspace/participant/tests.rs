@@ -1,12 +1,15 @@
 //! One group's side of a transaction, message by message.
 
 use crate::Store;
-use crate::tests::support::{OPTIONS, apply_batch, ask, command, tick};
+use crate::table::audit;
+use crate::tests::support::{OPTIONS, apply_batch, ask, command, keyspace, store_at, tick};
 use crate::tests::transactions::restore;
-use quorate_core::base::Stamp;
 use quorate_core::base::hex::from_hex;
+use quorate_core::base::{Stamp, level};
+use quorate_resp::Op;
+use quorate_resp::batch::Frames;
 use quorate_resp::coordination::locks::{Locks, of_key};
-use quorate_resp::coordination::{LOCKED, Message, Part, Status, Verb};
+use quorate_resp::coordination::{LOCKED, Message, Part, Status, Verb, frame};
 
 fn batch(line: &str) -> Vec<u8> {
     let mut body = Vec::new();
@@ -144,6 +147,24 @@ fn tentative_writes_take_effect_with_the_commit_unless_they_are_discarded() {
             send(&mut store, 1001, (1, Verb::Commit, 0), &[]);
             assert_eq!(ask(&mut store, "GET a"), value);
         }
+    }
+}
+
+/// The amount follows the other arguments of a part, and the balance is in snapshots. Never change these bytes.
+#[test]
+fn a_commit_adds_its_amount_to_the_stored_balance_from_level_6_on() {
+    let mut args = Vec::from_iter(Frames::new(&part("a", &[])).flat_map(|it| it.args()).map(Vec::from));
+    args.push(vec![7, 0, 0, 0, 0, 0, 0, 0]);
+    let part = frame(0, 0, &Vec::from_iter(args.iter().map(Vec::as_slice)));
+    for (level, reply) in [(level::CAPACITY, &b":0\r\n"[..]), (level::ATOMICITY, b">2\r\n:7\r\n:0\r\n")] {
+        let mut store = store_at(level);
+        for verb in [Verb::Enqueue, Verb::Commit, Verb::Commit, Verb::Forget] {
+            send(&mut store, 1000, (1, verb, 1), &part);
+        }
+        let (key, is_current) = ([&audit::PREFIX[..], b"xb"].concat(), level == level::ATOMICITY);
+        let stored = keyspace(&mut store).state.look_string(&key).unwrap().map(Vec::from);
+        assert_eq!(stored, is_current.then(|| args[5].clone()));
+        assert_eq!(apply_batch(&mut store, Stamp(1000), 0, frame(Op::Dbsize as u8, 4, &[])).bytes, reply);
     }
 }
 

@@ -74,6 +74,7 @@ pub(super) async fn prepare(access: &GroupAccess, body: &[u8]) -> Answer {
     let preparation = Preparation { prefix, fence, scan };
     let outcome = access.run(Procedure::prepare(version, preparation, access.genesis())).await?;
     let mut answer = describe(&outcome.catalog);
+    answer["horizon"] = json!(outcome.horizon.0);
     answer["finding"] = json!(match outcome.finding {
         None => "other_version",
         Some(Finding::Clear) => "clear",

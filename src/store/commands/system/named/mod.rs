@@ -5,7 +5,9 @@
 //! 1. Sequences that are equal modulo `WINDOW` share a slot, whose sequence only rises. A lower one is refused.
 //! 2. A record expires `RETENTION_MS` after the client's last command, and never sooner after the time in its id. So an unknown client
 //!    whose id is younger than that has not lost a record to expiry. An older one is refused.
-//! 3. The eviction of a record raises the group's horizon to the time in its id. An unknown client at or below the horizon is refused.
+//! 3. The eviction of a record raises its owner's horizon to the time in its id. An unknown client at or below the horizon is refused.
+//!
+//! Front ends refuse a retry whose keys have passed to another class (`catalog::handovers`).
 //!
 //! Replies are replicated state. Every replica produces them in RESP3, from inputs that do not depend on which replica serves the client.
 
@@ -34,6 +36,7 @@ use quorate_resp::transaction::LITERAL;
 
 /// A reply of at most this many bytes is sent however long the other replies of its batch are.
 const SMALL_BYTES: usize = 64;
+const ABORTED_BECAUSE: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
@@ -78,6 +81,9 @@ fn run(
         .filter(|it| it.op.level() <= state.level)
         .ok_or(CommandError::Syntax)?;
     let inner = command.without_first_argument().as_op(name.op, FLAG_RESP3);
+    if name.is_probe(state.level) {
+        return Err(probe(state, &name, &inner).unwrap_or_else(|error| error));
+    }
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
     let user = state.entry.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
     let (context, level) = (state.entry.staged.unwrap_or(0) ^ user, state.level);
@@ -92,7 +98,7 @@ fn run(
         if !is_transient(&reply) && matches!(records::look_up(state, &name), Ok(Lookup::New)) {
             records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &reply });
         }
-        return send(&reply, &inner);
+        return send(&without_abort(reply, level), &inner);
     }
     let is_lookup = matches!(state.entry.mode, Mode::LookUp);
     match records::look_up(state, &name)? {
@@ -127,13 +133,39 @@ fn run(
         records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &made.bytes });
     }
     note_attempt(state, &name, &inner, status_of(&made.bytes));
-    send(&made.bytes, &inner)
+    send(&without_abort(made.bytes, level), &inner)
+}
+
+/// The error for an attempt that a front end has refused: that refusal, unless an earlier attempt has run.
+fn probe(state: &State, name: &Name<'_>, exec: &Command<'_>) -> Result<CommandError, CommandError> {
+    let mut steps = Frames::new(exec.args().nth(1).unwrap_or_default());
+    let refusal = steps.next().and_then(|literal| literal.args().next()).ok_or(CommandError::Syntax)?;
+    let refusal = String::from_utf8_lossy(refusal).into_owned();
+    steps.filter_map(|step| step.command()).try_for_each(|read| state.routing.admit(&read))?;
+    let was_aborted = |reply: &[u8]| {
+        refusal.starts_with("EXECABORT") && (reply == b"_\r\n" || reply.starts_with(b"-EXECABORT"))
+    };
+    Ok(CommandError::text(match records::look_up(state, name)? {
+        Lookup::Found(first) if !was_aborted(first.reply) => format!(
+            "EXECUTED the command with sequence {} of this client id ran in an earlier attempt, but its reply cannot be repeated, \
+             because this attempt was refused; do not send it again",
+            name.sequence
+        ),
+        _ => refusal,
+    }))
+}
+
+/// A group that has handed its keys over does not know whether a transaction has run in their new group.
+fn without_abort(reply: Vec<u8>, level: u64) -> Vec<u8> {
+    match reply.strip_prefix(ABORTED_BECAUSE).filter(|cause| cause.starts_with(b"TRYAGAIN ")) {
+        Some(cause) if level::ATOMICITY <= level => [b"-", cause].concat(),
+        _ => reply,
+    }
 }
 
 /// Whether the reply says that nothing ran and that a later attempt may succeed. It is not recorded.
 fn is_transient(reply: &[u8]) -> bool {
-    let cause =
-        reply.strip_prefix(b"-EXECABORT Transaction discarded because of: ").or(reply.strip_prefix(b"-"));
+    let cause = reply.strip_prefix(ABORTED_BECAUSE).or(reply.strip_prefix(b"-"));
     cause.is_some_and(|cause| cause.starts_with(b"TRYAGAIN ") || cause.starts_with(b"OOM "))
 }
 

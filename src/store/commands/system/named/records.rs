@@ -2,9 +2,13 @@
 //! the memory quota cover them. Clients can neither list nor address these keys.
 //!
 //! ```text
-//! PREFIX · client id   a hash: slot u8 -> sequence u64 · fingerprint u64 · reply in RESP3, or nothing if it is not kept
-//! PREFIX               a string: the horizon u64
+//! PREFIX · client id          a hash: slot u8 -> sequence u64 · fingerprint u64 · reply in RESP3, or nothing if it is not kept
+//!                             "owner" -> owner u64, unless it has none
+//! PREFIX                      a string: the horizon u64 of the records without an owner, which holds for all clients
+//! PREFIX · 0xff · owner u32   a string: the horizon u64 of that owner
 //! ```
+//! A record belongs to the user who has first used its id. Each owner has limits of its own, and evicts only its own records.
+//!
 //! Changing a limit of this module needs a new feature level.
 
 use crate::commands::scripts;
@@ -15,13 +19,13 @@ use crate::commands::upload::running_chunks;
 use crate::error::{CommandError, Outcome};
 use crate::table::chunks;
 use crate::table::fields::Fields;
-use crate::table::hidden::{PREFIX, is_hidden};
+use crate::table::hidden::{OWNED_HORIZON, OWNER_FIELD, PREFIX, is_hidden, owner_of};
 use crate::table::record::{Kind, Record, View};
 use bytes::Buf;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::batch::Command;
 use quorate_resp::command::keys;
-use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name};
+use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name, Owner};
 
 /// The number of replies that a group keeps for a client.
 pub(crate) const WINDOW: u64 = 128;
@@ -29,12 +33,15 @@ pub(crate) const WINDOW: u64 = 128;
 pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1000;
 /// How far the time in a client id may be ahead of the log. Its eviction would raise the horizon above the ids of new clients.
 const AHEAD_MS_MAX: u64 = 60 * 1000;
-/// The records of a group. Beyond either limit the least recently used one is evicted.
+/// The records of one owner in a group. Beyond either limit its least recently used one is evicted.
 const RECORDS_MAX: usize = 65_536;
 const BYTES_MAX: u64 = 64 << 20;
-/// The records take at most this fraction of a memory quota.
+/// They take at most this fraction of a memory quota.
 const QUOTA_DIVISOR: u64 = 8;
-/// The record of one client. Beyond it, or beyond half of the group's limit, its oldest long replies are dropped.
+/// While all owners together have more than this many times those limits, each may keep only the following fraction of them.
+const CROWDED_FACTOR: u64 = 4;
+const CROWDED_DIVISOR: u64 = 16;
+/// The record of one client. Beyond it, or beyond half of its owner's limit, its oldest long replies are dropped.
 const CLIENT_BYTES_MAX: u64 = 4 << 20;
 /// A reply of at most this length is never dropped.
 const SHORT_REPLY_BYTES: usize = 64;
@@ -62,7 +69,7 @@ pub(crate) fn flush_work(state: &State) -> u64 {
 pub(crate) fn flush_others(state: &mut State) {
     let mut kept = Vec::new();
     while level::GROUPS <= state.level
-        && let Some((_, key)) = state.table.hidden().keys.first().cloned()
+        && let Some((.., key)) = state.table.hidden().keys.first().cloned()
     {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
@@ -131,9 +138,46 @@ fn key_of<'b>(client: ClientId<'_>, buffer: &'b mut [u8; PREFIX.len() + CLIENT_I
     key
 }
 
-/// The newest creation time of an evicted client.
-fn horizon(state: &State) -> Option<Stamp> {
-    Some(Stamp(u64::from_le_bytes(state.look_string(PREFIX).ok()??.try_into().ok()?)))
+fn horizon_key(owner: Owner) -> Vec<u8> {
+    match owner {
+        Owner::NONE => PREFIX.to_vec(),
+        Owner(number) => [&PREFIX[..], &[OWNED_HORIZON], &number.to_le_bytes()].concat(),
+    }
+}
+
+fn is_horizon(key: &[u8]) -> bool {
+    key.get(PREFIX.len()).is_none_or(|next| *next == OWNED_HORIZON && key.len() == PREFIX.len() + 5)
+}
+
+fn horizon_at(state: &State, key: &[u8]) -> Option<Stamp> {
+    Some(Stamp(u64::from_le_bytes(state.look_string(key).ok()??.try_into().ok()?)))
+}
+
+/// The newest creation time of an evicted client that may have been this owner's. A client without an owner may have been anyone's.
+fn horizon(state: &State, owner: Owner) -> Option<Stamp> {
+    let own = |owner| horizon_at(state, &horizon_key(owner));
+    match owner {
+        Owner::NONE => state.table.hidden().shares.keys().filter_map(|any| own(*any)).max(),
+        _ => own(owner).max(own(Owner::NONE)),
+    }
+}
+
+/// The newest creation time of a client whose commands may have run here, or 0.
+pub(crate) fn newest_client(state: &State) -> Stamp {
+    let keys = state.table.hidden().keys.iter().filter(|(owner, ..)| *owner != Owner::NODES);
+    let times = keys.filter_map(|(.., key)| match is_horizon(key) {
+        true => horizon_at(state, key),
+        false => Some(ClientId::parse(&key[PREFIX.len()..])?.created),
+    });
+    times.filter(|time| time.0 <= state.now.0.saturating_add(AHEAD_MS_MAX)).max().unwrap_or_default()
+}
+
+/// The owner of a client's record after a command of `sender`, and whether that is another user.
+fn owner_after(state: &State, key: &[u8], sender: Owner) -> (Owner, bool) {
+    match state.look(key).map_or(Owner::NONE, owner_of) {
+        Owner::NONE => (sender, false),
+        owner => (owner, ![Owner::NONE, owner].contains(&sender)),
+    }
 }
 
 /// Fails if the group cannot tell whether the command has been executed.
@@ -143,8 +187,10 @@ pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s
     if now.saturating_add(AHEAD_MS_MAX) < created.0 {
         return Err(CommandError::ClientAhead { created: created.0, now, limit: AHEAD_MS_MAX });
     }
-    let Some(fields) = state.look_fields(key_of(name.client, &mut [0; _]))? else {
-        let is_old = created.0 + RETENTION_MS <= now || Some(created) <= horizon(state);
+    let (buffer, sender) = (&mut [0; _], name.owner(state.level));
+    let key = key_of(name.client, buffer);
+    let Some(fields) = state.look_fields(key)? else {
+        let is_old = created.0 + RETENTION_MS <= now || Some(created) <= horizon(state, sender);
         return if is_old { Err(CommandError::ClientExpired { now }) } else { Ok(Lookup::New) };
     };
     let slot = slot(sequence);
@@ -153,13 +199,14 @@ pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s
         Some(last) if sequence < last.sequence => {
             Err(CommandError::SequenceExpired { sequence, newer: last.sequence })
         }
+        Some(_) if owner_after(state, key, sender).1 => Err(CommandError::ClientOfOtherUser),
         _ => Ok(Lookup::New),
     }
 }
 
 /// Records the result of a command that `look_up` found to be new, and keeps the records within their limits.
 pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
-    let bytes_max = match [state.entry.eviction.bytes, state.entry.memory_max, name.quota]
+    let bytes_max = match [state.entry.eviction.bytes, state.entry.memory_max, name.quota_at(state.level)]
         .into_iter()
         .find(|quota| !matches!(*quota, 0 | UNLIMITED))
     {
@@ -170,15 +217,28 @@ pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
     let mut buffer = [0; _];
     let key = key_of(name.client, &mut buffer);
     let (place, _) = state.settle(key);
+    let (owner, is_foreign) = owner_after(state, key, name.owner(state.level));
     let mut fields = state.table.take(place, key).and_then(Record::into_fields).unwrap_or_default();
-    let fits = result.reply.len() <= SHORT_REPLY_BYTES.max(client_bytes_max as usize);
+    if owner != Owner::NONE {
+        fields.set(state.table.field_mark(OWNER_FIELD), OWNER_FIELD, &u64::from(owner.0).to_le_bytes());
+    }
+    // Another user may fill free slots of the record, but must displace nothing.
+    let fits =
+        result.reply.len() <= SHORT_REPLY_BYTES.max(if is_foreign { 0 } else { client_bytes_max as usize });
     Recorded { reply: if fits { result.reply } else { &[] }, ..result }.store(state, &mut fields);
-    while client_bytes_max < fields.weight() && drop_oldest_long_reply(state, &mut fields) {}
+    while !is_foreign && client_bytes_max < fields.weight() && drop_oldest_long_reply(state, &mut fields) {}
     let deadline = Stamp(state.now.max(name.client.created).0 + RETENTION_MS);
     state.table.insert(place, Record::hash(place.mark, key, fields, deadline));
-    while (RECORDS_MAX < state.table.hidden().len() || bytes_max < state.table.hidden().bytes)
-        && evict(state, key)
-    {}
+    while !is_foreign && has_too_much(state, owner, bytes_max) && evict(state, owner, key) {}
+}
+
+fn has_too_much(state: &State, owner: Owner, bytes_max: u64) -> bool {
+    let (all, records_max) = (state.table.hidden(), RECORDS_MAX as u64);
+    let own = all.shares.get(&owner).copied().unwrap_or_default();
+    let is_crowded = own.records < all.len()
+        && (CROWDED_FACTOR * records_max < all.len() as u64 || CROWDED_FACTOR * bytes_max < all.bytes);
+    let divisor = if is_crowded { CROWDED_DIVISOR } else { 1 };
+    records_max / divisor < own.records as u64 || bytes_max / divisor < own.bytes
 }
 
 /// Drops every reply that may quote a key or a value. A retry is still recognised.
@@ -192,7 +252,7 @@ pub(crate) fn drop_replies(state: &mut State) {
             reply: &[],
         }))
     };
-    for (deadline, key) in Vec::from_iter(state.table.hidden().keys.iter().cloned()) {
+    for (_, deadline, key) in Vec::from_iter(state.table.hidden().keys.iter().cloned()) {
         let place = state.table.place(&key);
         let Some(View::Hash(fields)) = state.table.find(place, &key).map(Record::view) else { continue };
         let results: Vec<Recorded<'static>> = quoting(fields);
@@ -216,17 +276,19 @@ fn drop_oldest_long_reply(state: &State, fields: &mut Fields) -> bool {
     true
 }
 
-/// Removes the least recently used record other than `spared`. Returns false if there is none.
-fn evict(state: &mut State, spared: &[u8]) -> bool {
-    let mut keys = state.table.hidden().keys.iter().map(|(_, key)| key);
-    let Some(key) = keys.find(|key| ***key != *spared && ***key != *PREFIX).cloned() else { return false };
+/// Removes the owner's least recently used record other than `spared`. Returns false if there is none.
+fn evict(state: &mut State, owner: Owner, spared: &[u8]) -> bool {
+    let (from_first, own_horizon) = ((owner, Stamp::ZERO, Box::default()).., horizon_key(owner));
+    let records = state.table.hidden().keys.range(from_first).take_while(|(other, ..)| *other == owner);
+    let is_evictable = |key: &[u8]| key != spared && key != own_horizon;
+    let Some(key) = records.map(|(.., key)| key).find(|key| is_evictable(key)).cloned() else { return false };
     let is_client = state.look(&key).is_some_and(|record| matches!(record.view(), View::Hash(_)));
     state.table.remove(state.table.place(&key), &key);
     let created = ClientId::parse(&key[PREFIX.len()..]).map(|client| client.created).filter(|_| is_client);
-    if let Some(created) = created.filter(|created| horizon(state) < Some(*created)) {
+    if let Some(created) = created.filter(|created| horizon_at(state, &own_horizon) < Some(*created)) {
         // From its deadline on, the age of the id refuses the same clients.
         let deadline = Stamp(created.0.saturating_add(RETENTION_MS).min(i64::MAX as u64));
-        state.put_string(state.table.place(PREFIX), PREFIX, &created.0.to_le_bytes(), deadline);
+        state.put_string(state.table.place(&own_horizon), &own_horizon, &created.0.to_le_bytes(), deadline);
     }
     true
 }
@@ -234,8 +296,8 @@ fn evict(state: &mut State, spared: &[u8]) -> bool {
 /// Adds a result from another group, or its horizon. Both begin with a number, and the higher one wins.
 pub(crate) fn merge(state: &mut State, (key, deadline): (&[u8], Stamp), slot: &[u8], value: &[u8]) {
     let (place, number) = (state.table.place(key), |mut bytes: &[u8]| bytes.try_get_u64_le().ok());
-    if key == PREFIX {
-        if horizon(state) < number(value).map(Stamp) {
+    if is_horizon(key) {
+        if horizon_at(state, key) < number(value).map(Stamp) {
             state.put_string(place, key, value, deadline);
         }
         return;
@@ -251,9 +313,8 @@ pub(crate) fn merge(state: &mut State, (key, deadline): (&[u8], Stamp), slot: &[
 
 /// Forgets the clients that one of the merged groups may have evicted, because their records could lack its results.
 pub(crate) fn end_merge(state: &mut State) {
-    let Some(horizon) = horizon(state) else { return };
-    for (_, key) in state.table.hidden().keys.clone() {
-        if ClientId::parse(&key[PREFIX.len()..]).is_some_and(|client| client.created <= horizon) {
+    for (owner, _, key) in state.table.hidden().keys.clone() {
+        if ClientId::parse(&key[PREFIX.len()..]).is_some_and(|it| Some(it.created) <= horizon(state, owner)) {
             state.remove(&key);
         }
     }

@@ -1,0 +1,72 @@
+//! Retries with `ONCE` after the routes, the memory or the rules have changed.
+
+use super::group_tests::{Node, catalog, routes};
+use super::*;
+use quorate_core::catalog::handovers::Handover;
+
+fn single() -> (Node, Fd) {
+    let mut node = Node::new(routes(catalog(1, &[]), None));
+    let fd = node.front.connect();
+    (node, fd)
+}
+
+/// The code of the last reply, which is an error.
+fn last_code(replies: &str) -> &str {
+    replies.split(' ').rfind(|word| word.starts_with('-')).unwrap_or(replies)
+}
+
+/// The key `b` stays in group 1, and `a` is in group 2. Without a coordinator nothing can span them, as in a Byzantine-tolerant class.
+#[test]
+fn a_retry_whose_keys_a_resize_has_separated_is_not_told_that_nothing_ran() {
+    for (command, refusal) in [
+        ("ONCE 0-c # MSET b 1 a 1", "-CROSSSLOT"),
+        ("ONCE 0-c # FLUSHDB", "-CROSSSLOT"),
+        ("MULTI; INCR b; INCR a; ONCE 0-c # EXEC", "-EXECABORT"),
+        ("MULTI; INCR a; INCR b; ONCE 0-c # EXEC", "-EXECABORT"),
+        ("MULTI; MSET b 1 a 1; ONCE 0-c # DISCARD", "-EXECABORT"),
+    ] {
+        let (mut node, fd) = single();
+        let first = node.ask(fd, &command.replace('#', "1").replace("DISCARD", "EXEC"));
+        assert!(!first.contains('-'), "{first}");
+        node.publish(catalog(2, &[]));
+        for (sequence, code) in [("1", "-EXECUTED"), ("2", refusal), ("2", refusal)] {
+            assert_eq!(last_code(&node.ask(fd, &command.replace('#', sequence))), code, "{command}");
+        }
+        assert_eq!(node.ask(fd, "ONCE 0-c 2 INCR {b}n"), ":1", "a refusal is not recorded");
+    }
+}
+
+#[test]
+fn a_refused_named_transaction_gets_execabort_only_if_no_attempt_has_run() {
+    let ((mut node, fd), named) = (single(), "MULTI; INCR n; ONCE 0-c 1 EXEC");
+    assert_eq!(node.ask(fd, named), "+OK +QUEUED *1 :1");
+    node.view(1).loaded.set(0);
+    node.front.run();
+    assert_eq!(last_code(&node.ask(fd, named)), "-LOADING");
+    node.ask(fd, "MULTI; INCR n");
+    node.view(1).loaded.set(1);
+    node.front.run();
+    assert_eq!(last_code(&node.ask(fd, "ONCE 0-c 1 EXEC")), "-EXECUTED");
+    assert_eq!(node.ask(fd, named), "+OK +QUEUED *1 :1");
+    assert_eq!(node.ask(fd, "MULTI; INCR n; ONCE 0-c 2 DISCARD"), "+OK +QUEUED *-1");
+    assert_eq!(last_code(&node.ask(fd, "MULTI; INCR; ONCE 0-c 2 EXEC")), "-EXECABORT");
+}
+
+#[test]
+fn a_client_from_before_a_handover_is_refused_for_those_keys() {
+    let (mut node, fd) = single();
+    for (is_open, old, new) in [(true, "-TRYAGAIN", "-TRYAGAIN"), (false, "-EXPIRED", ":1")] {
+        let mut next = catalog(1, &["q:"]);
+        next.sections_mut().handovers.insert(b"q:".into(), Handover { horizon: Stamp(5), is_open });
+        node.publish(next);
+        for retry in [
+            "ONCE 5-c 1 INCR q:n",
+            "MULTI; INCR q:n; ONCE 5-c 1 EXEC",
+            "MULTI; GET x; INCR q:n; ONCE 5-c 1 EXEC",
+        ] {
+            assert_eq!(last_code(&node.ask(fd, retry)), old, "{retry}");
+        }
+        assert_eq!(last_code(&node.ask(fd, "ONCE 6-c 1 INCR q:n")), new);
+        assert_eq!(node.ask(fd, "ONCE 5-c 2 INCR other"), ":1");
+    }
+}
