@@ -22,7 +22,7 @@ func must(err error) {
 func main() {
 	name, ctx := os.Args[1], context.Background()
 	options := &redis.FailoverOptions{MasterName: os.Args[2]}
-	for _, port := range strings.Split(os.Args[3], ",") {
+	for port := range strings.SplitSeq(os.Args[3], ",") {
 		options.SentinelAddrs = append(options.SentinelAddrs, "127.0.0.1:"+port)
 	}
 	if login := os.Args[4:]; len(login) > 0 {
