@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Looking at a slot costs about as much as storing this many bytes.
 const SLOT_COST: usize = 8;
-const STUB_MEMORY_BYTES: u64 = 80;
+const STUB_MEMORY_BYTES: u64 = 96;
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
 
 pub(super) type Handles = SmallVec<[Handle; 4 * GROUP_LEN]>;
