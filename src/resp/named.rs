@@ -15,6 +15,7 @@
 use super::Op;
 use bytes::{Buf, BufMut};
 use quorate_core::base::{Stamp, level};
+use siphasher::sip::SipHasher13;
 
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
 const FIXED_BYTES: usize = 18;
@@ -38,7 +39,7 @@ impl Owner {
     pub const NODES: Owner = Owner(1);
 
     pub fn of_user(name: &str) -> Owner {
-        Owner((super::waiting::hash(name.as_bytes()) as u32 & OWNER_MAX).max(2))
+        Owner((SipHasher13::new().hash(name.as_bytes()) as u32 & OWNER_MAX).max(2))
     }
 }
 

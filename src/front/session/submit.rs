@@ -1,6 +1,6 @@
 //! Adds a command to the read batch or the write batch of its group, by the ordering rules of `front`, and plans its reply.
 
-use super::groups::Handle;
+use super::groups::{self, Handle};
 use super::{Burst, Desk, Session, Stop, upload};
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
@@ -99,18 +99,25 @@ impl Session {
             desk.report_use((handle, road), op, args.clone());
         }
         self.output.reserve(reply);
-        let mut flags = 0;
+        let flags = self.read_flags(&desk.groups[handle], submission, road, mode);
+        self.append(desk, submission, (road, flags), args);
+        Ok(())
+    }
+
+    /// The flags that tell the store how to run a read.
+    #[inline(always)]
+    fn read_flags(&self, group: &groups::Group, submission: Submission, road: Road, mode: ReadMode) -> u8 {
+        let (Submission { op, is_part, .. }, mut flags) = (submission, 0);
         if is_part && balance::can_report(op) {
-            let is_checked = desk.groups[handle].class.is_some() && !self.settings.read_mode.allows_stale();
+            let is_checked = group.class.is_some() && !self.settings.read_mode.allows_stale();
             flags = if is_checked { FLAG_BALANCE } else { 0 };
         } else if road == Road::Read && mode.allows_stale() && !balance::can_report(op) {
             flags = FLAG_UNLOCKED;
         }
-        if road == Road::Read && desk.groups[handle].isolates_reads && op.group() != Group::Search {
+        if road == Road::Read && group.isolates_reads && op.group() != Group::Search {
             flags |= FLAG_OVERTAKES;
         }
-        self.append(desk, submission, (road, flags), args);
-        Ok(())
+        flags
     }
 
     #[inline(always)]
