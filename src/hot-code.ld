@@ -228,7 +228,7 @@ SECTIONS { .text.hot : {
 *(.text._ZN12quorate_node5apply6search4free17h*)
 *(.text._ZN12quorate_node5apply6search66_$LT$impl$u20$quorate_node..apply..hosted..Hosted$LT$M$C$S$GT$$GT$7prepare17h*)
 *(.text._ZN12quorate_node5apply6shared6Shared10begin_turn17h*)
-*(.text._ZN12quorate_node5apply6shared6Shared12send_digests17h*)
+*(.text._ZN12quorate_node5apply6shared6Shared13send_feedback17h*)
 *(.text._ZN12quorate_node5apply6shared6Shared12send_reports17h*)
 *(.text._ZN12quorate_node5apply6shared6Shared15send_to_manager17h*)
 *(.text._ZN12quorate_node5apply6shared6Shared16has_answer_space17h*)

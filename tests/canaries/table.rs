@@ -74,6 +74,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::DuplicateApplied, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ForwardRenumbered, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ExpiryByLocalClock, Seeds { typical: 1, property: "state-machine-safety" }),
+    // It violates "no read returns a key after its deadline".
+    (Canary::ReadIgnoresClock, room!(reads::a_deadline_passes_in_an_idle_group)),
     (Canary::UnorderedBucket, room!(rooms::equal_states_have_equal_digests)),
     (Canary::SnapshotWithoutSessions, room!(rooms::a_repeated_batch_has_no_effect_after_a_snapshot)),
     (Canary::LastRepliesForgotten, room!(rooms::the_last_replies_outlive_a_snapshot)),

@@ -179,6 +179,8 @@ canaries! {
     ForwardRenumbered = "forward-renumbered", "Raft thesis 6.3";
     /// Each node expires keys by its own clock.
     ExpiryByLocalClock = "expiry-by-local-clock", "hazard R32; Tendermint, differing app hashes";
+    /// A linearizable read judges expiry by the time of the last entry, however old that is.
+    ReadIgnoresClock = "read-ignores-clock", "Redis, expired keys on replicas before 3.2";
     /// The iteration order of a hash table affects replicated state.
     UnorderedBucket = "unordered-bucket", "hazard R32; Tendermint, differing app hashes";
     /// A snapshot omits the session table.

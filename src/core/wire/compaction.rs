@@ -1,4 +1,4 @@
-//! The entries with which a member makes its group forget deleted data, from feature level 5 on.
+//! The entries with which a member makes its group forget deleted data or advance its time, from feature level 5 on.
 
 use super::{Batch, Entry};
 use crate::base::{Body, Origin};
@@ -13,7 +13,7 @@ pub enum Marker {
     Purge,
     /// A snapshot is due. Where the protocol schedules them, it is taken at the next checkpoint.
     Snapshot,
-    /// Fills a slot on the way to that checkpoint.
+    /// Fills a slot on the way to that checkpoint, or carries a new timestamp for a read.
     Padding,
 }
 
@@ -25,6 +25,11 @@ impl Marker {
     pub fn of(origin: Origin, sequence: u64) -> Option<Marker> {
         (origin.lane == LANE && !crate::limits::is_client(origin.node))
             .then(|| Marker::ALL[(sequence % 3) as usize])
+    }
+
+    /// The `number` of the marker with this sequence number.
+    pub fn number(sequence: u64) -> u64 {
+        sequence / 3
     }
 
     /// It as an unsigned batch of the node `from`. `number` must rise.

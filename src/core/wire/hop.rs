@@ -323,12 +323,28 @@ pub enum Decided {
         id: u64,
         /// The read index.
         slot: Slot,
+        /// Whether their mode allows an old state, in which keys may not have expired yet.
+        allows_stale: bool,
         /// The commands, in `resp::batch` form.
         body: Bytes,
     },
 }
 
-/// store -> replica: the digest that `Decided::Digest` requested. A core has few such requests outstanding, so the ring is never full.
+/// store -> replica: results and requests. A group has few of them outstanding.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feedback {
+    /// Answers `Decided::Digest`.
+    Digested(Digested),
+    /// A read needs an entry with a newer timestamp. The replica submits a `compaction::Marker`.
+    MarkerWanted {
+        /// The group that is read from.
+        group: GroupId,
+        /// The time of the request. The marker's number is at least this.
+        at: Instant,
+    },
+}
+
+/// The digest that `Decided::Digest` requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Digested {
     /// The group that this belongs to.

@@ -1,14 +1,16 @@
 //! Applies committed entries, answers reads, and routes the replies.
 
 use super::Observable;
+use super::expiry::Read;
 use super::hosted::Hosted;
 use super::replies::GroupReplies;
 use super::shared::Shared;
 use bytes::Bytes;
-use quorate_core::base::{Instant, Origin, Slot, Stamp, level, place};
+use quorate_core::base::{Instant, Origin, Stamp, level, place};
 use quorate_core::limits::is_client;
 use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::compaction::Marker;
+use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::Op;
@@ -104,9 +106,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     }
                 }
                 Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
-                Some(Decided::Read { id, slot, body, .. }) => {
+                Some(Decided::Read { id, slot, allows_stale, body, .. }) => {
                     shared.spent.decided += 1;
-                    self.take_read(shared, slot, id, body);
+                    self.take_read(shared, Read::new(shared, slot, id, body, allows_stale));
                 }
                 None => break,
             }
@@ -115,12 +117,16 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     #[inline]
-    fn take_read(&mut self, shared: &mut Shared, slot: Slot, id: u64, body: Bytes) {
-        let is_next = slot <= self.applier().applied() && self.waiting.is_empty();
-        if is_next && self.prefetch_read(shared, id, &body) && self.prepare_read(shared, id, &body) {
-            self.read(shared, id, &body);
+    fn take_read(&mut self, shared: &mut Shared, mut read: Read) {
+        if read.slot <= self.applier().applied()
+            && self.waiting.is_empty()
+            && self.is_log_time_recent(&mut read)
+            && self.prefetch_read(shared, read.id, &read.body)
+            && self.prepare_read(shared, read.id, &read.body)
+        {
+            self.read(shared, read.id, &read.body);
         } else {
-            self.waiting.push_back((slot, id, body));
+            self.waiting.push_back(read);
         }
     }
 
@@ -272,6 +278,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if !sender.is_some_and(|sender| sender.may_ask(origin.node, shared.now)) {
             return;
         }
+        if origin.lane != STALE_READ_LANE
+            && self.keyspace().is_some_and(|keyspace| keyspace.meets_deadline(batch, shared.clock))
+        {
+            return self.replies.iter_mut().for_each(|sender| sender.abstain(origin, id));
+        }
         let replies = self.query(shared, batch);
         if !self.is_fenced()
             && let Some(sender) = &mut self.replies
@@ -284,18 +295,28 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub(super) fn answer_waiting(&mut self, shared: &mut Shared) -> usize {
         let (mut count, applied) = (0, self.applier().applied());
         while !self.waiting.is_empty() && self.working.is_none() && shared.may_answer(self.id) {
-            let is_ready = self.waiting.front().is_some_and(|(slot, ..)| *slot <= applied);
-            let Some((slot, id, body)) = is_ready.then(|| self.waiting.pop_front()).flatten() else { break };
-            if !self.prefetch_read(shared, id, &body) {
-                self.waiting.push_front((slot, id, body));
+            let Some(mut read) = self.waiting.pop_front_if(|read| read.slot <= applied) else { break };
+            if !self.is_log_time_recent(&mut read) {
+                if self.await_marker(shared, &read) {
+                    self.waiting.push_front(read);
+                    count += self.overtake_cold_reads(shared);
+                    break;
+                }
+                self.prefetches.end_read(read.id);
+                shared.answer(self.id, Answer::ReadFailed { id: read.id, why: Failure::NoLeader });
+                count += 1;
+                continue;
+            }
+            if !self.prefetch_read(shared, read.id, &read.body) {
+                self.waiting.push_front(read);
                 self.prefetch_waiting(shared);
                 count += self.overtake_cold_reads(shared);
                 break;
             }
             count += 1;
             let before = shared.spent.reply_bytes;
-            if !self.prepare_read(shared, id, &body) {
-                self.waiting.push_front((slot, id, body));
+            if !self.prepare_read(shared, read.id, &read.body) {
+                self.waiting.push_front(read);
                 let waiting = self.waiting.len();
                 // A step of a search takes the whole budget of a turn.
                 let step = std::mem::replace(&mut shared.spent.reply_bytes, before) - before;
@@ -304,9 +325,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 count -= usize::from(self.searching.wait.is_some() && self.waiting.len() == waiting);
                 break;
             }
-            self.read(shared, id, &body);
+            self.read(shared, read.id, &read.body);
         }
         count
+    }
+
+    /// The id and commands of the waiting read at this position, unless it needs a newer log time.
+    fn recent_read(&mut self, at: usize) -> Option<(u64, Bytes)> {
+        let mut read = self.waiting[at].clone();
+        self.is_log_time_recent(&mut read).then(|| {
+            self.waiting[at] = read.clone();
+            (read.id, read.body)
+        })
     }
 
     /// Answers the reads of other connections whose values are in memory. Returns their number.
@@ -314,7 +344,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (mut at, before) = (1, self.waiting.len());
         while at <= OVERTAKEN_MAX
             && shared.may_answer(self.id)
-            && let Some((slot, id, body)) = self.waiting.get(at).cloned()
+            && let Some(Read { slot, id, body, .. }) = self.waiting.get(at).cloned()
         {
             let may_overtake = || {
                 Frames::new(&body)
@@ -324,6 +354,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 && !self.prefetches.is_waiting(id)
                 && may_overtake()
                 && !has_search(&body)
+                && self.recent_read(at).is_some()
                 && self.prefetch_read(shared, id, &body)
             {
                 self.waiting.remove(at);
@@ -342,8 +373,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let mut count = 0;
         while level::METERING <= self.applier().level()
             && shared.may_answer(self.id)
-            && let Some((_, _, body)) =
-                self.waiting.get(at).filter(|(slot, ..)| *slot <= self.applier().applied())
+            && let Some(Read { body, .. }) =
+                self.waiting.get(at).filter(|read| read.slot <= self.applier().applied())
         {
             if has_search(body) {
                 if let Some(search) = searches.get_mut(count) {
@@ -351,7 +382,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 }
                 at += 1;
             } else {
-                let (_, id, body) = self.waiting[at].clone();
+                let Some((id, body)) = self.recent_read(at) else { break };
                 if !self.prefetch_read(shared, id, &body) {
                     break;
                 }
@@ -362,8 +393,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if 0 < count && shared.may_answer(self.id) {
             self.searching.turn = (self.searching.turn + 1) % count;
             let at = searches[self.searching.turn];
-            let (_, id, body) = self.waiting[at].clone();
-            if self.prepare_read(shared, id, &body) {
+            if let Some((id, body)) = self.recent_read(at)
+                && self.prepare_read(shared, id, &body)
+            {
                 self.waiting.remove(at);
                 self.read(shared, id, &body);
             }

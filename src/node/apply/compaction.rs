@@ -3,7 +3,7 @@
 use super::Observable;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use quorate_core::base::Origin;
+use quorate_core::base::{Instant, Origin};
 use quorate_core::machine::Applier;
 use quorate_core::wire::compaction::Marker;
 use std::borrow::BorrowMut;
@@ -17,9 +17,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         {
             self.snapshots.request();
         }
+        let is_own = (origin.node, origin.boot) == (shared.own.node, shared.own.boot);
+        if is_own {
+            self.markers.applied = Instant(Marker::number(sequence));
+        }
         let Some((directory, shard)) = &shared.directory else { return };
         let (compaction, steps) = (directory.compaction(), self.usage.compaction.clone());
-        let is_own = (origin.node, origin.boot) == (shared.own.node, shared.own.boot);
         let Some(number) =
             compaction.running(*shard).filter(|_| is_own && steps.first_marker.get() <= sequence)
         else {

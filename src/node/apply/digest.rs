@@ -6,7 +6,7 @@ use super::pace::Pace;
 use super::shared::Shared;
 use quorate_core::base::{Instant, Slot};
 use quorate_core::machine::Applier;
-use quorate_core::wire::hop::Digested;
+use quorate_core::wire::hop::{Digested, Feedback};
 use std::borrow::BorrowMut;
 use std::time::Duration;
 
@@ -118,8 +118,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 self.report_digest(shared, slot, digest, is_due);
             }
             if std::mem::take(&mut self.digests.is_checkpoint) {
-                shared.unsent_digests.push_back(Digested { group: self.id, slot, digest });
-                shared.send_digests();
+                shared.unsent_feedback.push_back(Feedback::Digested(Digested {
+                    group: self.id,
+                    slot,
+                    digest,
+                }));
+                shared.send_feedback();
             }
         }
         1

@@ -254,8 +254,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             if !shared.has_answer_space(self.id) {
                 return (0 < count).then_some(count);
             }
-            let answer = if let Some((_, id, _)) = self.waiting.pop_front() {
-                Some(Answer::ReadFailed { id, why: Failure::NoGroup })
+            let answer = if let Some(read) = self.waiting.pop_front() {
+                Some(Answer::ReadFailed { id: read.id, why: Failure::NoGroup })
             } else {
                 let held = self.held.take().map(|held| Decided::Commit {
                     group: self.id,

@@ -84,7 +84,7 @@ impl Shard {
             decided: from_replica,
             loads: from_keeper,
             answers: to_reply,
-            digests: ring(1024).0,
+            feedback: ring(1024).0,
             keeps: to_keeper,
             keeper: Arc::new(NoDoorbell),
             vouching: Some(ReplySender::new(GROUP_ONE, out, Number::default(), who, [].into_iter())),
@@ -104,7 +104,7 @@ impl Shard {
     }
     fn read(&mut self, group: u32, id: u64, slot: u64) {
         let (group, slot, body) = (GroupId(group), Slot(slot), command("GET n").into());
-        self.decided.push(Decided::Read { group, id, slot, body }).unwrap();
+        self.decided.push(Decided::Read { group, id, slot, allows_stale: false, body }).unwrap();
     }
     /// Turns until nothing is left to do now. Each answer is its group and a short text.
     fn settle(&mut self) -> Vec<(u32, String)> {

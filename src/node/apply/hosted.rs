@@ -3,6 +3,7 @@
 use super::commit::Committed;
 use super::compare::Comparing;
 use super::digest::Digests;
+use super::expiry::{Markers, Read};
 use super::idle::Idle;
 use super::intake::Backlog;
 use super::replies::GroupReplies;
@@ -13,8 +14,7 @@ use super::status::Counts;
 use super::{Observable, Progress};
 use crate::groups::storage::Usage;
 use crate::groups::triggers::Triggers;
-use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, Number, Slot, Stamp};
+use quorate_core::base::{GroupId, Instant, Number, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::borrow::BorrowMut;
@@ -45,9 +45,10 @@ pub(super) struct Hosted<M: Observable, S> {
     pub held: Option<Committed>,
     /// Set while the machine does the work that its last entry has left: the log time before that entry.
     pub working: Option<Stamp>,
-    /// Reads whose slot is not yet applied, and all reads behind them. They are answered in order, so that a read never sees an older
+    /// Reads that wait for their slot or the log's time, and all behind them. They are answered in order, so that a read never sees an older
     /// state than an earlier read of its connection. Only searches and reads of cold values can be overtaken.
-    pub waiting: VecDeque<(Slot, u64, Bytes)>,
+    pub waiting: VecDeque<Read>,
+    pub markers: Markers,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,
     pub exporting: Vec<crate::groups::captures::Waiting>,
@@ -91,6 +92,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             held: None,
             working: None,
             waiting: VecDeque::new(),
+            markers: Markers::default(),
             snapshots: Snapshots::new(triggers),
             restoring: None,
             exporting: Vec::new(),
@@ -154,6 +156,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let retry = self.is_blocked.then(|| shared.now.after(FULL_PAUSE));
         let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
         let paced = paced.chain(self.indexing.as_ref().and_then(|indexing| indexing.deadline()));
+        let paced = paced.chain(self.waiting.front().and_then(|_| self.markers.deadline(shared.now)));
         paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
     }
 

@@ -1,10 +1,10 @@
 //! Moves the replica's input to the [`Backlog`] of its group, so that a group that has to wait does not block the ring for the others.
 
+use super::expiry::Read;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use super::{ApplyAgent, Observable};
-use bytes::Bytes;
-use quorate_core::base::{GroupId, Origin, Slot};
+use quorate_core::base::{GroupId, Origin};
 use quorate_core::machine::Applier;
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
@@ -56,12 +56,12 @@ impl Backlog {
         self.values.iter()
     }
     /// Takes all reads, in order.
-    pub fn take_reads(&mut self, shared: &mut Shared) -> Vec<(Slot, u64, Bytes)> {
+    pub fn take_reads(&mut self, shared: &mut Shared) -> Vec<Read> {
         let mut reads = Vec::with_capacity(self.reads);
         if 0 < self.reads {
             self.values.retain(|value| {
-                let Decided::Read { slot, id, body, .. } = value else { return true };
-                reads.push((*slot, *id, body.clone()));
+                let Decided::Read { slot, id, allows_stale, body, .. } = value else { return true };
+                reads.push(Read::new(shared, *slot, *id, body.clone(), *allows_stale));
                 false
             });
         }

@@ -10,6 +10,7 @@
 //!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
 //!   messages and changes of keys to the front ends.
 //! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others.
+//! - `expiry` makes a read wait for the log's time if it would return an expired key.
 //! - `era` takes a group's state from one protocol to the next.
 //! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
@@ -25,6 +26,7 @@ mod compare;
 mod digest;
 mod era;
 mod events;
+mod expiry;
 mod follow;
 #[cfg(test)]
 pub(crate) mod group_tests;
@@ -54,7 +56,7 @@ pub use keyspace::StoreAgent;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GroupId, Instant, Origin, SortedMap, incarnation, level};
 use quorate_core::machine::Applier;
-use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load};
+use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::{Completion, Doorbell};
 use quorate_runtime::io::{Agent, Driver};
@@ -76,8 +78,8 @@ pub struct Ports {
     pub loads: Consumer<Load>,
     /// Replies to this node's batches, to the front end.
     pub answers: Producer<Answer>,
-    /// State digests, to the replica.
-    pub digests: Producer<Digested>,
+    /// State digests and requests, to the replica.
+    pub feedback: Producer<Feedback>,
     /// New snapshots, to the snapshot manager.
     pub keeps: Producer<Keep>,
     /// Wakes the snapshot manager after a push to `keeps`.
@@ -176,12 +178,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn turn_timed(&mut self, now: Instant, clock: &dyn Fn() -> Instant) -> usize {
         self.shared.begin_turn(now);
         let mut done = self.follow() + self.take_loads() + self.take_decided();
-        done += self.shared.send_digests() + self.shared.send_reports();
+        done += self.shared.send_reports();
         done += match self.shared.sole.and_then(|id| self.groups.get_mut(&id)) {
             Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
             None => self.visit_groups(clock),
         };
-        done += self.evict();
+        done += self.evict() + self.shared.send_feedback();
         done + usize::from(
             self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
         )
@@ -208,6 +210,7 @@ where
             }
             driver.start_writes();
         }
+        self.shared.clock = driver.clock();
         let done = self.turn_timed(driver.now(), &|| driver.fresh());
         if 0 < self.shared.spent.decided {
             (self.are_turns_long, self.has_yielded) =

@@ -150,7 +150,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Asks for the values of the reads behind the first.
     pub(super) fn prefetch_waiting(&mut self, shared: &mut Shared) {
-        let next = self.waiting.iter().take(AHEAD_MAX).map(|(_, id, body)| (Batch::Read(*id), body));
+        let next = self.waiting.iter().take(AHEAD_MAX).map(|read| (Batch::Read(read.id), &read.body));
         let new = next.filter(|(batch, _)| !self.prefetches.reads.contains_key(batch));
         self.prefetch_ahead(shared, new.map(|(batch, body)| (batch, body.clone(), true)).collect());
     }

@@ -314,6 +314,13 @@ impl GroupReplies {
         let body = if whole { Body::new(replies.bytes.into()) } else { Body::EMPTY };
         client.enqueue(Reply { boot, lane, sequence: id, leader, epoch, digest, body });
     }
+    /// Answers a fast read with a digest that no other replica sends, so that the client soon has the read ordered.
+    pub fn abstain(&mut self, Origin { node, boot, lane }: Origin, id: u64) {
+        let (leader, epoch, digest) = (NodeId(self.leader.get() as u8), self.epoch, Digest::of(&[self.me.0]));
+        if let Some(client) = self.client(node) {
+            client.enqueue(Reply { boot, lane, sequence: id, leader, epoch, digest, body: Body::EMPTY });
+        }
+    }
     /// Resends the full reply to a batch that a client has retried. `cached` is from the replicated reply cache, which is the only source
     /// after a snapshot was restored.
     pub fn again(&mut self, origin: Origin, sequence: u64, cached: Option<&CachedReply>) {

@@ -12,11 +12,11 @@ use crate::groups::PerClass;
 use crate::groups::crash_loop::ShardTracker;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot, Stamp};
 use quorate_core::wire::Entry;
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
-use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, Outgoing};
+use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load, Outgoing};
 use quorate_runtime::meter::latencies;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -58,11 +58,13 @@ pub(super) struct Shared {
     pub held: Option<Decided>,
     pub held_load: Option<(GroupId, Load)>,
     pub now: Instant,
+    /// The wall clock at `now`.
+    pub clock: Stamp,
     pub spent: Spent,
-    /// `answers` or `digests` was full in this turn.
+    /// `answers` or `feedback` was full in this turn.
     pub is_blocked: bool,
-    /// Finished digests that did not fit into the ring. The replica takes none while one of its own rings is full.
-    pub unsent_digests: VecDeque<Digested>,
+    /// What has yet to enter the ring. The replica takes none while one of its own rings is full.
+    pub unsent_feedback: VecDeque<Feedback>,
     unsent_reports: VecDeque<(GroupId, Report)>,
     /// Zero if replicas are not compared.
     pub compare_interval: Duration,
@@ -111,9 +113,10 @@ impl Shared {
             held: None,
             held_load: None,
             now: Instant::ZERO,
+            clock: Stamp::ZERO,
             spent: Spent::default(),
             is_blocked: false,
-            unsent_digests: VecDeque::new(),
+            unsent_feedback: VecDeque::new(),
             unsent_reports: VecDeque::new(),
             compare_interval: Duration::ZERO,
             paused: 0,
@@ -241,16 +244,16 @@ impl Shared {
         count
     }
 
-    /// Sends finished digests to the replica, as far as the ring has space.
-    pub fn send_digests(&mut self) -> usize {
-        if self.unsent_digests.is_empty() {
+    /// Sends finished digests and requests to the replica, as far as the ring has space.
+    pub fn send_feedback(&mut self) -> usize {
+        if self.unsent_feedback.is_empty() {
             return 0;
         }
-        let count = self.ports.digests.room().min(self.unsent_digests.len());
-        for digested in self.unsent_digests.drain(..count) {
-            assert!(self.ports.digests.push(digested).is_ok(), "the ring has space");
+        let count = self.ports.feedback.room().min(self.unsent_feedback.len());
+        for feedback in self.unsent_feedback.drain(..count) {
+            assert!(self.ports.feedback.push(feedback).is_ok(), "the ring has space");
         }
-        self.is_blocked |= !self.unsent_digests.is_empty();
+        self.is_blocked |= !self.unsent_feedback.is_empty();
         count
     }
 }

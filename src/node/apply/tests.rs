@@ -7,7 +7,7 @@ use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term, level};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
-use quorate_core::wire::hop::{Answer, Decided, Digested, Keep, Load, SnapshotId};
+use quorate_core::wire::hop::{Answer, Decided, Digested, Feedback, Keep, Load, SnapshotId};
 use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::{Op, batch};
@@ -36,7 +36,7 @@ struct Bench<A = StoreAgent, Status = StoreStatus> {
     loads: Producer<Load>,
     answers: Consumer<Answer>,
     keeps: Consumer<Keep>,
-    digests: Consumer<Digested>,
+    feedback: Consumer<Feedback>,
     now: Instant,
 }
 
@@ -58,18 +58,18 @@ where
     let (loads, from_keeper) = ring(16);
     let (to_reply, answers) = ring(capacity);
     let (to_keeper, keeps) = ring(capacity);
-    let (to_replica, digests) = ring(capacity);
+    let (to_replica, feedback) = ring(capacity);
     let ports = Ports {
         decided: from_replica,
         loads: from_keeper,
         answers: to_reply,
-        digests: to_replica,
+        feedback: to_replica,
         keeps: to_keeper,
         keeper: Arc::new(NoDoorbell),
         vouching: None,
     };
     let agent = ApplyAgent::new(state, ORIGIN, ports, status.clone(), triggers);
-    Bench { agent, status, decided, loads, answers, digests, keeps, now: Instant::ZERO }
+    Bench { agent, status, decided, loads, answers, feedback, keeps, now: Instant::ZERO }
 }
 
 const NEVER: Triggers = Triggers {
@@ -97,7 +97,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Bench<ApplyAgent<M, S>, M::Status>
     fn read(&mut self, id: u64, slot: u64, line: &str) {
         let body = command(line);
         let (slot, body) = (Slot(slot), body.into());
-        self.decided.push(Decided::Read { group: GROUP_ONE, id, slot, body }).unwrap();
+        self.decided.push(Decided::Read { group: GROUP_ONE, id, slot, allows_stale: false, body }).unwrap();
+    }
+    fn digested(&mut self) -> Option<Digested> {
+        self.feedback.pop().map(|feedback| match feedback {
+            Feedback::Digested(digested) => digested,
+            other => panic!("{other:?}"),
+        })
     }
     /// Turns until nothing is done, and takes all answers.
     fn settle(&mut self) -> Vec<Answer> {
@@ -396,7 +402,7 @@ fn a_digest_is_of_the_state_after_its_slot_whatever_is_decided_behind_it() {
     }
     bench.run();
     let digest = alone.digest();
-    assert_eq!(bench.digests.pop(), Some(Digested { group: GROUP_ONE, slot: Slot(2), digest }));
+    assert_eq!(bench.digested(), Some(Digested { group: GROUP_ONE, slot: Slot(2), digest }));
     assert_eq!(bench.agent.store().applied(), Slot(4));
     let Some(Keep::Begin(id)) = bench.keeps.pop() else { panic!("a snapshot was wanted") };
     assert_eq!(id.slot, Slot(2), "of the state whose digest is sent");
@@ -429,7 +435,7 @@ fn digests_wait_while_the_ring_to_the_replica_is_full() {
     assert_eq!(bench.agent.store().applied(), Slot(8), "nobody waits for them here");
     let mut sent = Vec::new();
     for _ in 0..8 {
-        sent.extend(std::iter::from_fn(|| bench.digests.pop()).map(|digested| digested.slot.0));
+        sent.extend(std::iter::from_fn(|| bench.digested()).map(|digested| digested.slot.0));
         assert!(sent.len() == 8 || bench.agent.next_turn().is_some());
         bench.run();
     }
@@ -452,7 +458,7 @@ fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
             bench.run();
         };
         ask(&mut bench, 1000);
-        assert!(bench.digests.pop().is_none(), "not at once");
+        assert!(bench.digested().is_none(), "not at once");
         if pressed {
             bench.commit(entry(1001, ORIGIN, 1001, "SET another v"));
             ask(&mut bench, 1001);
@@ -465,7 +471,7 @@ fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
             }
             assert!(100 < turns, "{turns}");
         }
-        assert_eq!(bench.digests.pop().map(|digested| digested.slot), Some(Slot(1000)));
+        assert_eq!(bench.digested().map(|digested| digested.slot), Some(Slot(1000)));
     }
 }
 
@@ -481,7 +487,7 @@ fn the_digest_that_an_epoch_begins_with_is_made_at_once() {
         }
         bench.decided.push(Decided::Digest { group: GROUP_ONE, slot: Slot(4), keep: false }).unwrap();
         bench.run();
-        assert_eq!(bench.digests.pop().is_some(), ends_epoch);
+        assert_eq!(bench.digested().is_some(), ends_epoch);
     }
 }
 
@@ -584,7 +590,7 @@ fn the_agent_hosts_a_machine_other_than_the_store() {
     copy.decided.push(checkpoint(false)).unwrap();
     copy.read(1, 3, "GET k");
     assert_eq!(copy.settle(), [Answer::Superseded { sequence: 2 }, read(1, "ab")]);
-    assert_eq!(copy.digests.pop().unwrap(), source.digests.pop().unwrap());
+    assert_eq!(copy.digested().unwrap(), source.digested().unwrap());
     assert_eq!((copy.status.applied.get(), copy.status.settled.get()), (3, 2));
 }
 
@@ -607,5 +613,5 @@ fn an_aggregation_takes_many_turns_and_the_next_read_digest_and_entry_wait_for_i
     let Answer::Read { replies, .. } = &answers[0] else { panic!("{answers:?}") };
     assert!(String::from_utf8_lossy(replies).contains("closed"));
     assert_eq!(answers[1], written(3, ":1\r\n"));
-    assert_eq!(bench.digests.pop().map(|digested| digested.digest), Some(reference.digest()));
+    assert_eq!(bench.digested().map(|digested| digested.digest), Some(reference.digest()));
 }

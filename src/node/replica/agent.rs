@@ -52,7 +52,7 @@ use quorate_core::protocol::{Fault, Fetched, Lead, registry};
 use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
-    Answer, Decided, Demand, Digested, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerNumbers,
+    Answer, Decided, Demand, Feedback, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerNumbers,
     Stored,
 };
 use quorate_core::wire::level::LANE as LEVEL_LANE;
@@ -169,8 +169,8 @@ pub struct Ports {
     pub demands: Consumer<Demand>,
     /// Entries that the log has read back.
     pub fetched: Consumer<LogFetched>,
-    /// State digests from the store.
-    pub digested: Consumer<Digested>,
+    /// State digests and requests from the store.
+    pub feedback: Consumer<Feedback>,
     /// From the keeper of snapshots.
     pub kept: Consumer<Kept>,
     /// Requests from the admin endpoint.
@@ -420,8 +420,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             count += 1;
         }
-        while let Some(digested) = self.ports.digested.pop() {
-            self.take_digest(now, digested);
+        while let Some(feedback) = self.ports.feedback.pop() {
+            match feedback {
+                Feedback::Digested(digested) => self.take_digest(now, digested),
+                Feedback::MarkerWanted { group, at } => self.shard.advance_log_time(now, group, at),
+            }
             count += 1;
         }
         count += self.take_kept(now) + self.shard.take_results();

@@ -182,14 +182,16 @@ impl<E: Lead> Seat<E> {
         answers: &mut Vec<(GroupId, Answer)>,
     ) {
         let commit = self.engine.commit();
-        let mut serve = |id, slot, body| decided.push(Decided::Read { group, id, slot, body });
+        let mut serve = |id, slot, body, allows_stale| {
+            decided.push(Decided::Read { group, id, slot, allows_stale, body })
+        };
         for reads in std::iter::once(&mut self.reads).chain(self.modes.leased.as_deref_mut()) {
-            reads.serve(commit, |demand, slot| serve(demand.id, slot, demand.body));
+            reads.serve(commit, |demand, slot| serve(demand.id, slot, demand.body, false));
         }
         self.modes.stale.note_commit(commit, || self.engine.last());
         if !self.modes.stale.is_empty() {
             let mut failed = Vec::new();
-            if self.modes.stale.serve(now, serve, &mut failed) {
+            if self.modes.stale.serve(now, |id, slot, body| serve(id, slot, body, true), &mut failed) {
                 policy.degraded.insert(group);
             }
             policy.refused += failed.iter().filter(|(_, why)| *why == Failure::Stale).count() as u64;

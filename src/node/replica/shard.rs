@@ -146,7 +146,7 @@ pub struct Shard<E> {
     yield_again_at: Instant,
     /// The groups whose files are damaged. That outlasts a change of the era.
     suspended: SortedSet<GroupId>,
-    /// How many markers of compactions it has sent.
+    /// The number of the last marker that it has sent.
     markers: u64,
 }
 

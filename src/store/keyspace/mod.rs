@@ -2,6 +2,7 @@
 
 pub(crate) mod compaction;
 mod embedded;
+mod expiry;
 pub(crate) mod hooks;
 mod indexes;
 mod participant;

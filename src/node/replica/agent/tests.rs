@@ -36,7 +36,7 @@ fn ports(kept: Consumer<Kept>, keeps: Producer<Keep>) -> Ports {
         opened: ring(4).1,
         demands: ring(4).1,
         fetched: ring(4).1,
-        digested: ring(4).1,
+        feedback: ring(4).1,
         kept,
         questions,
         outgoing: ring(4).0,

@@ -1,4 +1,4 @@
-//! The shard's part in a compaction.
+//! Sends the markers of a compaction, and those that advance the log's time for a read.
 
 use super::Shard;
 use crate::replica::group::Seat;
@@ -22,6 +22,17 @@ impl<E: Lead> Shard<E> {
     /// Every later marker has at least this sequence number, and every earlier one a lower.
     pub(in crate::replica) fn next_marker(&self) -> u64 {
         Marker::Purge.batch(self.origin(), self.markers + 1).sequence
+    }
+
+    /// Sends a marker whose number is at least `requested`, by which the store knows that it was stamped after that instant.
+    pub(in crate::replica) fn advance_log_time(&mut self, now: Instant, group: GroupId, requested: Instant) {
+        self.markers = self.markers.max(requested.0);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let (first, count) = match replica.markers.take() {
+            Some((first, numbers)) => (first, numbers.end - numbers.start),
+            None => (Marker::Padding, 1),
+        };
+        self.send_markers(now, group, (first, count), None);
     }
 
     /// Sends `first`, and padding up to `count` markers. The log is to lose its entries up to `floor`.

@@ -13,7 +13,7 @@ use crossbeam::channel::Receiver;
 use quorate_core::base::Number;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::wire::hop::{
-    Decided, Digested, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
+    Decided, Feedback, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
     SealLink, SealedFrame, SendLink, Stored,
 };
 use quorate_core::wire::roster::Roster;
@@ -36,7 +36,7 @@ pub(super) struct Rings {
     fetches: (Producer<LogFetch>, Consumer<LogFetch>),
     fetched: (Producer<LogFetched>, Consumer<LogFetched>),
     decided: (Producer<Decided>, Consumer<Decided>),
-    digested: (Producer<Digested>, Consumer<Digested>),
+    feedback: (Producer<Feedback>, Consumer<Feedback>),
     vouched: (Producer<Outgoing>, Consumer<Outgoing>),
     store_keeps: (Producer<Keep>, Consumer<Keep>),
     replica_keeps: (Producer<Keep>, Consumer<Keep>),
@@ -76,7 +76,7 @@ impl Rings {
             fetched: ring(errands_max),
             decided: ring(ring_values),
             // Each value that waits to be applied may be one after which a digest is asked for.
-            digested: ring(ring_values),
+            feedback: ring(ring_values),
             vouched: ring(ring_values),
             store_keeps: ring(few),
             replica_keeps: ring(errands_max),
@@ -103,7 +103,7 @@ impl Rings {
         spread.connect(Role::Replica, Role::Log, self.fetches.0.arrivals());
         spread.connect(Role::Log, Role::Replica, self.fetched.0.arrivals());
         spread.connect(Role::Replica, Role::Store, self.decided.0.arrivals());
-        spread.connect(Role::Store, Role::Replica, self.digested.0.arrivals());
+        spread.connect(Role::Store, Role::Replica, self.feedback.0.arrivals());
     }
 
     /// Hands out the ends. `bell` wakes the snapshot manager.
@@ -127,7 +127,7 @@ impl Rings {
             opened: self.opened.1,
             demands: front.demands,
             fetched: self.fetched.1,
-            digested: self.digested.1,
+            feedback: self.feedback.1,
             kept: self.kept.1,
             questions,
             outgoing: self.outgoing.0,
@@ -151,7 +151,7 @@ impl Rings {
             decided: self.decided.1,
             loads: self.loads.1,
             answers: front.answers,
-            digests: self.digested.0,
+            feedback: self.feedback.0,
             keeps: self.store_keeps.0,
             keeper: bell,
             vouching: None,

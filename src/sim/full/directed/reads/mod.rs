@@ -2,8 +2,11 @@
 //! reads for their staleness bound. Each public scenario finds one canary.
 
 mod cluster;
+mod expiry;
 #[cfg(test)]
 mod timing;
+
+pub use expiry::a_deadline_passes_in_an_idle_group;
 
 use crate::options::ProtocolName;
 use cluster::{Cluster, SLOWEST};

@@ -1,0 +1,97 @@
+//! Keeps linearizable reads from returning a key or field after its deadline.
+//!
+//! Keys expire by the log's time, which stands still between entries. A read must not judge by this node's clock instead, because the key
+//! would come back under a leader whose clock is behind. So a read that meets a deadline between the two times waits, and the replica
+//! submits a padding marker. The read runs once the log's time has passed its deadlines, or else after that marker: the leader has stamped
+//! it later than the read arrived, so the group's clock has not reached them.
+
+use super::Observable;
+use super::hosted::Hosted;
+use super::shared::Shared;
+use bytes::Bytes;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Instant, Slot, Stamp};
+use quorate_core::machine::Applier;
+use quorate_core::wire::hop::Feedback;
+use std::borrow::BorrowMut;
+use std::time::Duration;
+
+/// Markers are not delivered reliably, so they are requested again after this time.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// A batch of reads in the store.
+#[derive(Clone)]
+pub(super) struct Read {
+    /// Its read index.
+    pub slot: Slot,
+    pub id: u64,
+    pub body: Bytes,
+    arrived: Instant,
+    /// The wall clock at its arrival, or zero if it need not wait for a deadline.
+    clock: Stamp,
+}
+
+impl Read {
+    pub fn new(shared: &Shared, slot: Slot, id: u64, body: Bytes, allows_stale: bool) -> Read {
+        let clock = if allows_stale { Stamp::ZERO } else { shared.clock };
+        Read { slot, id, body, arrived: shared.now, clock }
+    }
+}
+
+/// The markers that a group's reads have requested.
+#[derive(Default)]
+pub(super) struct Markers {
+    /// When the last one was requested.
+    requested: Option<Instant>,
+    /// When the newest of this node's applied markers was sent.
+    pub applied: Instant,
+}
+
+impl Markers {
+    /// When a waiting read asks again or gives up.
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
+        self.requested.map(|at| at.after(RETRY_AFTER)).filter(|at| now < *at)
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+    /// Whether the log's time is recent enough for a read whose slot is applied. Once it is, it stays so: a later write is concurrent
+    /// with the read.
+    #[inline]
+    pub(super) fn is_log_time_recent(&mut self, read: &mut Read) -> bool {
+        let is_recent = read.arrived <= self.markers.applied
+            || !self.keyspace().is_some_and(|keyspace| keyspace.meets_deadline(&read.body, read.clock))
+            || canary::on(Canary::ReadIgnoresClock);
+        if is_recent {
+            read.clock = Stamp::ZERO;
+        }
+        is_recent
+    }
+
+    /// Requests a marker for the oldest read, unless one is on its way. Returns false if the read has waited too long.
+    #[cold]
+    pub(super) fn await_marker(&mut self, shared: &mut Shared, read: &Read) -> bool {
+        let since_request =
+            self.markers.requested.filter(|at| read.arrived <= *at).map(|at| shared.now.since(at));
+        if since_request.is_none_or(|elapsed| RETRY_AFTER <= elapsed) {
+            if since_request.is_some() && self.read_wait(shared) <= shared.now.since(read.arrived) {
+                return false;
+            }
+            self.markers.requested = Some(shared.now);
+            let is_queued =
+                |it: &Feedback| matches!(it, Feedback::MarkerWanted { group, .. } if *group == self.id);
+            shared.unsent_feedback.retain(|it| !is_queued(it));
+            shared.unsent_feedback.push_back(Feedback::MarkerWanted { group: self.id, at: shared.now });
+        }
+        true
+    }
+
+    /// How long a read of this group may wait for a leader.
+    fn read_wait(&self, shared: &Shared) -> Duration {
+        let of_class = shared.directory.as_ref().and_then(|(directory, _)| {
+            let capabilities = directory.latest().all.get(&self.id)?.class.protocol.capabilities();
+            Some(directory.config().times.waits(capabilities).0)
+        });
+        of_class.unwrap_or(4 * RETRY_AFTER)
+    }
+}
