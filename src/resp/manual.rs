@@ -20,8 +20,8 @@ static DIFFERENT: &[(&str, &str)] = &[
     ("Every node [answers it](../using/clients.md#failover-with-sentinel), for every user.", "sentinel"),
     ("Works without cluster mode, and changes nothing.", "readonly readwrite"),
     (
-        "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, one at a \
-         time, on one node until it restarts. `RESETSTAT` resets only the statistics of commands, errors and keys.",
+        "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, on all \
+         nodes and durably, and not inside `MULTI`. `RESETSTAT` resets only the statistics of commands, errors and keys.",
         "config",
     ),
     (

@@ -43,6 +43,7 @@ mod models;
 mod moves;
 mod named;
 mod native;
+mod one_server;
 mod operations;
 mod operator;
 mod package;

@@ -145,7 +145,7 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
         for line in ["MULTI", "PUBLISH c first", &format!("SET {key} v PX 1"), "PUBLISH c last"] {
             client.served(line);
         }
-        assert_eq!(text(&client.served("EXEC")), "Integer(2) Simple(\"OK\") Integer(2)");
+        assert_eq!(text(&client.served("EXEC")), "Integer(4) Simple(\"OK\") Integer(4)");
         expect(&[
             "c first",
             &format!("__keyevent@0__:set {key}"),
@@ -154,7 +154,7 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
         ]);
     }
     let large = "x".repeat(3 << 20);
-    assert_eq!(cluster.client(2).served(format!("PUBLISH c {large}")), Reply::Integer(0));
+    assert_eq!(cluster.client(2).served(format!("PUBLISH c {large}")), Reply::Integer(4));
     expect(&[&format!("c {large}")]);
 
     for (node, key) in [(3, "a:q"), (1, "a:q"), (3, "q0"), (3, "q1")] {

@@ -44,7 +44,7 @@ pub(crate) enum TrustAsk {
         /// First delete all users and quotas
         #[arg(long)]
         reset: bool,
-        /// SETUSER NAME RULE..., DELUSER NAME... or SETGROUP CLASS RULE...; put -- before them if one begins with a hyphen
+        /// SETUSER NAME RULE..., DELUSER NAME..., SETGROUP CLASS RULE... or CONFIG NAME VALUE...; put -- before them if one begins with a hyphen
         #[arg(required_unless_present = "reset")]
         words: Vec<String>,
     },

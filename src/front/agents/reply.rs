@@ -142,7 +142,7 @@ impl Agent for Reply {
                 );
             }
         }
-        let mut done = self.hear(driver.now());
+        let mut done = self.hear(driver.now()) + self.order.release_held();
         while let Some(seat) = self.order.next_ready() {
             self.act(seat, driver);
             done += 1;

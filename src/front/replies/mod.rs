@@ -4,5 +4,6 @@ pub(crate) mod merge;
 pub(crate) mod order;
 pub(crate) mod outbox;
 pub mod plan;
+pub(crate) mod receivers;
 pub(crate) mod scan;
 pub(crate) mod stream;

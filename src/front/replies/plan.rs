@@ -1,6 +1,7 @@
 //! What take and reply tell each other: a plan down the ring, numbers back.
 
 use super::merge::End;
+use super::receivers::Receivers;
 use super::stream::Streams;
 use crate::outcome::{ChunkError, Kind};
 use bytes::Bytes;
@@ -92,6 +93,10 @@ pub(crate) enum Boundary {
     },
     /// The next range changes users, in the write batch with this number. Its reply waits until all leases on the old users have ended.
     Delay(u64),
+    /// Later replies wait until the number has reached the value.
+    Until(Number, u64),
+    /// The first command of the next range publishes.
+    Receivers(Box<Receivers>),
 }
 
 /// The outcome of a probe that the client does not get.

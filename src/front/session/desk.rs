@@ -1,6 +1,7 @@
 //! [`Desk`]: what the connections of one front end share.
 
 use super::*;
+use crate::shared::hub::Notifications;
 
 /// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
 #[derive(Clone, Debug, Default)]
@@ -268,8 +269,10 @@ impl Desk {
         (self.shard, self.fronts) = (shard, routes.latest().fronts.clone());
         self.options.divide(self.fronts.count());
         self.groups = Groups::routed(routes, &self.options);
-        pubsub::set_notifications(self, self.options.notify_keyspace_events.as_bytes())
-            .expect("the configuration has checked the flags");
+        let flags = Notifications::parse(self.options.notify_keyspace_events.as_bytes());
+        let flags = flags.expect("the configuration has checked the flags");
+        // A value from `CONFIG SET` takes precedence.
+        self.fronts.hub().change(|interests| _ = interests.notifications.get_or_insert(flags));
     }
     /// Reads what others publish.
     pub fn refresh(&mut self, settled: &Settled) {

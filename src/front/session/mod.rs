@@ -47,7 +47,6 @@ use deferred::Fallback;
 use errors::{protocol_error, unknown, wrong_number};
 use fairness::Fairness;
 use groups::{FIRST, Groups, Handle};
-use local::pubsub;
 use output::Output;
 use quorate_core::base::{Instant, Latest, Number, Prng, ReadMode, Stamp};
 use quorate_core::limits::ARGUMENT_BYTES_MAX;
@@ -309,6 +308,7 @@ impl Session {
     fn take_local(&mut self, desk: &mut Desk, what: Local, args: Args, burst: &Burst) -> Taken {
         match what {
             Local::Wait => local::wait::take(self, desk, args, burst),
+            Local::Config => local::config::take(self, desk, args, burst),
             Local::Acl => self.take_acl(desk, args, burst),
             Local::Auth | Local::Hello => local::log_in(what, self, desk, args, burst),
             _ => {

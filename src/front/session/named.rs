@@ -1,6 +1,7 @@
 //! `ONCE client-id sequence command [argument...]`: checks the name, and submits the command to its group. The store deduplicates it.
 
 use super::groups::{FIRST, Handle};
+use super::local::pubsub::count_receivers;
 use super::retries::{Refused, handover_refusal, is_transient};
 use super::route::{CROSS_KEYS, owner};
 use super::transaction::{Transaction, discarded};
@@ -9,7 +10,7 @@ use crate::arguments::Args;
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
-use quorate_core::base::{GROUP_ONE, level};
+use quorate_core::base::GROUP_ONE;
 use quorate_resp::batch::Frames;
 use quorate_resp::command::{Command, Kind, Local};
 use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, NAME_BYTES_MAX, Name, Owner, decimal};
@@ -164,12 +165,7 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        // Below this level, a retry with another count would be refused as a different command.
-        let is_counted = matches!(name.op, Op::Publish | Op::Spublish)
-            && level::METERING <= desk.groups[handle].view.level.get();
-        let count =
-            is_counted.then(|| super::local::pubsub::receivers(desk, name.op, args.at(COMMAND_AT + 1)));
-        let arguments = args.from(COMMAND_AT + 1).chain(count.as_deref().map(str::as_bytes));
+        let arguments = args.from(COMMAND_AT + 1);
         let largest = &mut desk.groups[handle].largest;
         let bytes = batch_bytes(arguments.clone());
         let growth = largest.growth(name.op, (bytes, args.len() - COMMAND_AT), arguments.clone());
@@ -180,7 +176,7 @@ impl Session {
             self.choose_destination(desk, &mut inner, (args, COMMAND_AT + 1), burst);
         }
         match self.submit_as(desk, name, inner, arguments, burst) {
-            Ok(()) => {}
+            Ok(()) => count_receivers(desk, name.op, args.get(COMMAND_AT + 1).unwrap_or_default()),
             Err(Refusal::Error(error)) => self.error(desk, &error),
             Err(Refusal::Wait(stop)) => return Taken::Not(stop),
         }
@@ -258,15 +254,12 @@ mod tests {
     }
 
     #[test]
-    fn a_named_publish_carries_its_receivers_from_level_4_on() {
-        for (level, last) in [(level::GROUPS, b"m"), (level::METERING, b"0")] {
-            let mut client = Client::new();
-            client.desk.view.facts.level.set(level);
-            client.ask("ONCE 1-a 1 PUBLISH c m");
-            client.leave();
-            let Demand::Write { body, .. } = &client.demands[0] else { panic!("it goes through the log") };
-            assert_eq!(Reader::new(body.bytes()).next().unwrap().args().last().unwrap(), last);
-        }
+    fn a_named_publish_carries_no_count_into_its_record() {
+        let mut client = Client::new();
+        client.ask("ONCE 1-a 1 PUBLISH c m");
+        client.leave();
+        let Demand::Write { body, .. } = &client.demands[0] else { panic!("it goes through the log") };
+        assert_eq!(Reader::new(body.bytes()).next().unwrap().args().last().unwrap(), b"m");
     }
 
     #[test]

@@ -129,7 +129,7 @@ impl Subscribers {
         if subscriber.names[topic as usize].insert(name.clone()) {
             self.bytes += name.len() + SUBSCRIPTION_BYTES;
             self.by_name[topic as usize].entry(name.clone()).or_default().insert(seat);
-            *hub.interests().subscribed[topic as usize].entry(name).or_default() += 1;
+            hub.count_subscriber(topic, name, true);
             hub.set_has_subscribers(shard, true);
         }
     }
@@ -149,15 +149,11 @@ impl Subscribers {
         if seats.get_mut(name).is_some_and(|seats| seats.remove(&seat) && seats.is_empty()) {
             seats.remove(name);
         }
-        let counts = &mut hub.interests().subscribed[topic as usize];
-        match counts.get_mut(name) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(counts.remove(name)),
-        }
+        hub.count_subscriber(topic, Bytes::copy_from_slice(name), false);
     }
 
     pub fn remove_all(&mut self, hub: (&Hub, u8), seat: u32) {
-        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+        for topic in Topic::ALL {
             self.names(seat, topic).iter().for_each(|name| self.remove(hub, seat, topic, name));
         }
     }
@@ -172,7 +168,7 @@ impl Subscribers {
 
     /// Gives up the subscribers of the names that `is_affected` selects.
     pub fn fail_if(&mut self, is_affected: impl Fn(Topic, &[u8]) -> bool, why: &str) {
-        for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
+        for topic in Topic::ALL {
             let affected = self.by_name[topic as usize].iter().filter(|(name, _)| is_affected(topic, name));
             self.failed.extend(affected.flat_map(|(_, seats)| seats).map(|seat| (*seat, why.to_string())));
         }

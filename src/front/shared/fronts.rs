@@ -70,6 +70,7 @@ impl Fronts {
     /// The same for `count` front ends.
     #[doc(hidden)]
     pub fn of(count: u8, shard_map: ShardMap) -> Fronts {
+        let (hub, latencies) = (Hub::new(count), Arc::<Latencies>::default());
         Fronts {
             open: Number::default(),
             last_id: Number::default(),
@@ -82,10 +83,10 @@ impl Fronts {
             rate_limited: Number::default(),
             traffic: (0..count).map(|_| Traffic::default()).collect(),
             activity: Activity::default(),
-            hub: Hub::new(count),
+            users: Users::configuring(hub.clone(), latencies.clone()),
+            hub,
             shard_map,
-            users: Users::default(),
-            latencies: Arc::default(),
+            latencies,
             statistics: Arc::default(),
             cursors: Arc::default(),
             census: Arc::new(Census::new(count)),

@@ -1,10 +1,10 @@
 //! The latency histograms of commands, and the slow log.
 
+use super::settings::{SLOWER_THAN, SLOWLOG_LENGTH};
 use quorate_core::base::{Stamp, lock};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Frames, Reader};
 use quorate_resp::coordination::unnamed;
-use quorate_resp::named::decimal;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -20,7 +20,7 @@ const SLOWER_THAN_US: i64 = 10_000;
 const ENTRIES: u64 = 128;
 
 /// The highest `slowlog-max-len`. An entry takes at most 5 KiB.
-const ENTRIES_MAX: u64 = 4096;
+pub(super) const ENTRIES_MAX: u64 = 4096;
 
 /// A slow batch may hold thousands of commands, which would push all other batches out of the log.
 const ENTRIES_PER_BATCH_MAX: usize = 4;
@@ -114,29 +114,17 @@ impl Latencies {
     /// For `CONFIG GET`.
     pub fn settings(&self) -> [(&'static str, String); 2] {
         [
-            ("slowlog-log-slower-than", self.slower_than_us.load(Relaxed).to_string()),
-            ("slowlog-max-len", self.entries_max.load(Relaxed).to_string()),
+            (SLOWER_THAN, self.slower_than_us.load(Relaxed).to_string()),
+            (SLOWLOG_LENGTH, self.entries_max.load(Relaxed).to_string()),
         ]
     }
 
-    /// For `CONFIG SET`. `None` if the setting is not one of the slow log.
-    pub fn set(&self, name: &[u8], value: &[u8]) -> Option<Result<(), String>> {
-        let refusal = |limits: String| {
-            let (name, value) = (name.escape_ascii(), value[..value.len().min(32)].escape_ascii());
-            format!("ERR CONFIG SET failed: '{name}' must be {limits}, not '{value}'")
-        };
-        if name.eq_ignore_ascii_case(b"slowlog-log-slower-than") {
-            let micros = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-            let micros = micros.ok_or_else(|| refusal("a number of microseconds, or -1 for no log".into()));
-            return Some(micros.map(|micros| self.slower_than_us.store(micros, Relaxed)));
-        }
-        name.eq_ignore_ascii_case(b"slowlog-max-len").then(|| {
-            let count = decimal(value).filter(|count| *count <= ENTRIES_MAX);
-            let count = count.ok_or_else(|| refusal(format!("between 0 and {ENTRIES_MAX}")))?;
-            self.entries_max.store(count, Relaxed);
-            self.slow().entries.truncate(count as usize);
-            Ok(())
-        })
+    pub fn set_slower_than(&self, micros: i64) {
+        self.slower_than_us.store(micros, Relaxed);
+    }
+    pub fn set_entries_max(&self, count: u64) {
+        self.entries_max.store(count, Relaxed);
+        self.slow().entries.truncate(count as usize);
     }
 
     /// For `CONFIG RESETSTAT`.

@@ -11,6 +11,7 @@ pub mod outages;
 pub mod partition;
 pub(crate) mod quota;
 pub mod routes;
+pub(crate) mod settings;
 pub(crate) mod statistics;
 pub(crate) mod storage;
 pub mod transactions;

@@ -3,6 +3,7 @@
 use super::discovery::Discovery;
 use super::routes;
 use crate::groups::{Directory, Groups};
+use crate::observations::{unwrap_subscriptions, wrap_subscriptions};
 use crate::replica::Effects;
 use crate::replica::agent::has_era;
 use crate::replica::agent::native_clients::ASK_EVERY;
@@ -16,6 +17,7 @@ use quorate_core::wire::hop::{Answer, Demand, Failure, Opened, Outgoing, PeerNum
 use quorate_core::wire::members::NativeClient;
 use quorate_core::wire::roster::Roll;
 use quorate_core::wire::{Message, forward};
+use quorate_front::Hub;
 use quorate_front::shared::routes::Routes;
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
@@ -71,6 +73,9 @@ pub(super) struct GroupRouter {
     backlogs: SortedMap<GroupId, VecDeque<(Demand, Instant)>>,
     answers: VecDeque<(GroupId, Answer)>,
     effects: Effects,
+    /// It gets the numbers of subscribers from the nodes, and needs a call at `hub_deadline`.
+    hub: Hub,
+    hub_deadline: Option<Instant>,
 }
 
 impl GroupRouter {
@@ -88,6 +93,8 @@ impl GroupRouter {
             me,
             keys: [key],
             shards: ports.shards.drain(..).map(shard).collect(),
+            hub: ports.routes.latest().fronts.hub().clone(),
+            hub_deadline: None,
             ports,
             groups: (directory.latest(), 0),
             roll: (directory.roster().latest(), 0),
@@ -127,6 +134,9 @@ impl GroupRouter {
                 linked.or(shard.linked).iter().for_each(|peer| shard.remotes.lost(peer));
                 asked.extend(linked.without(shard.linked).iter().filter(|_| index == 0));
                 (shard.linked, shard.losses) = (linked, losses);
+                if index == 0 {
+                    self.hub.set_subscription_peers(&Vec::from_iter(linked.iter()));
+                }
             }
         }
         for to in asked.and(self.shards[0].linked).iter() {
@@ -180,6 +190,18 @@ impl GroupRouter {
         {
             self.discovery.receive(opened.from, message);
             return self.follow_catalog();
+        }
+        if let Message::Forward(forward::Message::Admin { body }) = &opened.message
+            && let Some(payload) = unwrap_subscriptions(body)
+        {
+            let reply = self.hub.receive_subscriptions(self.now, opened.from, payload);
+            let message =
+                reply.map(|reply| forward::Message::Admin { body: wrap_subscriptions(&reply) }.into());
+            return self.effects.outgoing.extend(message.map(|message| Outgoing {
+                to: opened.from,
+                group: GROUP_ONE,
+                message,
+            }));
         }
         if let Some((_, first)) = self.ports.first.as_mut().filter(|_| opened.group == GROUP_ONE) {
             // What stays unanswered is sent again.
@@ -293,6 +315,10 @@ impl Agent for GroupRouter {
                 count += 1;
             }
         }
+        if self.hub.has_subscription_news() || self.hub_deadline.is_some_and(|at| at <= self.now) {
+            // A native client has no subscribers to report.
+            self.hub_deadline = self.hub.share_subscriptions(self.now, |_, _| ());
+        }
         count += self.take_demands();
         for shard in &mut self.shards {
             shard.remotes.settle(
@@ -307,7 +333,8 @@ impl Agent for GroupRouter {
 
     fn deadline(&self) -> Option<Instant> {
         let own = if self.answers.is_empty() { self.ask_at } else { self.now.after(FULL_PAUSE) };
-        Some(self.shards.iter().filter_map(|shard| shard.remotes.deadline()).fold(own, Instant::min))
+        let of_shards = self.shards.iter().filter_map(|shard| shard.remotes.deadline());
+        Some(of_shards.chain(self.hub_deadline).fold(own, Instant::min))
     }
 
     fn failure(&self) -> Option<String> {

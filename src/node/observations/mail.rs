@@ -37,6 +37,17 @@ pub(crate) fn wrap_backup_report(payload: &[u8]) -> Body {
     Body::new([&[BACKUP], payload].concat().into())
 }
 
+/// The number of the messages about subscribers, which the replica agent consumes.
+const SUBSCRIPTIONS: u8 = 7;
+
+pub(crate) fn wrap_subscriptions(payload: &[u8]) -> Body {
+    Body::new([&[SUBSCRIPTIONS], payload].concat().into())
+}
+
+pub(crate) fn unwrap_subscriptions(body: &Body) -> Option<&[u8]> {
+    body.bytes().strip_prefix(&[SUBSCRIPTIONS]).filter(|payload| payload.len() <= PAYLOAD_BYTES_MAX)
+}
+
 impl Topic {
     const ALL: [Topic; 6] =
         [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition, Topic::Adapt];

@@ -6,8 +6,8 @@ mod mail;
 mod monitors;
 mod sides;
 
-pub(crate) use mail::wrap_backup_report;
 pub use mail::{Mail, Topic};
+pub(crate) use mail::{unwrap_subscriptions, wrap_backup_report, wrap_subscriptions};
 pub(crate) use monitors::Reports;
 pub use sides::{Connectivity, CutLink, Observation, Side};
 

@@ -20,6 +20,7 @@ mod read_clock;
 mod relay;
 mod requests;
 mod space;
+mod subscriptions;
 mod switching;
 
 pub(crate) use switching::has_era;
@@ -271,6 +272,7 @@ pub struct ReplicaAgent<E> {
     /// A replica that runs without a node has none.
     monitor: Option<Monitor>,
     probing: detection::Probing,
+    subscriptions: Option<subscriptions::Subscriptions>,
     clock_guard: Option<ClockGuard>,
     tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
@@ -330,6 +332,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             faults: Vec::new(),
             monitor: None,
             probing: detection::Probing::default(),
+            subscriptions: None,
             clock_guard: None,
             must_sync: Number::default(),
             tap: None,
@@ -618,7 +621,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         } else {
             self.take_kept(now) + self.monitor(now, wall, false)
         };
-        let count = count + self.probe(now, wall) + self.flush_outgoing();
+        let count = count + self.probe(now, wall) + self.share_subscriptions(now) + self.flush_outgoing();
         if count == 0 && self.groups_deadline().is_none_or(|at| now < at) {
             return 0;
         }
@@ -644,7 +647,9 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             || self.applying.has_backlog()
             || self.hosting.as_ref().is_some_and(has_backlog);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
-        [self.groups_deadline(), self.monitor.as_ref().map(Monitor::deadline), self.probing.deadline(), retry]
+        let of_monitor = self.monitor.as_ref().map(Monitor::deadline);
+        let of_subscriptions = self.subscriptions.as_ref().and_then(|it| it.deadline);
+        [self.groups_deadline(), of_monitor, self.probing.deadline(), of_subscriptions, retry]
             .into_iter()
             .flatten()
             .min()

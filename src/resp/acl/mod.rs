@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
+//!          from feature level 6 on, also ["settings"] [name] [value]..., for `CONFIG SET`
 //!          from feature level 4 on, ["logins"] [bits u8] may come first
 //!          with zero trust only ["replace"] [list of all fields], whose digest is the newest in the catalog
 //! USERS    [version u64]?     returns +OK, or the list of all fields if a version is given and the stored one differs
 //! SCOPE    [list of a user's name and rules]     restricts the next command of the batch
 //! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
+//!          "c" · name of a setting -> its value as text
 //! ```
 //! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The version is the log's time
 //! of the last change in milliseconds, or one more than the version before.
@@ -29,6 +31,7 @@ use std::sync::Arc;
 pub const LOGINS: &[u8] = b"logins";
 pub const SET_USER: &[u8] = b"user";
 pub const SET_GROUP: &[u8] = b"group";
+pub const SET_SETTINGS: &[u8] = b"settings";
 pub const DELETE_USERS: &[u8] = b"delete";
 
 pub const REPLACE: &[u8] = b"replace";
@@ -37,6 +40,7 @@ pub const SALT_FIELD: &[u8] = b"salt";
 pub const VERSION_FIELD: &[u8] = b"version";
 pub const USER_FIELD: u8 = b'u';
 pub const GROUP_FIELD: u8 = b'g';
+pub const SETTING_FIELD: u8 = b'c';
 
 /// Learns what a store knows about users. Its methods run on the store's thread, and must not block.
 pub trait Listener: Send + Sync {
@@ -105,20 +109,29 @@ impl Account {
     }
 }
 
-/// One version of all users and of the quotas of classes.
-#[derive(Debug)]
+/// One version of all users, the quotas of classes, and the settings of `CONFIG SET`.
+#[derive(Clone, Debug)]
 pub struct Table {
     /// 0 before the first change.
     pub version: u64,
     /// Invariant: has the user `default`.
     pub users: BTreeMap<String, Arc<Account>>,
     pub groups: BTreeMap<String, Quota>,
+    pub settings: BTreeMap<String, Vec<u8>>,
+    /// Whether a field of a user or a class was read.
+    has_rule_fields: bool,
 }
 
 impl Default for Table {
     fn default() -> Table {
         let users = BTreeMap::from([(DEFAULT.to_string(), Account::new(User::initial(DEFAULT), 0))]);
-        Table { version: 0, users, groups: BTreeMap::new() }
+        Table {
+            version: 0,
+            users,
+            groups: BTreeMap::new(),
+            settings: BTreeMap::new(),
+            has_rule_fields: false,
+        }
     }
 }
 
@@ -132,15 +145,16 @@ impl Table {
     /// A copy with the changes that `Listener::edited` reports. It shares the other accounts.
     #[doc(hidden)]
     pub fn edited(&self, fields: &[(&[u8], Option<&[u8]>)]) -> Table {
-        let mut table =
-            Table { version: self.version, users: self.users.clone(), groups: self.groups.clone() };
+        let mut table = self.clone();
         fields.iter().for_each(|(field, value)| table.put(field, *value));
         table
     }
 
     fn put(&mut self, field: &[u8], value: Option<&[u8]>) {
         let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
+        self.has_rule_fields |= matches!(field.first(), Some(&(USER_FIELD | GROUP_FIELD)));
         match (field.first(), value) {
+            (Some(&SETTING_FIELD), Some(value)) => _ = self.settings.insert(name, value.to_vec()),
             (Some(&USER_FIELD), Some(value)) => {
                 let (created, user) = decode_user(&name, value);
                 self.users.insert(name, Account::new(user, created));
@@ -157,6 +171,11 @@ impl Table {
     pub fn decode(bytes: &[u8]) -> Option<Table> {
         let mut list = decode_list(bytes)?;
         Some(Table::of_fields(std::iter::from_fn(|| list.next().zip(list.next()))))
+    }
+
+    /// Whether users or quotas have been changed, and not only settings.
+    pub fn has_rules(&self) -> bool {
+        self.version != 0 && (self.has_rule_fields || self.settings.is_empty())
     }
 
     pub fn find(&self, name: &[u8]) -> Option<&Arc<Account>> {

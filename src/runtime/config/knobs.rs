@@ -275,7 +275,7 @@ pub const KNOBS: &[Knob] = &[
         "client.notify_keyspace_events",
         Text,
         Derived("none"),
-        "The keyspace notifications that this node publishes, in the flags of Redis, such as `KEA`. Each event costs up to two messages.",
+        "The keyspace notifications that this node publishes, in the flags of Redis, such as `KEA`, until `CONFIG SET` gives the cluster a value. Each event costs up to two messages.",
     ),
     knob(
         "client.sentinel_names",

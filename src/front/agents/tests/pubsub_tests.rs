@@ -59,9 +59,9 @@ fn a_resp3_subscriber_runs_commands_and_gets_messages_after_their_replies() {
     front.say(fd, b"PUBLISH a one\r\n");
     let Demand::Write { body, .. } = &front.waiting[0] else { panic!("PUBLISH goes through the log") };
     let arguments: Vec<_> = Reader::new(body.bytes()).next().unwrap().args().collect();
-    assert_eq!(arguments, [&b"a"[..], b"one", b"1"]);
+    assert_eq!(arguments, [&b"a"[..], b"one"], "the count stays out of the log");
     front.happen(Class::Message, "a", "one");
-    front.answer_with(":1\r\n");
+    front.answer_with(":0\r\n");
     front.run();
     assert_eq!(read(&mut front, fd), ":1 >3 message a one");
 }
@@ -159,4 +159,31 @@ fn costly_patterns_are_tried_only_once_and_cost_only_their_subscriber() {
     assert!(steps < 1 << 26, "{steps}");
     front.happen(Class::Message, &channel, "one");
     assert!(front.driver.at(costly).closed && read(&mut front, plain).ends_with("a one"));
+}
+
+#[test]
+fn a_subscription_is_confirmed_once_the_peers_have_it_and_theirs_are_counted() {
+    use quorate_core::base::{Instant, NodeId};
+    let mut front = Front::with_replica(Options::at("x"));
+    let (own, peer, now) = (front.take.hub().clone(), crate::Hub::new(1), Instant(1));
+    own.set_subscription_peers(&[NodeId(2)]);
+    peer.set_subscription_peers(&[NodeId(1)]);
+    peer.count_subscriber(Topic::Pattern, "a*".into(), true);
+    let (fd, other) = (front.connect(), front.connect());
+    assert_eq!(ask(&mut front, fd, "PING\r\nSUBSCRIBE a"), "+PONG");
+    for (from, to, id) in [(&own, &peer, 1), (&peer, &own, 2)] {
+        let mut chunk = Vec::new();
+        from.share_subscriptions(now, |_, message| chunk = message);
+        let ack = to.receive_subscriptions(now, NodeId(id), &chunk).unwrap();
+        from.receive_subscriptions(now, NodeId(3 - id), &ack);
+        from.share_subscriptions(now, |_, _| panic!("all is acknowledged"));
+    }
+    front.run();
+    assert_eq!(read(&mut front, fd), "*3 subscribe a :1");
+
+    front.say(other, b"PUBLISH b m\r\nPUBLISH a m\r\nPUBLISH b m\r\nPUBLISH ab m\r\n");
+    front.answer_with(":0\r\n");
+    front.run();
+    assert_eq!(read(&mut front, other), ":0 :2 :0 :1");
+    assert_eq!(ask(&mut front, other, "PUBSUB NUMPAT"), ":1");
 }

@@ -6,12 +6,13 @@
 use super::merge::Merge;
 use super::outbox::Outbox;
 use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
+use super::receivers::Receivers;
 use super::stream;
 use crate::outcome::{ChunkError, Kind, Outcome};
 use crate::shared::statistics::Statistics;
 use crate::shared::users::lease::CHANGE_DELAY;
 use bytes::Bytes;
-use quorate_core::base::{Instant, SortedMap};
+use quorate_core::base::{Instant, Number, SortedMap};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::UPLOAD_LOST;
 use quorate_runtime::io::Fd;
@@ -183,6 +184,16 @@ impl Outcome {
             Outcome::Parts(_) => unreachable!("{UNDIVIDED}"),
         }
     }
+    /// Like `write`, for a range whose first command publishes.
+    #[inline(never)]
+    fn write_counted(&self, range: &Range, receivers: &Receivers, mut write: impl FnMut(&Outcome, &Range)) {
+        let Some(reply) = receivers.insert(&self.first(range)) else { return write(self, range) };
+        let ends = vec![reply.len() as u32];
+        write(&Outcome::Replies(reply.into(), ends), &Range { first: 0, count: 1, ..*range });
+        if 1 < range.count {
+            write(self, &Range { first: range.first + 1, count: range.count - 1, ..*range });
+        }
+    }
     /// Adds the replies to a range to a merge. `merging` is the number of bytes that all merges hold.
     fn merge(&self, range: &Range, merge: &mut Merge, merging: &mut usize) {
         let others = *merging - merge.len();
@@ -270,6 +281,8 @@ pub(crate) struct Line {
     merge: Option<Box<Merge>>,
     /// The range at the front of `waiting` is a probe, and whether that is an attempt.
     probe: Option<bool>,
+    /// For the first command of that range.
+    receivers: Option<Box<Receivers>>,
     /// The fetches and holds in flight. They are served as their answers come.
     internal: Vec<InternalPlan>,
     pub outbox: Outbox,
@@ -332,10 +345,44 @@ impl Line {
                 self.merge = Some(Box::new(Merge::new(op, needs_every_group)));
             }
             Some(Plan::Span(SpanPlan(Boundary::Probe { is_attempt }))) => self.probe = Some(is_attempt),
+            Some(Plan::Span(SpanPlan(Boundary::Receivers(receivers)))) => self.receivers = Some(receivers),
             Some(Plan::Local { bytes, count: 0 }) => self.flow.remove_queued(bytes.len() as u64),
             Some(Plan::Close | Plan::Abandon) => self.ending = true,
             _ => {}
         }
+    }
+    /// Takes the outcome of the range at the front. Returns how many of its commands the client has not sent itself.
+    #[inline(always)]
+    fn deliver(
+        &mut self,
+        outcome: &Outcome,
+        range: &Range,
+        merging: &mut usize,
+        is_cut_off: bool,
+        statistics: Option<&Statistics>,
+    ) -> u64 {
+        let receivers = self.receivers.take();
+        if let Some(merge) = &mut self.merge {
+            outcome.merge(range, merge, merging);
+            self.flow.set_balance(merge.balance);
+            if merge.is_decided() {
+                self.flow.set_last_decisive(self.answered + u64::from(range.count));
+            }
+            return u64::from(range.count);
+        }
+        if let Some(dropped) = self.probe.take().and_then(|kind| outcome.of_probe(range, kind)) {
+            *self.flow.dropped() = Some(dropped);
+            return 1;
+        }
+        let mut write = |outcome: &Outcome, range: &Range| {
+            outcome.write(range, &mut self.outbox, &self.flow, is_cut_off, statistics)
+        };
+        match receivers {
+            _ if self.broken || range.silent => {}
+            Some(receivers) => outcome.write_counted(range, &receivers, write),
+            None => write(outcome, range),
+        }
+        0
     }
     fn unsent(&self) -> u64 {
         self.outbox.bytes + self.under_way
@@ -375,6 +422,8 @@ pub(crate) struct Order {
     is_cut_off: bool,
     /// The seats that have a `Boundary::Delay`, of which a connection has at most one. Its end is set once its batch is answered.
     delayed: Vec<(u32, Option<Instant>)>,
+    /// The seats that have stopped at a `Boundary::Until`.
+    held: SortedMap<u32, (Number, u64)>,
 }
 
 impl Order {
@@ -396,6 +445,7 @@ impl Order {
             fetched: 0,
             is_cut_off: false,
             delayed: Vec::new(),
+            held: SortedMap::new(),
         }
     }
 
@@ -460,6 +510,7 @@ impl Order {
             waiting: VecDeque::new(),
             merge: None,
             probe: None,
+            receivers: None,
             internal: Vec::new(),
             outbox: Outbox::default(),
             answered: 0,
@@ -511,6 +562,20 @@ impl Order {
             }
         }
         ended
+    }
+    /// Lists the seats whose `Boundary::Until` is reached. Returns how many.
+    #[inline]
+    pub fn release_held(&mut self) -> usize {
+        if self.held.is_empty() {
+            return 0;
+        }
+        let reached = self.held.iter().filter(|(_, (number, value))| *value <= number.get());
+        let seats = Vec::from_iter(reached.map(|(seat, _)| *seat));
+        for seat in &seats {
+            self.held.remove(seat);
+            self.list(*seat);
+        }
+        seats.len()
     }
     /// When the next delay ends.
     pub fn deadline(&self) -> Option<Instant> {
@@ -607,30 +672,15 @@ impl Order {
                     *count
                 }
                 Plan::Write(range) | Plan::Read(range) => {
-                    let writes = matches!(plan, Plan::Write(_));
+                    let (range, writes) = (*range, matches!(plan, Plan::Write(_)));
                     let road = if writes { &mut self.writes } else { &mut self.reads };
-                    let answered = line.answered + u64::from(range.count);
                     let deliver = |outcome: &Outcome, range: &Range| {
                         if writes && outcome.is_uncertain() {
-                            line.flow.set_last_uncertain(answered);
+                            line.flow.set_last_uncertain(line.answered + u64::from(range.count));
                         }
-                        if let Some(merge) = &mut line.merge {
-                            outcome.merge(range, merge, &mut self.merging);
-                            parts += u64::from(range.count);
-                            line.flow.set_balance(merge.balance);
-                            if merge.is_decided() {
-                                line.flow.set_last_decisive(answered);
-                            }
-                        } else if let Some(dropped) =
-                            line.probe.take().and_then(|kind| outcome.of_probe(range, kind))
-                        {
-                            *line.flow.dropped() = Some(dropped);
-                            parts += 1;
-                        } else if let Some(outbox) = outbox.filter(|_| !range.silent) {
-                            outcome.write(range, outbox, &line.flow, self.is_cut_off, statistics);
-                        }
+                        parts += line.deliver(outcome, range, &mut self.merging, self.is_cut_off, statistics);
                     };
-                    if !road.serve(range, deliver) {
+                    if !road.serve(&range, deliver) {
                         break;
                     }
                     range.count
@@ -653,6 +703,10 @@ impl Order {
                     1
                 }
                 Plan::Span(SpanPlan(Boundary::Delay(_))) => break,
+                Plan::Span(SpanPlan(Boundary::Until(number, value))) if number.get() < *value => {
+                    self.held.insert(seat, (number.clone(), *value));
+                    break;
+                }
                 _ => 0,
             };
             line.answered += u64::from(count);

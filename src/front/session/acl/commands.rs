@@ -8,11 +8,12 @@ use crate::session::local::command::Entry;
 use crate::session::local::sentinel::is_discovery;
 use crate::session::local::{compose, integer, other_subcommand};
 use crate::session::{Burst, Desk, Refusal, Session, Taken, wrong_number};
+use crate::shared::settings::Setting;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Stamp, level, lock};
 use quorate_resp::acl::{
-    DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_USER, Selector, User,
-    categories, hash_password, rule_error,
+    DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_SETTINGS, SET_USER, Selector,
+    User, categories, hash_password, rule_error,
 };
 use quorate_resp::command::Kind;
 use quorate_resp::reply::Writer;
@@ -104,23 +105,40 @@ impl Session {
         }
         .encode();
         let is_checked = level::METERING <= desk.groups[FIRST].view.level.get();
-        let words =
-            [LOGINS, &logins].into_iter().filter(|_| is_checked).chain(words.iter().map(Vec::as_slice));
-        self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
-        if desk
+        let head = [LOGINS.to_vec(), logins.to_vec()].into_iter().filter(|_| is_checked);
+        let has_leases = desk
             .groups
             .routes()
-            .is_some_and(|routes| desk.fronts.users().change_delay(routes, desk.now).is_some())
-            && name != "setgroup"
-            && let Some(&Plan::Write(range)) = desk.plans.last()
-        {
-            desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
-        }
-        // The next command goes by the new table. The change does not log out the connection that makes it.
-        (self.login.resume_at, self.login.is_guarded, self.login.at) =
-            (self.output.planned, true, Stamp::ZERO);
+            .is_some_and(|routes| desk.fronts.users().change_delay(routes, desk.now).is_some());
+        self.change_table(desk, &Vec::from_iter(head.chain(words)), has_leases && name != "setgroup", burst)?;
+        // The change does not log out the connection that makes it.
+        self.login.at = Stamp::ZERO;
         Ok(())
     }
+
+    /// Submits a `SETACL`. If `is_delayed`, its reply waits for `CHANGE_DELAY`.
+    pub(crate) fn change_table(
+        &mut self,
+        desk: &mut Desk,
+        words: &[Vec<u8>],
+        is_delayed: bool,
+        burst: &Burst,
+    ) -> Result<(), Refusal> {
+        let words = words.iter().map(Vec::as_slice);
+        self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
+        if is_delayed && let Some(&Plan::Write(range)) = desk.plans.last() {
+            desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
+        }
+        // The next command goes by the new table.
+        (self.login.resume_at, self.login.is_guarded) = (self.output.planned, true);
+        Ok(())
+    }
+}
+
+/// The arguments of `SETACL` for `CONFIG SET`.
+pub(crate) fn settings_change(settings: &[Setting]) -> Vec<Vec<u8>> {
+    let pairs = settings.iter().flat_map(|setting| [setting.name().into(), setting.value().into_bytes()]);
+    std::iter::once(SET_SETTINGS.to_vec()).chain(pairs).collect()
 }
 
 /// The arguments of `SETACL` for the words after `ACL`. `configured` is `client.password`, if the user `default` has it.
@@ -136,7 +154,11 @@ pub fn acl_change(
         (b"deluser", [_, names @ ..]) if !names.is_empty() => {
             Ok([DELETE_USERS].iter().chain(names).map(|word| word.to_vec()).collect())
         }
-        _ => Err("ERR give SETUSER NAME RULE..., DELUSER NAME... or SETGROUP CLASS RULE...".into()),
+        (b"config", [_, pairs @ ..]) => Setting::parse_all(pairs).map(|settings| settings_change(&settings)),
+        _ => Err(
+            "ERR give SETUSER NAME RULE..., DELUSER NAME..., SETGROUP CLASS RULE... or CONFIG NAME VALUE..."
+                .into(),
+        ),
     }
 }
 

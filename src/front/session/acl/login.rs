@@ -172,7 +172,7 @@ impl Session {
         } else if self.login.account.is_none() && is_valid(&table.users[DEFAULT].user, Credential::None, desk)
         {
             self.enter(desk, table.users[DEFAULT].clone(), Credential::None);
-            self.login.is_pending |= table.version != 0;
+            self.login.is_pending |= table.has_rules();
         } else if self.login.account.is_none() {
             self.login.is_authenticated = false;
         }
@@ -241,7 +241,7 @@ impl Session {
         // A cluster that has no users pays no read for its one password.
         let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));
         let is_right = access.table.find(name).map(|account| is_valid(&account.user, credential, desk));
-        if is_right == Some(true) && access.is_confirmed && access.table.version == 0 {
+        if is_right == Some(true) && access.is_confirmed && !access.table.has_rules() {
             return Ok(());
         }
         self.sync(desk, burst)?;

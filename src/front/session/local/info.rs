@@ -1,21 +1,17 @@
-//! INFO, ROLE and CONFIG GET: facts and figures of this node in the form that clients and tools parse.
+//! INFO and ROLE: facts and figures of this node in the form that clients and tools parse.
 
-use super::{COSTLY_PATTERN, compose, other_subcommand};
+use super::compose;
 use crate::arguments::Args;
-use crate::session::{Desk, Session, wrong_number};
+use crate::session::{Desk, Session};
 use crate::shared::routes::GroupView;
 use crate::shared::view::REDIS_VERSION;
 use quorate_core::base::{NodeId, Reign};
 use quorate_core::machine::quota::Eviction;
 use quorate_resp::command::Kind;
-use quorate_resp::glob::Pattern;
 use quorate_resp::statistics::Count;
 use quorate_runtime::io::process;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The steps of matching that all patterns of one `CONFIG GET` may take.
-const MATCHING_STEPS_MAX: usize = 1 << 24;
 
 type Section = (&'static str, fn(&Desk) -> String);
 
@@ -119,7 +115,7 @@ fn memory(desk: &Desk) -> String {
 }
 
 /// The policy of the default class.
-fn eviction(desk: &Desk) -> Eviction {
+pub(super) fn eviction(desk: &Desk) -> Eviction {
     desk.groups.routes().map_or(Eviction::Never, |it| it.router.catalog().eviction(it.router.class_of(b"")))
 }
 
@@ -285,83 +281,4 @@ pub(crate) fn role(session: &mut Session, desk: &mut Desk) {
             out.integer(applied);
         }
     });
-}
-
-/// CONFIG GET of the settings that clients and tools ask for. They are set in the configuration file, so SET is an error.
-pub(crate) fn config(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.is(1, "SET") {
-        return config_set(session, desk, args);
-    }
-    if args.is(1, "REWRITE") {
-        return session.error(desk, FIXED);
-    }
-    if args.is(1, "RESETSTAT") {
-        desk.fronts.latencies().reset_histograms();
-        desk.fronts.statistics().reset();
-        return session.reply(desk, |out| out.ok());
-    }
-    if !args.is(1, "GET") {
-        return other_subcommand(session, desk, args);
-    }
-    if args.len() < 3 {
-        return session.error(desk, &wrong_number("config|get"));
-    }
-    let all = settings(desk).into_iter().chain(desk.fronts.latencies().settings());
-    let (mut found, mut steps) = (Vec::from_iter(all.map(|setting| (setting, false))), 0);
-    for text in args.from(2).map(<[u8]>::to_ascii_lowercase) {
-        let pattern = Pattern::new(&text);
-        found.iter_mut().for_each(|((name, _), is_wanted)| *is_wanted |= pattern.matches(name.as_bytes()));
-        (steps, desk.composed) = (steps + pattern.steps(), desk.composed + pattern.steps());
-        if pattern.is_too_costly() || MATCHING_STEPS_MAX < steps {
-            return session.error(desk, COSTLY_PATTERN);
-        }
-    }
-    found.retain(|(_, is_wanted)| *is_wanted);
-    session.reply(desk, |out| {
-        out.map(found.len());
-        for ((name, value), _) in found {
-            out.bulk(name.as_bytes());
-            out.bulk(value.as_bytes());
-        }
-    });
-}
-
-const FIXED: &str =
-    "ERR settings cannot be changed at run time; edit the configuration file and restart the node";
-
-/// A change holds for this node until it restarts. One setting at a time, so that an error leaves nothing half done.
-fn config_set(session: &mut Session, desk: &mut Desk, args: Args) {
-    let outcome = match args.len() {
-        4 if args.is(2, "notify-keyspace-events") => Some(super::pubsub::set_notifications(desk, args.at(3))),
-        4 if args.is(2, "maxmemory") || args.is(2, "maxmemory-policy") => {
-            Some(Err("ERR this is a setting of a whole class; use `quorate ctl groups set-quota`".into()))
-        }
-        4 => desk.fronts.latencies().set(args.at(2), args.at(3)),
-        _ => None,
-    };
-    match outcome {
-        Some(Ok(())) => session.reply(desk, |out| out.ok()),
-        Some(Err(why)) => session.error(desk, &why),
-        None => session.error(desk, FIXED),
-    }
-}
-
-fn settings(desk: &Desk) -> [(&'static str, String); 13] {
-    let own = desk.view.own();
-    [
-        ("appendfsync", "always".to_string()),
-        ("appendonly", "yes".to_string()),
-        ("bind", own.map_or(String::new(), |m| m.host.clone())),
-        ("cluster-enabled", "no".to_string()),
-        ("databases", quorate_resp::database::COUNT.to_string()),
-        // Hashes keep the order of their fields up to this size, as Redis's listpacks do.
-        ("hash-max-listpack-entries", "128".to_string()),
-        ("maxclients", desk.options.connections_max.to_string()),
-        ("maxmemory", desk.groups.views().next().map_or(0, |first| first.memory_max).to_string()),
-        ("maxmemory-policy", eviction(desk).name().into()),
-        ("notify-keyspace-events", desk.fronts.hub().interests().notifications.text()),
-        ("port", own.map_or(0, |m| m.port).to_string()),
-        ("proto-max-bulk-len", desk.options.limits.bulk_bytes_max.to_string()),
-        ("save", String::new()),
-    ]
 }

@@ -126,12 +126,11 @@ mod tests {
     #[test]
     fn the_slow_log_is_bounded_and_shortens_its_entries() {
         let latencies = Latencies::default();
-        assert_eq!(latencies.set(b"slowlog-max-len", b"2"), Some(Ok(())));
-        assert!(latencies.set(b"slowlog-max-len", b"4097").unwrap().unwrap_err().contains("4096"));
+        latencies.set_entries_max(2);
         let keys = [&[b'k'; 130][..]; 40];
         let record = || latencies.record(&body(&[(Op::Del, &keys)]), Duration::from_secs(1), Stamp::ZERO);
         (0..3).for_each(|_| record());
-        assert_eq!(latencies.set(b"slowlog-log-slower-than", b"-1"), Some(Ok(())));
+        latencies.set_slower_than(-1);
         record();
         let entries = &latencies.slow().entries;
         assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), [2, 1]);

@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod command;
+pub(crate) mod config;
 pub(crate) mod connections;
 pub(crate) mod help;
 pub(crate) mod info;
@@ -30,7 +31,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         Local::Client => client::answer(session, desk, args),
         Local::Cluster => cluster::answer(session, desk, args),
         Local::Command => command::answer(session, desk, args),
-        Local::Config => info::config(session, desk, args),
+        Local::Config => config::answer(session, desk, args),
         Local::Echo => session.reply(desk, |out| out.bulk(args.at(1))),
         Local::Hello => hello(session, desk, args),
         Local::Ifversion | Local::Receipt => unreachable!("they wait for the queue, so `take` handles them"),

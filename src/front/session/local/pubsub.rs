@@ -3,19 +3,22 @@
 use super::{COSTLY_PATTERN, other_subcommand};
 use crate::arguments::Args;
 use crate::replies::order::failure_text;
+use crate::replies::plan::{Boundary, Plan, Range, SpanPlan};
+use crate::replies::receivers::Receivers;
 use crate::session::groups::Handle;
 use crate::session::subscribers::SUBSCRIBED_BYTES_MAX;
 use crate::session::{Burst, Desk, Session, Taken, wrong_number};
 use crate::shared::discovery::is_event_channel;
-use crate::shared::hub::{Notifications, Topic};
+use crate::shared::hub::Topic;
 use bytes::Bytes;
+use quorate_core::base::SortedSet;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::acl::Budget;
+use quorate_resp::batch::Frames;
 use quorate_resp::command::{Command, Kind, Local};
 use quorate_resp::glob::Pattern;
 use quorate_resp::reply::{Version, Writer};
-use std::iter::once;
 
 const NO_STORE: &str =
     "ERR a native client has no replica, and receives no messages; subscribe at a node's client port";
@@ -33,24 +36,45 @@ pub(crate) fn change_of(what: Local) -> Option<(Topic, bool)> {
     })
 }
 
-/// The number of this node's receivers of a `PUBLISH` or `SPUBLISH`, in decimal.
-pub(crate) fn receivers(desk: &mut Desk, op: Op, channel: &[u8]) -> String {
-    let topic = if op == Op::Publish { Topic::Channel } else { Topic::ShardChannel };
+/// The number of receivers of a `PUBLISH` or `SPUBLISH`, unless it is 0 or the command is another.
+fn receivers(desk: &mut Desk, op: Op, channel: &[u8]) -> Option<usize> {
+    let topic = match op {
+        Op::Publish => Topic::Channel,
+        Op::Spublish => Topic::ShardChannel,
+        _ => return None,
+    };
     let (receivers, steps) = desk.fronts.hub().receivers(topic, channel);
     desk.composed += steps;
-    receivers.to_string()
+    (0 < receivers).then_some(receivers)
 }
 
-/// The arguments of `PUBLISH` or `SPUBLISH` for the store, which end with the number of this node's receivers.
-pub(crate) fn counted<'a>(
-    desk: &mut Desk,
-    op: Op,
-    args: Args<'a>,
-    count: &'a mut String,
-) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
-    *count = receivers(desk, op, args.at(1));
-    let count: &'a str = count;
-    args.from(1).chain(once(count.as_bytes()))
+/// Call it after a command was submitted. If it publishes, its reply gets the number of receivers, of which the store knows nothing.
+pub(crate) fn count_receivers(desk: &mut Desk, op: Op, channel: &[u8]) {
+    if let Some(count) = receivers(desk, op, channel) {
+        plan_receivers(desk, Receivers::Command(count));
+    }
+}
+
+/// The same for an `EXEC` with these steps.
+#[inline(never)]
+pub(crate) fn count_receivers_of_steps(desk: &mut Desk, steps: &[u8]) {
+    let counts = Vec::from_iter(Frames::new(steps).enumerate().filter_map(|(position, step)| {
+        Some((position, receivers(desk, Op::from_u8(step.opcode)?, step.args().next()?)?))
+    }));
+    if !counts.is_empty() {
+        plan_receivers(desk, Receivers::Steps(counts));
+    }
+}
+
+/// Makes the last planned command the first of a range, and puts `receivers` before that.
+fn plan_receivers(desk: &mut Desk, receivers: Receivers) {
+    let Some(Plan::Write(range)) = desk.plans.last_mut() else { return };
+    range.count -= 1;
+    let own = Range { first: range.first + range.count, count: 1, ..*range };
+    if range.count == 0 {
+        desk.plans.pop();
+    }
+    desk.plans.extend([Plan::Span(SpanPlan(Boundary::Receivers(Box::new(receivers)))), Plan::Write(own)]);
 }
 
 impl Session {
@@ -88,10 +112,11 @@ impl Session {
         args: Args,
         burst: &Burst,
     ) -> Taken {
-        let mut count = String::new();
-        let arguments = counted(desk, op, args, &mut count);
-        let submission = desk.submission(handle, op, arguments.clone());
-        let outcome = self.submit(desk, submission, arguments, burst);
+        let submission = desk.submission(handle, op, args.from(1));
+        let outcome = self.submit(desk, submission, args.from(1), burst);
+        if outcome.is_ok() {
+            count_receivers(desk, op, args.at(1));
+        }
         self.taken(desk, outcome)
     }
 
@@ -143,10 +168,15 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
         confirm(None, desk.subscribers.counts(seat));
     }
     session.is_subscriber = desk.subscribers.counts(seat) != [0; 3];
+    // Once the client has the confirmation, a `PUBLISH` at any node must count the change.
+    if let Some((shared, version)) = desk.fronts.hub().unshared_changes() {
+        desk.flush_replies();
+        desk.plans.push(Plan::Span(SpanPlan(Boundary::Until(shared, version))));
+    }
     session.reply_with_pushes(desk, &confirmations);
 }
 
-/// `PUBSUB` describes the subscriptions of this node, as on a node of Redis Cluster.
+/// `PUBSUB` describes the subscriptions of all reachable nodes.
 fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
     let known = ["CHANNELS", "SHARDCHANNELS", "NUMSUB", "SHARDNUMSUB", "NUMPAT"];
     let Some(name) = known.into_iter().find(|name| args.is(1, name)) else {
@@ -154,17 +184,19 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
     };
     let topic = if name.starts_with("SHARD") { Topic::ShardChannel } else { Topic::Channel };
     let hub = desk.fronts.hub().clone();
-    let subscribed = &hub.interests().subscribed;
-    let counts = &subscribed[topic as usize];
+    let interests = hub.interests();
+    let names = |topic: Topic| interests.of_cluster().flat_map(move |counts| counts[topic as usize].keys());
     match (name.trim_start_matches("SHARD"), args.len()) {
         ("NUMPAT", 2) => {
-            session.reply(desk, |out| out.integer(subscribed[Topic::Pattern as usize].len() as i64))
+            let patterns = SortedSet::from_iter(names(Topic::Pattern));
+            desk.composed += patterns.len();
+            session.reply(desk, |out| out.integer(patterns.len() as i64))
         }
         ("NUMSUB", _) => session.reply(desk, |out| {
             out.array(2 * (args.len() - 2));
             for channel in args.from(2) {
                 out.bulk(channel);
-                out.integer(counts.get(channel).map_or(0, |count| *count as i64));
+                out.integer(interests.subscribers(topic, channel) as i64);
             }
         }),
         ("CHANNELS", 2 | 3) => {
@@ -175,9 +207,9 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
             let is_allowed = |channel: &[u8]| {
                 account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false, &budget))
             };
-            let channels: Vec<&Bytes> =
-                counts.keys().filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
-            desk.composed += counts.len() + pattern.steps() + budget.taken() as usize;
+            let channels: SortedSet<&Bytes> =
+                names(topic).filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
+            desk.composed += names(topic).count() + pattern.steps() + budget.taken() as usize;
             if budget.is_exhausted() {
                 return session.error(desk, &format!("NOPERM {}", Budget::EXHAUSTED));
             }
@@ -191,17 +223,4 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
         }
         _ => session.error(desk, &wrong_number(&format!("pubsub|{}", name.to_lowercase()))),
     }
-}
-
-/// Sets `notify-keyspace-events` for the whole node.
-pub(crate) fn set_notifications(desk: &Desk, flags: &[u8]) -> Result<(), String> {
-    let notifications = Notifications::parse(flags).map_err(|flag| {
-        format!(
-            "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - the event class '{}' is not \
-             supported; use 'Ag$lshzxetdKE'",
-            flag.escape_ascii()
-        )
-    })?;
-    desk.fronts.hub().change(|interests| interests.notifications = notifications);
-    Ok(())
 }

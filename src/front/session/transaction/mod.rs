@@ -42,6 +42,8 @@ pub(crate) enum Transaction {
 pub(crate) struct Queue {
     steps: Vec<u8>,
     count: usize,
+    /// Whether a step is a `PUBLISH` or `SPUBLISH`.
+    publishes: bool,
     /// The bytes at the end of `steps` that belong to a command which is partly copied.
     partial: usize,
     /// The group of the queued keys, by the routes of `Groups::version` `version`.
@@ -96,7 +98,8 @@ impl Session {
             return self.error(desk, &error);
         }
         let (version, total) = (desk.groups.version(), desk.queued_bytes.clone());
-        let queue = Queue { steps: Vec::new(), count: 0, partial: 0, group: None, version, total };
+        let queue =
+            Queue { steps: Vec::new(), count: 0, publishes: false, partial: 0, group: None, version, total };
         self.transaction = Some(Transaction::Open(queue));
         self.reply(desk, |out| out.ok());
     }
@@ -197,9 +200,10 @@ impl Session {
         let queued = match command.kind {
             // Any group can publish, so this does not bind the transaction to one.
             Kind::Data(op @ (Op::Publish | Op::Spublish)) => {
-                let mut count = String::new();
-                let arguments = pubsub::counted(desk, op, args, &mut count);
-                self.push(desk, op as u8, arguments)
+                if let Some(Transaction::Open(queue)) = &mut self.transaction {
+                    queue.publishes = true;
+                }
+                self.push(desk, op as u8, args.from(1))
             }
             Kind::Data(op) => {
                 let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
@@ -231,18 +235,18 @@ impl Session {
 
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
     fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
-        // These change the connection or its messages. Only the store knows whether the transaction runs, so they could not be part of it.
+        // These change the connection, its messages or the settings. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client =
             ["SETNAME", "SETINFO", "REPLY", "ORDER", "KILL"].iter().any(|name| args.is(1, name))
                 || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
-        let sets_events = what == Local::Config && args.is(1, "SET") && args.is(2, "notify-keyspace-events");
-        let subscribes = pubsub::change_of(what).is_some() || sets_events;
+        let configures = what == Local::Config && args.is(1, "SET");
+        let subscribes = pubsub::change_of(what).is_some();
         let sets_user = matches!(what, Local::Auth | Local::Hello) || what == Local::Acl && is_change(args);
         let selects = what == Local::Select
             && local::integer(args.at(1))
                 .and_then(quorate_resp::database::of_number)
                 .is_some_and(|it| it != self.settings.database);
-        if sets_user || subscribes || selects || what == Local::Client && sets_client {
+        if sets_user || configures || subscribes || selects || what == Local::Client && sets_client {
             return Err(NOT_ALLOWED.to_string());
         }
         self.output.captured = Some(Vec::new());
@@ -345,7 +349,7 @@ impl Session {
             None => self.submit(desk, exec, args, burst),
         };
         match (submitted, name) {
-            (Ok(()), _) => self.end_transaction(),
+            (Ok(()), _) => self.end_submitted(desk, &queue),
             (Err(Refusal::Error(error)), None) => self.abort(desk, &error),
             (Err(Refusal::Error(error)), _) if is_transient(&error) => {
                 return self.refuse_attempt(desk, Op::Exec, &error);
@@ -360,6 +364,13 @@ impl Session {
             }
         }
         Taken::Yes
+    }
+
+    fn end_submitted(&mut self, desk: &mut Desk, queue: &Queue) {
+        if queue.publishes {
+            pubsub::count_receivers_of_steps(desk, &queue.steps);
+        }
+        self.end_transaction();
     }
 
     /// A group sees all front ends of a node as one, so the connection's index includes the shard.

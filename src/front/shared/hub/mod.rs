@@ -1,23 +1,25 @@
 //! [`Hub`]: carries events from the stores of a node to the front ends of all its shards.
 //!
 //! Every replica sees the same entries, so each node delivers messages to its own subscribers and wakes its own blocked clients. A node
-//! without a replica of a group gets that group's messages through group 1 (`relay`).
+//! without a replica of a group gets that group's messages through group 1 (`relay`). Nodes tell each other how many subscribers they have (`peers`).
 //!
 //! A store never waits for the hub. If an inbox overflows or a replica skips entries, subscribers are disconnected, so that they know.
 
 mod notifications;
+mod peers;
 mod queues;
 mod relay;
+mod subscriptions;
 
 pub(crate) use notifications::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Notifications, after_database};
 pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
+pub(crate) use subscriptions::Counts;
 
 use super::caller::Caller;
 use super::discovery::is_event_channel;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Number, Slot, SortedMap, SortedSet, Stamp, lock};
+use quorate_core::base::{GroupId, Number, Slot, SortedSet, Stamp, lock};
 use quorate_resp::events::{Class, Event, Events, RelayHead};
-use quorate_resp::glob::Pattern;
 use quorate_resp::waiting::{CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, hash};
 use quorate_runtime::io::driver::Doorbell;
 use relay::Relay;
@@ -32,8 +34,6 @@ const INBOX_BYTES_MAX: usize = 128 << 20;
 const CHANGED_KEYS_MAX: usize = 64 << 10;
 /// The size of the filter of awaited keys.
 const CELLS: usize = 1024;
-/// `PUBLISH` counts no further pattern after so many steps of matching, because all shards wait for it.
-const COUNTING_STEPS_MAX: usize = 1 << 24;
 const MESSAGES: u64 = Class::Message as u64 | Class::ShardMessage as u64 | Class::Relayed as u64;
 /// The classes of events that can end a wait.
 const WAKING: u64 = Class::Generic as u64
@@ -61,12 +61,16 @@ const NOT_WAKING: [&[u8]; 16] = [
     b"xgroup-createconsumer",
 ];
 
-/// What a client can subscribe to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// What a client can subscribe to. The numbers are on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Topic {
-    Channel,
-    Pattern,
-    ShardChannel,
+    Channel = 0,
+    Pattern = 1,
+    ShardChannel = 2,
+}
+
+impl Topic {
+    pub const ALL: [Topic; 3] = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,12 +135,13 @@ struct Inbox {
 /// What the clients of all shards are interested in.
 #[derive(Default)]
 pub(crate) struct Interests {
-    /// The number of subscribers of each name, by `Topic`.
-    pub subscribed: [SortedMap<Bytes, usize>; 3],
+    pub subscribed: Counts,
+    peers: peers::Peers,
     /// The blocking commands in progress, and those of them that have found nothing.
     pub blocking: usize,
     pub blocked: usize,
-    pub notifications: Notifications,
+    /// `None` until the configuration or `CONFIG SET` has given them.
+    pub notifications: Option<Notifications>,
 }
 
 struct Shared {
@@ -152,6 +157,7 @@ struct Shared {
     inboxes: Box<[Inbox]>,
     doorbells: OnceLock<Vec<Arc<dyn Doorbell>>>,
     relay: Arc<Relay>,
+    sharing: subscriptions::Sharing,
 }
 
 /// The hub of a node. All clones are the same hub.
@@ -215,6 +221,7 @@ impl Hub {
             inboxes: (0..shards).map(inbox).collect(),
             doorbells: OnceLock::new(),
             relay: Arc::default(),
+            sharing: Default::default(),
         }))
     }
     /// Makes it the hub of a node with stores. `doorbells` wake the front ends, and `caller` reaches group 1.
@@ -385,26 +392,9 @@ impl Hub {
         let mut interests = self.interests();
         change(&mut interests);
         let waking = if interests.blocking == 0 && !self.has_queues() { 0 } else { WAKING };
-        self.0.notifications.set(interests.notifications.bits());
-        self.0.wanted.set(MESSAGES | waking | interests.notifications.classes());
-    }
-
-    /// How many subscriptions of this node a message to `channel` matches, and the steps that counting them took.
-    pub(crate) fn receivers(&self, topic: Topic, channel: &[u8]) -> (usize, usize) {
-        if topic == Topic::Channel && is_event_channel(channel) {
-            return (0, 0);
-        }
-        let subscribed = &self.interests().subscribed;
-        let (mut receivers, mut steps) = (*subscribed[topic as usize].get(channel).unwrap_or(&0), 0);
-        for (name, count) in &subscribed[Topic::Pattern as usize] {
-            if topic != Topic::Channel || COUNTING_STEPS_MAX <= steps {
-                break;
-            }
-            let pattern = Pattern::new(name);
-            receivers += if pattern.matches(channel) { *count } else { 0 };
-            steps += 1 + pattern.steps();
-        }
-        (receivers, steps)
+        let notifications = interests.notifications.unwrap_or_default();
+        self.0.notifications.set(notifications.bits());
+        self.0.wanted.set(MESSAGES | waking | notifications.classes());
     }
 }
 

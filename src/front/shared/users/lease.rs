@@ -44,7 +44,7 @@ impl Users {
     /// Starts a renewal, if the cluster uses leases. Call it a few times per second.
     pub fn renew_lease(&self, routes: &Routes, caller: &Caller, now: Instant) {
         let first = &routes.groups[&GROUP_ONE];
-        let is_needed = !self.is_confirmed() || self.0.table.latest().version != 0;
+        let is_needed = !self.is_confirmed() || self.0.table.latest().has_rules();
         let can_read = first.leader.get() != 0 && !routes.fronts.partition().is_node_cut_off();
         // Older releases acknowledge a change at once.
         if !(is_needed && can_read && level::METERING <= first.level.get() && has_local_keys(routes)) {

@@ -9,7 +9,10 @@ pub(crate) mod lease;
 pub(crate) mod log;
 pub(crate) mod throttle;
 
+use super::hub::Hub;
+use super::latencies::Latencies;
 use super::quota::{Meter, Subject};
+use super::settings::Setting;
 use quorate_core::base::{Instant, Latest, NodeId, SortedMap, lock};
 use quorate_core::wire::Entry;
 use quorate_resp::Op;
@@ -50,6 +53,8 @@ pub(crate) struct Shared {
     pub(crate) throttle: Mutex<throttle::Throttle>,
     /// They outlive connections, so that reconnecting does not refill a quota.
     meters: Mutex<SortedMap<(Subject, String), Arc<Meter>>>,
+    /// What the settings in the table apply to.
+    configured: Option<(Hub, Arc<Latencies>)>,
 }
 
 impl Default for Shared {
@@ -66,6 +71,7 @@ impl Default for Shared {
             log,
             throttle,
             meters,
+            configured: None,
         }
     }
 }
@@ -81,6 +87,12 @@ impl Shared {
             Subject::User => table.users.contains_key(name),
             Subject::Group => table.groups.contains_key(name),
         });
+        // On the store's thread, so that the events of the next entry already follow the new flags.
+        if let Some((hub, latencies)) = &self.configured {
+            let settings =
+                table.settings.iter().flat_map(|(name, value)| Setting::parse(name.as_bytes(), value));
+            settings.for_each(|setting| setting.apply(hub, latencies));
+        }
         self.table.put(table);
     }
 
@@ -119,6 +131,11 @@ impl Listener for Shared {
 }
 
 impl Users {
+    /// Users whose table also configures these.
+    pub(crate) fn configuring(hub: Hub, latencies: Arc<Latencies>) -> Users {
+        Users(Arc::new(Shared { configured: Some((hub, latencies)), ..Shared::default() }))
+    }
+
     /// What the node's stores report to.
     pub fn listener(&self) -> Arc<dyn Listener> {
         self.0.clone()

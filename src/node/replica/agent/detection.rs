@@ -1,7 +1,7 @@
 //! The replica agent's part in fault detection: it drives the [`Sensor`], and carries the messages of the admin thread.
 
 use super::ReplicaAgent;
-use crate::observations::Topic;
+use crate::observations::{Topic, unwrap_subscriptions};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
 use quorate_core::protocol::{FaultKind, Lead};
 use quorate_core::wire::forward;
@@ -87,6 +87,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn receive_admin(&mut self, now: Instant, wall: Stamp, from: NodeId, body: &Body) {
+        if let Some(payload) = unwrap_subscriptions(body) {
+            return self.receive_subscriptions(now, from, payload);
+        }
         match (Topic::unwrap(body).filter(|_| self.linked.contains(from)), &self.hosting) {
             // The probe proves that its sender can decode the answer, even if this node has not yet seen the level rise.
             (Some((Topic::Probe, payload)), _) => {
@@ -104,6 +107,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 }
 
-fn outgoing(to: NodeId, body: Body) -> Outgoing {
+pub(super) fn outgoing(to: NodeId, body: Body) -> Outgoing {
     Outgoing { to, group: GROUP_ONE, message: forward::Message::Admin { body }.into() }
 }

@@ -33,6 +33,7 @@ impl Versions {
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn inform_client(&mut self, to: NodeId, known: Versions, asked_at: Instant) {
+        self.review_subscription_peers();
         let (has_learners, roll) = (self.has_learners(), self.ports.roster.latest());
         let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
         let (catalog, level) = (hosting.groups.catalog.version, hosting.groups.first().store.level.get());

@@ -194,12 +194,12 @@ pub(crate) fn wire_embedded(
         ReplicaSight::new(config.node.id, (&told, &store_told), &view.facts, roster.clone(), log_told);
     sight.peers = peers.clone();
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
-    let (me, nodes) = (config.node.id, config.cluster.nodes());
-    let replies =
-        ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), (me, nodes), std::iter::empty());
+    let members = (config.node.id, config.cluster.nodes());
+    let replies = ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), members, std::iter::empty());
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
     let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
     let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
+    let replica = replica.sharing_subscriptions(&directory, doorbells(Role::Replica));
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
     let application = match embedding {
         Some(embedding) => embedding(directory.clone(), origin, store_ports, &peers),

@@ -30,8 +30,8 @@ use quorate_resp::waiting::{
 /// Relayed messages are dropped once they are this old, because a replica that catches up relays what is long past.
 const RELAYED_AGE_MS_MAX: u64 = 30_000;
 
-/// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. The front end adds its count of receivers, so that all
-/// replicas make the same reply.
+/// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. Only the entries of older releases have a count of
+/// receivers. The front end now puts it into the reply.
 pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (channel, message) = (next(&mut args)?, next(&mut args)?);
     let receivers = args.next().map_or(Ok(0), integer)?;

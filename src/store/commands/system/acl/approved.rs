@@ -1,6 +1,6 @@
 //! The users of a zero-trust cluster. The operator computes the whole table, and signs its digest in the catalog.
 
-use super::{author, edit, encoded, key, publish};
+use super::{author, edit, encoded, key, publish, sets_settings};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
@@ -12,9 +12,12 @@ use quorate_resp::batch::Args;
 const REFUSED: &str =
     "NOPERM in a zero-trust cluster only the operator changes users; run `quorate ctl trust acl SETUSER ...`";
 
+const SETTINGS_REFUSED: &str = "NOPERM in a zero-trust cluster only the operator changes settings; run `quorate ctl trust acl CONFIG NAME VALUE`";
+
 /// SETACL in such a cluster.
 pub(super) fn replace(state: &mut State, mut args: Args<'_>) -> Outcome {
     let newest = state.routing.catalog().and_then(|catalog| catalog.policy()).map(|policy| policy.users[1]);
+    let refusal = if sets_settings(state, args.clone()) { SETTINGS_REFUSED } else { REFUSED };
     match (args.next(), args.next()) {
         (Some(REPLACE), Some(fields)) if Some(digest(fields)) == newest => {
             load(state, fields)?;
@@ -22,7 +25,7 @@ pub(super) fn replace(state: &mut State, mut args: Args<'_>) -> Outcome {
             publish(state);
             Ok(())
         }
-        _ => author::refuse(state, REFUSED),
+        _ => author::refuse(state, refusal),
     }
 }
 

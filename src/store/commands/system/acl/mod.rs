@@ -20,8 +20,8 @@ use quorate_core::base::{Arrange, GROUP_ONE, SortedSet, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
     ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
-    SET_GROUP, SET_USER, USER_FIELD, User, VERSION_FIELD, decode_number, decode_quota, decode_user,
-    encode_list, rule_error,
+    SET_GROUP, SET_SETTINGS, SET_USER, SETTING_FIELD, USER_FIELD, User, VERSION_FIELD, decode_number,
+    decode_quota, decode_user, encode_list, rule_error,
 };
 use quorate_resp::batch::Args;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(crate) fn publish(state: &State) {
     }
 }
 
-/// Like `publish`, after a change of only these users or classes. Parsing all users again would make creating many of them quadratic.
+/// Like `publish`, after a change of only these users, classes or settings. Parsing all users again would make creating many of them quadratic.
 fn publish_edit<'a>(state: &State, before: u64, kind: u8, names: impl Iterator<Item = &'a [u8]>) {
     let Some(listener) = &state.entry.access.listener else { return };
     let names = Vec::from_iter(names.map(|name| field_name(kind, name)).chain([VERSION_FIELD.to_vec()]));
@@ -106,12 +106,19 @@ pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -
         return approved::replace(state, args).map(|()| reply.ok());
     }
     // A native client can submit any batch, and may belong to a worker that nobody trusts.
+    if is_client(state.entry.origin.node) && sets_settings(state, args.clone()) {
+        return Err(CommandError::text("NOPERM a native client cannot change settings; connect to a node"));
+    }
     if is_client(state.entry.origin.node) {
         return Err(CommandError::text(
             "NOPERM a native client cannot change users or quotas; connect to a node",
         ));
     }
     edit(state, args, reply)
+}
+
+fn sets_settings(state: &State, mut args: Args<'_>) -> bool {
+    level::ATOMICITY <= state.level && args.next() == Some(SET_SETTINGS)
 }
 
 fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -124,15 +131,24 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     if verb == SET_USER && state.level < level::CAPACITY {
         args.clone().try_for_each(|rule| check_level(rule, state.level))?;
     }
-    let names = args.clone().take(if verb == DELETE_USERS { usize::MAX } else { 1 });
+    let (kind, count, step) = match verb {
+        SET_GROUP => (GROUP_FIELD, 1, 1),
+        SET_SETTINGS => (SETTING_FIELD, usize::MAX, 2),
+        DELETE_USERS => (USER_FIELD, usize::MAX, 1),
+        _ => (USER_FIELD, 1, 1),
+    };
+    let names = args.clone().step_by(step).take(count);
     match verb {
         SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
         SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
+        SET_SETTINGS if level::ATOMICITY <= state.level => {
+            set_settings(state, version, args).map(|()| reply.ok())
+        }
         DELETE_USERS => delete_users(state, version, logins, args).map(|count| reply.count(count)),
         _ => Err(CommandError::Syntax),
     }?;
     state.measure(fields(state).map_or(0, Fields::weight) / 4);
-    publish_edit(state, before, if verb == SET_GROUP { GROUP_FIELD } else { USER_FIELD }, names);
+    publish_edit(state, before, kind, names);
     Ok(())
 }
 
@@ -214,6 +230,20 @@ fn set_group(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
     put(state, version, &name, &encode_list(&quota.rules()))
 }
 
+/// The front ends check names and values, and ignore those that they do not understand.
+fn set_settings(state: &mut State, version: u64, mut args: Args<'_>) -> Outcome {
+    let (count, bytes) = (args.clone().count(), args.clone().map(<[u8]>::len).sum::<usize>());
+    if count == 0 || count % 2 == 1 {
+        return Err(CommandError::Syntax);
+    }
+    // One check for all fields, so that none is stored unless all are.
+    check_space(state, bytes + count)?;
+    while let Some((name, value)) = args.next().zip(args.next()) {
+        store(state, version, &field_name(SETTING_FIELD, name), value);
+    }
+    Ok(())
+}
+
 fn delete_users(
     state: &mut State,
     version: u64,
@@ -230,18 +260,27 @@ fn delete_users(
 fn put(state: &mut State, version: u64, name: &[u8], value: &[u8]) -> Outcome {
     let added =
         (name.len() + value.len()).saturating_sub(field(state, name).map_or(0, |old| name.len() + old.len()));
+    check_space(state, added)?;
+    store(state, version, name, value);
+    Ok(())
+}
+
+fn check_space(state: &State, added: usize) -> Outcome {
     if 0 < added && RECORD_BYTES_MAX < fields(state).map_or(0, Fields::weight) + added as u64 {
         return Err(CommandError::text(format!(
             "ERR all users and quotas together may have {RECORD_BYTES_MAX} bytes; delete a user"
         )));
     }
+    Ok(())
+}
+
+fn store(state: &mut State, version: u64, name: &[u8], value: &[u8]) {
     // Below feature level 3 a client could have used this key.
     if state.look_object(&key(), Kind::Users).is_err() {
         state.remove(&key());
     }
     state.put_object_field(&key(), Kind::Users, VERSION_FIELD, &version.to_le_bytes());
     state.put_object_field(&key(), Kind::Users, name, value);
-    Ok(())
 }
 
 /// Returns whether the field existed.

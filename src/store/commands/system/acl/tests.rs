@@ -191,3 +191,20 @@ fn the_recovery_batch_ends_a_lockout() {
     assert!(user.is_administrator(Default::default()) && table.users["app"].user.is_enabled);
     assert!(user.accepts(&hash_password(b"secret"), None) && !user.accepts(&hash_password(b""), None));
 }
+
+#[test]
+fn settings_keep_their_stored_form_and_need_their_level() {
+    let mut store = Store::new(OPTIONS);
+    assert_eq!(run(&mut store, "", "SETACL settings a 1 b"), b"-ERR syntax error\r\n");
+    for line in ["SETACL settings a 1 b 2", "SETACL settings a 3", "FLUSHALL"] {
+        assert_eq!(run(&mut store, "", line), b"+OK\r\n");
+    }
+    let reply = run(&mut store, "", "USERS 00000000");
+    let list = quorate_resp::read::bulk(&reply).unwrap();
+    assert_eq!(list, encode_list(&[&b"ca"[..], b"3", b"cb", b"2", b"version", &1001u64.to_le_bytes()]));
+    let table = Table::decode(list).unwrap();
+    assert!(table.settings["a"] == b"3" && !table.has_rules());
+
+    let mut old = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(2));
+    assert_eq!(run(&mut old, "", "SETACL settings a 1"), b"-ERR syntax error\r\n");
+}

@@ -198,7 +198,7 @@ fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
     let (mut hasher, mut large) = (blake3::Hasher::new(), None::<Box<blake3::Hasher>>);
     let mut add = |opcode: u8, args: &mut dyn Iterator<Item = (&[u8], bool)>| {
         hasher.update(&[0, opcode]);
-        // Each node appends the number of its own receivers.
+        // A node of an older release appends the number of its own receivers.
         let is_counted =
             level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
         for (mut arg, is_value) in args.take(if is_counted { 2 } else { usize::MAX }) {
