@@ -111,6 +111,7 @@ mod tests {
             groups: &[1, 0, 0, 0, 2, 0, 0, 0],
             locks: &[],
             commands: &[],
+            amount: 0,
             program: &[],
         }
         .encode();
