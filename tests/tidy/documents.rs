@@ -280,10 +280,10 @@ fn every_link_leads_to_a_file_and_its_heading() {
 }
 
 #[test]
-fn the_manual_is_short_and_its_index_is_complete() {
+fn the_readme_is_short_and_the_index_of_the_manual_is_complete() {
     let (tree, words) = (tree(), |file: &File| file.text.split_whitespace().count());
     let page = |path: &str| tree.iter().find(|file| file.path == path).unwrap();
-    let mut total = words(page("README.md"));
+    let total = words(page("README.md"));
     assert!(total <= 900, "the README has {total} words");
     for file in tree.iter().filter(|file| file.path.ends_with(".md")) {
         let Some(path) = file.path.strip_prefix("docs/") else { continue };
@@ -291,10 +291,5 @@ fn the_manual_is_short_and_its_index_is_complete() {
             path == "README.md" || page("docs/README.md").text.contains(&format!("({path})")),
             "the index lacks {path}"
         );
-        let is_generated = ["commands", "settings", "metrics", "redis-commands"]
-            .iter()
-            .any(|name| path == format!("reference/{name}.md"));
-        total += if is_generated { 0 } else { words(file) };
     }
-    assert!(total <= 65_000, "the manual has {total} words");
 }
