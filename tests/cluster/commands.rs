@@ -31,10 +31,12 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
 fn bounds_a_script_and_lets_one_free_memory(cluster: &Cluster, class: &str) {
     let (key, mut client) = (format!("{class}:list"), cluster.client(2));
     let mut eval = |script| client.call(["EVAL", script, "1", &key]);
-    let filled = eval("while true do redis.call('RPUSH', KEYS[1], string.rep('x', 10000)) end");
-    assert!(filled.is_error_with("OOM"), "{class}: {filled:?}");
     // The limit of 2 MiB, and the eighth by which scripts may pass it.
-    assert!(matches!(cluster.ask(3, format!("LLEN {key}")), Reply::Integer(200..=236)), "{class}");
+    let stopped = eval("for i = 1, 237 do redis.call('RPUSH', KEYS[1], string.rep('x', 10000)) end");
+    assert!(stopped.is_error("OOM"), "{class}: {stopped:?}");
+    assert_eq!(cluster.ask(3, format!("LLEN {key}")), Reply::Integer(0), "{class}");
+    eval("for i = 1, 215 do redis.call('RPUSH', KEYS[1], string.rep('x', 10000)) end");
+    assert_eq!(cluster.ask(3, format!("LLEN {key}")), Reply::Integer(215), "{class}");
     assert!(cluster.ask(3, format!("SET {class}:k v")).is_error("OOM"), "{class}");
     assert_eq!(eval("return redis.call('DEL', KEYS[1])"), Reply::Integer(1));
     let model = format!("MODEL.CREATE {class}:m DIM 60000 WORKERS 4 FAULTY 1 RULE median LR 0.1");

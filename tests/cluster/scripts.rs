@@ -29,14 +29,16 @@ fn survive_the_leader(mut cluster: Cluster) {
     turn(&mut client, 1, "{a}chat");
     turn(&mut client, 1, "{b}chat");
     turn(&mut client, 2, "{b}chat");
+    assert_eq!(client.served(["SET", "{b}n", "7"]), Reply::ok());
     assert!(
         client.served(["ONCE", &id, "9", "EVAL", RUNAWAY, "1", "{b}n"]).is_error("ERR the script exceeded")
     );
-    let stopped_at = client.served(["GET", "{b}n"]);
+    let unchanged = client.served(["GET", "{b}n"]);
+    assert_eq!(unchanged, Reply::bulk("7"));
     let (across, is_byzantine) =
         (client.served(["EVAL_RO", READ, "2", "{a}chat", "{b}n"]), cluster.nodes.len() == 4);
     assert!(
-        if is_byzantine { across.is_error("CROSSSLOT") } else { across.texts()[1] == stopped_at.text() },
+        if is_byzantine { across.is_error("CROSSSLOT") } else { across.texts()[1] == unchanged.text() },
         "{across:?}"
     );
     assert!(client.served(["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT"));
@@ -48,7 +50,7 @@ fn survive_the_leader(mut cluster: Cluster) {
     cluster.kill(leader);
     let mut client = cluster.client(cluster.others(leader)[0]);
     turn(&mut client, 2, "{a}chat");
-    let expected = Reply::Array(vec![turn(&mut client, 3, "{b}chat"), stopped_at]);
+    let expected = Reply::Array(vec![turn(&mut client, 3, "{b}chat"), unchanged]);
     cluster.start_node(leader);
     cluster.await_all();
     for node in cluster.running() {

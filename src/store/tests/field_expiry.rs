@@ -193,7 +193,10 @@ fn a_full_store_sets_deadlines_within_its_margin() {
     let expire = |key: usize| batch_of(&[&format!("HEXPIRE {key} 9 FIELDS 1 {name}")]);
     (0..4).for_each(|key| assert_eq!(limited(&mut store, expire(key)), b"*1\r\n:1\r\n"));
     assert!(limited(&mut store, expire(4)).starts_with(b"-OOM"));
-    assert!(limited(&mut store, exec(1, 0, &expire(4))).starts_with(b"*1\r\n-OOM"));
+    assert!(
+        limited(&mut store, exec(1, 0, &expire(4)))
+            .starts_with(b"-EXECABORT Transaction discarded because of: OOM")
+    );
     assert_eq!(limited(&mut store, expire(0)), b"*1\r\n:1\r\n", "a renewal takes no memory");
 }
 
