@@ -222,6 +222,7 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::QuiescesOnOneReport,
     Canary::SecondLeader,
     Canary::CommitWraps,
+    Canary::EntryPinsCache,
     Canary::ReadIgnoresLocks,
     Canary::ListingIgnoresBalance,
     Canary::BatchOvertakesLocked,

@@ -381,6 +381,10 @@ canaries! {
     ResizeWithoutFreeze = "resize-without-freeze", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 3.1";
     /// With zero trust, a node that forwards to a group passes for a native client.
     ForwardedWriteTrusted = "forwarded-write-trusted", "Hardy, The Confused Deputy";
+
+    // The cache of long values.
+    /// An entry that waits for space in the cache keeps marking its own values as used, so they are never evicted.
+    EntryPinsCache = "entry-pins-cache", "an earlier release of Quorate";
 }
 
 impl Canary {

@@ -60,6 +60,8 @@ pub(super) struct Hosted<M: Observable, S> {
     pub searching: super::search::Searching,
     pub indexing: Option<Box<super::indexes::Indexing>>,
     pub prefetches: super::prefetch::Prefetches,
+    /// While an entry waits: the applied slot, and since when it has not changed.
+    pub stalled: Option<(Slot, Instant)>,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
     pub is_blocked: bool,
     /// The group was dropped, and its machine has been told to free its state.
@@ -102,6 +104,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             searching: Default::default(),
             indexing: None,
             prefetches: Default::default(),
+            stalled: None,
             is_blocked: false,
             is_disposed: false,
             last_change: Instant::ZERO,
@@ -120,6 +123,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if 0 < applied {
             self.note_change(shared);
         }
+        self.review_stall(shared);
         let mut done = applied + self.answer_waiting(shared);
         if let (Some(replies), Some(outgoing)) = (&mut self.replies, &mut shared.outgoing) {
             let (sent, is_complete) = replies.send(outgoing);
@@ -157,6 +161,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
         let paced = paced.chain(self.indexing.as_ref().and_then(|indexing| indexing.deadline()));
         let paced = paced.chain(self.waiting.front().and_then(|_| self.markers.deadline(shared.now)));
+        let paced = paced.chain(self.stall_deadline(shared));
         paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
     }
 

@@ -9,8 +9,8 @@
 //!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
 //!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
 //!   messages and changes of keys to the front ends.
-//! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others.
 //! - `expiry` makes a read wait for the log's time if it would return an expired key.
+//! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others. `stall` reports a wait that lasts.
 //! - `era` takes a group's state from one protocol to the next.
 //! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
@@ -45,6 +45,7 @@ mod schedule;
 mod search;
 mod shared;
 mod snapshot;
+mod stall;
 mod status;
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,8 @@ use super::Observable;
 use super::commit::Committed;
 use super::hosted::Hosted;
 use super::shared::Shared;
+use crate::groups::stall::Stall;
+use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::machine::Applier;
 use quorate_core::machine::memory_alarm::{Alarm, short_of_disk};
@@ -100,9 +102,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return true;
         }
         let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
+        let batch = Batch::Entry(entry.slot);
+        // Planning in every turn would take longer than the eviction that the entry waits for.
+        let is_planned = is_congested && self.prefetches.reads.contains_key(&batch);
         // One whose value is damaged waits for the repair.
-        let readiness = self.prefetch(shared, Batch::Entry(entry.slot), entry.body.bytes(), runs_reads);
-        if readiness == Readiness::Ready && !is_congested {
+        if (!is_planned || canary::on(Canary::EntryPinsCache))
+            && self.prefetch(shared, batch, entry.body.bytes(), runs_reads) == Readiness::Ready
+            && !is_congested
+        {
             return true;
         }
         (self.is_blocked, self.searching.blocks_entries) = (true, true);
@@ -121,6 +128,18 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         });
         self.prefetch_ahead(shared, next.collect());
         false
+    }
+
+    /// What the held entry waits for, if that is the disk or the cache.
+    pub(super) fn storage_stall(&mut self, shared: &Shared, slot: Slot) -> Option<Stall> {
+        let values = shared.cache.as_ref()?.values();
+        match self.prefetches.reads.get_mut(&Batch::Entry(slot)).map(Reads::readiness) {
+            Some(Readiness::Failed(_)) => Some(Stall::DamagedValue),
+            _ if values.is_congested() && values.is_disk_behind() => Some(Stall::Writes),
+            _ if values.is_congested() => Some(Stall::Eviction),
+            Some(Readiness::Waiting) => Some(Stall::Reads),
+            Some(Readiness::Ready) | None => None,
+        }
     }
 
     fn prefetch_ahead(&mut self, shared: &mut Shared, batches: Vec<(Batch, bytes::Bytes, bool)>) {

@@ -18,6 +18,7 @@ mod nodes;
 mod per_class;
 pub(crate) mod permit;
 mod replicas;
+pub(crate) mod stall;
 pub mod status;
 #[doc(hidden)]
 pub mod storage;

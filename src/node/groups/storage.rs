@@ -40,6 +40,7 @@ pub(crate) struct Usage {
     /// The scrubber has found a saved index damaged, so all are to be saved again.
     pub has_damaged_index: Number,
     pub unshipped: super::unshipped::Unshipped,
+    pub stall: super::stall::SharedStall,
     /// This node's vote: its time, followed by two bits.
     alarm: Number,
     short_members: Number,

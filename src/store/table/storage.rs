@@ -1,6 +1,7 @@
 //! [`Storage`]: which of a table's long values are in memory, and which are in the segments. No reply and no digest depends on it.
 //!
-//! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed.
+//! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed. An overfull
+//! cache spares no value, because entries wait for it, and reads can mark values as used faster than the hand returns.
 
 use super::bucket::{Buckets, Handle};
 use super::footprint::Excess;
@@ -9,6 +10,7 @@ use super::record::{HASHED, Record, STORED, USED};
 use crate::values::{Reads, ValueDigest, Values};
 use bytes::Bytes;
 use elsa::FrozenMap;
+use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Slot};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -280,7 +282,7 @@ impl Storage {
             };
             let record = &mut rest[at];
             (self.hand.1, budget) = (self.hand.1 + at + 1, budget.saturating_sub(SLOT_COST * (at + 1)));
-            if record.has(USED) {
+            if record.has(USED) && (!self.values().is_overfull() || canary::on(Canary::EntryPinsCache)) {
                 record.set_flags(USED, 0);
             } else if record.has(STORED) || !self.values().is_disk_behind() {
                 budget = budget.saturating_sub(self.evict(record).weight() as usize);

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 /// Background work adds no values while this many bytes wait for the disk, and entries wait at twice as many.
 const UNWRITTEN_BYTES_MAX: u64 = 12 << 20;
-/// The cache may exceed its limit by this much while values are evicted.
+/// The default of [`Values::slack_bytes`].
 const CACHE_SLACK_BYTES: u64 = 8 << 20;
 /// A blocking read is tried this often.
 const TRIES_MAX: usize = 4;
@@ -101,6 +101,8 @@ pub struct Values {
     files: Box<dyn Files>,
     /// The limit on `cached_bytes`.
     pub cache_bytes: Number,
+    /// The cache may exceed its limit by this much while values are evicted. The simulator lowers it.
+    pub slack_bytes: Number,
     /// 1 if peers can supply the values that a start finds missing.
     pub unlists_on_failure: Number,
     is_disk_short: Number,
@@ -160,6 +162,7 @@ impl Values {
             hasher: SipHasher13::new_with_key(&secret),
             files,
             cache_bytes: Number::new(cache_bytes),
+            slack_bytes: Number::new(CACHE_SLACK_BYTES),
             is_disk_short: Number::default(),
             unlists_on_failure: Number::default(),
             cached_bytes,
@@ -226,12 +229,21 @@ impl Values {
     /// Whether entries must wait, so that memory does not grow.
     #[inline]
     pub fn is_congested(&self) -> bool {
+        self.is_overfull() || self.is_disk_far_behind()
+    }
+    #[inline]
+    pub fn is_disk_far_behind(&self) -> bool {
+        2 * UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
+    }
+    /// Whether the cache has used up its slack.
+    #[inline]
+    pub fn is_overfull(&self) -> bool {
         let excess = self.cached_bytes().saturating_sub(self.cache_bytes.get());
         let allowance = self.allowance.get();
         if excess < allowance {
             self.allowance.set(excess);
         }
-        allowance + CACHE_SLACK_BYTES < excess || 2 * UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
+        allowance + self.slack_bytes.get() < excess
     }
 
     /// Adds a reference to a value, which is stored unless it already is. It can be read at once.

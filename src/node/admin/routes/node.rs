@@ -81,7 +81,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
             Err("this node is isolated and serves no reads; see GET /healing".to_string()),
         ));
     }
-    checks.extend(client_port(context));
+    checks.extend(store(context).into_iter().chain(client_port(context)));
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
     // It explains a failed check. On its own it could be out of date.
     let cut_off = facts.partition.as_ref().and_then(|view| view.cut_off()).filter(|_| !ready);
@@ -102,6 +102,15 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
 }
 
 type Check = (&'static str, Result<String, String>);
+
+/// It is listed only when it fails.
+fn store(context: &Context) -> Option<Check> {
+    let groups = context.probe.groups()?.directory.latest();
+    let hosted = groups.all.values().filter(|group| group.is_member);
+    let mut stalls = hosted.filter_map(|group| Some(group.usage.stall.get()?.describe(group.id)));
+    let (first, others) = (stalls.next()?, stalls.count());
+    Some(("store", Err(if others == 0 { first } else { format!("{first} ({others} more groups wait)") })))
+}
 
 /// It is listed only when it fails.
 fn client_port(context: &Context) -> Option<Check> {

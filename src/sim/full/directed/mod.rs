@@ -1,6 +1,8 @@
 //! Scenarios that steer a [`World`](super::World) into situations which random faults seldom reach. They share its checkers.
 
 #[cfg(test)]
+mod cache;
+#[cfg(test)]
 mod disks;
 pub mod eventual;
 pub mod operations;

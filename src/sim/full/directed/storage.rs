@@ -57,7 +57,7 @@ impl Run {
         run
     }
 
-    fn values(&self, node: usize) -> Option<Arc<Values>> {
+    pub fn values(&self, node: usize) -> Option<Arc<Values>> {
         let storage = self.world.nodes[node].life.as_ref()?.directory.storage();
         Some(storage.values(0)?.values)
     }
