@@ -180,6 +180,7 @@ fn answer_write(
 
 /// Runs a command other than EXEC and appends a reply of at most `limit` bytes, or an error, to `replies.bytes`.
 fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
+    state.table.relieve();
     let Some(replies) = replies else {
         let _refused_everywhere_alike = run(state, command, &mut Reply::nowhere());
         return;

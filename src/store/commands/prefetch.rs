@@ -22,6 +22,8 @@ use std::ops::Range;
 const SMALL_PAGE_BYTES: u64 = 3 << 10;
 /// The pages and chunks that are looked at for one batch.
 const VISITS_MAX: usize = 16 << 10;
+/// A batch prefetches no further pages once it has this much, because a scan needs memory beside them.
+const PAGES_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Plan<'t> {
     table: &'t Table,
@@ -154,7 +156,7 @@ impl<'t> Plan<'t> {
     pub fn add_ranks(&mut self, tree: Tree<'t>, ranks: Range<usize>) -> bool {
         let (mut rank, mut is_ready) = (ranks.start, true);
         while let Some((page, within)) = tree.page_at(rank).filter(|_| rank < ranks.end) {
-            if self.is_full() {
+            if self.is_full() || PAGES_BYTES_MAX <= self.reads.bytes() {
                 return false;
             }
             is_ready &= self.add(self.table.place(page.key()), page);

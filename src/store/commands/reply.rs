@@ -165,6 +165,17 @@ impl<'a> Reply<'a> {
     pub fn is_too_long(&self) -> bool {
         self.too_long
     }
+    /// The reply would pass its limit, so it is not made.
+    pub fn overflow(&mut self) {
+        if self.is_wanted() {
+            self.spent += std::mem::take(&mut self.room);
+            self.too_long = true;
+        }
+    }
+    /// Whether writing more is of use.
+    pub fn wants_more(&self) -> bool {
+        self.is_wanted() && !self.too_long
+    }
     /// So many records or fields were looked at, whether they are part of the reply or not.
     pub fn looked_at(&mut self, count: usize) {
         if self.counts_looks {
@@ -174,8 +185,7 @@ impl<'a> Reply<'a> {
 
     /// Writes items for as long as that is of use.
     pub fn each<T>(&mut self, mut items: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
-        while self.is_wanted()
-            && !self.too_long
+        while self.wants_more()
             && let Some(item) = items.next()
         {
             write(self, item);

@@ -9,13 +9,14 @@
 use super::reply::Reply;
 use super::state::State;
 use super::system::acl::scope::is_listed;
+use super::types::collection::pass::{self, Marks, Span, Subject};
 use super::types::hashes::deadlines::Expiring;
 use super::types::hashes::{self, Hash};
 use super::types::sorted_sets::score;
 use super::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer};
-use crate::table::collection::{Entry, Key, Tree, Type};
+use crate::table::collection::{Key, Type};
 use crate::table::fields::{Field, ORDERED_MAX};
 use crate::table::in_order;
 use crate::table::record::Record;
@@ -150,7 +151,7 @@ pub(crate) fn keys(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
 }
 
 /// HSCAN key cursor [MATCH pattern] [COUNT n] [NOVALUES].
-pub(crate) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn hscan(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
     let Some(hash) = hashes::read(state, key)? else {
@@ -158,13 +159,10 @@ pub(crate) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
         return Ok(());
     };
     let options = Options::parse(args, false, state.level)?;
-    let items = match hash {
-        Hash::Fields(_, fields) => fields.items(),
-        Hash::Paged(tree) => return entries(tree, Type::Hash, None, cursor, &options, reply),
-        Hash::Expiring(hash) => {
-            return entries(hash.stored(), Type::Hash, Some(hash), cursor, &options, reply);
-        }
+    let Hash::Fields(_, fields) = hash else {
+        return entries(state, (key, Type::Hash), cursor, &options, reply);
     };
+    let items = fields.items();
     let (low, high) = if items.len() <= ORDERED_MAX {
         (0, items.len())
     } else {
@@ -184,52 +182,60 @@ pub(crate) fn hscan(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// SSCAN or ZSCAN key cursor [MATCH pattern] [COUNT n].
-pub(crate) fn members(state: &State, kind: Type, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn members(state: &mut State, kind: Type, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
-    let Some(collection) = super::types::collection::read(state, key, kind)? else {
+    if super::types::collection::read(state, key, kind)?.is_none() {
         head(reply, 0, 0);
         return Ok(());
-    };
+    }
     let options = Options::parse(args, false, state.level)?;
     if !options.values {
         return Err(CommandError::NoValuesInScan);
     }
-    entries(collection.tree(0), kind, None, cursor, &Options { values: kind != Type::Set, ..options }, reply)
+    entries(state, (key, kind), cursor, &Options { values: kind != Type::Set, ..options }, reply)
 }
 
 /// One step through a tree of hashed keys. As in Redis, one step covers a small collection.
 fn entries(
-    tree: Tree<'_>,
-    kind: Type,
-    deadlines: Option<Expiring<'_>>,
+    state: &mut State,
+    (key, kind): (&[u8], Type),
     cursor: usize,
     options: &Options<'_>,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let start = tree.rank(Key::new((cursor as u64).saturating_sub(PAGED), &[]));
-    let count = if tree.len() <= ORDERED_MAX { usize::MAX } else { options.count };
-    let (mut found, mut visited, mut last, mut cursor) = (Vec::<Entry<'_>>::new(), 0, 0, 0);
-    for entry in tree.range(start..usize::MAX) {
+    let (subject, now) = (Subject::Key(key), state.now);
+    let tree = subject.read(&state.table).tree(0);
+    let (start, len) = (tree.rank(Key::new((cursor as u64).saturating_sub(PAGED), &[])), tree.len());
+    let count = if len <= ORDERED_MAX { usize::MAX } else { options.count };
+    let (mut found, mut visited, mut last, mut cursor) = (Marks::default(), 0, 0, 0);
+    pass::scan(state, subject, Span::forward(0, start..len), |reader, entry| {
         // A cursor cannot point between equal hashes.
         if count <= visited && entry.key.order != last {
             cursor = PAGED | entry.key.order;
-            break;
+            return false;
+        }
+        let is_expired = kind == Type::Hash && Expiring::new(reader, now).is_expired(entry.key);
+        if !is_expired && options.matches(entry.key.name) {
+            found.push(visited);
         }
         (visited, last) = (visited + 1, entry.key.order);
-        if !deadlines.is_some_and(|hash| hash.is_expired(entry.key)) && options.matches(entry.key.name) {
-            found.push(entry);
-        }
-    }
+        true
+    });
     options.charge(visited, reply)?;
     head(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());
-    for entry in found {
-        reply.bulk(entry.key.name);
-        match kind {
-            Type::SortedSet => reply.bulk(double_text(score::decode(entry.value)).as_bytes()),
-            _ if options.values => reply.value(entry.value),
-            _ => {}
+    let steps = found.iter().next().unwrap_or(0)..found.iter().next_back().map_or(0, |last| last + 1);
+    let mut is_found = steps.clone().map(|step| found.contains(step));
+    pass::scan(state, subject, Span::forward(0, start + steps.start..start + steps.end), |_, entry| {
+        if is_found.next() == Some(true) {
+            reply.bulk(entry.key.name);
+            match kind {
+                Type::SortedSet => reply.bulk(double_text(score::decode(entry.value)).as_bytes()),
+                _ if options.values => reply.value(entry.value),
+                _ => {}
+            }
         }
-    }
+        reply.wants_more()
+    });
     Ok(())
 }

@@ -6,10 +6,15 @@ use super::saving::Content;
 use super::storage::Storage;
 use super::{Access, Place, Table};
 use quorate_core::base::Slot;
+use quorate_core::base::canary::{self, Canary};
 use siphasher::sip::SipHasher13;
 
 /// With more removed keys than this and than the table has left, a full checkpoint is smaller than a delta.
 const REMOVED_MIN: usize = 1024;
+/// A command that evicts looks after the disk each time it has done this much of that work.
+const EVICTED_BYTES_PER_STEP: usize = 1 << 20;
+/// The rest of the hand's round, one that clears the marks of use, and one that evicts.
+const ROUNDS_MAX: usize = 3;
 
 /// Returns the flags that the record must have afterwards.
 #[inline(always)]
@@ -110,6 +115,48 @@ impl Table {
     pub fn drop_loaded(&mut self) {
         if self.storage.has_loaded() {
             self.storage.take_loaded();
+        }
+    }
+
+    /// Whether the running command has loaded or written so much that it must call `relieve` before it goes on.
+    #[inline(always)]
+    pub fn needs_relief(&self) -> bool {
+        self.storage.needs_relief()
+    }
+
+    /// Keeps the cache within its slack while a command runs. Any long record may be cold afterwards.
+    #[inline(always)]
+    pub fn relieve(&mut self) {
+        if self.needs_relief() {
+            self.make_space(false);
+        }
+    }
+
+    /// Like `relieve`, but what the command has loaded displaces nothing from the cache.
+    #[inline(always)]
+    pub fn relieve_scan(&mut self) {
+        if self.needs_relief() {
+            self.make_space(true);
+        }
+    }
+
+    #[cold]
+    fn make_space(&mut self, is_scan: bool) {
+        let values = self.storage.disk.as_ref().map(|(values, _)| values.clone());
+        let Some(values) = values.filter(|_| !canary::on(Canary::EntryPinsCache)) else {
+            return self.keep_loaded();
+        };
+        if is_scan && values.is_evicting() {
+            self.drop_loaded();
+        }
+        self.keep_loaded();
+        let mut rounds = if values.is_overfull() { 0 } else { ROUNDS_MAX };
+        // A command cannot pause, so it writes itself. If the disk refuses, the values stay in memory, and the host's writer reports that.
+        while (!values.is_disk_behind() || values.write_now(false).is_ok())
+            && rounds < ROUNDS_MAX
+            && values.is_cache_full()
+        {
+            rounds += usize::from(self.evict(EVICTED_BYTES_PER_STEP).1);
         }
     }
 

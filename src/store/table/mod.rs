@@ -401,7 +401,7 @@ impl Table {
         if let Some(record) = self.buckets.find(place, |record| record.key() == key) {
             self.changes.note(record);
             if self.undo.is_active() {
-                self.undo.copy(place, record, &self.storage);
+                self.undo.copy(place, record, &mut self.storage);
             }
         }
     }
@@ -440,7 +440,7 @@ impl Table {
         self.touch(place);
         let record = self.buckets.find_mut(place, which)?;
         if self.undo.is_active() && !is_noted {
-            self.undo.copy(place, record, &self.storage);
+            self.undo.copy(place, record, &mut self.storage);
         }
         let flags = cache::before_change(record, access, &mut self.storage, &self.hasher);
         let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
@@ -506,7 +506,7 @@ impl Table {
         let record = self.buckets.find_mut(place, |record| record.key() == key);
         let record = record.expect("a branch lists only pages that exist");
         if self.undo.is_active() {
-            self.undo.copy(place, record, &self.storage);
+            self.undo.copy(place, record, &mut self.storage);
         }
         let flags = cache::before_change(record, Access::Edit, &mut self.storage, &self.hasher);
         let node = record.node_mut().expect("it is a page");
@@ -591,7 +591,7 @@ impl Table {
     pub fn take(&mut self, place: Place, key: &[u8]) -> Option<Record> {
         let record = self.take_where(place, |r| r.key() == key)?;
         if self.undo.is_active() {
-            self.undo.copy(place, &record, &self.storage);
+            self.undo.copy(place, &record, &mut self.storage);
         }
         Some(if record.is_cold() { self.copy(&record) } else { record })
     }
@@ -838,8 +838,11 @@ impl Table {
     /// Frees a record that has left the table, unless a savepoint needs it.
     #[inline(always)]
     fn discard(&mut self, place: Place, record: Record) {
-        let unneeded =
-            if self.undo.is_active() { self.undo.keep(place, record, &self.storage) } else { Some(record) };
+        let unneeded = if self.undo.is_active() {
+            self.undo.keep(place, record, &mut self.storage)
+        } else {
+            Some(record)
+        };
         unneeded.into_iter().for_each(|record| self.graveyard.bury_record(record));
     }
 

@@ -13,6 +13,7 @@ use elsa::FrozenMap;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Slot};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::sync::Arc;
 
 /// Looking at a slot costs about as much as storing this many bytes.
@@ -42,6 +43,10 @@ pub(crate) struct Storage {
     released: Vec<ValueDigest>,
     /// What was loaded through a shared reference to the table, by the address of its stub's key.
     loaded: FrozenMap<usize, Box<Record>>,
+    /// The logical bytes that have entered `loaded` since it was last emptied.
+    loaded_bytes: Cell<u64>,
+    /// Once the cached and the loaded bytes exceed this, the running command must make space.
+    relief_at: u64,
     /// A segment of the table, and a slot in it.
     hand: (usize, usize),
     scratch: Vec<u8>,
@@ -94,7 +99,7 @@ impl Storage {
     /// The table has lost all its records. The caller releases them.
     pub fn clear(&mut self) {
         (self.cached_bytes, self.cold_bytes, self.long_count, self.excess) = Default::default();
-        self.loaded.as_mut().clear();
+        self.take_loaded();
         self.publish();
     }
     /// Adds this table's part to the shard's cache.
@@ -106,6 +111,12 @@ impl Storage {
             let before = std::mem::replace(&mut self.published_bytes, bytes);
             self.values().count_cached(before, bytes);
         }
+        let growth_max = self.disk.as_ref().map_or(u64::MAX, |(values, _)| values.slack_bytes.get() / 2);
+        self.relief_at = self.cached_bytes.saturating_add(growth_max);
+    }
+    #[inline(always)]
+    pub fn needs_relief(&self) -> bool {
+        self.relief_at < self.cached_bytes + self.loaded_bytes.get()
     }
 
     /// A stub is about to enter the table. Returns false if its value is not stored.
@@ -152,7 +163,10 @@ impl Storage {
     #[cold]
     pub fn load<'s>(&'s self, stub: &Record, field_mark: impl Fn(&[u8]) -> u32) -> &'s Record {
         let known = self.loaded.get(&address(stub));
-        known.unwrap_or_else(|| self.loaded.insert(address(stub), Box::new(self.inflate(stub, field_mark))))
+        known.unwrap_or_else(|| {
+            self.loaded_bytes.update(|bytes| bytes + stub.weight());
+            self.loaded.insert(address(stub), Box::new(self.inflate(stub, field_mark)))
+        })
     }
     /// Takes what was loaded for a stub, which is about to change or to leave the table.
     pub fn forget(&mut self, stub: &Record) -> Option<Record> {
@@ -165,10 +179,12 @@ impl Storage {
         self.exchange(stub, record);
     }
     #[inline]
-    pub fn has_loaded(&mut self) -> bool {
-        !self.loaded.as_mut().is_empty()
+    pub fn has_loaded(&self) -> bool {
+        0 < self.loaded_bytes.get()
     }
     pub fn take_loaded(&mut self) -> Vec<Record> {
+        let bytes = self.loaded_bytes.take();
+        self.disk.iter().for_each(|(values, _)| values.note_excess(bytes));
         self.loaded.as_mut().drain().map(|(_, record)| *record).collect()
     }
     /// Puts another form of the same record into a slot of the table, and returns the old one.
@@ -251,11 +267,12 @@ impl Storage {
             record.set_flags(0, STORED);
         }
     }
-    /// Stores the long value of a record that has left the table, for the snapshot in progress.
+    /// Stores the long value of a record that has left the table, for the snapshot in progress or a savepoint.
     pub fn store_old(&mut self, record: &Record) -> ValueDigest {
         record.digest().filter(|_| record.has(STORED)).unwrap_or_else(|| {
             let digest = self.put(record);
             self.released.push(digest);
+            self.relief_at = self.relief_at.saturating_sub(record.weight());
             digest
         })
     }

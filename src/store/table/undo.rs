@@ -17,6 +17,8 @@ use std::sync::Arc;
 const REPEATED_BYTES_MAX: usize = 16 << 10;
 /// Beyond this many bytes it keeps a stub of a stored value, which then returns cold.
 const COPIED_BYTES_MAX: usize = 1 << 20;
+/// Beyond this many it also stores the long values that are only in memory.
+const UNSTORED_BYTES_MAX: usize = 8 << 20;
 /// What it keeps allocated between savepoints.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 const KEPT_ENTRIES_MAX: usize = 256;
@@ -89,10 +91,11 @@ impl Undo {
         self.bytes.len() - key.len()..self.bytes.len()
     }
 
-    fn stub_of(&self, record: &Record, storage: &Storage) -> Option<Record> {
-        let is_large = COPIED_BYTES_MAX < self.bytes.len() + self.record_bytes;
-        let digest = (is_large && record.has(STORED) && storage.may_evict()).then(|| record.digest())??;
-        Some(record.stub(record.mark(), record.key(), digest))
+    fn stub_of(&self, record: &Record, storage: &mut Storage) -> Option<Record> {
+        let bytes_max = if record.has(STORED) { COPIED_BYTES_MAX } else { UNSTORED_BYTES_MAX };
+        let is_large = bytes_max < self.bytes.len() + self.record_bytes;
+        (is_large && record.is_long() && storage.may_evict())
+            .then(|| record.stub(record.mark(), record.key(), storage.store_old(record)))
     }
 
     fn hold(&mut self, record: Record) -> Old {
@@ -111,7 +114,7 @@ impl Undo {
 
     /// The record is about to change.
     #[inline(never)]
-    pub(super) fn copy(&mut self, place: Place, record: &Record, storage: &Storage) {
+    pub(super) fn copy(&mut self, place: Place, record: &Record, storage: &mut Storage) {
         let view = record.cached_view();
         let is_cheap = matches!(view, Some(View::String(_))) && self.bytes.len() < REPEATED_BYTES_MAX;
         if !is_cheap && !self.claim(place, record.key()) {
@@ -137,7 +140,7 @@ impl Undo {
 
     /// The record has left the table. Returns it if it is not needed.
     #[inline(never)]
-    pub(super) fn keep(&mut self, place: Place, record: Record, storage: &Storage) -> Option<Record> {
+    pub(super) fn keep(&mut self, place: Place, record: Record, storage: &mut Storage) -> Option<Record> {
         if !self.claim(place, record.key()) {
             return Some(record);
         }

@@ -92,6 +92,8 @@ pub struct Counters {
     pub written_bytes: Number,
     /// The part of `written_bytes` that garbage collection has moved.
     pub moved_bytes: Number,
+    /// The most by which the cache and what a command had loaded beside it have exceeded the cache's limit.
+    pub excess_bytes_max: Number,
 }
 
 /// The store's thread and the snapshot manager share it. Commands on cached values never take its lock.
@@ -110,6 +112,8 @@ pub struct Values {
     /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
     allowance: Number,
     unwritten_bytes: Number,
+    /// Held while batches are written.
+    writing: Locked<()>,
     wake_writer: Locked<Option<Box<dyn Fn() + Send + Sync>>>,
     pub counters: Counters,
 }
@@ -168,6 +172,7 @@ impl Values {
             cached_bytes,
             allowance,
             unwritten_bytes,
+            writing: Locked::new(()),
             wake_writer,
             counters,
         })
@@ -207,6 +212,13 @@ impl Values {
     }
     pub(crate) fn count_cached(&self, before: u64, now: u64) {
         self.cached_bytes.add(now.wrapping_sub(before));
+        self.note_excess(0);
+    }
+    pub(crate) fn note_excess(&self, loaded_bytes: u64) {
+        let excess = (self.cached_bytes() + loaded_bytes).saturating_sub(self.cache_bytes.get());
+        if self.counters.excess_bytes_max.get() < excess {
+            self.counters.excess_bytes_max.set(excess);
+        }
     }
     pub(crate) fn allow(&self, bytes: u64) {
         self.allowance.add(bytes);
@@ -229,11 +241,7 @@ impl Values {
     /// Whether entries must wait, so that memory does not grow.
     #[inline]
     pub fn is_congested(&self) -> bool {
-        self.is_overfull() || self.is_disk_far_behind()
-    }
-    #[inline]
-    pub fn is_disk_far_behind(&self) -> bool {
-        2 * UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
+        self.is_overfull() || 2 * UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
     }
     /// Whether the cache has used up its slack.
     #[inline]
@@ -378,8 +386,9 @@ impl Values {
         })
     }
 
-    /// See [`Files::write`]. Only one caller at a time may write.
+    /// See [`Files::write`].
     pub fn write_now(&self, all: bool) -> io::Result<()> {
+        let _turn = self.writing.lock();
         self.files.write(self, all)
     }
 

@@ -7,6 +7,7 @@ use crate::violation::hold;
 use quorate_core::base::GROUP_ONE;
 
 const PROGRESS: &str = "no command stops its group";
+const BOUNDED: &str = "no command holds its whole collection";
 const CACHE_BYTES: u64 = 16 << 10;
 const JOBS: usize = 200;
 
@@ -49,7 +50,15 @@ fn remove_jobs(run: &mut Run) {
 fn scans_of_a_list_larger_than_the_cache_stop_no_group() {
     for protocol in [Raft, Pbft] {
         let mut run = with_queue(protocol);
+        let all = Vec::from_iter((0..NODES).filter_map(|node| run.values(node)));
+        all.iter().for_each(|values| values.counters.excess_bytes_max.set(0));
         remove_jobs(&mut run);
+        expect(&mut run, "COPY a:jobs a:copy", "1");
+        expect(&mut run, "LTRIM a:copy 0 9", "OK");
+        for values in all {
+            let excess = values.counters.excess_bytes_max.get();
+            hold!(BOUNDED, excess <= 4 * CACHE_BYTES, "{protocol:?} exceeds the cache by {excess} bytes");
+        }
         run.finish();
     }
 }

@@ -3,6 +3,7 @@
 use super::blob::Value;
 use super::collection::args::{self, MultiPop, is, is_second, or_unlimited};
 use super::collection::editor::Editor;
+use super::collection::pass::{self, Marks, Span, Subject};
 use super::strings::next;
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
@@ -75,21 +76,32 @@ fn take(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let ranks = args::end_ranks(count, list.len(), is_right);
-    super::collection::admit_pop(&mut list, ranks.len(), false, |list| {
-        list.tree(ELEMENTS).range(ranks.clone()).map(|entry| entry.value.len()).sum()
-    })?;
-    let tree = list.read().tree(ELEMENTS);
+    let mut bytes = 0;
+    list.scan(Span::forward(ELEMENTS, ranks.clone()), |_, entry| {
+        bytes += entry.value.len();
+        true
+    });
+    super::collection::admit_pop(list.state, ranks.len(), false, bytes)?;
     if is_array {
         reply.array(ranks.len());
     }
     if reply.is_wanted() {
-        tree.directed(ranks.clone(), is_right).for_each(|entry| reply.value(entry.value));
+        let span = Span { tree: ELEMENTS, ranks: ranks.clone(), is_reversed: is_right };
+        let key = list.key();
+        write_elements(list.state, key, span, reply);
     }
     if !ranks.is_empty() {
         list.remove_range(ELEMENTS, ranks);
         list.finish(Class::List, pop_event(is_right));
     }
     Ok(())
+}
+
+fn write_elements(state: &mut State, key: &[u8], span: Span, reply: &mut Reply<'_>) {
+    pass::scan(state, Subject::Key(key), span, |_, entry| {
+        reply.value(entry.value);
+        reply.wants_more()
+    });
 }
 
 /// LPOP or RPOP key [count]
@@ -163,13 +175,12 @@ fn llen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 }
 
 /// LRANGE key start stop
-fn lrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn lrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, indices) = (next(&mut args)?, (integer(next(&mut args)?)?, integer(next(&mut args)?)?));
-    let tree = elements(state, key)?;
-    let entries = tree.range(args::ranks(indices, tree.len()));
-    reply.looked_at(entries.len());
-    reply.array(entries.len());
-    entries.for_each(|entry| reply.value(entry.value));
+    let ranks = args::ranks(indices, elements(state, key)?.len());
+    reply.looked_at(ranks.len());
+    reply.array(ranks.len());
+    write_elements(state, key, Span::forward(ELEMENTS, ranks), reply);
     Ok(())
 }
 
@@ -197,33 +208,47 @@ impl<'a> Search<'a> {
         Search { element, is_from_right, skipped: 0, count, compared_max: usize::MAX }
     }
 
-    /// The ranks of the matches, in the order in which they were found.
-    fn ranks(&self, state: &State, tree: Tree<'_>, reply: &mut Reply<'_>) -> Vec<usize> {
-        let (len, mut compared, mut bytes_read) = (tree.len(), 0, 0);
-        let entries = tree.directed(0..len, self.is_from_right).take(self.compared_max).enumerate();
-        let matches = entries.filter(|(_, entry)| {
-            compared += 1;
-            match Value::of(entry.value, state.level) {
+    /// The rank of the element that is compared in this step.
+    fn rank(&self, step: usize, len: usize) -> usize {
+        if self.is_from_right { len - 1 - step } else { step }
+    }
+
+    /// The steps that have found a match, and the length of the list.
+    fn run(
+        &self,
+        state: &mut State,
+        key: &[u8],
+        reply: &mut Reply<'_>,
+    ) -> Result<(Marks, usize), CommandError> {
+        let (len, level) = (elements(state, key)?.len(), state.level);
+        let (mut found, mut matches, mut compared, mut bytes_read) = (Marks::default(), 0, 0, 0);
+        let span = Span { tree: ELEMENTS, ranks: 0..len, is_reversed: self.is_from_right };
+        pass::scan(state, Subject::Key(key), span, |list, entry| {
+            let is_match = match Value::of(entry.value, level) {
                 Value::Inline(bytes) => {
                     bytes_read += if bytes.len() == self.element.len() { bytes.len() } else { 0 };
                     bytes == self.element
                 }
                 large => {
                     bytes_read += entry.value.len() + self.element.len();
-                    large.equals(&state.table, self.element)
+                    large.equals(list.table(), self.element)
                 }
+            };
+            matches += usize::from(is_match);
+            if is_match && self.skipped < matches {
+                found.push(compared);
             }
+            compared += 1;
+            found.len() < self.count && compared < self.compared_max
         });
-        let ranks = matches.map(|(step, _)| if self.is_from_right { len - 1 - step } else { step });
-        let ranks = ranks.skip(self.skipped).take(self.count).collect();
         reply.looked_at(compared);
         state.measure(work::VISIT * compared as u64 + crate::table::work::of_bytes(bytes_read));
-        ranks
+        Ok((found, len))
     }
 }
 
 /// LPOS key element [RANK rank] [COUNT count] [MAXLEN length]
-fn lpos(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn lpos(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
                              or use negative to start from the end of the list";
     let (key, mut search) = (next(&mut args)?, Search::new(next(&mut args)?, false, 1));
@@ -243,13 +268,13 @@ fn lpos(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             return Err(CommandError::Syntax);
         }
     }
-    let ranks = search.ranks(state, elements(state, key)?, reply);
+    let (found, len) = search.run(state, key, reply)?;
     if has_count {
-        reply.array(ranks.len());
-    } else if ranks.is_empty() {
+        reply.array(found.len());
+    } else if found.len() == 0 {
         reply.null();
     }
-    ranks.into_iter().for_each(|rank| reply.count(rank));
+    reply.each(found.iter(), |reply, step| reply.count(search.rank(step, len)));
     Ok(())
 }
 
@@ -270,9 +295,8 @@ fn lset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
 fn linsert(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, is_after) = (next(&mut args)?, is_second(next(&mut args)?, ["BEFORE", "AFTER"])?);
     let (pivot, element) = (next(&mut args)?, next(&mut args)?);
-    let tree = elements(state, key)?;
-    let len = tree.len();
-    let Some(rank) = Search::new(pivot, false, 1).ranks(state, tree, reply).pop() else {
+    let (found, len) = Search::new(pivot, false, 1).run(state, key, reply)?;
+    let Some(rank) = found.iter().next() else {
         reply.integer(if len == 0 { 0 } else { -1 });
         return Ok(());
     };
@@ -287,13 +311,20 @@ fn linsert(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outc
 fn lrem(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, count) = (next(&mut args)?, args::signed(next(&mut args)?)?);
     let search = Search::new(next(&mut args)?, count < 0, or_unlimited(count.unsigned_abs() as usize));
-    let mut ranks = search.ranks(state, elements(state, key)?, reply);
-    reply.count(ranks.len());
-    if !ranks.is_empty() {
-        ranks.sort_unstable();
+    let (found, len) = search.run(state, key, reply)?;
+    reply.count(found.len());
+    if 0 < found.len() {
+        let mut steps = found.iter();
+        let from_right =
+            std::iter::from_fn(|| if search.is_from_right { steps.next() } else { steps.next_back() });
+        let mut ranks = from_right.map(|step| search.rank(step, len)).peekable();
         let mut list = Editor::open(state, key, Type::List)?;
-        for run in ranks.chunk_by(|a, b| a + 1 == *b).rev() {
-            list.remove_range(ELEMENTS, run[0]..run[0] + run.len());
+        while let Some(last) = ranks.next() {
+            let mut first = last;
+            while let Some(rank) = ranks.next_if(|rank| rank + 1 == first) {
+                first = rank;
+            }
+            list.remove_range(ELEMENTS, first..last + 1);
         }
         list.finish(Class::List, "lrem");
     }

@@ -235,6 +235,7 @@ pub(crate) fn copy(table: &mut Table, record: &mut Record) {
             None => target.record(source.node(table).clone()),
         };
         target.put(table, copy);
+        table.relieve();
     }
     collection.id = to;
 }

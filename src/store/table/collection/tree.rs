@@ -23,6 +23,21 @@ impl<'a> Reader<'a> {
         static NONE: Collection = Collection::new(Type::List);
         Reader::new(table, &NONE)
     }
+    /// It is empty unless the record is a collection.
+    #[inline]
+    pub fn of(table: &'a Table, record: Option<&'a Record>) -> Reader<'a> {
+        match record.map(Record::view) {
+            Some(View::Collection(collection)) => Reader::new(table, collection),
+            _ => Reader::empty(table),
+        }
+    }
+    pub fn table(self) -> &'a Table {
+        self.table
+    }
+    /// The logical bytes of the collection with its pages.
+    pub fn size(self) -> u64 {
+        self.collection.encoded_len() as u64 + self.collection.page_bytes
+    }
     pub fn meta(self) -> &'a [u8] {
         &self.collection.meta
     }
@@ -113,18 +128,6 @@ impl<'a> Tree<'a> {
     pub fn iter(self) -> Iter<'a> {
         self.range(0..self.len())
     }
-    /// Like `range`, but from the last to the first if `is_reversed`.
-    pub fn directed(
-        self,
-        ranks: Range<usize>,
-        is_reversed: bool,
-    ) -> impl ExactSizeIterator<Item = Entry<'a>> {
-        let mut entries = self.range(ranks);
-        (0..entries.len()).map(move |_| {
-            let entry = if is_reversed { entries.next_back() } else { entries.next() };
-            entry.expect("the length is exact")
-        })
-    }
 
     /// The ranks of the leaf that covers the key. It reads no leaf.
     pub fn ranks_near(self, key: Key<'_>) -> Range<usize> {
@@ -206,6 +209,13 @@ pub(crate) struct Iter<'a> {
     front: (&'a Node, usize),
     /// The leaf and the index after the last entry.
     back: (&'a Node, usize),
+}
+
+impl Iter<'_> {
+    /// The ranks that it has yet to return.
+    pub fn ranks(self) -> Range<usize> {
+        self.ranks
+    }
 }
 
 impl<'a> Iterator for Iter<'a> {

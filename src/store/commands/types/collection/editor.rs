@@ -2,6 +2,7 @@
 //!
 //! Every change ends with an update of the key's own record, so watches see it. A call that changes nothing updates nothing.
 
+use super::pass::{self, Span, Subject};
 use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::error::CommandError;
@@ -103,6 +104,19 @@ impl<'a> Editor<'a> {
         let table = &self.state.table;
         self.collection().map_or(Reader::empty(table), |collection| Reader::new(table, collection))
     }
+    pub fn key(&self) -> &'a [u8] {
+        self.record.key
+    }
+    /// See [`pass::scan`].
+    #[inline]
+    pub fn scan(&mut self, span: Span, visit: impl FnMut(Reader<'_>, Entry<'_>) -> bool) -> Span {
+        pass::scan(self.state, Subject::Key(self.record.key), span, visit)
+    }
+    /// A loop that may read pages without changing any calls this in each round.
+    #[inline]
+    pub fn relieve(&mut self) {
+        self.state.table.relieve();
+    }
     /// The number of entries in the first tree.
     pub fn len(&self) -> usize {
         self.read().len()
@@ -187,6 +201,7 @@ impl<'a> Editor<'a> {
         target: Target<'_>,
         decide: impl FnOnce(&Node, Result<usize, usize>) -> Option<Splice<'e>>,
     ) -> bool {
+        self.relieve();
         let root = At::Root(tree);
         let Some(changed) = self.descend(root, target, decide) else { return false };
         match changed.repair {

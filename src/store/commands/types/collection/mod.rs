@@ -9,6 +9,7 @@
 
 pub(crate) mod args;
 pub(crate) mod editor;
+pub(crate) mod pass;
 pub(crate) mod random;
 
 use crate::commands::reply::Reply;
@@ -17,6 +18,15 @@ use crate::error::{CommandError, Outcome};
 use crate::table::collection::tree::Reader;
 use crate::table::collection::{Type, of_type};
 use editor::Editor;
+use quorate_core::base::level;
+
+/// A command visits more elements than this in the order of their pages. Changing it needs a new feature level.
+const UNSORTED_MAX: usize = 1024;
+
+/// Whether a command sorts so many elements first, so that it need not load a cold page for each.
+pub(crate) fn sorts(count: usize, level: u64) -> bool {
+    UNSORTED_MAX < count && level::ATOMICITY <= level
+}
 
 /// The collection at `key`, which must be of this type.
 pub(crate) fn read<'s>(state: &'s State, key: &[u8], kind: Type) -> Result<Option<Reader<'s>>, CommandError> {
@@ -41,15 +51,10 @@ pub(crate) fn begin_pop<'a, 'k: 'a>(
     Ok(Some(editor))
 }
 
-/// Refuses a pop of `count` elements whose reply could not be delivered, because that would lose them. `bytes` adds up their sizes.
+/// Refuses a pop of `count` elements whose reply could not be delivered, because that would lose them. `bytes` is the sum of their sizes.
 #[inline]
-pub(crate) fn admit_pop(
-    from: &mut Editor<'_>,
-    count: usize,
-    has_scores: bool,
-    bytes: impl FnOnce(Reader<'_>) -> usize,
-) -> Outcome {
+pub(crate) fn admit_pop(state: &mut State, count: usize, has_scores: bool, bytes: usize) -> Outcome {
     // As `Reply` counts them.
-    let bytes = bytes(from.read()) + count * (24 + 64 * usize::from(has_scores));
-    from.state.entry.reserve.admit(bytes, from.state.level).inspect_err(|_| from.state.measure(bytes as u64))
+    let bytes = bytes + count * (24 + 64 * usize::from(has_scores));
+    state.entry.reserve.admit(bytes, state.level).inspect_err(|_| state.measure(bytes as u64))
 }

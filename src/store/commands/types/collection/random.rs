@@ -2,14 +2,15 @@
 
 use super::args::{is, signed};
 use crate::commands::reply::Reply;
+use crate::commands::state::State;
 use crate::error::CommandError;
-use quorate_core::base::Prng;
+use quorate_core::base::{Arrange, Prng, level};
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::batch::Args;
 use std::collections::BTreeMap;
 
-/// A reply counts at least 24 bytes for each element, so more repeated picks cannot fit it.
-const REPEATED_MAX: u64 = REPLY_BYTES_MAX as u64 / 24;
+/// A reply counts at least 24 bytes for each element, so more picks cannot fit it.
+const PICKS_MAX: u64 = REPLY_BYTES_MAX as u64 / 24;
 
 /// `[count [WITHSCORES | WITHVALUES]]`
 pub(crate) struct Sample {
@@ -17,11 +18,16 @@ pub(crate) struct Sample {
     count: Option<i64>,
     pub has_values: bool,
     prng: Prng,
+    level: u64,
 }
 
 impl Sample {
     /// `keyword` asks for the values, if the type has any.
-    pub fn parse(mut args: Args<'_>, keyword: Option<&str>, prng: &mut Prng) -> Result<Sample, CommandError> {
+    pub fn parse(
+        mut args: Args<'_>,
+        keyword: Option<&str>,
+        state: &mut State,
+    ) -> Result<Sample, CommandError> {
         let (count, option) = (args.next(), args.next());
         if keyword.is_none() && option.is_some() {
             return Err(CommandError::Syntax);
@@ -34,15 +40,20 @@ impl Sample {
         if has_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
             return Err(CommandError::text("ERR value is out of range"));
         }
-        Ok(Sample { count, has_values, prng: Prng::from_seed(prng.next_u64()) })
+        Ok(Sample {
+            count,
+            has_values,
+            prng: Prng::from_seed(state.entry.prng.next_u64()),
+            level: state.level,
+        })
     }
 
     /// Picks among `len` elements and writes the head of the reply. The caller writes the elements with the returned ranks.
     pub fn begin(&mut self, len: usize, reply: &mut Reply<'_>) -> Result<Vec<usize>, CommandError> {
         let ranks = match self.count.unwrap_or(1) {
             _ if len == 0 => Vec::new(),
-            count @ 0.. => distinct(&mut self.prng, len, count as usize),
-            count if REPEATED_MAX < count.unsigned_abs() => {
+            count @ 0.. => distinct(&mut self.prng, (len, count as usize), self.level)?,
+            count if PICKS_MAX < count.unsigned_abs() => {
                 return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX });
             }
             count => (count..0).map(|_| self.prng.below(len as u64) as usize).collect(),
@@ -69,8 +80,24 @@ pub(crate) fn begin_pair(reply: &mut Reply<'_>, has_values: bool) {
     }
 }
 
-/// Up to `count` different ranks below `len`: the first steps of a Fisher-Yates shuffle, which stores only the moved ranks.
-pub(crate) fn distinct(prng: &mut Prng, len: usize, count: usize) -> Vec<usize> {
+/// Up to `count` different ranks below `len`.
+pub(crate) fn distinct(
+    prng: &mut Prng,
+    (len, count): (usize, usize),
+    level: u64,
+) -> Result<Vec<usize>, CommandError> {
+    if PICKS_MAX < len.min(count) as u64 && level::ATOMICITY <= level {
+        return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX });
+    }
+    let mut ranks = shuffled(prng, len, count);
+    if super::sorts(ranks.len(), level) {
+        ranks.arrange();
+    }
+    Ok(ranks)
+}
+
+/// The first steps of a Fisher-Yates shuffle, which stores only the moved ranks.
+fn shuffled(prng: &mut Prng, len: usize, count: usize) -> Vec<usize> {
     if len <= count {
         return (0..len).collect();
     }

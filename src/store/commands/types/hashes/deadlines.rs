@@ -15,6 +15,7 @@ use crate::commands::channels::Class;
 use crate::commands::prefetch::Plan;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
+use crate::commands::types::collection::pass::{self, Span, Subject};
 use crate::table::Table;
 use crate::table::collection::{Entry, FieldDeadlines, Key, Reader, Tree, Type};
 use crate::table::locator::Locator;
@@ -34,7 +35,7 @@ pub(crate) struct Expiring<'a> {
 }
 
 impl<'a> Expiring<'a> {
-    pub(super) fn new(reader: Reader<'a>, now: Stamp) -> Expiring<'a> {
+    pub fn new(reader: Reader<'a>, now: Stamp) -> Expiring<'a> {
         Expiring { reader, now }
     }
     /// All stored fields, expired or not.
@@ -67,17 +68,19 @@ impl<'a> Expiring<'a> {
         let key = Key::hashed(name);
         self.stored().get(key).filter(|_| !self.is_expired(key))
     }
-    /// Turns ranks among the visible fields into ranks among the stored ones.
-    pub(super) fn skip_expired(self, ranks: &mut [usize]) {
-        let mut gaps = Vec::from_iter(self.expired().map(|it| self.stored().rank(Key::hashed(it.key.name))));
-        gaps.arrange();
-        // Each becomes the number of visible fields before it.
-        gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
-        ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| *gap <= *rank));
-    }
-    fn expired(self) -> impl Iterator<Item = Entry<'a>> {
-        self.reader.tree(BY_TIME).range(0..self.expired_count())
-    }
+}
+
+/// Turns ranks among the visible fields of the hash at `key` into ranks among the stored ones, of which `expired` are not visible.
+pub(super) fn skip_expired(state: &mut State, key: &[u8], expired: usize, ranks: &mut [usize]) {
+    let mut gaps = Vec::new();
+    pass::scan(state, Subject::Key(key), Span::forward(BY_TIME, 0..expired), |hash, entry| {
+        gaps.push(hash.tree(FIELDS).rank(Key::hashed(entry.key.name)));
+        true
+    });
+    gaps.arrange();
+    // Each becomes the number of visible fields before it.
+    gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
+    ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| *gap <= *rank));
 }
 
 /// The first time after `now` at which a record that has not expired changes by itself: it expires, or one of its fields does. Zero for
@@ -161,14 +164,15 @@ pub(crate) fn purge(state: &mut State, time: Stamp, mut count: usize) {
 
 /// Returns how many fields it has removed, and adds their size to `bytes`.
 fn remove_expired(editor: &mut Editor<'_>, time: Stamp, count: usize, bytes: &mut usize) -> usize {
-    let (hash, mut names) = (Expiring::new(editor.read(), time), Vec::new());
-    for Entry { key: Key { name, .. }, .. } in hash.expired().take(count) {
-        names.push(name.to_vec());
-        *bytes += 3 * name.len() + hash.stored().get(Key::hashed(name)).map_or(0, <[u8]>::len);
-        if PURGED_BYTES <= *bytes {
-            break;
-        }
-    }
+    let (expired, mut names) = (Expiring::new(editor.read(), time).expired_count(), Vec::new());
+    editor.scan(
+        Span::forward(BY_TIME, 0..expired.min(count)),
+        |hash, Entry { key: Key { name, .. }, .. }| {
+            names.push(name.to_vec());
+            *bytes += 3 * name.len() + hash.tree(FIELDS).get(Key::hashed(name)).map_or(0, <[u8]>::len);
+            *bytes < PURGED_BYTES
+        },
+    );
     for key in names.iter().map(|name| Key::hashed(name)) {
         editor.remove(FIELDS, key);
         editor.remove(BY_NAME, key);

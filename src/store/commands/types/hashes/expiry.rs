@@ -1,8 +1,8 @@
 //! The commands on the deadlines of fields, and `HGETDEL`. They need feature level 5.
 
 use super::arguments::{Expire, FieldList, Options, only_fields};
+use super::read;
 use super::writer::{Expiry, Writer};
-use super::{Hash, read};
 use crate::commands::channels::Class;
 use crate::commands::memory;
 use crate::commands::reply::Reply;
@@ -62,18 +62,20 @@ fn hexpire(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Re
 }
 
 /// HTTL, HPTTL, HEXPIRETIME or HPEXPIRETIME key FIELDS count field... Unlike `TTL`, these round seconds up.
-fn httl(state: &State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (hash, fields) = (read(state, key)?, only_fields(args)?);
+fn httl(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    read(state, key)?;
+    let fields = only_fields(args)?;
     let since = if matches!(op, Op::Httl | Op::Hpttl) { state.now.0 } else { 0 };
     let unit = if matches!(op, Op::Httl | Op::Hexpiretime) { 1000 } else { 1 };
     reply.array(fields.clone().count());
-    for name in fields {
+    super::each(state, key, fields, |hash, name| {
         reply.integer(match hash.and_then(|hash| hash.deadline(name)) {
             None => MISSING,
             Some(Stamp::ZERO) => NO_DEADLINE,
             Some(deadline) => deadline.0.saturating_sub(since).div_ceil(unit) as i64,
         });
-    }
+        true
+    });
     Ok(())
 }
 
@@ -100,7 +102,7 @@ fn hpersist(state: &mut State, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>
 fn hsetex(state: &mut State, key: &[u8], args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let Options { expiry, must_exist, mut fields } = Options::parse(Op::Hsetex, args, state.now)?;
     let (mut hash, expiry) = (Writer::open(state, key)?, expiry.unwrap_or(Expiry::Clear));
-    let exists = |name| hash.read(state).is_some_and(|hash| hash.get(name).is_some());
+    let mut exists = |name| value_of(state, &hash, name).is_some();
     if must_exist.is_some_and(|wanted| fields.clone().step_by(2).any(|name| exists(name) != wanted)) {
         reply.integer(0);
         return Ok(());
@@ -131,13 +133,13 @@ fn hgetex(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Rep
         admit_deadlines(state, &hash, fields.clone(), deadline)?;
     }
     // As `Reply` counts them.
-    let sizes = fields.clone().map(|name| 24 + value_of(hash.read(state), name).map_or(0, <[u8]>::len));
+    let sizes = fields.clone().map(|name| 24 + value_of(state, &hash, name).map_or(0, <[u8]>::len));
     let bytes = sizes.sum();
     state.entry.reserve.admit(bytes, state.level)?;
     let (has_passed, mut has_changed) = (matches!(expiry, Expiry::At(at) if at <= state.now), false);
     reply.array(fields.clone().count());
     for name in fields {
-        reply.value_or_null(value_of(hash.read(state), name));
+        reply.value_or_null(value_of(state, &hash, name));
         match (expiry, deadline_of(state, &hash, name)) {
             (Expiry::Keep, _) | (_, None) | (Expiry::Clear, Some(Stamp::ZERO)) => continue,
             (Expiry::Clear, Some(old)) => hash.set_deadline(state, name, old, Stamp::ZERO)?,
@@ -163,19 +165,22 @@ pub(crate) fn restore(state: &mut State, key: &[u8], fields: &[ExpiringField]) -
     Ok(())
 }
 
-fn value_of<'s>(hash: Option<Hash<'s>>, name: &[u8]) -> Option<&'s [u8]> {
-    hash?.get(name)
+fn value_of<'s>(state: &'s mut State, hash: &Writer<'_>, name: &[u8]) -> Option<&'s [u8]> {
+    state.table.relieve();
+    hash.read(state)?.get(name)
 }
 
-fn deadline_of(state: &State, hash: &Writer<'_>, name: &[u8]) -> Option<Stamp> {
+fn deadline_of(state: &mut State, hash: &Writer<'_>, name: &[u8]) -> Option<Stamp> {
+    state.table.relieve();
     hash.read(state)?.deadline(name)
 }
 
 /// As in Redis, a full store still sets deadlines, because they free memory later.
-fn admit_deadlines(state: &State, hash: &Writer<'_>, fields: FieldList<'_>, deadline: Stamp) -> Outcome {
+fn admit_deadlines(state: &mut State, hash: &Writer<'_>, fields: FieldList<'_>, deadline: Stamp) -> Outcome {
     if state.entry.memory_max == 0 || deadline <= state.now {
         return Ok(());
     }
     let new = fields.filter(|name| deadline_of(state, hash, name) == Some(Stamp::ZERO));
-    memory::admit_within_margin(state, new.map(|name| (2 * name.len() + DEADLINE_BYTES) as u64).sum())
+    let growth = new.map(|name| (2 * name.len() + DEADLINE_BYTES) as u64).sum();
+    memory::admit_within_margin(state, growth)
 }

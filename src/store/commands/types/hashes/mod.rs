@@ -10,6 +10,7 @@ pub(crate) mod expiry;
 mod writer;
 
 use super::blob::Value;
+use super::collection::pass::{self, Span, Subject};
 use super::collection::random::{Sample, begin_pair};
 use super::floats::Float;
 use super::strings::next;
@@ -110,6 +111,18 @@ pub(crate) fn read<'s>(state: &'s State, key: &[u8]) -> Result<Option<Hash<'s>>,
     state.look(key).map(hash).transpose()
 }
 
+/// Like `pass::each`, for a key that holds a hash or nothing.
+fn each<T>(
+    state: &mut State,
+    key: &[u8],
+    items: impl Iterator<Item = T>,
+    mut visit: impl FnMut(Option<Hash<'_>>, T) -> bool,
+) {
+    pass::each(state, key, items, |state, record, item| {
+        visit(record.and_then(|record| Hash::of(&state.table, record, state.now)), item)
+    });
+}
+
 /// HSET key field value..., HMSET key field value...
 pub(crate) fn hset(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
@@ -204,12 +217,14 @@ pub(crate) fn hget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 /// HMGET key field...
-pub(crate) fn hmget(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let hash = read(state, next(&mut args)?)?;
+pub(crate) fn hmget(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    read(state, key)?;
     reply.array(args.clone().count());
-    for name in args {
+    each(state, key, args, |hash, name| {
         reply.value_or_null(hash.and_then(|hash| hash.get(name)));
-    }
+        reply.wants_more()
+    });
     Ok(())
 }
 
@@ -227,22 +242,32 @@ pub(crate) fn hlen(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 /// HGETALL key, HKEYS key, HVALS key.
-pub(crate) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let hash = read(state, next(&mut args)?)?;
+pub(crate) fn all(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let (key, now) = (next(&mut args)?, state.now);
+    let hash = read(state, key)?;
     let len = hash.map_or(0, Hash::len);
-    reply.looked_at(len + hash.map_or(0, Hash::expired_count));
+    let stored = len + hash.map_or(0, Hash::expired_count);
+    reply.looked_at(stored);
     if op == Op::Hgetall {
         reply.map(len);
     } else {
         reply.array(len);
     }
-    for (name, value) in hash.into_iter().flat_map(Hash::iter) {
+    let mut write = |name: &[u8], value: &[u8]| {
         if op != Op::Hvals {
             reply.bulk(name);
         }
         if op != Op::Hkeys {
             reply.value(value);
         }
+        reply.wants_more()
+    };
+    if let Some(Hash::Fields(_, fields)) = hash {
+        fields.items().iter().for_each(|field| _ = write(field.name(), field.value()));
+    } else {
+        pass::scan(state, Subject::Key(key), Span::forward(FIELDS, 0..stored), |hash, entry| {
+            Expiring::new(hash, now).is_expired(entry.key) || write(entry.key.name, entry.value)
+        });
     }
     Ok(())
 }
@@ -250,20 +275,22 @@ pub(crate) fn all(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'
 /// HRANDFIELD key [count [WITHVALUES]].
 pub(crate) fn hrandfield(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, Some("WITHVALUES"), &mut state.entry.prng)?;
+    let mut sample = Sample::parse(args, Some("WITHVALUES"), state)?;
     let hash = read(state, key)?;
     let mut ranks = sample.begin(hash.map_or(0, Hash::len), reply)?;
-    if let Some(Hash::Expiring(hash)) = hash {
-        reply.looked_at(hash.expired_count());
-        hash.skip_expired(&mut ranks);
-    }
-    for (name, value) in ranks.into_iter().filter_map(|rank| hash?.at(rank)) {
-        begin_pair(reply, sample.has_values);
-        reply.bulk(name);
-        if sample.has_values {
-            reply.value(value);
+    let expired = hash.map_or(0, Hash::expired_count);
+    reply.looked_at(expired);
+    deadlines::skip_expired(state, key, expired, &mut ranks);
+    each(state, key, ranks.into_iter(), |hash, rank| {
+        if let Some((name, value)) = hash.and_then(|hash| hash.at(rank)) {
+            begin_pair(reply, sample.has_values);
+            reply.bulk(name);
+            if sample.has_values {
+                reply.value(value);
+            }
         }
-    }
+        reply.wants_more()
+    });
     Ok(())
 }
 

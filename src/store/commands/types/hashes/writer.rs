@@ -165,6 +165,7 @@ impl<'k> Writer<'k> {
     where
         'k: 's,
     {
+        state.table.relieve();
         Editor::reopen(state, self.record, Type::Hash)
     }
 

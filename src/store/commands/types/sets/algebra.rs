@@ -1,21 +1,23 @@
 //! Unions, intersections and differences. Sets and sorted sets keep their members in the same order, so one code serves both.
+//!
+//! That order is by hash. So large sources are combined in *windows*, equal ranges of hashes, whose pages fit the working memory.
 
-use crate::commands::channels::Class;
+use super::result::{self, Gathered, Members};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::collection::editor::Editor;
+use crate::commands::types::collection::pass::Subject;
 use crate::commands::types::sorted_sets::score;
 use crate::commands::work;
 use crate::error::CommandError;
-use crate::table::collection::{Key, Tree, Type};
+use crate::table::Table;
+use crate::table::collection::{Collection, Key, Reader, Tree, Type};
 use quorate_core::base::{Arrange, SortedMap, level};
+use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
+use std::ops::Range;
 
-/// The logical bytes that a member takes in one tree beside its name, at most, and that a key takes beside its name.
-const MEMBER_BYTES: u64 = 32;
-const KEY_BYTES: u64 = 256;
-/// Inserting these members of a result is measured. The estimate from the sizes of the sources covers the others.
-const MEASURED_MEMBERS: usize = 128;
+/// The logical bytes of all sources in a window. Batches end with a window, so changing it needs a new feature level.
+const WINDOW_BYTES: u64 = 2 << 20;
 /// The scores that a command may combine again because it repeats keys. Changing it needs a new feature level.
 const REPEATED_MAX: usize = 4 << 20;
 
@@ -59,18 +61,40 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// The members of a set or a sorted set.
+/// A set or a sorted set.
 #[derive(Clone, Copy)]
-pub(crate) struct Source<'s> {
-    pub members: Tree<'s>,
+pub(crate) struct Source<'k> {
+    key: &'k [u8],
+    /// 0 if the key cannot be seen.
+    len: usize,
+    /// Its logical bytes, or 0 if an earlier source has the same key.
+    bytes: u64,
     pub weight: f64,
     /// The same for sources with the same key, and below the number of sources.
     id: usize,
 }
 
-impl<'s> Source<'s> {
+/// A source within one window.
+#[derive(Clone, Copy)]
+struct Part<'s> {
+    members: Tree<'s>,
+    orders: &'s Range<u64>,
+    weight: f64,
+    id: usize,
+}
+
+impl<'s> Part<'s> {
+    fn ranks(self) -> Range<usize> {
+        let rank = |order| match order {
+            0 => 0,
+            u64::MAX => self.members.len(),
+            order => self.members.rank(Key::new(order, &[])),
+        };
+        rank(self.orders.start)..rank(self.orders.end)
+    }
     fn scored(self) -> impl Iterator<Item = (Key<'s>, f64)> {
-        self.members.iter().map(move |entry| (entry.key, zero_if_nan(self.weight * score_of(entry.value))))
+        let entries = self.members.range(self.ranks());
+        entries.map(move |entry| (entry.key, zero_if_nan(self.weight * score_of(entry.value))))
     }
 }
 
@@ -83,18 +107,19 @@ fn score_of(value: &[u8]) -> f64 {
 pub(crate) fn sources<'s, 'k>(
     (op, level): (Op, u64),
     keys: impl Iterator<Item = &'k [u8]>,
-    members_of: impl Fn(&[u8]) -> Result<Tree<'s>, CommandError>,
-) -> Result<Vec<Source<'s>>, CommandError> {
+    read: impl Fn(&[u8]) -> Result<Reader<'s>, CommandError>,
+) -> Result<Vec<Source<'k>>, CommandError> {
     let keeps_repeats =
         level < level::METERING || matches!(op, Op::Zunion | Op::Zunionstore | Op::Zinter | Op::Zinterstore);
     let (mut sources, mut ids, mut repeated) = (Vec::new(), SortedMap::new(), 0);
     for key in keys {
-        let (members, next) = (members_of(key)?, sources.len());
+        let (members, next) = (read(key)?, sources.len());
         let is_minuend = next == 0 && !keeps_repeats && Operation::of(op) == Operation::Difference;
         let id = if is_minuend { next } else { *ids.entry(key).or_insert(next) };
         if id == next || keeps_repeats {
             repeated += if id == next { 0 } else { members.len() };
-            sources.push(Source { members, weight: 1.0, id });
+            let bytes = if id == next { members.size() } else { 0 };
+            sources.push(Source { key, len: members.len(), bytes, weight: 1.0, id });
         }
     }
     if REPEATED_MAX < repeated {
@@ -105,46 +130,156 @@ pub(crate) fn sources<'s, 'k>(
     Ok(sources)
 }
 
-/// The members of the result with their scores, sorted by key. An intersection ends after `limit` members.
-pub(crate) fn combine<'s>(
-    state: &State,
-    (operation, aggregate): (Operation, Aggregate),
-    sources: &mut [Source<'s>],
-    limit: usize,
-    reply: &mut Reply<'_>,
-) -> Vec<(Key<'s>, f64)> {
-    if operation != Operation::Difference {
-        // Redis adds the scores in this order too, which decides how their sum is rounded.
-        sources.arrange_by_key(|source| source.members.len());
-    }
-    let Some((&first, others)) = sources.split_first() else { return Vec::new() };
-    let mut effort = Effort::default();
-    let members = match operation {
-        Operation::Union => union(sources, aggregate, &mut effort),
-        Operation::Intersection => intersection(first, others, aggregate, limit, &mut effort),
-        Operation::Difference => difference(first, others, state.level, &mut effort),
-    };
-    reply.looked_at(effort.members + members.len());
-    state.measure(4 * work::VISIT * effort.members as u64 + crate::table::work::of_bytes(effort.name_bytes));
-    members
+/// An operation on its sources.
+pub(crate) struct Combination<'k> {
+    operation: Operation,
+    aggregate: Aggregate,
+    /// There is at least one.
+    sources: Vec<Source<'k>>,
+    windows: u64,
 }
 
-/// What an operation has looked at.
+impl<'k> Combination<'k> {
+    pub fn new(operation: Operation, aggregate: Aggregate, mut sources: Vec<Source<'k>>) -> Combination<'k> {
+        if operation != Operation::Difference {
+            // Redis adds the scores in this order too, which decides how their sum is rounded.
+            sources.arrange_by_key(|source| source.len);
+        }
+        let mut windows = sources.iter().map(|source| source.bytes).sum::<u64>().div_ceil(WINDOW_BYTES);
+        if operation != Operation::Union {
+            // The other sources are only searched for the members of the first.
+            windows = windows.min(sources[0].len as u64);
+        }
+        Combination { operation, aggregate, sources, windows: windows.max(1) }
+    }
+
+    /// The number of members. An intersection ends after `limit`.
+    pub fn count(&self, state: &mut State, limit: usize, reply: &mut Reply<'_>) -> usize {
+        self.gather(state, Gathered::up_to(0), |result| limit - result.len, reply).len
+    }
+
+    /// The members, sorted by hash. If they cannot fit a reply, that has failed.
+    pub fn members(&self, state: &mut State, reply: &mut Reply<'_>) -> Option<Members> {
+        let bytes_max = if level::ATOMICITY <= state.level { REPLY_BYTES_MAX } else { usize::MAX };
+        let wanted = |result: &Gathered| if result.members.is_some() { usize::MAX } else { 0 };
+        let members = self.gather(state, Gathered::up_to(bytes_max), wanted, reply).members;
+        if members.is_none() {
+            reply.overflow();
+        }
+        members
+    }
+
+    /// Replaces a key with the result, and returns its number of members.
+    pub fn store(
+        &self,
+        state: &mut State,
+        (key, kind, event): (&[u8], Type, &'static str),
+        reply: &mut Reply<'_>,
+    ) -> Result<usize, CommandError> {
+        let result = self.gather(state, Gathered::for_store(), |_| usize::MAX, reply);
+        let mut windows = 0..self.windows;
+        result::store(state, (key, kind, event), result, |state, replaced, batch| {
+            while batch.has_space()
+                && let Some(window) = windows.next()
+            {
+                let (replaced, effort) = (replaced.map(|old| (key, old)), &mut Effort::default());
+                let mut found = |name: &[u8], score| batch.push(name, score);
+                self.combine(&state.table, replaced, (window, usize::MAX), effort, &mut found);
+                state.table.relieve_scan();
+            }
+            !windows.is_empty()
+        })
+    }
+
+    /// Computes the result, and charges for that. `wanted` says how many more members are of use.
+    fn gather(
+        &self,
+        state: &mut State,
+        mut result: Gathered,
+        wanted: impl Fn(&Gathered) -> usize,
+        reply: &mut Reply<'_>,
+    ) -> Gathered {
+        let mut effort = Effort::default();
+        for window in 0..self.windows {
+            let limit = wanted(&result);
+            if limit == 0 {
+                break;
+            }
+            self.combine(&state.table, None, (window, limit), &mut effort, &mut |name, score| {
+                result.push(name, score)
+            });
+            state.table.relieve_scan();
+        }
+        if self.operation == Operation::Difference {
+            effort.add_subtractions(&self.sources, state.level);
+        }
+        reply.looked_at(effort.members + result.len);
+        state.measure(
+            4 * work::VISIT * effort.members as u64 + crate::table::work::of_bytes(effort.name_bytes),
+        );
+        result
+    }
+
+    /// Passes on the result's members in one window, sorted by key. `replaced` is what a source's key had before the command.
+    fn combine(
+        &self,
+        table: &Table,
+        replaced: Option<(&[u8], &Collection)>,
+        (window, limit): (u64, usize),
+        effort: &mut Effort,
+        found: &mut dyn FnMut(&[u8], f64),
+    ) {
+        let width = (1u64 << Key::HASH_BITS) / self.windows;
+        let orders =
+            &(window * width..if window + 1 < self.windows { (window + 1) * width } else { u64::MAX });
+        let parts = Vec::from_iter(self.sources.iter().map(|source| {
+            let reader = match replaced {
+                _ if source.len == 0 => Reader::empty(table),
+                Some((key, old)) if key == source.key => Subject::Replaced(old).read(table),
+                _ => Subject::Key(source.key).read(table),
+            };
+            Part { members: reader.tree(super::MEMBERS), orders, weight: source.weight, id: source.id }
+        }));
+        let members = match self.operation {
+            Operation::Union => union(&parts, self.aggregate, effort),
+            Operation::Intersection => intersection(parts[0], &parts[1..], self.aggregate, limit, effort),
+            Operation::Difference => difference(parts[0], &parts[1..], effort),
+        };
+        members.into_iter().for_each(|(key, score)| found(key.name, score));
+    }
+}
+
+/// What an operation has looked at. It does not depend on the windows.
 #[derive(Default)]
 struct Effort {
     members: usize,
     name_bytes: usize,
+    /// For each further source of a difference: the members that it was the first to remove, and the bytes of all that it had in common.
+    subtractions: Vec<(usize, usize)>,
+}
+
+impl Effort {
+    fn add_subtractions(&mut self, sources: &[Source<'_>], level: u64) {
+        let mut left = sources[0].len;
+        for (other, (removed, name_bytes)) in sources[1..].iter().zip(&self.subtractions) {
+            // Older levels charge a lookup for each pair of a member and a key, and later replies depend on the charge.
+            self.members += if level < level::METERING { left } else { sources[0].len.min(other.len) };
+            self.name_bytes += if 0 < left { *name_bytes } else { 0 };
+            left -= removed;
+        }
+    }
 }
 
 /// Reads and sorts the members of a repeated key only once.
-fn union<'s>(sources: &[Source<'s>], aggregate: Aggregate, effort: &mut Effort) -> Vec<(Key<'s>, f64)> {
+fn union<'s>(sources: &[Part<'s>], aggregate: Aggregate, effort: &mut Effort) -> Vec<(Key<'s>, f64)> {
     let (mut all, mut positions) = (Vec::new(), vec![Vec::new(); sources.len()]);
     for (position, source) in sources.iter().enumerate() {
+        let entries = source.members.range(source.ranks());
+        effort.members += entries.len();
         if positions[source.id].is_empty() {
-            all.extend(source.members.iter().map(|entry| (entry.key, source.id, score_of(entry.value))));
+            all.extend(entries.map(|entry| (entry.key, source.id, score_of(entry.value))));
         }
         positions[source.id].push(position);
-        effort.members += source.members.len();
     }
     all.sort_by_key(|(key, ..)| *key);
     let mut terms = Vec::new();
@@ -162,8 +297,8 @@ fn union<'s>(sources: &[Source<'s>], aggregate: Aggregate, effort: &mut Effort) 
 
 /// `first` is the smallest source. A member is looked up once in a repeated key.
 fn intersection<'s>(
-    first: Source<'s>,
-    others: &[Source<'s>],
+    first: Part<'s>,
+    others: &[Part<'s>],
     aggregate: Aggregate,
     limit: usize,
     effort: &mut Effort,
@@ -185,63 +320,24 @@ fn intersection<'s>(
 }
 
 /// Each other key costs as many lookups as the smaller of it and `first` has members.
-fn difference<'s>(
-    first: Source<'s>,
-    others: &[Source<'s>],
-    level: u64,
-    effort: &mut Effort,
-) -> Vec<(Key<'s>, f64)> {
+fn difference<'s>(first: Part<'s>, others: &[Part<'s>], effort: &mut Effort) -> Vec<(Key<'s>, f64)> {
     let members: Vec<_> = first.scored().collect();
     let (mut is_kept, mut is_subtracted) = (vec![true; members.len()], vec![false; 1 + others.len()]);
-    let mut left = members.len();
-    for other in others {
-        // Older levels charge a lookup for each pair of a member and a key, and later replies depend on the charge.
-        effort.members += if level < level::METERING { left } else { members.len().min(other.members.len()) };
-        if left == 0 || std::mem::replace(&mut is_subtracted[other.id], true) {
+    effort.subtractions.resize(others.len(), (0, 0));
+    for (other, (removed, name_bytes)) in others.iter().zip(&mut effort.subtractions) {
+        if std::mem::replace(&mut is_subtracted[other.id], true) {
             continue;
         }
         let remove = |rank: usize| {
-            effort.name_bytes += members[rank].0.name.len();
-            left -= usize::from(std::mem::take(&mut is_kept[rank]));
+            *name_bytes += members[rank].0.name.len();
+            *removed += usize::from(std::mem::take(&mut is_kept[rank]));
         };
-        if other.members.len() < members.len() {
+        if other.members.len() < first.members.len() {
             let rank_of = |key: Key<'s>| members.binary_search_by_key(&key, |member| member.0).ok();
-            other.members.iter().filter_map(|entry| rank_of(entry.key)).for_each(remove);
+            other.members.range(other.ranks()).filter_map(|entry| rank_of(entry.key)).for_each(remove);
         } else {
             (0..members.len()).filter(|rank| other.members.get(members[*rank].0).is_some()).for_each(remove);
         }
     }
     members.into_iter().zip(is_kept).filter_map(|(member, is_kept)| is_kept.then_some(member)).collect()
-}
-
-/// Replaces `key` with a set or a sorted set of these members, or deletes it if there are none. `add` inserts one member.
-pub(crate) fn store(
-    state: &mut State,
-    (key, kind, event): (&[u8], Type, &'static str),
-    members: &[(Vec<u8>, f64)],
-    add: fn(&mut Editor<'_>, &[u8], f64),
-) -> Result<usize, CommandError> {
-    if members.is_empty() {
-        if state.remove(key) {
-            state.notify(Class::Generic, "del", key);
-        }
-        return Ok(0);
-    }
-    let (trees, class) = if kind == Type::Set { (1, Class::Set) } else { (2, Class::SortedSet) };
-    let bytes: u64 = members.iter().map(|(name, _)| name.len() as u64 + MEMBER_BYTES).sum();
-    let replaced = state.peek(key).map_or(0, |record| record.size());
-    let growth = (trees * bytes + key.len() as u64 + KEY_BYTES).saturating_sub(replaced);
-    if state.entry.memory_max != 0 && state.is_full_by(growth) {
-        return Err(state.out_of_memory());
-    }
-    state.measure(trees * (bytes / 2 + work::EDIT * members.len().min(MEASURED_MEMBERS) as u64));
-    let mut editor = Editor::replacing(state, key, kind);
-    members.iter().for_each(|(name, score)| add(&mut editor, name, *score));
-    editor.finish(class, event);
-    Ok(members.len())
-}
-
-/// Copies members out of the store, so that it can be changed.
-pub(crate) fn owned<'s>(members: impl IntoIterator<Item = (Key<'s>, f64)>) -> Vec<(Vec<u8>, f64)> {
-    members.into_iter().map(|(key, score)| (key.name.to_vec(), score)).collect()
 }

@@ -1,9 +1,11 @@
 //! Commands on sets. A set is a collection with one tree, whose keys are the hashed members and whose values are empty.
 
 pub(crate) mod algebra;
+pub(crate) mod result;
 
 use super::collection::args::{self, is};
 use super::collection::editor::Editor;
+use super::collection::pass::{self, Span, Subject};
 use super::collection::random::{self, Sample};
 use super::strings::next;
 use crate::commands::channels::Class;
@@ -13,7 +15,7 @@ use crate::commands::{memory, scan};
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{Key, Reader, Tree, Type};
 use crate::table::record::RECORD_OVERHEAD;
-use algebra::{Aggregate, Operation, Source};
+use algebra::{Aggregate, Combination, Operation};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
@@ -56,19 +58,30 @@ fn add_or_remove(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Repl
 }
 
 /// SCARD or SMEMBERS key; SISMEMBER or SMISMEMBER key member...
-fn look_up(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let tree = members(state, next(&mut args)?)?;
+fn look_up(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let tree = members(state, key)?;
+    let len = tree.len();
     match op {
-        Op::Scard => reply.count(tree.len()),
+        Op::Scard => reply.count(len),
+        Op::Sismember => reply.integer(i64::from(tree.get(Key::hashed(next(&mut args)?)).is_some())),
         Op::Smembers => {
-            reply.looked_at(tree.len());
-            reply.set(tree.len());
-            tree.iter().for_each(|entry| reply.bulk(entry.key.name));
+            reply.looked_at(len);
+            reply.set(len);
+            pass::scan(state, Subject::Key(key), Span::forward(MEMBERS, 0..len), |_, entry| {
+                reply.bulk(entry.key.name);
+                reply.wants_more()
+            });
         }
-        Op::Smismember => reply.array(args.clone().count()),
-        _ => {}
+        _ => {
+            reply.array(args.clone().count());
+            pass::each(state, key, args, |state, record, member| {
+                let found = Reader::of(&state.table, record).tree(MEMBERS).get(Key::hashed(member));
+                reply.integer(i64::from(found.is_some()));
+                true
+            });
+        }
     }
-    args.for_each(|member| reply.integer(i64::from(tree.get(Key::hashed(member)).is_some())));
     Ok(())
 }
 
@@ -81,10 +94,13 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let count = count.map(args::count).transpose()?;
     let mut set = Editor::open(state, key, Type::Set)?;
     let len = set.len();
-    let mut ranks = random::distinct(&mut set.state.entry.write_prng, len, count.unwrap_or(1));
-    super::collection::admit_pop(&mut set, ranks.len(), false, |set| {
-        ranks.iter().filter_map(|rank| set.tree(MEMBERS).at(*rank)).map(|entry| entry.key.name.len()).sum()
-    })?;
+    let (level, mut bytes) = (set.state.level, 0);
+    let mut ranks = random::distinct(&mut set.state.entry.write_prng, (len, count.unwrap_or(1)), level)?;
+    visit_ranks(set.state, key, &ranks, |member| {
+        bytes += member.len();
+        true
+    });
+    super::collection::admit_pop(set.state, ranks.len(), false, bytes)?;
     match count {
         Some(_) => reply.set(ranks.len()),
         None if len == 0 => reply.null(),
@@ -94,8 +110,7 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
         return Ok(());
     }
     if reply.is_wanted() {
-        let tree = set.read().tree(MEMBERS);
-        ranks.iter().filter_map(|rank| tree.at(*rank)).for_each(|entry| reply.bulk(entry.key.name));
+        write_ranks(set.state, key, &ranks, reply);
     }
     if ranks.len() == len {
         set.clear();
@@ -107,13 +122,26 @@ fn spop(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     Ok(())
 }
 
+/// Visits the members with these ranks until `visit` returns false.
+fn visit_ranks(state: &mut State, key: &[u8], ranks: &[usize], mut visit: impl FnMut(&[u8]) -> bool) {
+    pass::each(state, key, ranks.iter(), |state, record, rank| {
+        Reader::of(&state.table, record).tree(MEMBERS).at(*rank).is_none_or(|entry| visit(entry.key.name))
+    });
+}
+
+fn write_ranks(state: &mut State, key: &[u8], ranks: &[usize], reply: &mut Reply<'_>) {
+    visit_ranks(state, key, ranks, |member| {
+        reply.bulk(member);
+        reply.wants_more()
+    });
+}
+
 /// SRANDMEMBER key [count]
 fn srandmember(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, None, &mut state.entry.prng)?;
-    let tree = members(state, key)?;
-    let ranks = sample.begin(tree.len(), reply)?;
-    ranks.into_iter().filter_map(|rank| tree.at(rank)).for_each(|entry| reply.bulk(entry.key.name));
+    let mut sample = Sample::parse(args, None, state)?;
+    let ranks = sample.begin(members(state, key)?.len(), reply)?;
+    write_ranks(state, key, &ranks, reply);
     Ok(())
 }
 
@@ -141,47 +169,41 @@ fn smove(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     Ok(())
 }
 
-fn sources<'s, 'k>(
-    state: &'s State,
+fn combination<'k>(
+    state: &State,
     op: Op,
     keys: impl Iterator<Item = &'k [u8]>,
-) -> Result<Vec<Source<'s>>, CommandError> {
-    algebra::sources((op, state.level), keys, |key| members(state, key))
+) -> Result<Combination<'k>, CommandError> {
+    let sources = algebra::sources((op, state.level), keys, |key| {
+        Ok(super::collection::read(state, key, Type::Set)?.unwrap_or(Reader::empty(&state.table)))
+    })?;
+    Ok(Combination::new(Operation::of(op), Aggregate::Sum, sources))
 }
 
 /// SUNION, SINTER or SDIFF key...
-fn combine(state: &State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let how = (Operation::of(op), Aggregate::Sum);
-    let members = algebra::combine(state, how, &mut sources(state, op, args)?, usize::MAX, reply);
-    reply.set(members.len());
-    members.into_iter().for_each(|(key, _)| reply.bulk(key.name));
+fn combine(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    if let Some(members) = combination(state, op, args)?.members(state, reply) {
+        reply.set(members.len());
+        reply.each(members.iter(), |reply, (name, _)| reply.bulk(name));
+    }
     Ok(())
 }
 
 /// SUNIONSTORE, SINTERSTORE or SDIFFSTORE destination key...
 fn store(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (destination, operation) = (next(&mut args)?, Operation::of(op));
-    let members = algebra::combine(
-        state,
-        (operation, Aggregate::Sum),
-        &mut sources(state, op, args)?,
-        usize::MAX,
-        reply,
-    );
-    let members = algebra::owned(members);
-    let event = match operation {
+    let event = match Operation::of(op) {
         Operation::Union => "sunionstore",
         Operation::Intersection => "sinterstore",
         Operation::Difference => "sdiffstore",
     };
-    reply.count(algebra::store(state, (destination, Type::Set, event), &members, |set, member, _| {
-        set.add(MEMBERS, Key::hashed(member), &[]);
-    })?);
+    let destination = (next(&mut args)?, Type::Set, event);
+    let count = combination(state, op, args)?.store(state, destination, reply)?;
+    reply.count(count);
     Ok(())
 }
 
 /// SINTERCARD numkeys key... [LIMIT limit]
-fn sintercard(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn sintercard(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let count = args::key_count(next(&mut args)?)?;
     let keys = args.clone().take(count);
     if args.nth(count - 1).is_none() {
@@ -191,8 +213,7 @@ fn sintercard(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
     while let Some(option) = args.next() {
         limit = args::limit(args.next().filter(|_| is(option, "LIMIT")).ok_or(CommandError::Syntax)?)?;
     }
-    let how = (Operation::Intersection, Aggregate::Sum);
-    let count = algebra::combine(state, how, &mut sources(state, Op::Sintercard, keys)?, limit, reply).len();
+    let count = combination(state, Op::Sintercard, keys)?.count(state, limit, reply);
     reply.count(count);
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! `ZUNION`, `ZINTER`, `ZDIFF` and their other forms. A source is a sorted set or a set.
 
-use super::{MEMBERS, put, read, score, score_key, write_member};
+use super::{read, score, write_member};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::args::{self, is};
 use crate::commands::types::collection::random::begin_pairs;
-use crate::commands::types::sets::algebra::{self, Aggregate, Operation, Source};
+use crate::commands::types::sets::algebra::{self, Aggregate, Combination, Operation, Source};
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
-use crate::table::collection::{Key, Type};
+use crate::table::collection::Type;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
@@ -47,23 +47,23 @@ pub(super) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Rep
             return Err(CommandError::Syntax);
         }
     }
-    let mut members = algebra::combine(state, (operation, aggregate), &mut sources, limit, reply);
+    let combination = Combination::new(operation, aggregate, sources);
     if let Some((destination, event)) = destination {
-        let members = algebra::owned(members);
-        return store(state, destination, event, &members, reply);
+        let count = combination.store(state, (destination, Type::SortedSet, event), reply)?;
+        reply.count(count);
+    } else if is_count {
+        let count = combination.count(state, limit, reply);
+        reply.count(count);
+    } else if let Some(mut members) = combination.members(state, reply) {
+        members.sort_by_score();
+        begin_pairs(reply, members.len(), has_scores);
+        reply.each(members.iter(), |reply, (name, score)| write_member(reply, name, score, has_scores));
     }
-    if is_count {
-        reply.count(members.len());
-        return Ok(());
-    }
-    members.sort_unstable_by_key(|(key, score)| score_key(*score, key.name));
-    begin_pairs(reply, members.len(), has_scores);
-    members.into_iter().for_each(|(key, score)| write_member(reply, key.name, score, has_scores));
     Ok(())
 }
 
 /// Reads `numkeys key...`.
-fn sources<'s>(state: &'s State, op: Op, args: &mut Args<'_>) -> Result<Vec<Source<'s>>, CommandError> {
+fn sources<'k>(state: &State, op: Op, args: &mut Args<'k>) -> Result<Vec<Source<'k>>, CommandError> {
     let count = integer(next(args)?)?;
     if count < 1 {
         let name = op.name().to_ascii_lowercase();
@@ -74,20 +74,6 @@ fn sources<'s>(state: &'s State, op: Op, args: &mut Args<'_>) -> Result<Vec<Sour
     }
     algebra::sources((op, state.level), args.take(count as usize), |key| {
         let set = crate::commands::types::collection::read(state, key, Type::Set).ok().flatten();
-        Ok(set.map_or_else(|| read(state, key), Ok)?.tree(MEMBERS))
+        set.map_or_else(|| read(state, key), Ok)
     })
-}
-
-/// Replaces `key` with a sorted set of these members, and replies with their number.
-pub(super) fn store(
-    state: &mut State,
-    key: &[u8],
-    event: &'static str,
-    members: &[(Vec<u8>, f64)],
-    reply: &mut Reply<'_>,
-) -> Outcome {
-    reply.count(algebra::store(state, (key, Type::SortedSet, event), members, |set, member, score| {
-        put(set, Key::hashed(member), score);
-    })?);
-    Ok(())
 }

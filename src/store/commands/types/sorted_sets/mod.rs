@@ -7,7 +7,9 @@ pub(crate) mod score;
 
 use super::collection::args::{self, MultiPop, is};
 use super::collection::editor::Editor;
+use super::collection::pass::{self, Span};
 use super::collection::random::{Sample, begin_pair};
+use super::sets::result::Members;
 use super::strings::next;
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
@@ -57,7 +59,7 @@ fn score_of(set: Reader<'_>, member: Key<'_>) -> Option<f64> {
     set.tree(MEMBERS).get(member).map(score::decode)
 }
 
-fn score_key(score: f64, member: &[u8]) -> Key<'_> {
+pub(super) fn score_key(score: f64, member: &[u8]) -> Key<'_> {
     Key::new(score::order(score), member)
 }
 
@@ -67,14 +69,34 @@ fn put(set: &mut Editor<'_>, member: Key<'_>, score: f64) {
     set.add(SCORES, score_key(score, member.name), &[]);
 }
 
+/// Adds members that the set lacks.
+pub(super) fn put_all(set: &mut Editor<'_>, members: &mut Members) {
+    if !super::collection::sorts(members.len(), set.state.level) {
+        return members.iter().for_each(|(name, score)| put(set, Key::hashed(name), score));
+    }
+    members.sort_by_hash();
+    members.iter().for_each(|(name, score)| _ = set.put(MEMBERS, Key::hashed(name), &score::encode(score)));
+    members.sort_by_score();
+    members.iter().for_each(|(name, score)| _ = set.add(SCORES, score_key(score, name), &[]));
+}
+
 /// Removes the members with these ranks. There is at least one.
 fn remove_ranks(mut set: Editor<'_>, ranks: Range<usize>, event: &'static str) {
     if ranks.len() == set.len() {
         set.clear();
     } else {
-        let entries = set.read().tree(SCORES).range(ranks.clone());
-        let members: Vec<Vec<u8>> = entries.map(|entry| entry.key.name.to_vec()).collect();
-        members.iter().for_each(|member| _ = set.remove(MEMBERS, Key::hashed(member)));
+        let mut rest = Span::forward(SCORES, ranks.clone());
+        while !rest.ranks.is_empty() {
+            let mut batch = Members::default();
+            rest = set.scan(rest, |_, entry| {
+                batch.push(entry.key.name, 0.0);
+                batch.has_space()
+            });
+            if super::collection::sorts(batch.len(), set.state.level) {
+                batch.sort_by_hash();
+            }
+            batch.iter().for_each(|(member, _)| _ = set.remove(MEMBERS, Key::hashed(member)));
+        }
         set.remove_range(SCORES, ranks);
     }
     set.finish(Class::SortedSet, event);
@@ -151,6 +173,7 @@ fn zadd(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let mut set = Editor::open(state, key, Type::SortedSet)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
     while let Some(member) = args.next().map(Key::hashed) {
+        set.relieve();
         let old = score_of(set.read(), member);
         last = flags.new_score(old, given)?;
         if let Some(new) = last.filter(|new| old != Some(*new)) {
@@ -178,6 +201,7 @@ fn zrem(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let mut set = Editor::open(state, next(&mut args)?, Type::SortedSet)?;
     let mut removed = 0;
     for member in args.map(Key::hashed) {
+        set.relieve();
         if let Some(score) = score_of(set.read(), member) {
             set.remove(MEMBERS, member);
             set.remove(SCORES, score_key(score, member.name));
@@ -192,17 +216,23 @@ fn zrem(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
 }
 
 /// ZCARD key; ZSCORE or ZMSCORE key member...
-fn look_up(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let set = read(state, next(&mut args)?)?;
-    match op {
-        Op::Zcard => reply.count(set.len()),
-        Op::Zmscore => reply.array(args.clone().count()),
-        _ => {}
-    }
-    for member in args.map(Key::hashed) {
-        match score_of(set, member) {
+fn look_up(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    let key = next(&mut args)?;
+    let set = read(state, key)?;
+    let write =
+        |reply: &mut Reply<'_>, set: Reader<'_>, member: &[u8]| match score_of(set, Key::hashed(member)) {
             Some(score) => reply.double(score),
             None => reply.null(),
+        };
+    match op {
+        Op::Zcard => reply.count(set.len()),
+        Op::Zscore => write(reply, set, next(&mut args)?),
+        _ => {
+            reply.array(args.clone().count());
+            pass::each(state, key, args, |state, record, member| {
+                write(reply, Reader::of(&state.table, record), member);
+                true
+            });
         }
     }
     Ok(())
@@ -247,22 +277,26 @@ enum Shape {
 /// Removes up to `count` members from one end, and writes them.
 fn take(mut set: Editor<'_>, is_max: bool, count: usize, shape: Shape, reply: &mut Reply<'_>) -> Outcome {
     let ranks = args::end_ranks(count, set.len(), is_max);
-    super::collection::admit_pop(&mut set, ranks.len(), true, |set| {
-        set.tree(SCORES).range(ranks.clone()).map(|entry| entry.key.name.len()).sum()
-    })?;
+    let mut bytes = 0;
+    set.scan(Span::forward(SCORES, ranks.clone()), |_, entry| {
+        bytes += entry.key.name.len();
+        true
+    });
+    super::collection::admit_pop(set.state, ranks.len(), true, bytes)?;
     match shape {
         Shape::Bare => {}
         Shape::Flat => reply.array(2 * ranks.len()),
         Shape::Nested => reply.array(ranks.len()),
     }
     if reply.is_wanted() {
-        for entry in set.read().tree(SCORES).directed(ranks.clone(), is_max) {
+        set.scan(Span { tree: SCORES, ranks: ranks.clone(), is_reversed: is_max }, |_, entry| {
             if shape == Shape::Nested {
                 reply.array(2);
             }
             reply.bulk(entry.key.name);
             reply.double(score::of_order(entry.key.order));
-        }
+            true
+        });
     }
     if !ranks.is_empty() {
         remove_ranks(set, ranks, if is_max { "zpopmax" } else { "zpopmin" });
@@ -302,10 +336,13 @@ fn zmpop(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 /// ZRANDMEMBER key [count [WITHSCORES]]
 fn zrandmember(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
-    let mut sample = Sample::parse(args, Some("WITHSCORES"), &mut state.entry.prng)?;
-    let tree = read(state, key)?.tree(SCORES);
-    for entry in sample.begin(tree.len(), reply)?.into_iter().filter_map(|rank| tree.at(rank)) {
-        write_member(reply, entry.key.name, score::of_order(entry.key.order), sample.has_values);
-    }
+    let mut sample = Sample::parse(args, Some("WITHSCORES"), state)?;
+    let ranks = sample.begin(read(state, key)?.len(), reply)?;
+    pass::each(state, key, ranks.into_iter(), |state, record, rank| {
+        if let Some(entry) = Reader::of(&state.table, record).tree(SCORES).at(rank) {
+            write_member(reply, entry.key.name, score::of_order(entry.key.order), sample.has_values);
+        }
+        reply.wants_more()
+    });
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into ranks.
 
-use super::{SCORES, combine, read, remove_ranks, score, write_member};
+use super::{SCORES, read, remove_ranks, score, write_member};
 use crate::commands::prefetch::Plan;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::args::{self, is};
 use crate::commands::types::collection::editor::Editor;
+use crate::commands::types::collection::pass::{self, Span, Subject};
 use crate::commands::types::collection::random::begin_pairs;
-use crate::commands::types::sets::algebra::owned;
+use crate::commands::types::sets::result::{self, Gathered};
 use crate::commands::types::strings::next;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
@@ -145,6 +146,10 @@ pub(super) fn remove(state: &mut State, op: Op, args: Args<'_>, reply: &mut Repl
     let (key, bounds) = parse_plain(op, args)?;
     let set = Editor::open(state, key, Type::SortedSet)?;
     let ranks = bounds.ranks(set.read().tree(SCORES), false);
+    if ranks.len() < set.len() {
+        // Each member is in both trees.
+        result::admit_reordered(set.state, set.read().size() / 2 / set.len() as u64 * ranks.len() as u64)?;
+    }
     reply.looked_at(ranks.len());
     reply.count(ranks.len());
     let event = match op {
@@ -242,15 +247,42 @@ pub(super) fn select(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
     let tree = read(state, key)?.tree(SCORES);
     let ranks = within(bounds.ranks(tree, is_reversed), part, is_reversed);
     reply.looked_at(ranks.len());
-    let members =
-        tree.directed(ranks, is_reversed).map(|entry| (entry.key, score::of_order(entry.key.order)));
-    let Some(destination) = destination else {
-        begin_pairs(reply, members.len(), has_scores);
-        members.for_each(|(key, score)| write_member(reply, key.name, score, has_scores));
+    let span = Span { tree: SCORES, ranks, is_reversed };
+    if let Some(destination) = destination {
+        reply.count(store(state, destination, key, span)?);
         return Ok(());
-    };
+    }
+    begin_pairs(reply, span.ranks.len(), has_scores);
+    pass::scan(state, Subject::Key(key), span, |_, entry| {
+        write_member(reply, entry.key.name, score::of_order(entry.key.order), has_scores);
+        reply.wants_more()
+    });
+    Ok(())
+}
+
+/// Replaces `destination` with these members of `source`, and returns their number.
+fn store(
+    state: &mut State,
+    destination: &[u8],
+    source: &[u8],
+    mut span: Span,
+) -> Result<usize, CommandError> {
     work::admit_metered(state)?;
-    let members = owned(members);
-    state.entry.work += members.iter().map(|(name, _)| 2 * name.len() as u64 + MEMBER_BYTES).sum::<u64>();
-    combine::store(state, destination, "zrangestore", &members, reply)
+    let mut found = Gathered::for_store();
+    pass::scan(state, Subject::Key(source), span.clone(), |_, entry| {
+        found.push(entry.key.name, score::of_order(entry.key.order));
+        true
+    });
+    state.entry.work += 2 * found.name_bytes + MEMBER_BYTES * found.len as u64;
+    result::store(state, (destination, Type::SortedSet, "zrangestore"), found, |state, replaced, batch| {
+        let subject = match replaced {
+            Some(old) if source == destination => Subject::Replaced(old),
+            _ => Subject::Key(source),
+        };
+        span = pass::scan(state, subject, span.clone(), |_, entry| {
+            batch.push(entry.key.name, score::of_order(entry.key.order));
+            batch.has_space()
+        });
+        !span.ranks.is_empty()
+    })
 }

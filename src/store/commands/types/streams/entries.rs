@@ -2,7 +2,7 @@
 
 use super::id::Id;
 use super::is;
-use super::layout::{Stream, Writer, id_of};
+use super::layout::{Stream, Writer, id_of, write_entries};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::strings::next;
@@ -179,7 +179,7 @@ pub(super) fn len(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 /// XRANGE key start end [COUNT count], XREVRANGE key end start [COUNT count].
-pub(super) fn range(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(super) fn range(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, from, to) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
     let (start, end) = if op == Op::Xrange { (from, to) } else { (to, from) };
     let (first, last, mut count) = (Id::parse_start(start)?, Id::parse_end(end)?, usize::MAX);
@@ -191,12 +191,10 @@ pub(super) fn range(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply
         None => reply.array(0),
         Some(_) if count == 0 => reply.null_array(),
         Some(stream) => {
-            let entries = stream.entries().range(stream.between(first, last));
-            if op == Op::Xrange {
-                stream.write_entries(entries.take(count), reply);
-            } else {
-                stream.write_entries(entries.rev().take(count), reply);
-            }
+            let (all, is_reversed) = (stream.between(first, last), op == Op::Xrevrange);
+            let count = count.min(all.len());
+            let ranks = if is_reversed { all.end - count..all.end } else { all.start..all.start + count };
+            write_entries(state, key, (ranks, is_reversed), reply);
         }
     }
     Ok(())

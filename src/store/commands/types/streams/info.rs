@@ -4,10 +4,13 @@
 
 use super::entries::NODE_ENTRIES;
 use super::id::Id;
-use super::layout::{Consumer, Group, Stream};
+use super::layout::{
+    CONSUMERS, Consumer, GROUPS, Group, Pending, Stream, owned_id, write_each, write_entries,
+};
 use super::{Subcommand, is, no_group, subcommand, subcommand_syntax};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::types::collection::pass::Span;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
@@ -24,25 +27,25 @@ const ALL: (Id, Id) = (Id::MIN, Id::MAX);
 /// How many entries `FULL` lists without `COUNT`.
 const LISTED: usize = 10;
 
-pub(super) fn run(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let Some(subject) = subcommand(Op::Xinfo, &SUBCOMMANDS, &mut args, reply)? else { return Ok(()) };
     let key = next(&mut args)?;
     let stream = Stream::read(state, key)?.ok_or(CommandError::NoSuchKey)?;
     match (subject, &args.collect::<Vec<_>>()[..]) {
         ("CONSUMERS", &[name]) => {
             let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
-            write_consumers(stream, group, state.now.0, reply);
+            write_consumers(state, key, group, reply);
         }
-        ("GROUPS", _) => write_groups(stream, reply),
+        ("GROUPS", _) => write_groups(state, key, reply),
         (_, []) => write_stream(stream, reply),
-        (_, &[full]) if is(full, "FULL") => write_full(stream, LISTED, reply),
+        (_, &[full]) if is(full, "FULL") => write_full(state, key, LISTED, reply),
         (_, &[full, option, count]) if is(full, "FULL") && is(option, "COUNT") => {
             let count = match integer(count)? {
                 ..0 => LISTED,
                 0 => usize::MAX,
                 count => count as usize,
             };
-            write_full(stream, count, reply);
+            write_full(state, key, count, reply);
         }
         _ => return Err(subcommand_syntax(Op::Xinfo, subject)),
     }
@@ -55,10 +58,11 @@ fn field<'r, 'a>(reply: &'r mut Reply<'a>, name: &str) -> &'r mut Reply<'a> {
     reply
 }
 
-fn write_consumers(stream: Stream<'_>, group: Group, now: u64, reply: &mut Reply<'_>) {
+fn write_consumers(state: &mut State, key: &[u8], group: Group, reply: &mut Reply<'_>) {
+    let (span, now) = (Stream::reopen(state, key).consumer_span(group), state.now.0);
     let since = |at: u64| now.saturating_sub(at) as i64;
-    reply.array(stream.consumers(group).len());
-    reply.each(stream.consumers(group), |reply, consumer| {
+    write_each(state, (key, span), reply, |stream, entry, reply| {
+        let consumer = Consumer::of(entry);
         reply.map(4);
         field(reply, "name").bulk(consumer.name);
         field(reply, "pending").count(stream.owned(group, consumer, ALL).len());
@@ -67,9 +71,10 @@ fn write_consumers(stream: Stream<'_>, group: Group, now: u64, reply: &mut Reply
     });
 }
 
-fn write_groups(stream: Stream<'_>, reply: &mut Reply<'_>) {
-    reply.array(stream.groups().len());
-    reply.each(stream.groups(), |reply, (name, group)| {
+fn write_groups(state: &mut State, key: &[u8], reply: &mut Reply<'_>) {
+    let span = Span::forward(GROUPS, 0..Stream::reopen(state, key).groups().len());
+    write_each(state, (key, span), reply, |stream, entry, reply| {
+        let (name, group) = (entry.key.name, Group::of(entry));
         reply.map(6);
         field(reply, "name").bulk(name);
         field(reply, "consumers").count(stream.consumers(group).len());
@@ -114,49 +119,62 @@ fn write_stream(stream: Stream<'_>, reply: &mut Reply<'_>) {
 }
 
 /// Each list of entries has at most `count` of them.
-fn write_full(stream: Stream<'_>, count: usize, reply: &mut Reply<'_>) {
+fn write_full(state: &mut State, key: &[u8], count: usize, reply: &mut Reply<'_>) {
+    let stream = Stream::reopen(state, key);
+    let (len, groups) = (stream.len(), stream.groups().len());
     reply.map(9);
     write_counters(stream, reply);
-    stream.write_entries(stream.entries().iter().take(count), field(reply, "entries"));
-    field(reply, "groups").array(stream.groups().len());
-    reply.each(stream.groups(), |reply, (name, group)| {
-        reply.map(7);
-        field(reply, "name").bulk(name);
-        write_progress(stream, group, reply);
-        let all = stream.pending(group, ALL);
-        field(reply, "pel-count").count(all.len());
-        field(reply, "pending").array(all.len().min(count));
-        reply.each(all.take(count), |reply, pending| {
-            reply.array(4);
-            pending.id.write(reply);
-            reply.bulk(stream.owner(pending));
-            reply.integer(pending.delivered_at as i64);
-            reply.integer(pending.deliveries as i64);
-        });
-        field(reply, "consumers").array(stream.consumers(group).len());
-        reply.each(stream.consumers(group), |reply, consumer| {
-            write_full_consumer(stream, (group, consumer), count, reply);
-        });
+    write_entries(state, key, (0..len.min(count), false), field(reply, "entries"));
+    field(reply, "groups").array(groups);
+    reply.each(0..groups, |reply, rank| write_full_group(state, key, (rank, count), reply));
+}
+
+/// The first `count` entries of a span.
+fn first(span: Span, count: usize) -> Span {
+    Span::forward(span.tree, span.ranks.start..span.ranks.start + span.ranks.len().min(count))
+}
+
+fn write_full_group(state: &mut State, key: &[u8], (rank, count): (usize, usize), reply: &mut Reply<'_>) {
+    let stream = Stream::reopen(state, key);
+    let entry = stream.tree(GROUPS).at(rank).expect("the rank is below the length");
+    let group = Group::of(entry);
+    reply.map(7);
+    field(reply, "name").bulk(entry.key.name);
+    write_progress(stream, group, reply);
+    let (all, consumers) = (stream.pending_span(group, ALL), stream.consumer_span(group).ranks);
+    field(reply, "pel-count").count(all.ranks.len());
+    write_each(state, (key, first(all, count)), field(reply, "pending"), |stream, entry, reply| {
+        let pending = Pending::of(entry);
+        reply.array(4);
+        pending.id.write(reply);
+        reply.bulk(stream.owner(pending));
+        reply.integer(pending.delivered_at as i64);
+        reply.integer(pending.deliveries as i64);
     });
+    field(reply, "consumers").array(consumers.len());
+    reply.each(consumers, |reply, rank| write_full_consumer(state, (key, group), (rank, count), reply));
 }
 
 fn write_full_consumer(
-    stream: Stream<'_>,
-    (group, consumer): (Group, Consumer<'_>),
-    count: usize,
+    state: &mut State,
+    (key, group): (&[u8], Group),
+    (rank, count): (usize, usize),
     reply: &mut Reply<'_>,
 ) {
+    let stream = Stream::reopen(state, key);
+    let consumer = Consumer::of(stream.tree(CONSUMERS).at(rank).expect("the rank is below the length"));
     reply.map(5);
     field(reply, "name").bulk(consumer.name);
     field(reply, "seen-time").integer(consumer.seen_at as i64);
     field(reply, "active-time").integer(consumer.active_at.map_or(-1, |at| at as i64));
-    let owned = stream.owned(group, consumer, ALL);
-    field(reply, "pel-count").count(owned.len());
-    field(reply, "pending").array(owned.len().min(count));
-    reply.each(owned.take(count).filter_map(|id| stream.pending_entry(group, id)), |reply, pending| {
-        reply.array(3);
-        pending.id.write(reply);
-        reply.integer(pending.delivered_at as i64);
-        reply.integer(pending.deliveries as i64);
+    let owned = stream.owned_span(group, consumer, ALL);
+    field(reply, "pel-count").count(owned.ranks.len());
+    write_each(state, (key, first(owned, count)), field(reply, "pending"), |stream, entry, reply| {
+        if let Some(pending) = stream.pending_entry(group, owned_id(entry)) {
+            reply.array(3);
+            pending.id.write(reply);
+            reply.integer(pending.delivered_at as i64);
+            reply.integer(pending.deliveries as i64);
+        }
     });
 }

@@ -18,6 +18,7 @@ use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
+use crate::commands::types::collection::pass::{self, Span, Subject};
 use crate::commands::work;
 use crate::error::CommandError;
 use crate::table::collection::{Entry, Key, Reader, Tree, Type};
@@ -39,6 +40,8 @@ pub(super) const PENDING_BYTES: u64 = 96;
 
 /// An entry of at most this many bytes is one value of its tree.
 const PACKED_BYTES_MAX: usize = 64 << 10;
+/// The pending entries of a consumer that are removed together.
+const REMOVED_AT_ONCE: usize = 4096;
 const PACKED: u8 = 0;
 const SPREAD: u8 = 1;
 
@@ -83,6 +86,9 @@ pub(super) struct Group {
 }
 
 impl Group {
+    pub fn of(entry: Entry<'_>) -> Group {
+        Group::decode(entry.value)
+    }
     fn decode(mut bytes: &[u8]) -> Group {
         Group { number: take_u64(&mut bytes), last: take_id(&mut bytes), read: take_optional(&mut bytes) }
     }
@@ -98,6 +104,9 @@ pub(super) struct Consumer<'a> {
 }
 
 impl<'a> Consumer<'a> {
+    pub fn of(entry: Entry<'a>) -> Consumer<'a> {
+        Consumer::decode(entry.key.name, entry.value)
+    }
     fn decode(name: &'a [u8], mut bytes: &[u8]) -> Consumer<'a> {
         let (number, seen_at) = (take_u64(&mut bytes), take_u64(&mut bytes));
         Consumer { name, number, seen_at, active_at: take_optional(&mut bytes) }
@@ -114,6 +123,9 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    pub fn of(entry: Entry<'_>) -> Pending {
+        Pending::decode(take_id(&mut { entry.key.name }), entry.value)
+    }
     fn decode(id: Id, mut bytes: &[u8]) -> Pending {
         let [delivered_at, deliveries, owner] = [(); 3].map(|()| take_u64(&mut bytes));
         Pending { id, delivered_at, deliveries, owner }
@@ -122,6 +134,46 @@ impl Pending {
 
 pub(super) fn id_of(entry: Entry<'_>) -> Id {
     Id::new(entry.key.order, take_u64(&mut { entry.key.name }))
+}
+
+/// The id in an entry of the tree `OWNED`.
+pub(super) fn owned_id(entry: Entry<'_>) -> Id {
+    take_id(&mut entry.key.name.get(8..).unwrap_or_default())
+}
+
+/// Like `pass::scan`, for the stream at `key`.
+pub(super) fn scan(
+    state: &mut State,
+    key: &[u8],
+    span: Span,
+    mut visit: impl FnMut(Stream<'_>, Entry<'_>) -> bool,
+) {
+    pass::scan(state, Subject::Key(key), span, |reader, entry| visit(Stream::of(reader), entry));
+}
+
+/// Writes an array with one element for each entry of a span.
+pub(super) fn write_each(
+    state: &mut State,
+    (key, span): (&[u8], Span),
+    reply: &mut Reply<'_>,
+    mut write: impl FnMut(Stream<'_>, Entry<'_>, &mut Reply<'_>),
+) {
+    reply.array(span.ranks.len());
+    scan(state, key, span, |stream, entry| {
+        write(stream, entry, reply);
+        reply.wants_more()
+    });
+}
+
+/// Writes an array of the stream's entries with these ranks.
+pub(super) fn write_entries(
+    state: &mut State,
+    key: &[u8],
+    (ranks, is_reversed): (Range<usize>, bool),
+    reply: &mut Reply<'_>,
+) {
+    let span = Span { tree: ENTRIES, ranks, is_reversed };
+    write_each(state, (key, span), reply, |stream, entry, reply| stream.write_entry(entry, reply));
 }
 
 fn unpack(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
@@ -172,6 +224,15 @@ impl<'s> Stream<'s> {
         Stream { reader, meta: Meta::decode(reader.meta()) }
     }
 
+    /// The stream at a key that the command has checked. It first frees what the command has loaded so far, if that is much.
+    pub fn reopen(state: &'s mut State, key: &'s [u8]) -> Stream<'s> {
+        state.table.relieve_scan();
+        Stream::of(Subject::Key(key).read(&state.table))
+    }
+
+    pub fn tree(self, tree: usize) -> Tree<'s> {
+        self.reader.tree(tree)
+    }
     pub fn entries(self) -> Tree<'s> {
         self.reader.tree(ENTRIES)
     }
@@ -236,10 +297,6 @@ impl<'s> Stream<'s> {
         reply.array(items.clone().count());
         reply.each(items, Reply::bulk);
     }
-    pub fn write_entries(self, entries: impl ExactSizeIterator<Item = Entry<'s>>, reply: &mut Reply<'_>) {
-        reply.array(entries.len());
-        reply.each(entries, |reply, entry| self.write_entry(entry, reply));
-    }
 
     pub fn group(self, name: &[u8]) -> Option<Group> {
         self.reader.tree(GROUPS).get(Key::new(0, name)).map(Group::decode)
@@ -252,8 +309,10 @@ impl<'s> Stream<'s> {
         Some(Consumer::decode(name, value))
     }
     pub fn consumers(self, group: Group) -> impl ExactSizeIterator<Item = Consumer<'s>> {
-        let tree = self.reader.tree(CONSUMERS);
-        tree.range(group_ranks(tree, group)).map(|entry| Consumer::decode(entry.key.name, entry.value))
+        self.tree(CONSUMERS).range(self.consumer_span(group).ranks).map(Consumer::of)
+    }
+    pub fn consumer_span(self, group: Group) -> Span {
+        Span::forward(CONSUMERS, group_ranks(self.tree(CONSUMERS), group))
     }
 
     pub fn pending_entry(self, group: Group, id: Id) -> Option<Pending> {
@@ -264,12 +323,14 @@ impl<'s> Stream<'s> {
     pub fn pending(
         self,
         group: Group,
-        (first, last): (Id, Id),
+        interval: (Id, Id),
     ) -> impl ExactSizeIterator<Item = Pending> + DoubleEndedIterator {
+        self.tree(PENDING).range(self.pending_span(group, interval).ranks).map(Pending::of)
+    }
+    pub fn pending_span(self, group: Group, (first, last): (Id, Id)) -> Span {
         let tree = self.reader.tree(PENDING);
         let below = |id: Id| tree.rank(Key::new(group.number, &id.0.to_be_bytes()));
-        let entries = tree.range(ranks(first, last, below, || group_ranks(tree, group).end));
-        entries.map(|entry| Pending::decode(take_id(&mut { entry.key.name }), entry.value))
+        Span::forward(PENDING, ranks(first, last, below, || group_ranks(tree, group).end))
     }
     /// The name of the consumer that has the entry.
     pub fn owner(self, pending: Pending) -> &'s [u8] {
@@ -281,12 +342,15 @@ impl<'s> Stream<'s> {
         self,
         group: Group,
         consumer: Consumer<'_>,
-        (first, last): (Id, Id),
+        interval: (Id, Id),
     ) -> impl ExactSizeIterator<Item = Id> + use<'s> {
+        self.tree(OWNED).range(self.owned_span(group, consumer, interval).ranks).map(owned_id)
+    }
+    pub fn owned_span(self, group: Group, consumer: Consumer<'_>, (first, last): (Id, Id)) -> Span {
         let (tree, number) = (self.reader.tree(OWNED), consumer.number);
         let below = |number, id| tree.rank(Key::new(group.number, &owned_name(number, id)));
         let ranks = ranks(first, last, |id| below(number, id), || below(number.saturating_add(1), Id::MIN));
-        tree.range(ranks).map(|entry| take_id(&mut entry.key.name.get(8..).unwrap_or_default()))
+        Span::forward(OWNED, ranks)
     }
 
     /// Whether `XDEL` may have removed an entry from `id` on.
@@ -344,6 +408,13 @@ impl<'s> Writer<'s> {
     pub fn read(&self) -> Stream<'_> {
         Stream { reader: self.editor.read(), meta: self.meta }
     }
+    pub fn scan(&mut self, span: Span, mut visit: impl FnMut(Stream<'_>, Entry<'_>) -> bool) {
+        self.editor.scan(span, |reader, entry| visit(Stream::of(reader), entry));
+    }
+    /// See [`Editor::relieve`].
+    pub fn relieve(&mut self) {
+        self.editor.relieve();
+    }
     pub fn now(&self) -> u64 {
         self.editor.state.now.0
     }
@@ -393,6 +464,7 @@ impl<'s> Writer<'s> {
     }
     /// Removes the entries from `first` to `last`, and returns how many there were.
     pub fn remove_entries(&mut self, first: Id, last: Id) -> usize {
+        self.relieve();
         let [entries, items] =
             [ENTRIES, ITEMS].map(|tree| id_ranks(self.editor.read().tree(tree), first, last));
         let count = entries.len();
@@ -410,7 +482,11 @@ impl<'s> Writer<'s> {
         self.editor.put(GROUPS, Key::new(0, name), value.as_flattened());
     }
     pub fn remove_group(&mut self, name: &[u8], group: Group) {
-        let numbers: Vec<u64> = self.read().consumers(group).map(|consumer| consumer.number).collect();
+        let mut numbers = Vec::new();
+        self.scan(self.read().consumer_span(group), |_, entry| {
+            numbers.push(Consumer::of(entry).number);
+            true
+        });
         numbers.into_iter().for_each(|number| self.remove_name(number));
         for tree in [CONSUMERS, PENDING, OWNED] {
             let ranks = group_ranks(self.editor.read().tree(tree), group);
@@ -441,13 +517,17 @@ impl<'s> Writer<'s> {
     }
     /// Also removes its pending entries, and returns how many there were.
     pub fn remove_consumer(&mut self, group: Group, consumer: Consumer<'_>) -> usize {
-        let ids: Vec<Id> = self.read().owned(group, consumer, (Id::MIN, Id::MAX)).collect();
-        for id in &ids {
-            self.remove_pending(group, *id);
+        let count = self.read().owned(group, consumer, (Id::MIN, Id::MAX)).len();
+        for _ in (0..count).step_by(REMOVED_AT_ONCE) {
+            for id in
+                Vec::from_iter(self.read().owned(group, consumer, (Id::MIN, Id::MAX)).take(REMOVED_AT_ONCE))
+            {
+                self.remove_pending(group, id);
+            }
         }
         self.editor.remove(CONSUMERS, Key::new(group.number, consumer.name));
         self.remove_name(consumer.number);
-        ids.len()
+        count
     }
 
     /// Makes an entry pending for `consumer`, whoever had it before.
@@ -469,6 +549,7 @@ impl<'s> Writer<'s> {
     }
     /// Returns whether the entry was pending.
     pub fn remove_pending(&mut self, group: Group, id: Id) -> bool {
+        self.relieve();
         let Some(owner) = self.read().pending_entry(group, id).map(|pending| pending.owner) else {
             return false;
         };

@@ -1,20 +1,25 @@
 //! Commands on the entries that a group has delivered and that are not yet acknowledged.
 
 use super::id::Id;
-use super::layout::{Group, PENDING_BYTES, Pending, Stream, Writer};
+use super::layout::{self, Consumer, Group, PENDING_BYTES, Pending, Stream, Writer, owned_id};
 use super::{is, no_key_or_group, quoted};
 use crate::commands::memory;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::types::collection::pass::Span;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{integer, parse_i64};
+use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::batch::Args;
 
 /// `XAUTOCLAIM` examines this many pending entries for each that it may claim.
 const EXAMINED_PER_CLAIM: usize = 10;
 /// A greater `COUNT` of `XAUTOCLAIM` counts as this one, and the cursor leads to the rest. Changing it needs a new feature level.
 const CLAIMED_MAX: usize = 16 << 10;
+
+/// A reply counts 24 bytes for each of a pending entry's five elements, so this many are too long for it.
+const LISTED_MAX: usize = REPLY_BYTES_MAX / 96;
 
 const ALL: (Id, Id) = (Id::MIN, Id::MAX);
 
@@ -43,13 +48,10 @@ fn find_group<'s>(state: &'s State, key: &[u8], name: &[u8]) -> Result<(Stream<'
 }
 
 /// XPENDING key group [[IDLE ms] start end count [consumer]].
-pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(super) fn list(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, name) = (next(&mut args)?, next(&mut args)?);
     match args.clone().count() {
-        0 => {
-            return find_group(state, key, name)
-                .map(|(stream, group)| summarize(state, stream, group, reply));
-        }
+        0 => return summarize(state, key, name, reply),
         3..=6 => {}
         _ => return Err(CommandError::Syntax),
     }
@@ -61,27 +63,40 @@ pub(super) fn list(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     let (end, count) = (next(&mut args)?, integer(next(&mut args)?)?.max(0) as usize);
     let interval = (Id::parse_start(start)?, Id::parse_end(end)?);
     let ((stream, group), now) = (find_group(state, key, name)?, state.now.0);
-    let candidates: Box<dyn Iterator<Item = Pending>> = match args.next() {
-        None => Box::new(stream.pending(group, interval)),
-        Some(name) => {
-            let owned = stream.consumer(group, name).map(|consumer| stream.owned(group, consumer, interval));
-            Box::new(owned.into_iter().flatten().filter_map(move |id| stream.pending_entry(group, id)))
-        }
+    let consumer = args.next();
+    let span = match consumer.map(|name| stream.consumer(group, name)) {
+        None => stream.pending_span(group, interval),
+        Some(Some(consumer)) => stream.owned_span(group, consumer, interval),
+        Some(None) => Span::forward(0, 0..0),
     };
-    let candidates = candidates.inspect(|_| reply.looked_at(1));
-    let found: Vec<_> = candidates.filter(|pending| idle_min <= pending.idle(now)).take(count).collect();
-    reply.array(found.len());
-    for pending in found {
+    let (mut found, mut len) = (Vec::new(), 0);
+    if 0 < count {
+        layout::scan(state, key, span, |stream, entry| {
+            let pending = match consumer {
+                Some(_) => stream.pending_entry(group, owned_id(entry)),
+                None => Some(Pending::of(entry)),
+            };
+            reply.looked_at(pending.iter().len());
+            if let Some(pending) = pending.filter(|pending| idle_min <= pending.idle(now)) {
+                found.extend((len < LISTED_MAX).then_some(pending));
+                len += 1;
+            }
+            len < count
+        });
+    }
+    reply.array(len);
+    reply.each(found.into_iter(), |reply, pending| {
         reply.array(4);
         pending.id.write(reply);
-        reply.bulk(stream.owner(pending));
+        reply.bulk(Stream::reopen(state, key).owner(pending));
         reply.integer(pending.idle(now));
         reply.integer(pending.deliveries as i64);
-    }
+    });
     Ok(())
 }
 
-fn summarize(state: &State, stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
+fn summarize(state: &mut State, key: &[u8], name: &[u8], reply: &mut Reply<'_>) -> Outcome {
+    let (stream, group) = find_group(state, key, name)?;
     let all = || stream.pending(group, ALL);
     reply.array(4);
     reply.count(all().len());
@@ -91,20 +106,27 @@ fn summarize(state: &State, stream: Stream<'_>, group: Group, reply: &mut Reply<
             None => reply.null(),
         }
     }
-    reply.looked_at(stream.consumers(group).len());
-    state.measure(4 * crate::table::work::LOOKUP * stream.consumers(group).len() as u64);
-    let counts =
-        stream.consumers(group).map(|consumer| (consumer.name, stream.owned(group, consumer, ALL).len()));
-    let counts: Vec<_> = counts.filter(|(_, count)| 0 < *count).collect();
-    if counts.is_empty() {
-        return reply.null_array();
+    let (consumers, mut owners) = (stream.consumer_span(group), 0);
+    reply.looked_at(consumers.ranks.len());
+    state.measure(4 * crate::table::work::LOOKUP * consumers.ranks.len() as u64);
+    layout::scan(state, key, consumers.clone(), |stream, entry| {
+        owners += stream.owned(group, Consumer::of(entry), ALL).len().min(1);
+        true
+    });
+    if owners == 0 {
+        reply.null_array();
+        return Ok(());
     }
-    reply.array(counts.len());
-    for (name, count) in counts {
-        reply.array(2);
-        reply.bulk(name);
-        reply.bulk_integer(count as i64);
-    }
+    reply.array(owners);
+    layout::scan(state, key, consumers, |stream, entry| {
+        if let count @ 1.. = stream.owned(group, Consumer::of(entry), ALL).len() {
+            reply.array(2);
+            reply.bulk(entry.key.name);
+            reply.bulk_integer(count as i64);
+        }
+        reply.wants_more()
+    });
+    Ok(())
 }
 
 /// An integer argument, which an error calls `what`.
@@ -167,6 +189,7 @@ pub(super) fn claim(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     }
     let mut consumer = writer.see_consumer(key, group, consumer);
     ids.retain(|&id| {
+        writer.relieve();
         if writer.read().entry(id).is_none() {
             writer.remove_pending(group, id);
             return false;
@@ -182,15 +205,16 @@ pub(super) fn claim(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
         true
     });
     writer.put_consumer(group, consumer);
-    write_claimed(&writer, &ids, claim.is_id_only, reply);
+    write_claimed(&mut writer, &ids, claim.is_id_only, reply);
     Ok(())
 }
 
 /// The entries must exist unless only their ids are written.
-fn write_claimed(writer: &Writer<'_>, ids: &[Id], is_id_only: bool, reply: &mut Reply<'_>) {
-    let stream = writer.read();
+fn write_claimed(writer: &mut Writer<'_>, ids: &[Id], is_id_only: bool, reply: &mut Reply<'_>) {
     reply.array(ids.len());
     for id in ids {
+        writer.relieve();
+        let stream = writer.read();
         if is_id_only {
             id.write(reply);
         } else if let Some(entry) = stream.entry(*id) {
@@ -217,18 +241,22 @@ pub(super) fn claim_idle(state: &mut State, mut args: Args<'_>, reply: &mut Repl
     let ((stream, group), now) = (find_group(state, key, name)?, state.now.0);
     memory::admit_within_margin(state, stream.consumer_growth(group, consumer))?;
     let (mut claimed, mut deleted, mut cursor) = (Vec::new(), Vec::new(), Id::MIN);
-    for (examined, pending) in stream.pending(group, (start, Id::MAX)).enumerate() {
-        reply.looked_at(1);
-        state.measure(4 * crate::table::work::LOOKUP);
-        if examined == count * EXAMINED_PER_CLAIM || claimed.len() + deleted.len() == count {
+    let (span, mut examined) = (stream.pending_span(group, (start, Id::MAX)), 0);
+    layout::scan(state, key, span, |stream, entry| {
+        let pending = Pending::of(entry);
+        examined += 1;
+        if count * EXAMINED_PER_CLAIM < examined || claimed.len() + deleted.len() == count {
             cursor = pending.id;
-            break;
+            return false;
         } else if stream.entry(pending.id).is_none() {
             deleted.push(pending.id);
         } else if idle_min <= pending.idle(now) {
             claimed.push((pending.id, pending.deliveries.saturating_add(u64::from(!is_id_only))));
         }
-    }
+        true
+    });
+    reply.looked_at(examined);
+    state.measure(4 * crate::table::work::LOOKUP * examined as u64);
     let mut writer = Writer::open(state, key)?;
     let mut consumer = writer.see_consumer(key, group, consumer);
     for &(id, deliveries) in &claimed {
@@ -242,7 +270,7 @@ pub(super) fn claim_idle(state: &mut State, mut args: Args<'_>, reply: &mut Repl
     let claimed: Vec<Id> = claimed.into_iter().map(|(id, _)| id).collect();
     reply.array(3);
     cursor.write(reply);
-    write_claimed(&writer, &claimed, is_id_only, reply);
-    write_claimed(&writer, &deleted, true, reply);
+    write_claimed(&mut writer, &claimed, is_id_only, reply);
+    write_claimed(&mut writer, &deleted, true, reply);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP`. They check `BLOCK` and otherwise ignore it.
 
 use super::id::Id;
-use super::layout::{Consumer, Group, PENDING_BYTES, Stream, Writer, id_of};
+use super::layout::{Consumer, Group, PENDING_BYTES, Stream, Writer, id_of, owned_id, write_entries};
 use super::{is, no_key_or_group};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
@@ -95,10 +95,11 @@ fn write_key(key: &[u8], reply: &mut Reply<'_>) {
 }
 
 /// XREAD [COUNT count] [BLOCK ms] STREAMS key... id...
-pub(super) fn read(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(super) fn read(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = Request::parse(Op::Xread, args)?;
     let mut found = Vec::new();
     for (key, id) in request.streams {
+        state.table.relieve();
         let stream = Stream::read(state, key)?;
         let ranks = match id {
             b"$" => None,
@@ -110,12 +111,12 @@ pub(super) fn read(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outc
             }
             _ => Id::parse(id).map(|id| stream.map(|stream| stream.after(id, request.count)))?,
         };
-        found.extend(stream.zip(ranks.filter(|ranks| !ranks.is_empty())).map(|both| (key, both)));
+        found.extend(ranks.filter(|ranks| !ranks.is_empty()).map(|ranks| (key, ranks)));
     }
     write_head(found.len(), reply);
-    for (key, (stream, ranks)) in found {
+    for (key, ranks) in found {
         write_key(key, reply);
-        stream.write_entries(stream.entries().range(ranks), reply);
+        write_entries(state, key, (ranks, false), reply);
     }
     Ok(())
 }
@@ -150,7 +151,7 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
         growth += stream.consumer_growth(group, consumer) + if adds_pending { PENDING_BYTES } else { 0 };
     }
     memory::admit_within_margin(state, growth)?;
-    let mut delivery = Delivery { request: &request, key: &[], bytes: 0, weights: SortedMap::new() };
+    let mut delivery = Delivery { request: &request, key: &[], bytes: 0, work: 0, weights: SortedMap::new() };
     let mut found = Vec::new();
     for &(key, id) in &request.streams {
         let (after, mut writer) = (parse_group_id(id)?, Writer::open(state, key)?);
@@ -161,6 +162,7 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
             Some(first) => delivery.repeat(&mut writer, group, consumer, first),
             None => delivery.advance(&mut writer, (name, group), &mut consumer),
         };
+        writer.measure(std::mem::take(&mut delivery.work));
         writer.put_consumer(group, consumer);
         if after != Id::MAX || !ids.is_empty() {
             found.push((key, ids));
@@ -169,10 +171,10 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
     write_head(found.len(), reply);
     let is_wanted = reply.is_wanted();
     for (key, ids) in found.into_iter().filter(|_| is_wanted) {
-        let stream = Stream::read(state, key)?.ok_or_else(|| missing(key))?;
         write_key(key, reply);
         reply.array(ids.len());
         for id in ids {
+            let stream = Stream::reopen(state, key);
             if let Some(entry) = stream.entry(id) {
                 stream.write_entry(entry, reply);
             } else {
@@ -191,18 +193,20 @@ struct Delivery<'r, 'a> {
     /// The stream that is being read.
     key: &'a [u8],
     bytes: usize,
+    /// The work that is not yet reported.
+    work: u64,
     /// The weights of the entries with many fields, which a repeated key would have to add up again.
     weights: SortedMap<(Id, &'a [u8]), usize>,
 }
 
 impl Delivery<'_, '_> {
     /// Counts an entry, unless the limit is reached.
-    fn admit<'s>(&mut self, writer: &Writer<'_>, stream: Stream<'s>, entry: Option<Entry<'s>>) -> bool {
+    fn admit<'s>(&mut self, stream: Stream<'s>, entry: Option<Entry<'s>>) -> bool {
         if DELIVERED_BYTES_MAX <= self.bytes {
             return false;
         }
         let entry_work = entry.map_or(0, |entry| stream.work(entry));
-        writer.measure(4 * crate::table::work::LOOKUP + entry_work);
+        self.work += 4 * crate::table::work::LOOKUP + entry_work;
         let weight = match entry {
             Some(entry) if entry_work <= REWEIGHED_WORK_MAX => stream.weight(entry),
             Some(entry) => {
@@ -223,8 +227,7 @@ impl Delivery<'_, '_> {
     ) -> Vec<Id> {
         let (stream, now) = (writer.read(), writer.now());
         let entries = stream.entries().range(stream.after(group.last, self.request.count));
-        let ids: Vec<Id> =
-            entries.take_while(|entry| self.admit(writer, stream, Some(*entry))).map(id_of).collect();
+        let ids: Vec<Id> = entries.take_while(|entry| self.admit(stream, Some(*entry))).map(id_of).collect();
         let advanced = ids.iter().fold(group, |group, id| stream.advanced(group, *id));
         if advanced != group {
             writer.put_group(name, advanced);
@@ -244,13 +247,16 @@ impl Delivery<'_, '_> {
         consumer: Consumer<'_>,
         first: Id,
     ) -> Vec<Id> {
-        let (stream, now) = (writer.read(), writer.now());
-        // An empty history tells a consumer that it has caught up, so each stream gets its first entry whatever the limit.
-        let (mut is_first, count) = (true, self.request.count);
-        let fits = |id: &Id| self.admit(writer, stream, stream.entry(*id)) | std::mem::take(&mut is_first);
-        let ids: Vec<Id> =
-            stream.owned(group, consumer, (first, Id::MAX)).take(count).take_while(fits).collect();
+        let (mut ids, now) = (Vec::new(), writer.now());
+        writer.scan(writer.read().owned_span(group, consumer, (first, Id::MAX)), |stream, owned| {
+            let id = owned_id(owned);
+            // An empty history tells a consumer that it has caught up, so each stream gets its first entry whatever the limit.
+            let fits = self.admit(stream, stream.entry(id)) || ids.is_empty();
+            ids.extend(fits.then_some(id));
+            fits && ids.len() < self.request.count
+        });
         for &id in &ids {
+            writer.relieve();
             let stream = writer.read();
             if let Some(pending) = stream.entry(id).and_then(|_| stream.pending_entry(group, id)) {
                 let deliveries = pending.deliveries.saturating_add(1);

@@ -1,5 +1,7 @@
 //! A store without a cache against one that has everything in memory.
 
+mod large;
+
 use super::*;
 use crate::snapshot::merge::{Merge, base_of};
 use crate::snapshot::ranges::Indexing;
@@ -304,7 +306,7 @@ fn checkpoints_and_deltas_keep_their_format() {
     }
     let files = host.chain.iter().chain(lock(&host.disk.0).segments.values()).cloned().collect::<Vec<_>>();
     let text = String::from_iter(files.iter().map(|file| quorate_core::base::hex::to_hex(file) + "\n"));
-    assert_eq!(text, include_str!("checkpoints.hex"));
+    assert_eq!(text, include_str!("../checkpoints.hex"));
     assert!(files[0].starts_with(b"QUODELT1") && files[1].starts_with(b"QUOSNAP6"));
     assert_eq!(host.recovered().ask("MGET s t short").0, host.ask("MGET s t short").0);
 }

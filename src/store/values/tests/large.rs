@@ -1,0 +1,147 @@
+//! Commands on collections that are many times the cache.
+
+use super::*;
+use crate::Replies;
+use crate::tests::support::{apply_batch, call};
+use quorate_resp::transaction::Ticket;
+use quorate_resp::{Op, batch};
+
+const LEN: usize = 1500;
+/// Half the slack and a few pages, on top of the slack itself.
+const EXCESS_BYTES_MAX: u64 = 160 << 10;
+/// A set operation holds the pages of one window.
+const WINDOW_BYTES_MAX: u64 = 3 << 20;
+
+/// `#` stands for a number, and `~` for as many letters as `width` says.
+fn expand(pattern: &str, number: usize, width: usize) -> String {
+    pattern.replace('#', &number.to_string()).replace('~', &"v".repeat(width))
+}
+
+/// A word with `#` is repeated for every third number. `+` joins words, and `^` stands for a plus.
+fn arguments(line: &str, width: usize) -> Vec<Vec<u8>> {
+    let repeated = |word: &str| {
+        let numbers = (0..if word.contains('#') { LEN } else { 1 }).step_by(3);
+        Vec::from_iter(numbers.map(|number| expand(word, number, width).replace('+', " ").replace('^', "+")))
+            .join(" ")
+    };
+    words(&Vec::from_iter(line.split(' ').map(repeated)).join(" "))
+}
+
+/// A store with a small cache, and one that has everything in memory.
+struct Pair {
+    cold: Host,
+    warm: Host,
+    width: usize,
+}
+
+impl Pair {
+    fn filled(patterns: &[&str], width: usize) -> Pair {
+        let mut pair = Pair { cold: Host::new(32 << 10), warm: Host::new(u64::MAX), width };
+        pair.cold.values.slack_bytes.set(32 << 10);
+        for (number, pattern) in (0..LEN).flat_map(|number| patterns.iter().map(move |it| (number, it))) {
+            let line = expand(pattern, number, width);
+            assert!(!ask(&mut pair.warm.store, &line).starts_with('-'), "{pattern}");
+            ask(&mut pair.cold.store, &line);
+        }
+        pair
+    }
+
+    /// Runs the commands, as a transaction if they are several. Returns the reply.
+    fn check(&mut self, lines: &str, excess_max: u64) -> String {
+        let (mut steps, mut body) = (Vec::new(), Vec::new());
+        lines.split(';').for_each(|line| _ = command(&mut steps, 0, &arguments(line, self.width)));
+        match lines.contains(';') {
+            true => batch::write(
+                &mut body,
+                Op::Exec,
+                0,
+                [&Ticket { connection: 1, token: 0 }.encode()[..], &steps].into_iter(),
+            ),
+            false => body = steps,
+        }
+        self.cold.settle();
+        self.cold.values.counters.excess_bytes_max.set(0);
+        let [cold, warm] = [&mut self.cold, &mut self.warm].map(|host| {
+            let Replies { bytes, spent, .. } = apply_batch(&mut host.store, Stamp(5), 0, body.clone());
+            (bytes, spent, keyspace(&mut host.store).state.entry.work)
+        });
+        let (excess, reply) =
+            (self.cold.values.counters.excess_bytes_max.get(), cold.0.escape_ascii().to_string());
+        assert!(cold == warm, "{lines}: {reply:.200}");
+        assert!(excess <= excess_max, "{lines} exceeds the cache by {excess} bytes");
+        reply
+    }
+
+    fn check_all(mut self, lines: &str, excess_max: u64) {
+        for line in lines.split('|') {
+            let reply = self.check(line, excess_max);
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+        assert_eq!(self.cold.store.digest(), self.warm.store.digest());
+        self.cold.store.check();
+    }
+}
+
+#[test]
+fn lists_need_no_more_than_the_slack() {
+    Pair::filled(&["RPUSH l #~ x"], 500).check_all(
+        "LRANGE l 0 -1|LPOS l x COUNT 0|LPOS l x RANK -700|LINSERT l BEFORE 1499~ y|COPY l m|LREM l 0 x;LLEN l|LREM m -900 x|\
+         LPOP m 600|RPOP m 600|LTRIM l 700 710;RPUSH l #~|\
+         EVAL for\\x20i=0,499\\x20do\\x20redis.call('LINDEX','l',i)end 0",
+        EXCESS_BYTES_MAX,
+    );
+}
+
+#[test]
+fn hashes_need_no_more_than_the_slack() {
+    Pair::filled(&["HSET h #~ v"], 500).check_all(
+        "HGETALL h|HVALS h|HSCAN h 0 COUNT 9999|HSCAN h 0 COUNT 9999 MATCH 77*|HMGET h #~|HRANDFIELD h -900 WITHVALUES|HDEL h #x|\
+         HSET h #~+w|HEXPIRE h 99 FIELDS 500 #~|HTTL h FIELDS 500 #~|HGETEX h FIELDS 500 #~|HSETEX h FXX KEEPTTL FIELDS 500 #~+u|\
+         HKEYS h|HPERSIST h FIELDS 500 #x|HGETDEL h FIELDS 500 #~",
+        EXCESS_BYTES_MAX,
+    );
+}
+
+#[test]
+fn sets_and_sorted_sets_need_no_more_than_the_slack() {
+    Pair::filled(&["SADD s #~", "ZADD z # #~"], 500).check_all(
+        "SMEMBERS s|SSCAN s 0 COUNT 9999|SMISMEMBER s #~|SRANDMEMBER s 1100|SREM s #x|SPOP s 1100|ZRANGE z 0 -1 REV WITHSCORES|\
+         ZMSCORE z #~|ZRANDMEMBER z -900|ZADD z NX 1+#~|ZREM z #x|ZRANGESTORE y z 0 -1|ZREMRANGEBYRANK z 9 1200;ZCARD z|ZPOPMAX y 900",
+        EXCESS_BYTES_MAX,
+    );
+}
+
+#[test]
+fn streams_need_no_more_than_the_slack() {
+    let filling = ["XADD x #-1 f ~"];
+    Pair::filled(&filling, 500).check_all(
+        "XRANGE x - ^|XREVRANGE x ^ - COUNT 1200|XREAD STREAMS x 0|XINFO STREAM x FULL COUNT 0|XGROUP CREATE x g 0|\
+         XCLAIM x g a 0 #-1 FORCE|XREADGROUP GROUP g a STREAMS x 0|XPENDING x g - ^ 9999 a|XAUTOCLAIM x g b 0 0 COUNT 9999|\
+         XDEL x #-2|XGROUP DELCONSUMER x g b|XDEL x #-1|XTRIM x MAXLEN 5",
+        EXCESS_BYTES_MAX,
+    );
+}
+
+/// The results take more than one batch, and replace their own sources.
+#[test]
+fn set_operations_need_no_more_than_a_window() {
+    let mut pair = Pair::filled(&["SADD s #~"], 12_000);
+    for (line, count) in [
+        ("SADD t #~ #x", 1000),
+        ("SINTERCARD 2 s t", 500),
+        ("SINTERCARD 2 s t LIMIT 300", 300),
+        ("SDIFFSTORE d s t", 1000),
+        ("SDIFFSTORE d t s", 500),
+        ("SUNIONSTORE s s t", 2000),
+        ("ZINTERSTORE z 2 s s WEIGHTS 2 3", 2000),
+        ("ZRANGESTORE z z 1 -1", 1999),
+        ("ZCOUNT z 5 5", 1999),
+        ("ZINTERCARD 2 z s", 1999),
+    ] {
+        assert_eq!(pair.check(line, WINDOW_BYTES_MAX), format!(":{count}\\r\\n"), "{line}");
+    }
+    let count =
+        |pair: &mut Pair| call(&mut pair.cold.store, Stamp(5), 0, &arguments("SMISMEMBER s #~", 12_000));
+    assert!(!count(&mut pair).contains(":0"));
+    pair.check_all("SDIFF s t|ZUNION 2 d t WITHSCORES", WINDOW_BYTES_MAX);
+}
