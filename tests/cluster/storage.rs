@@ -177,6 +177,13 @@ fn a_corrupt_value_is_an_error_and_overwriting_it_reads_nothing() {
     cluster.await_log(1, "it is corrupt");
     assert_eq!(client.call(format!("SET {key} new")), Reply::ok());
     assert_eq!(client.call(format!("GET {key}")), Reply::bulk("new"));
+    // No plan foresees what these read, and no peer can repair it.
+    assert!(client.call("HRANDFIELD hash 999").is_error("TRYAGAIN"));
+    client.send(&["EVAL", "return #redis.call('HVALS', 'hash')", "0"]).expect("it is open");
+    let page = || cluster.http_get(1, "/readyz");
+    let names_cause =
+        |(status, body): (u16, String)| status == 503 && body.contains("waits for a damaged value");
+    await_true(|| page().is_some_and(names_cause), || format!("the node is not ready: {:?}", page()));
 }
 
 #[test]

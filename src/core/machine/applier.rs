@@ -4,9 +4,10 @@ use super::era::{self, EraState};
 use super::level::Genesis;
 use super::memory_alarm;
 use super::quota::{self, Quota};
+use super::sessions::Lane;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
-use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Slot, Stamp, Term, level};
+use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Origin, Slot, Stamp, Term, level};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::compaction::Marker;
 use crate::wire::hop::SnapshotId;
@@ -36,6 +37,16 @@ pub struct Applier<M> {
     now: Stamp,
     /// The slot whose digest is being computed.
     digesting: Option<Slot>,
+}
+
+/// See [`Applier::position`].
+#[doc(hidden)]
+pub struct Position {
+    applied: Slot,
+    term: Term,
+    now: Stamp,
+    origin: Origin,
+    lane: Option<Lane>,
 }
 
 /// A snapshot that is being read, for [`Applier::finish_restore`].
@@ -204,6 +215,24 @@ impl<M: StateMachine> Applier<M> {
             self.count_alarms();
         }
         admission
+    }
+
+    /// What `apply` changes for an entry of this origin before the machine has finished with it.
+    #[doc(hidden)]
+    pub fn position(&self, origin: Origin) -> Position {
+        Position {
+            applied: self.applied,
+            term: self.term,
+            now: self.now,
+            origin,
+            lane: self.sessions.lane(origin),
+        }
+    }
+    /// The machine has unwound out of `apply`, and undoes its own part.
+    #[doc(hidden)]
+    pub fn rewind(&mut self, to: Position) {
+        (self.applied, self.term, self.now) = (to.applied, to.term, to.now);
+        self.sessions.restore_lane(to.origin, to.lane);
     }
 
     fn voters(&self) -> NodeSet {

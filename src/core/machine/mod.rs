@@ -23,7 +23,7 @@ mod simple;
 mod tests;
 pub mod transfer;
 
-pub use applier::{Applier, Restoring};
+pub use applier::{Applier, Position, Restoring};
 pub use sessions::{Admission, Sessions};
 pub use simple::{Buffered, RestoreError, SimpleMachine};
 

@@ -33,7 +33,7 @@ pub struct Sessions {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Lane {
+pub(super) struct Lane {
     origin: Origin,
     /// The sequence number of the last applied batch, from 1.
     last: u64,
@@ -98,6 +98,19 @@ impl Sessions {
             Err(at) => self.lanes.insert(at, lane),
         }
         Admission::Applied
+    }
+
+    /// What `admit` may change for a batch of this origin.
+    pub(super) fn lane(&self, origin: Origin) -> Option<Lane> {
+        self.find(origin).ok().map(|at| self.lanes[at])
+    }
+    /// Undoes `admit`, given the earlier result of `lane`.
+    pub(super) fn restore_lane(&mut self, origin: Origin, lane: Option<Lane>) {
+        match (self.find(origin), lane) {
+            (Ok(at), Some(lane)) => self.lanes[at] = lane,
+            (Ok(at), None) => _ = self.lanes.remove(at),
+            (Err(_), _) => {}
+        }
     }
 
     /// Removes the lanes of these positions, which other nodes take over (see [`Members::taken_over_after`]).

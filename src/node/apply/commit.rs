@@ -12,6 +12,7 @@ use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
+use quorate_core::wire::members::Voices;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::Op;
 use quorate_resp::batch::{FLAG_OVERTAKES, Frames};
@@ -139,7 +140,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         shared.spent.body_bytes += held.entry.body.len();
         let before = self.applier().stamp();
-        self.commit(shared, held, clock);
+        self.held = self.commit(shared, held, clock);
+        if self.held.is_some() {
+            return;
+        }
         self.end_entry_prefetch();
         if self.applier().machine().has_work() {
             self.working = Some(before);
@@ -157,39 +161,45 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
     }
 
-    /// Applies an entry, unless a restored snapshot already covers it.
-    fn commit(&mut self, shared: &mut Shared, committed: Committed, clock: &dyn Fn() -> Instant) {
-        let Committed { entry, at, is_answered } = committed;
+    /// Applies an entry, unless a restored snapshot already covers it. Returns one that must wait for a damaged value.
+    fn commit(
+        &mut self,
+        shared: &mut Shared,
+        committed: Committed,
+        clock: &dyn Fn() -> Instant,
+    ) -> Option<Committed> {
+        let Committed { entry, at, is_answered } = &committed;
         let applier: &mut Applier<M> = self.state.borrow_mut();
         place::enter_slot(applier.group(), entry.slot);
         if entry.slot <= applier.applied() {
-            return;
+            return None;
         }
         let is_own = entry.origin == shared.own;
         // Both are read before applying, because the last entry of an epoch still belongs to that epoch.
         let voices = applier.sessions().members().now().map(|(_, members)| members.voices());
         let sender = sender(&mut self.replies, applier);
         // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
-        let is_answered = is_answered && is_client(entry.origin.node);
+        let is_answered = *is_answered && is_client(entry.origin.node);
         let is_remote = !is_own && !is_answered && sender.is_some_and(|s| s.is_owed(entry.origin.node));
         let mut replies = (is_own || is_remote).then(|| {
             let (bytes, commands) = self.replies_hint;
             Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
         });
-        let admission = applier.apply(&entry, replies.as_mut());
+        let Some(admission) = self.attempt_entry(entry, replies.as_mut()) else { return Some(committed) };
+        let applier: &Applier<M> = self.state.borrow();
         if is_remote {
             // The limit on its replies depends on the level that it ran at.
             self.progress.level.set(applier.level());
         }
         shared.offer_catalog(self.id, applier.machine());
         let made = clock();
-        shared.latency.saturating_record(made.since(at).as_nanos() as u64);
+        shared.latency.saturating_record(made.since(*at).as_nanos() as u64);
         self.snapshots
             .count_entry(entry.body.len(), entry.body.bytes().first() == Some(&coordination::OPCODE));
         self.counts.count_entry(admission);
-        self.comparing.count_entry(&entry);
+        self.comparing.count_entry(entry);
         if let Some(budget) = &shared.backup_budget {
-            self.record_for_backup(&entry, budget);
+            self.record_for_backup(entry, budget);
         }
         self.capture_at_marker(entry.body.bytes(), true);
         if let Some(marker) =
@@ -203,8 +213,24 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 self.applier().sessions().lanes().filter(|(origin, _)| origin.node == entry.origin.node);
             shared.superseded_by = own.map(|(origin, _)| origin.boot).chain(shared.superseded_by).max();
         }
-        let has_replies = admission == Admission::Applied && entry.kind == EntryKind::Batch;
-        let Some(Replies { bytes, ends, spent }) = replies.filter(|_| has_replies) else { return };
+        if let Some(replies) = replies
+            && admission == Admission::Applied
+            && entry.kind == EntryKind::Batch
+        {
+            self.send_replies(shared, entry, replies, (made, voices));
+        }
+        None
+    }
+
+    #[inline]
+    fn send_replies(
+        &mut self,
+        shared: &mut Shared,
+        entry: &Entry,
+        replies: Replies,
+        (made, voices): (Instant, Option<Voices>),
+    ) {
+        let (Replies { bytes, ends, spent }, is_own) = (replies, entry.origin == shared.own);
         shared.spent.reply_bytes += spent;
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
         // Replies that are all as short as `+OK` hold no error.
@@ -237,24 +263,25 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
     }
 
-    fn query(&mut self, shared: &mut Shared, batch: &[u8]) -> Replies {
+    /// `None` if the batch has met a damaged value, or the state is known to be wrong.
+    fn query(&mut self, shared: &mut Shared, batch: &[u8]) -> Option<Replies> {
         let mut replies = Replies::default();
-        self.applier_mut().query(batch, &mut replies);
+        let has_run = self.attempt_read(batch, &mut replies);
         self.counts.reads += 1;
         shared.totals.reads += 1;
         shared.spent.reply_bytes += replies.spent;
-        replies
+        (has_run && !self.is_fenced()).then_some(replies)
     }
 
     fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
         if self.prefetches.has_failed(id) {
             return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
         }
-        let Replies { bytes, ends, .. } = self.query(shared, batch);
+        let replies = self.query(shared, batch);
         self.prefetches.end_read(id);
-        if self.is_fenced() {
+        let Some(Replies { bytes, ends, .. }) = replies else {
             return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
-        }
+        };
         self.capture_at_marker(batch, false);
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
@@ -283,8 +310,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         {
             return self.replies.iter_mut().for_each(|sender| sender.abstain(origin, id));
         }
-        let replies = self.query(shared, batch);
-        if !self.is_fenced()
+        if let Some(replies) = self.query(shared, batch)
             && let Some(sender) = &mut self.replies
         {
             sender.answered(origin, id, replies);

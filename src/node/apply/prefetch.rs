@@ -7,11 +7,12 @@ use super::shared::Shared;
 use crate::groups::stall::Stall;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot, SortedMap};
-use quorate_core::machine::Applier;
 use quorate_core::machine::memory_alarm::{Alarm, short_of_disk};
-use quorate_core::wire::EntryKind;
+use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::hop::Decided;
-use quorate_store::values::{Readiness, Reads};
+use quorate_core::wire::{Entry, EntryKind};
+use quorate_store::Keyspace;
+use quorate_store::values::{Readiness, Reads, Unreadable};
 use std::borrow::BorrowMut;
 
 /// While one batch waits, so many of the next ask for their values too.
@@ -24,6 +25,8 @@ enum Batch {
     Entry(Slot),
     Read(u64),
     FastRead,
+    /// What the last entry has left.
+    Work,
 }
 
 #[derive(Default)]
@@ -98,8 +101,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn await_entry(&mut self, shared: &mut Shared, held: &Committed, is_congested: bool) -> bool {
         let entry = &held.entry;
-        if entry.kind != EntryKind::Batch || entry.slot <= self.applier().applied() {
+        if entry.slot <= self.applier().applied() {
             return true;
+        }
+        if entry.kind != EntryKind::Batch {
+            return self.is_repaired(shared, Batch::Entry(entry.slot));
         }
         let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
         let batch = Batch::Entry(entry.slot);
@@ -130,11 +136,71 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         false
     }
 
-    /// What the held entry waits for, if that is the disk or the cache.
-    pub(super) fn storage_stall(&mut self, shared: &Shared, slot: Slot) -> Option<Stall> {
+    /// Applies an entry. With `None` it has met a damaged value and had no effect, and `prefetch_entry` waits for the repair.
+    #[inline]
+    pub(super) fn attempt_entry(
+        &mut self,
+        entry: &Entry,
+        replies: Option<&mut Replies>,
+    ) -> Option<Admission> {
+        if !self.has_cold_values() {
+            return Some(self.applier_mut().apply(entry, replies));
+        }
+        let batch = Batch::Entry(entry.slot);
+        let is_foreseen = entry.kind != EntryKind::Batch
+            || self.prefetches.reads.get(&batch).is_some_and(|it| it.is_complete);
+        let outcome =
+            Keyspace::attempt_entry((self.applier_mut(), M::keyspace), (entry, is_foreseen), replies);
+        outcome.map_err(|value| self.await_repair(batch, value)).ok()
+    }
+
+    /// Runs a read batch. Returns false if it has met a damaged value.
+    #[inline]
+    pub(super) fn attempt_read(&mut self, batch: &[u8], replies: &mut Replies) -> bool {
+        if !self.has_cold_values() {
+            self.applier_mut().query(batch, replies);
+            return true;
+        }
+        Keyspace::attempt_read((self.applier_mut(), M::keyspace), batch, replies).is_ok()
+    }
+
+    /// Does a step of the work that the last entry has left. Returns false while that waits for a damaged value.
+    pub(super) fn attempt_work_step(&mut self, shared: &mut Shared) -> bool {
+        if !self.is_repaired(shared, Batch::Work) {
+            return false;
+        }
+        match self.keyspace().map(Keyspace::attempt_work_step) {
+            None => self.applier_mut().machine_mut().work_step(),
+            Some(Ok(())) => _ = self.prefetches.reads.remove(&Batch::Work),
+            Some(Err(value)) => self.await_repair(Batch::Work, value),
+        }
+        true
+    }
+
+    #[cold]
+    fn await_repair(&mut self, batch: Batch, value: Unreadable) {
+        if let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() {
+            keyspace.await_repair(value, self.prefetches.reads.entry(batch).or_default());
+        }
+    }
+
+    /// For work without a plan: whether the values of `await_repair` have arrived.
+    fn is_repaired(&mut self, shared: &mut Shared, batch: Batch) -> bool {
+        let is_ready =
+            self.prefetches.reads.get_mut(&batch).is_none_or(|it| it.readiness() == Readiness::Ready);
+        if !is_ready {
+            shared.await_reads(self.id);
+            self.is_blocked = true;
+        }
+        is_ready
+    }
+
+    /// What the held entry of this slot waits for, or else the work of the last, if that is the disk or the cache.
+    pub(super) fn storage_stall(&mut self, shared: &Shared, slot: Option<Slot>) -> Option<Stall> {
         let values = shared.cache.as_ref()?.values();
-        match self.prefetches.reads.get_mut(&Batch::Entry(slot)).map(Reads::readiness) {
+        match self.prefetches.reads.get_mut(&slot.map_or(Batch::Work, Batch::Entry)).map(Reads::readiness) {
             Some(Readiness::Failed(_)) => Some(Stall::DamagedValue),
+            _ if slot.is_none() => None,
             _ if values.is_congested() && values.is_disk_behind() => Some(Stall::Writes),
             _ if values.is_congested() => Some(Stall::Eviction),
             Some(Readiness::Waiting) => Some(Stall::Reads),

@@ -15,7 +15,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Call it after the entries of a turn.
     #[inline]
     pub(super) fn review_stall(&mut self, shared: &Shared) {
-        if self.held.is_some() || self.stalled.is_some() || self.snapshots.blocks_entries() {
+        if self.held.is_some()
+            || self.working.is_some()
+            || self.stalled.is_some()
+            || self.snapshots.blocks_entries()
+        {
             self.publish_stall(shared);
         }
     }
@@ -30,6 +34,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn stall_cause(&mut self, shared: &Shared) -> Option<Stall> {
+        if self.working.is_some() {
+            return self.storage_stall(shared, None);
+        }
         if self.snapshots.blocks_entries() {
             return (self.held.is_some() || !self.backlog.is_empty()).then_some(Stall::SavingSnapshot);
         }
@@ -38,7 +45,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return Some(Stall::MissingSnapshot);
         }
         let lacks_document = matches!(self.searching.wait, Some(Readiness::Failed(_)));
-        self.storage_stall(shared, slot).or(lacks_document.then_some(Stall::DamagedValue))
+        self.storage_stall(shared, Some(slot)).or(lacks_document.then_some(Stall::DamagedValue))
     }
 
     /// When a wait becomes a stall.

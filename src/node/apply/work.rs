@@ -11,7 +11,9 @@ use std::borrow::BorrowMut;
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[cold]
     pub(super) fn step_work(&mut self, shared: &mut Shared) -> usize {
-        shared.tracking(self.id, self.applier().applied(), |_| self.applier_mut().machine_mut().work_step());
+        if !shared.tracking(self.id, self.applier().applied(), |shared| self.attempt_work_step(shared)) {
+            return 0;
+        }
         shared.spent.background_steps += 1;
         if !self.applier().machine().has_work()
             && let Some(before) = self.working.take()

@@ -93,13 +93,13 @@ impl Core {
     }
 
     /// Fetches values whose stored copies are damaged. Returns how many it has got.
-    pub(super) async fn pull_damaged(&self, group: GroupId, wanted: &[Wanted]) -> usize {
-        let Some(values) = self.values() else { return 0 };
+    pub(super) async fn pull_damaged(&self, group: GroupId, wanted: &[Wanted]) -> Pulled {
+        let Some(values) = self.values() else { return Pulled::default() };
         let mut pull =
             Pull::new(self, values, SnapshotId { group, slot: Slot(u64::MAX), ..SnapshotId::default() });
         (pull.peers, pull.replaces) = (self.peers_of(group), true);
         let _ = pull.fetch_all(wanted).await;
-        pull.fetched.get()
+        Pulled { fetched: pull.fetched.get(), has_denials: 0 < pull.missing.get() }
     }
 
     /// The other nodes that may have the group's data.
@@ -201,6 +201,14 @@ impl Core {
         self.counts.of(group, |tally| tally.shipped_bytes += bytes.len() as u64);
         Some(bytes)
     }
+}
+
+/// The result of asking the peers for damaged values.
+#[derive(Default)]
+pub(super) struct Pulled {
+    pub fetched: usize,
+    /// Some value is unknown to all peers that have answered.
+    pub has_denials: bool,
 }
 
 impl<'a> Pull<'a> {

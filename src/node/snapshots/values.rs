@@ -1,6 +1,7 @@
 //! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
 
 use super::Core;
+use crate::groups::stall::Stall;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use crate::value_files::ValueFiles;
@@ -79,7 +80,13 @@ impl Core {
             }
             for rows in damaged.chunk_by(|one, next| one.group == next.group) {
                 let wanted = Vec::from_iter(rows.iter().map(|row| (row.digest, row.len)));
-                self.count_repairs(self.pull_damaged(rows[0].group, &wanted).await);
+                let (group, pulled) = (rows[0].group, self.pull_damaged(rows[0].group, &wanted).await);
+                self.count_repairs(pulled.fetched);
+                // The peers have applied the entry that waits here, and may never have stored the version that it needs.
+                let stall = self.group(group).and_then(|group| group.usage.stall.get());
+                if pulled.has_denials && pulled.fetched == 0 && stall == Some(Stall::DamagedValue) {
+                    values.fail(&format!("group {group} waits for a damaged value that no peer has"));
+                }
             }
             if let Err(error) = self.write_values(true).await {
                 self.pause_after("writing values", &error).await;

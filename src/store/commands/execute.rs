@@ -66,7 +66,15 @@ fn needs_general_path(state: &State) -> bool {
         crdt: _,
         is_importing: _,
     } = state;
-    let LocalCaches { search, sandbox: _, models: _, source: _, events: _, statistics: _ } = local;
+    let LocalCaches {
+        search,
+        sandbox: _,
+        original_scripts: _,
+        models: _,
+        source: _,
+        events: _,
+        statistics: _,
+    } = local;
     let EntryContext {
         access,
         eviction,

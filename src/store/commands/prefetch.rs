@@ -15,6 +15,7 @@ use crate::values::Reads;
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command, Frames};
 use quorate_resp::blob::{Part, Reference, Window};
+use quorate_resp::command::Group;
 use quorate_resp::coordination::unnamed;
 use std::ops::Range;
 
@@ -30,6 +31,8 @@ pub(crate) struct Plan<'t> {
     reads: &'t mut Reads,
     /// Where the batch finds long values in the cache.
     pub hits: Vec<Place>,
+    /// No command reads more than the records of its keys.
+    pub is_simple: bool,
     visits: usize,
     is_write: bool,
 }
@@ -46,9 +49,28 @@ fn ignores_values(command: &Command<'_>) -> bool {
     }
 }
 
+fn reads_only_its_keys(op: Op) -> bool {
+    use Group::*;
+    let is_data =
+        matches!(op.group(), String | Generic | Hash | List | Set | SortedSet | Stream | Json | Pubsub);
+    is_data && !op.is_internal() && op != Op::Restore || op == Op::Scope
+}
+
+/// Whether it has pages or chunks.
+fn has_parts(record: &Record) -> bool {
+    match record.cached_view() {
+        Some(View::Collection(collection)) => {
+            0 < collection.page_bytes() || collection.references().next().is_some()
+        }
+        Some(View::Hash(fields) | View::Object(_, fields)) => 0 < fields.reference_count(),
+        Some(View::String(bytes)) => Reference::parse(bytes).is_some(),
+        Some(View::Page(_)) | None => false,
+    }
+}
+
 impl<'t> Plan<'t> {
     pub fn new(table: &'t Table, reads: &'t mut Reads) -> Plan<'t> {
-        Plan { table, reads, hits: Vec::new(), visits: 0, is_write: false }
+        Plan { table, reads, hits: Vec::new(), is_simple: true, visits: 0, is_write: false }
     }
 
     pub fn add_batch(&mut self, batch: &[u8], runs_reads: bool) {
@@ -69,7 +91,7 @@ impl<'t> Plan<'t> {
 
     /// A piece of a resize.
     pub fn add_piece(&mut self, piece: &[u8]) {
-        self.is_write = true;
+        (self.is_write, self.is_simple) = (true, false);
         let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
         let Some((head, operations)) = args.next().zip(args.next()) else { return };
         self.add_chunks(joined_parts(self.table, head, operations).into_iter().flatten());
@@ -86,6 +108,7 @@ impl<'t> Plan<'t> {
 
     fn add_command(&mut self, command: &Command<'_>, runs_reads: bool) {
         let op = command.op;
+        self.is_simple &= reads_only_its_keys(op);
         if !op.accepts(command.argument_count()) || (op.is_read() && !runs_reads) || ignores_values(command) {
             return;
         }
@@ -98,6 +121,7 @@ impl<'t> Plan<'t> {
             let place = self.table.place(key);
             let Some(record) = self.table.peek(place, key) else { continue };
             self.add(place, record);
+            self.is_simple &= !has_parts(record);
             match record.cached_view() {
                 Some(View::Collection(collection)) if 0 < collection.page_bytes() => {
                     self.add_pages(command, index, collection.kind(), Reader::new(self.table, collection));

@@ -75,6 +75,8 @@ pub(crate) struct EntryContext {
 pub(crate) struct LocalCaches {
     /// The compiled sandbox of scripts, once one has run.
     pub sandbox: Option<Vec<u8>>,
+    /// Set while an entry runs that a damaged value would undo.
+    pub original_scripts: Option<super::scripts::cache::Original>,
     /// The contents of the indexes.
     pub search: super::search::Search,
     /// The aggregation in progress.

@@ -1,5 +1,6 @@
 //! The Redis keyspace as a state machine: [`Keyspace`] executes commands, and saves, restores and hashes its records and watches.
 
+mod attempt;
 pub(crate) mod compaction;
 mod embedded;
 mod expiry;

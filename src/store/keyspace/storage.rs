@@ -113,7 +113,10 @@ impl Keyspace {
             Some(&IMPORT) => plan.add_piece(batch),
             _ => plan.add_batch(batch, runs_reads),
         }
-        let (hits, readiness) = (plan.hits, reads.readiness());
+        let (hits, is_simple, readiness) = (plan.hits, plan.is_simple, reads.readiness());
+        // Indexes read the documents that any write changes, and messages can run commands that earlier entries have stored.
+        reads.is_complete =
+            is_simple && !reads.is_full() && !self.has_indexes() && batch.first() != Some(&OPCODE);
         let table = &mut self.state.table;
         hits.iter().for_each(|place| table.note_use(*place));
         if readiness == Readiness::Ready && !hits.is_empty() {

@@ -31,6 +31,8 @@ pub(crate) struct Storage {
     pub is_separated: bool,
     /// Set while an old snapshot is loaded whose state is about to be separated.
     pub evicts_early: bool,
+    /// Set while a read that fails may raise `Unreadable`.
+    pub may_unwind: bool,
     /// Invariant: the logical bytes of the long values in memory, and of those that stubs stand for.
     cached_bytes: u64,
     cold_bytes: u64,
@@ -153,7 +155,7 @@ impl Storage {
     /// The encoded value of a stub. It blocks unless the value was prefetched.
     pub fn read(&self, stub: &Record) -> Bytes {
         let (values, group) = self.disk();
-        values.require(group, &stub.digest().expect("a stub has a digest"))
+        values.require(group, &stub.digest().expect("a stub has a digest"), self.may_unwind)
     }
     /// Like `load`, for a stub that has left the table.
     pub fn inflate(&self, stub: &Record, field_mark: impl Fn(&[u8]) -> u32) -> Record {

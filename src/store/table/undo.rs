@@ -1,6 +1,6 @@
 //! [`Undo`]: the versions that records had at a savepoint, so that the table can return to it.
 //!
-//! A savepoint begins and ends between two commands of one entry. So no snapshot or digest begins meanwhile, and the stored values that
+//! A savepoint lasts at most for one entry. So no snapshot or digest begins meanwhile, and the stored values that
 //! records have given up are still there. The old records return through `Table::insert`, which restores everything that follows from them.
 
 use super::bucket::Buckets;
@@ -61,6 +61,7 @@ pub(crate) struct Savepoint {
     entries: usize,
     flushes: usize,
     watches: usize,
+    released: usize,
 }
 
 impl Undo {
@@ -167,7 +168,12 @@ impl Table {
         let undo = &mut self.undo;
         undo.depth += 1;
         undo.index.clear();
-        Savepoint { entries: undo.entries.len(), flushes: undo.flushes.len(), watches: self.watches.record() }
+        Savepoint {
+            entries: undo.entries.len(),
+            flushes: undo.flushes.len(),
+            released: undo.released.len(),
+            watches: self.watches.record(),
+        }
     }
 
     #[inline]
@@ -235,13 +241,23 @@ impl Table {
             self.insert(place, record);
         }
         self.watches.undo(to.watches);
-        self.blobs.recent_mut().released.extend(&self.undo.released);
+        self.blobs.recent_mut().released.extend(&self.undo.released[to.released..]);
         // Without chunks, no collection at the end of the entry would forget the undone ones.
         if !self.blobs.is_active() {
             self.blobs.take_recent();
         }
         (self.undo.bytes, self.undo.depth) = (bytes, depth);
         self.end_savepoint();
+    }
+
+    /// Like `undo_changes`, for a savepoint between two entries. Commands may have left later ones open.
+    #[cold]
+    pub fn undo_entry(&mut self, to: Savepoint) {
+        self.undo.depth = 1;
+        self.undo_changes(to);
+        // The redone entry frees as many pages and chunks as on the other replicas.
+        self.pages.take_created();
+        self.blobs.take_recent();
     }
 
     fn undo_flush(&mut self, buckets: Arc<Buckets>) {

@@ -13,11 +13,13 @@ mod reads;
 mod segments;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unreadable;
 
 pub(crate) use hashing::SHORT_BYTES_MAX as HASHED_TOGETHER_BYTES_MAX;
 pub use hashing::hash_all;
 pub use reads::{Read, Readiness, Reads};
 pub use segments::{Batch, ROW_BYTES, Row, Space};
+pub use unreadable::Unreadable;
 
 use bytes::Bytes;
 use index::{Fingerprint, Fingerprints, Index, PREFETCHED_MAX};
@@ -75,7 +77,7 @@ pub trait Files: Send + Sync {
     }
     /// Names a segment in messages.
     fn describe(&self, segment: u32) -> String;
-    /// Stops the node, because a command that has begun needs a value that cannot be read.
+    /// Stops the node, because it cannot go on without a value that cannot be read.
     fn fail(&self, why: &str) -> !;
 }
 
@@ -377,12 +379,18 @@ impl Values {
         self.ask_replicas(group, digest).ok_or(failure.1)
     }
 
-    /// Like `get`, for a command that cannot be undone.
-    pub(crate) fn require(&self, group: GroupId, digest: &ValueDigest) -> Bytes {
+    /// Like `get`, for a command that has begun. A failure raises [`Unreadable`] if the command `can_be_undone`, and else stops the node.
+    pub(crate) fn require(&self, group: GroupId, digest: &ValueDigest, can_be_undone: bool) -> Bytes {
         let staged = self.inner().staging.get(self.fingerprint(group, digest));
         staged.unwrap_or_else(|| {
             self.counters.blocking_reads.add(1);
-            self.get(group, digest).unwrap_or_else(|why| self.fail(&why))
+            self.get(group, digest).unwrap_or_else(|why| {
+                // No repair brings a value that the index lacks.
+                if can_be_undone && self.inner().index.get(self.fingerprint(group, digest)).is_some() {
+                    Unreadable(*digest).raise()
+                }
+                self.fail(&why)
+            })
         })
     }
 
@@ -392,7 +400,8 @@ impl Values {
         self.files.write(self, all)
     }
 
-    pub(crate) fn fail(&self, why: &str) -> ! {
+    /// Stops the node. Its next start repairs the damaged values, if need be with a newer snapshot.
+    pub fn fail(&self, why: &str) -> ! {
         if self.unlists_on_failure.get() != 0 {
             self.unlist_damaged();
         }

@@ -73,14 +73,30 @@ pub struct Reads {
     /// Those that had not arrived when it last looked.
     awaited: Vec<Fingerprint>,
     bytes: usize,
+    /// The batch is known to read no other cold value.
+    pub is_complete: bool,
 }
 
 impl Reads {
     /// Asks for a value. Returns whether it has arrived.
     pub(crate) fn add(&mut self, values: &Arc<Values>, group: GroupId, digest: &ValueDigest) -> bool {
+        self.hold(values, (group, digest), !self.is_full())
+    }
+
+    /// Like `add`, whatever it has already.
+    pub(crate) fn insist(&mut self, values: &Arc<Values>, group: GroupId, digest: &ValueDigest) {
+        self.hold(values, (group, digest), true);
+    }
+
+    fn hold(
+        &mut self,
+        values: &Arc<Values>,
+        (group, digest): (GroupId, &ValueDigest),
+        may_grow: bool,
+    ) -> bool {
         let (fingerprint, inner) = (values.fingerprint(group, digest), &mut *values.inner());
         let Some(at) = inner.index.get(fingerprint).map(|entry| entry.at) else { return false };
-        if !self.is_full() && self.held.insert(fingerprint) {
+        if may_grow && self.held.insert(fingerprint) {
             self.values.get_or_insert_with(|| values.clone());
             self.bytes += at.len as usize;
             self.awaited.push(fingerprint);

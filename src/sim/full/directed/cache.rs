@@ -1,10 +1,11 @@
-//! Commands that pass over a collection much larger than the cache.
+//! Commands on a collection that is much larger than the cache, also where the disk has damaged it.
 
 use super::storage::{NODES, Run};
 use crate::full::inspect::Waiter;
 use crate::options::ProtocolName::{self, Pbft, Raft};
 use crate::violation::hold;
 use quorate_core::base::GROUP_ONE;
+use quorate_core::base::ReadMode;
 
 const PROGRESS: &str = "no command stops its group";
 const BOUNDED: &str = "no command holds its whole collection";
@@ -17,7 +18,7 @@ fn job(number: usize) -> String {
 
 /// A queue of about twelve times the cache.
 fn with_queue(protocol: ProtocolName) -> Run {
-    let mut run = Run::with(protocol, 1000, |_| ());
+    let mut run = Run::with(protocol, 30, |_| ());
     for node in 0..NODES {
         let life = run.world.nodes[node].life.as_ref().expect("no fault is injected");
         life.directory.storage().set_limits(CACHE_BYTES, u64::MAX);
@@ -60,6 +61,46 @@ fn scans_of_a_list_larger_than_the_cache_stop_no_group() {
             hold!(BOUNDED, excess <= 4 * CACHE_BYTES, "{protocol:?} exceeds the cache by {excess} bytes");
         }
         run.finish();
+    }
+}
+
+/// Zeroes the files of a node's values.
+fn damage_values(run: &mut Run, node: usize) {
+    let shelf = &mut run.world.nodes[node].shelf;
+    let paths = shelf.paths().filter(|path| path.extension().is_some_and(|it| it == "values"));
+    for path in Vec::from_iter(paths.map(std::path::Path::to_owned)) {
+        let len = shelf.readable_content(&path).len();
+        shelf.corrupt((&path, 0), &vec![0; len], false, 0);
+    }
+}
+
+fn ask_at(run: &mut Run, node: usize, command: &str, mode: Option<ReadMode>) -> Option<String> {
+    run.world.calls.last = None;
+    run.world.submit((node, GROUP_ONE), &[command], mode, Waiter::Scenario);
+    run.world.run_for(2000);
+    run.world.calls.last.take()?.ok()?.pop()
+}
+
+/// No plan knows the keys of these scripts.
+#[test]
+fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
+    for protocol in [Raft, Pbft] {
+        let mut run = with_queue(protocol);
+        for node in 0..NODES {
+            let life = run.world.nodes[node].life.as_ref().expect("no fault is injected");
+            life.directory.storage().set_limits(0, u64::MAX);
+        }
+        // The checkpoints make the values durable.
+        run.load(150);
+        let lives = run.world.nodes[1].lives;
+        damage_values(&mut run, 1);
+        let read = "EVAL_RO return(redis.call('lindex','a:jobs',100)) 0";
+        let replies = [(); 2].map(|()| ask_at(&mut run, 1, read, Some(ReadMode::default())));
+        assert_eq!(replies, [None, Some(job(100))], "{protocol:?}");
+        let write =
+            "EVAL redis.call('incr','a:n')redis.call('lrem','a:jobs',0,0)return(redis.call('get','a:n')) 0";
+        assert_eq!(ask_at(&mut run, 1, write, None).as_deref(), Some("1"), "{protocol:?}");
+        assert!(run.world.lives(1, lives));
     }
 }
 

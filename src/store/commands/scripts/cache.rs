@@ -7,9 +7,10 @@
 
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
+use crate::table::Table;
 use crate::table::chunks::PREFIX;
 use crate::table::fields::Fields;
-use crate::table::record::Kind;
+use crate::table::record::{Kind, Record};
 use quorate_core::base::level;
 use quorate_core::limits::MIB;
 
@@ -37,6 +38,27 @@ pub(super) fn get<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
 
 fn is_pinned(value: &[u8]) -> bool {
     value.first() == Some(&1)
+}
+
+/// Savepoints do not undo what `EVAL` loads. So an entry that may be undone as a whole keeps the record's first version here.
+#[derive(Default)]
+pub(crate) struct Original(Option<Option<Record>>);
+
+impl Original {
+    /// Call it after the table has returned to the entry's savepoint.
+    pub fn restore(self, table: &mut Table) {
+        if let Some(record) = self.0 {
+            let place = table.place(&key());
+            table.remove(place, &key());
+            record.into_iter().for_each(|record| table.insert(place, record));
+        }
+    }
+}
+
+pub(super) fn before_change(state: &mut State) {
+    if let Some(Original(record @ None)) = &mut state.local.original_scripts {
+        *record = Some(state.table.peek(state.table.place(&key()), &key()).cloned());
+    }
 }
 
 /// Adds a script that has been checked.
@@ -68,6 +90,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
         (count, bytes) = (count - 1, bytes - field.value().len());
         evicted.push(field.name().to_vec());
     }
+    before_change(state);
     let key = key();
     // Below feature level 3 a client could have used this key.
     if state.look_object(&key, Kind::Script).is_err() {

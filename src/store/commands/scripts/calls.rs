@@ -13,6 +13,7 @@ use crate::commands::system::acl::scope;
 use crate::commands::types::blob::{Builder, collect};
 use crate::error::CommandError;
 use crate::table::collection::pages;
+use crate::values::Unreadable;
 use quorate_core::base::{GroupId, Prng, level};
 use quorate_core::catalog::{Class, SLOTS, key_slot};
 use quorate_core::limits::BULK_BYTES_MAX;
@@ -82,13 +83,22 @@ pub(super) struct Run {
     database: u8,
     /// For `math.random`.
     pub random: Prng,
+    /// The value that has ended a call. It must not unwind through Lua, where `pcall` could catch it.
+    pub unreadable: Option<Unreadable>,
 }
 
 type Refused = Cow<'static, str>;
 
 impl Run {
     pub fn new(flags: source::Flags, database: u8, seed: u64) -> Run {
-        Run { version: Version::Resp2, flags, database, has_written: false, random: Prng::from_seed(seed) }
+        Run {
+            version: Version::Resp2,
+            flags,
+            database,
+            has_written: false,
+            unreadable: None,
+            random: Prng::from_seed(seed),
+        }
     }
 
     fn command_flags(&self) -> u8 {

@@ -10,7 +10,7 @@
 //! price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
 
 mod budget;
-mod cache;
+pub(crate) mod cache;
 mod calls;
 mod cjson;
 mod convert;
@@ -131,6 +131,9 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
     lease.end();
+    if let Some(value) = run.unreadable {
+        value.raise();
+    }
 
     (state.entry.prng, state.entry.work, state.entry.staged) = (outer_prng, outer_work, staged);
     account(state, op, budget.steps(), reply);
@@ -256,6 +259,7 @@ fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
             {
                 return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
+            cache::before_change(state);
             state.remove(&cache::key());
             reply.ok();
         }

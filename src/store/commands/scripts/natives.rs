@@ -8,6 +8,7 @@ use super::calls::Host;
 use super::convert::{Decoder, as_number, tagged};
 use super::pattern::{Capture, Failure, Matcher};
 use super::{cjson, sha1};
+use crate::values::Unreadable;
 use mlua::debug::{Debug, HookTriggers};
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value, VmState};
 use quorate_core::base::Prng;
@@ -65,7 +66,13 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
         budget.charge(lua, NATIVE_STEPS.saturating_add(steps as u64))
     })?;
     let call = native(lua, |lua, budget, (words, count)| {
-        HOST.with(|mut host| call(lua, budget, &mut host, &words, count))
+        HOST.with(|mut host| {
+            Unreadable::catch(|| call(lua, budget, &mut host, &words, count)).unwrap_or_else(|value| {
+                host.run.unreadable = Some(value);
+                budget.end();
+                budget.charge(lua, 1).map(|()| Value::Nil)
+            })
+        })
     })?;
     let setresp = lua.create_function(|_, is_resp3: bool| {
         HOST.with(|host| host.run.version = if is_resp3 { Version::Resp3 } else { Version::Resp2 });

@@ -14,6 +14,7 @@
 //! goes through the log. A node logs its first, second, fourth, eighth panic and so on. After 16 rebuilds, searches of the index fail until
 //! the node restarts. `FT.DROPINDEX DD` deletes the same documents on all replicas regardless.
 
+use crate::values::Unreadable;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -31,7 +32,7 @@ pub(crate) fn contain<T>(body: impl FnOnce() -> T) -> Option<T> {
     let outer = IS_CONTAINED.replace(true);
     let result = catch_unwind(AssertUnwindSafe(body));
     IS_CONTAINED.set(outer);
-    result.ok()
+    result.map_err(|payload| payload.downcast::<Unreadable>().map(|value| value.raise())).ok()
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use quorate_resp::{Op, batch};
 const LEN: usize = 1500;
 /// Half the slack and a few pages, on top of the slack itself.
 const EXCESS_BYTES_MAX: u64 = 160 << 10;
-/// A set operation holds the pages of one window.
-const WINDOW_BYTES_MAX: u64 = 3 << 20;
+/// A set operation holds the pages of one window beside the slack.
+const WINDOW_BYTES_MAX: u64 = 5 << 20;
 
 /// `#` stands for a number, and `~` for as many letters as `width` says.
 fn expand(pattern: &str, number: usize, width: usize) -> String {
@@ -65,9 +65,11 @@ impl Pair {
             let Replies { bytes, spent, .. } = apply_batch(&mut host.store, Stamp(5), 0, body.clone());
             (bytes, spent, keyspace(&mut host.store).state.entry.work)
         });
-        let (excess, reply) =
-            (self.cold.values.counters.excess_bytes_max.get(), cold.0.escape_ascii().to_string());
-        assert!(cold == warm, "{lines}: {reply:.200}");
+        let (excess, reply) = (
+            self.cold.values.counters.excess_bytes_max.get(),
+            cold.0[..cold.0.len().min(200)].escape_ascii().to_string(),
+        );
+        assert!(cold == warm, "{lines}: {reply}");
         assert!(excess <= excess_max, "{lines} exceeds the cache by {excess} bytes");
         reply
     }
@@ -126,6 +128,7 @@ fn streams_need_no_more_than_the_slack() {
 #[test]
 fn set_operations_need_no_more_than_a_window() {
     let mut pair = Pair::filled(&["SADD s #~"], 12_000);
+    pair.cold.values.slack_bytes.set(1 << 20);
     for (line, count) in [
         ("SADD t #~ #x", 1000),
         ("SINTERCARD 2 s t", 500),

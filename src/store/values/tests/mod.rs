@@ -1,5 +1,6 @@
 //! A store without a cache against one that has everything in memory.
 
+mod damage;
 mod large;
 
 use super::*;
@@ -16,6 +17,8 @@ use std::sync::Mutex;
 struct Disk {
     segments: SortedMap<u32, Vec<u8>>,
     rows: SortedMap<u32, Vec<(Location, Row)>>,
+    /// After so many more reads, all fail.
+    reads_left: Option<usize>,
 }
 
 #[derive(Clone, Default)]
@@ -23,7 +26,10 @@ struct Memory(Arc<Mutex<Disk>>);
 
 impl Files for Memory {
     fn read(&self, at: Location) -> io::Result<Vec<u8>> {
-        let disk = lock(&self.0);
+        let mut disk = lock(&self.0);
+        if let Some(left) = &mut disk.reads_left {
+            *left = left.checked_sub(1).ok_or(io::ErrorKind::InvalidData)?;
+        }
         Ok(disk.segments.get(&at.segment).ok_or(io::ErrorKind::NotFound)?[at.offset as usize..]
             [..at.len as usize]
             .to_vec())
@@ -80,6 +86,7 @@ impl Host {
         self.store.drop_step(usize::MAX);
         while self.values.is_cache_full() {
             keyspace(&mut self.store).evict(usize::MAX);
+            self.values.write_now(false).unwrap();
         }
         let slot = self.store.applied();
         keyspace(&mut self.store).retire_values(slot);
@@ -150,8 +157,8 @@ impl Host {
 
     /// What a restart finds.
     fn recovered(&self) -> Host {
-        let Disk { segments, rows } = &*lock(&self.disk.0);
-        let disk = Disk { segments: segments.clone(), rows: rows.clone() };
+        let Disk { segments, rows, .. } = &*lock(&self.disk.0);
+        let disk = Disk { segments: segments.clone(), rows: rows.clone(), reads_left: None };
         let mut host = Host::on(Memory(Arc::new(Mutex::new(disk))), 0);
         let mut loading = host.store.loading(self.id);
         loading.feed(&self.merged(0)).unwrap();

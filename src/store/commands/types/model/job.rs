@@ -9,6 +9,7 @@ use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::commands::types::blob::{Builder, collect};
 use crate::table::model::{Model, Settings};
+use crate::values::Unreadable;
 use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
 use quorate_learn::descent::Descent;
 use quorate_learn::detect::{self, Queue, WorkerSample};
@@ -89,7 +90,13 @@ pub(crate) fn has_work(state: &State) -> bool {
 
 pub(crate) fn work_step(state: &mut State) {
     let job = state.local.models.job.take().or_else(|| begin_due(state));
-    state.local.models.job = job.and_then(|mut job| (!job.step(state)).then_some(job));
+    if let Some(mut job) = job {
+        let outcome = Unreadable::catch(|| job.step(state));
+        state.local.models.job = (outcome != Ok(true)).then_some(job);
+        if let Err(value) = outcome {
+            value.raise();
+        }
+    }
     // No record refers yet to the chunks that are being stored.
     if state.local.models.job.as_ref().is_none_or(|job| matches!(job.phase, Phase::Free(_))) {
         collect::step(state);
@@ -149,7 +156,7 @@ impl Job {
         Some(Job { key: key.to_vec(), model, round, members, phase })
     }
 
-    /// Returns true after the last step.
+    /// Returns true after the last step. A step reads before it changes anything, so it can be repeated after a damaged value.
     fn step(&mut self, state: &mut State) -> bool {
         let Job { key, model, round, members, phase } = self;
         let number = model.aggregated;
@@ -210,12 +217,14 @@ impl Storing {
     fn step(&mut self, state: &mut State, key: &[u8], model: &Model) -> bool {
         let Some(values) = self.outcome.vector.chunks(CHUNK_VALUES).nth(self.next) else { return false };
         let (round, bytes) = (model.aggregated, bytes_of(values));
+        let copy = |vector| vectors::chunks_at(state, key, self.next, values.len())(vector).to_vec();
+        let descent = model
+            .settings
+            .rate
+            .map(|rate| (rate, copy(Vector::Parameters(round)), copy(Vector::Velocity(round))));
         self.hasher.update(bytes);
         self.aggregate.push(state, bytes);
-        if let Some(rate) = model.settings.rate {
-            let copy = |vector| vectors::chunks_at(state, key, self.next, values.len())(vector).to_vec();
-            let (mut parameters, mut velocity) =
-                (copy(Vector::Parameters(round)), copy(Vector::Velocity(round)));
+        if let Some((rate, mut parameters, mut velocity)) = descent {
             if !self.is_abandoned {
                 Descent { rate, momentum: model.settings.momentum.unwrap_or(0.0) }.apply(
                     bytes,

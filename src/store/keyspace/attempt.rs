@@ -1,0 +1,138 @@
+//! Runs an entry or a read so that a damaged value leaves no trace, even if no plan had foreseen the value.
+//!
+//! An entry runs after a savepoint, and is undone on this replica alone. Its host then waits for the repair, as for a foreseen value, and
+//! applies the entry again. So the undoing must be exact: records, watches and sessions return, and whatever follows from them is derived
+//! anew, as after loading a snapshot.
+
+use super::Keyspace;
+use super::participant::Parts;
+use crate::commands::resize::target;
+use crate::commands::search;
+use crate::commands::system::acl;
+use crate::commands::types::model;
+use crate::table::undo::Savepoint;
+use crate::values::{Reads, Unreadable};
+use quorate_core::base::Stamp;
+use quorate_core::machine::{Admission, Applier, Replies, StateMachine};
+use quorate_core::wire::Entry;
+use quorate_core::wire::compaction::Marker;
+use quorate_resp::batch::Frames;
+use quorate_resp::command::Group;
+
+/// Finds the keyspace in a host's state machine.
+type Find<M> = fn(&mut M) -> Option<&mut Keyspace>;
+
+/// The keyspace before an entry.
+struct Before {
+    table: Savepoint,
+    now: Stamp,
+    log_time: Stamp,
+    events: (usize, bool),
+    index_generation: u64,
+}
+
+#[doc(hidden)]
+impl Keyspace {
+    /// Like [`Applier::apply`]. After an error nothing has changed but `replies`. `is_foreseen` is [`Reads::is_complete`] of the entry.
+    pub fn attempt_entry<M: StateMachine>(
+        (applier, find): (&mut Applier<M>, Find<M>),
+        (entry, is_foreseen): (&Entry, bool),
+        replies: Option<&mut Replies>,
+    ) -> Result<Admission, Unreadable> {
+        // A marker drops cached replies, which would not return.
+        let may_undo = Marker::of(entry.origin, entry.sequence).is_none();
+        let keyspace =
+            find(applier.machine_mut()).filter(|it| may_undo && !(is_foreseen && it.purges_no_field(entry)));
+        let Some(before) = keyspace.map(Keyspace::begin_undoable) else {
+            return Ok(applier.apply(entry, replies));
+        };
+        let position = applier.position(entry.origin);
+        let outcome = Unreadable::catch(|| applier.apply(entry, replies));
+        if outcome.is_err() {
+            applier.rewind(position);
+        }
+        find(applier.machine_mut()).expect("it was found before").end_undoable(before, outcome.is_ok());
+        outcome
+    }
+
+    /// Like [`Applier::query`].
+    pub fn attempt_read<M: StateMachine>(
+        (applier, find): (&mut Applier<M>, Find<M>),
+        batch: &[u8],
+        replies: &mut Replies,
+    ) -> Result<(), Unreadable> {
+        find(applier.machine_mut()).into_iter().for_each(|it| it.state.table.storage.may_unwind = true);
+        let outcome = Unreadable::catch(|| applier.query(batch, replies));
+        let Some(keyspace) = find(applier.machine_mut()) else { return outcome };
+        keyspace.state.table.storage.may_unwind = false;
+        if outcome.is_err() {
+            keyspace.abandon_commands();
+            if Frames::new(batch).filter_map(|frame| frame.command()).any(|it| it.op.group() == Group::Search)
+            {
+                search::restore(&mut keyspace.state);
+            }
+        }
+        outcome
+    }
+
+    /// Like `work_step`. A step that fails is repeated by the next call.
+    pub fn attempt_work_step(&mut self) -> Result<(), Unreadable> {
+        self.state.table.storage.may_unwind =
+            !self.state.local.search.has_work() && model::has_work(&self.state);
+        let outcome = Unreadable::catch(|| self.work_step());
+        self.state.table.storage.may_unwind = false;
+        outcome
+    }
+
+    /// Makes `reads` wait until the value is repaired.
+    pub fn await_repair(&self, value: Unreadable, reads: &mut Reads) {
+        reads.insist(self.state.table.storage.values(), self.options.group, &value.0);
+    }
+
+    fn purges_no_field(&self, entry: &Entry) -> bool {
+        let first = self.state.table.field_deadlines().first();
+        first.is_none_or(|(deadline, _)| self.log_time.max(self.state.now).max(entry.stamp) < deadline)
+    }
+
+    fn begin_undoable(&mut self) -> Before {
+        let (table, local) = (&mut self.state.table, &mut self.state.local);
+        (table.storage.may_unwind, local.original_scripts) = (true, Some(Default::default()));
+        Before {
+            table: table.savepoint(),
+            now: self.state.now,
+            log_time: self.log_time,
+            events: (local.events.position(), local.events.has_lost()),
+            index_generation: local.search.generation,
+        }
+    }
+
+    fn end_undoable(&mut self, before: Before, has_run: bool) {
+        self.state.table.storage.may_unwind = false;
+        let scripts = self.state.local.original_scripts.take().unwrap_or_default();
+        if has_run {
+            return self.state.table.keep_changes(before.table);
+        }
+        self.abandon_commands();
+        self.state.table.undo_entry(before.table);
+        scripts.restore(&mut self.state.table);
+        (self.state.now, self.log_time) = (before.now, before.log_time);
+        self.state.local.events.truncate(before.events.0, before.events.1);
+        target::reload(&mut self.state);
+        if self.has_indexes() || self.state.local.search.generation != before.index_generation {
+            search::restore(&mut self.state);
+        }
+        acl::publish(&self.state);
+        self.parts = Parts::load(&self.state);
+        self.update_announcement();
+    }
+
+    /// Resets what the commands would have reset at their end.
+    fn abandon_commands(&mut self) {
+        self.state.table.remember(None);
+        self.state.table.drop_loaded();
+        let old = std::mem::take(&mut self.state.entry);
+        let entry = &mut self.state.entry;
+        (entry.origin, entry.access.listener, entry.eviction.policy) =
+            (old.origin, old.access.listener, old.eviction.policy);
+    }
+}

@@ -1,0 +1,100 @@
+//! A store whose reads of the disk fail at any point, against one that has everything in memory.
+
+use super::*;
+use crate::tests::support::{apply_batch, entry_after};
+use crate::{Keyspace, Replies};
+use quorate_core::machine::Applier;
+use quorate_resp::transaction::Ticket;
+use quorate_resp::{Op, batch};
+use std::borrow::BorrowMut;
+
+/// Beside `COMMANDS`. The text of the first script is new each time, and the second tries to catch the failure.
+const UNFORESEEN: &str = "EVAL redis.call('rpush','list','N')return(redis.call('lindex','list',N)) 0|\
+    EVAL redis.call('incr','n')return{pcall(redis.call,'spop','set'),redis.pcall('get','sK')} 0|SCRIPT FLUSH|\
+    SRANDMEMBER set 5|HPEXPIRE hash N FIELDS 2 N N|SUNIONSTORE union set tK|DEL copy|SETRANGE big N x|\
+    EVAL return#redis.call('getrange','big',9,9) 0|HSET doc:K t V";
+
+fn applier(host: &mut Host) -> &mut Applier<Keyspace> {
+    host.store.borrow_mut()
+}
+
+fn random_batch(prng: &mut Prng, patterns: &[&str]) -> Vec<u8> {
+    let mut body = Vec::new();
+    for _ in 0..=prng.below(3) {
+        let (mut steps, count) = (Vec::new(), 1 + prng.below(3));
+        for _ in 0..count {
+            let pattern = patterns[prng.below(patterns.len() as u64) as usize];
+            command(&mut steps, 0, &words(&line(pattern, prng)));
+        }
+        if prng.chance(1, 3) {
+            let ticket = Ticket { connection: 1, token: 0 }.encode();
+            batch::write(&mut body, Op::Exec, 0, [&ticket[..], &steps].into_iter());
+        } else {
+            body.extend(steps);
+        }
+    }
+    body
+}
+
+#[test]
+fn an_entry_that_meets_a_damaged_value_leaves_no_trace_and_can_run_again() {
+    let (mut cold, mut warm, prng) = (Host::new(0), Host::new(u64::MAX), &mut Prng::from_seed(3));
+    let mut patterns = Vec::from_iter(COMMANDS.split('|'));
+    (0..3).for_each(|_| patterns.extend(UNFORESEEN.split('|')));
+    for _ in 0..200 {
+        for line in ["RPUSH list V", "SADD set N-V", "HSET hash N V"].map(|it| line(it, prng)) {
+            [&mut cold, &mut warm].into_iter().for_each(|host| _ = ask(&mut host.store, &line));
+        }
+    }
+    let mut failures = 0;
+    for round in 0..400 {
+        if let Some(line) = [(0, "SETRANGE big 2200000 x"), (200, "FT.CREATE i PREFIX 1 doc: SCHEMA t TEXT")]
+            .iter()
+            .find(|it| it.0 == round)
+        {
+            assert_eq!(ask(&mut cold.store, line.1), ask(&mut warm.store, line.1));
+        }
+        cold.settle();
+        let (body, stamp, before) = (random_batch(prng, &patterns), Stamp(10 * round), cold.store.digest());
+        let entry = entry_after(&cold.store, stamp, body.clone());
+        let replies = (0..).find_map(|good_reads| {
+            lock(&cold.disk.0).reads_left = Some(good_reads * good_reads);
+            let mut replies = Replies::default();
+            let outcome = Keyspace::attempt_entry(
+                (applier(&mut cold), |it| Some(it)),
+                (&entry, false),
+                Some(&mut replies),
+            );
+            lock(&cold.disk.0).reads_left = None;
+            if outcome.is_err() {
+                failures += 1;
+                assert_eq!(cold.store.digest(), before, "{}", body.escape_ascii());
+            }
+            outcome.ok().map(|_| replies.bytes)
+        });
+        let expected = apply_batch(&mut warm.store, stamp, 0, body.clone()).bytes;
+        assert!(replies == Some(expected), "{}", body.escape_ascii());
+        let [cold, warm] = [&mut cold, &mut warm]
+            .map(|host| (host.store.digest(), keyspace(&mut host.store).state.exact_memory()));
+        assert_eq!(cold, warm, "round {round}");
+    }
+    cold.store.check();
+    assert!(400 < failures, "{failures}");
+}
+
+#[test]
+fn a_read_that_meets_a_damaged_value_fails_until_the_repair() {
+    let mut host = filled();
+    for line in ["SRANDMEMBER t 200", "EVAL_RO return{pcall(redis.call,'get','s1')} 0"] {
+        let mut body = Vec::new();
+        command(&mut body, 0, &words(line));
+        for reads_left in [Some(0), None] {
+            lock(&host.disk.0).reads_left = reads_left;
+            let outcome =
+                Keyspace::attempt_read((applier(&mut host), |it| Some(it)), &body, &mut Replies::default());
+            assert_eq!(outcome.is_ok(), reads_left.is_none(), "{line}");
+        }
+    }
+    assert_eq!(host.values.damaged().len(), 2);
+    host.store.check();
+}

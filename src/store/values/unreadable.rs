@@ -1,0 +1,24 @@
+//! [`Unreadable`]: ends a command that has met a damaged value which nobody had foreseen.
+//!
+//! Any access to a record may read the disk, so the failure unwinds instead of passing through every signature. It is no panic, and calls no
+//! panic hook. Only `keyspace::attempt` allows it, and returns the state to where it was.
+
+use super::ValueDigest;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+/// A damaged value that a command needs. The host fetches it from a peer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Unreadable(pub(crate) ValueDigest);
+
+impl Unreadable {
+    pub(crate) fn raise(self) -> ! {
+        resume_unwind(Box::new(self))
+    }
+
+    /// A panic passes through.
+    #[inline]
+    pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, Unreadable> {
+        catch_unwind(AssertUnwindSafe(body))
+            .map_err(|payload| *payload.downcast().unwrap_or_else(|other| resume_unwind(other)))
+    }
+}
