@@ -86,8 +86,7 @@ fn ask_at(run: &mut Run, node: usize, command: &str, mode: Option<ReadMode>) -> 
 fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
     for protocol in [Raft, Pbft] {
         let mut run = with_queue(protocol);
-        for node in 0..NODES {
-            let life = run.world.nodes[node].life.as_ref().expect("no fault is injected");
+        for life in run.world.nodes.iter().flat_map(|node| &node.life) {
             life.directory.storage().set_limits(0, u64::MAX);
         }
         // The checkpoints make the values durable.
