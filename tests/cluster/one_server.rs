@@ -30,8 +30,11 @@ fn no_node_returns_an_expired_key_under_raft() {
 
 #[test]
 fn no_native_client_gets_an_expired_key_under_pbft() {
-    let cluster =
-        Cluster::init_pbft("one-expiry-pbft", 4, 1).with("group", "fast_reads", true).patient().serving();
+    let cluster = Cluster::init_pbft("one-expiry-pbft", 4, 1)
+        .with("group", "verify", true)
+        .with("group", "fast_reads", true)
+        .patient()
+        .serving();
     let native = cluster.start_client(64);
     no_read_returns_what_has_expired(&mut [cluster.client(2), native.client()], "");
 }

@@ -5,11 +5,13 @@ pub(crate) mod history;
 mod mail;
 mod monitors;
 mod sides;
+mod subscriptions;
 
 pub use mail::{Mail, Topic};
 pub(crate) use mail::{unwrap_subscriptions, wrap_backup_report, wrap_subscriptions};
 pub(crate) use monitors::Reports;
 pub use sides::{Connectivity, CutLink, Observation, Side};
+pub(crate) use subscriptions::Subscriptions;
 
 use crate::sync::bell::Bell;
 use history::History;

@@ -272,7 +272,7 @@ pub struct ReplicaAgent<E> {
     /// A replica that runs without a node has none.
     monitor: Option<Monitor>,
     probing: detection::Probing,
-    subscriptions: Option<subscriptions::Subscriptions>,
+    subscriptions: Option<crate::observations::Subscriptions>,
     clock_guard: Option<ClockGuard>,
     tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
@@ -384,6 +384,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let peers = self.heard.peers.iter().enumerate();
             self.near = peers.filter(|(_, (id, _))| roll.is_linked(*id)).map(|(place, _)| place).collect();
             self.following.is_witness = roll.membership.witnesses.contains(self.shard.origin().node);
+            self.review_subscription_peers();
         }
         let (mut lost, mut linked) = (NodeSet::default(), NodeSet::default());
         for &place in &self.near {
@@ -393,6 +394,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             linked.extend((numbers.level.get() != 0).then_some(*peer));
         }
         let before = std::mem::replace(&mut self.linked, linked);
+        if before != linked {
+            self.review_subscription_peers();
+        }
         before.without(linked).iter().for_each(|peer| self.probing.sensor.count_reset(peer.0));
         self.greet_members(linked.without(before), lost);
         let is_news = self.is_shared() && self.shard.links(now, linked);

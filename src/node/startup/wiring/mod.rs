@@ -30,6 +30,7 @@ use crate::event_loop::reporting::ReplicaSight;
 use crate::groups::status::StoreStatus;
 use crate::groups::{Directory, Group, Replicas};
 use crate::identity::keys::{Maker, Secrets};
+use crate::observations::Subscriptions;
 use crate::replica::agent::Heard;
 use crate::replica::monitor::Monitor;
 use crate::replica::offload::Offload;
@@ -199,7 +200,7 @@ pub(crate) fn wire_embedded(
     let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
     let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
     let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
-    let replica = replica.sharing_subscriptions(&directory, doorbells(Role::Replica));
+    let replica = replica.sharing(subscriptions(&directory, shard, &peers, doorbells));
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
     let application = match embedding {
         Some(embedding) => embedding(directory.clone(), origin, store_ports, &peers),
@@ -365,6 +366,16 @@ pub(crate) struct Identified {
     pub secrets: Secrets,
     pub origin: Origin,
     pub entropy: Box<dyn Entropy>,
+}
+
+fn subscriptions(
+    directory: &Directory,
+    shard: u8,
+    links: &BTreeMap<NodeId, PeerNumbers>,
+    doorbells: Doorbells,
+) -> Option<Subscriptions> {
+    let hub = (shard == 0).then(|| directory.routes().latest().fronts.hub().clone())?;
+    Some(Subscriptions::new(hub, links.clone(), doorbells(Role::Replica)))
 }
 
 /// The numbers that flow back to the replica.
