@@ -35,6 +35,17 @@ fn expect(run: &mut Run, command: &str, expected: &str) {
     hold!(PROGRESS, reply.as_deref() == Some(expected), "{command:.30} gives {reply:.60?}");
 }
 
+/// A store that waits for itself never runs out of work, which would make each simulated millisecond take very long.
+fn run_without_spinning(run: &mut Run, milliseconds: usize) {
+    let mut busy_ms = 0;
+    for _ in 0..milliseconds {
+        run.world.run_for(1);
+        let mut lives = run.world.nodes.iter().flat_map(|node| &node.life);
+        busy_ms = if lives.any(|life| !life.restless().is_empty()) { busy_ms + 1 } else { 0 };
+        hold!(PROGRESS, busy_ms < 10, "a node has worked without a pause for {busy_ms} ms");
+    }
+}
+
 /// Each node removes jobs, so that one scan closely follows another.
 fn remove_jobs(run: &mut Run) {
     for round in 0..3 {
@@ -42,7 +53,7 @@ fn remove_jobs(run: &mut Run) {
             let command = format!("LREM a:jobs 0 {}", job(7 * (round * NODES + node)));
             run.world.submit((node, GROUP_ONE), &[&command], None, Waiter::Scenario);
         }
-        run.world.run_for(1000);
+        run_without_spinning(run, 1000);
         expect(run, "LLEN a:jobs", &(JOBS - (round + 1) * NODES).to_string());
     }
 }
@@ -95,7 +106,9 @@ fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
         damage_values(&mut run, 1);
         let read = "EVAL_RO return(redis.call('lindex','a:jobs',100)) 0";
         let replies = [(); 2].map(|()| ask_at(&mut run, 1, read, Some(ReadMode::default())));
-        assert_eq!(replies, [None, Some(job(100))], "{protocol:?}");
+        // PBFT's read goes through the log, so it waits for the repair instead of failing.
+        assert_eq!(replies, [(protocol == Pbft).then(|| job(100)), Some(job(100))], "{protocol:?}");
+        assert!(0 < run.values(1).expect("it runs").counters.failed_reads.get(), "{protocol:?}");
         let write =
             "EVAL redis.call('incr','a:n')redis.call('lrem','a:jobs',0,0)return(redis.call('get','a:n')) 0";
         assert_eq!(ask_at(&mut run, 1, write, None).as_deref(), Some("1"), "{protocol:?}");
