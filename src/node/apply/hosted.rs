@@ -14,7 +14,7 @@ use super::status::Counts;
 use super::{Observable, Progress};
 use crate::groups::storage::Usage;
 use crate::groups::triggers::Triggers;
-use quorate_core::base::{GroupId, Instant, Number, Stamp};
+use quorate_core::base::{GroupId, Instant, Number, Slot, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::borrow::BorrowMut;
