@@ -33,7 +33,7 @@ pub const HOLD_MS: u64 = 10_000;
 
 /// Errors that both the store and the front end give.
 pub const RESERVED_VALUE: &str = "ERR a value must not begin with the 16 bytes that mark a large value; encode it, or put a byte before it";
-pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, or has expired or been flushed; the command was not executed";
+pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, or has expired or been flushed; this attempt was not executed";
 
 /// The front end that makes an upload chooses its id.
 pub type UploadId = [u8; 24];

@@ -141,7 +141,7 @@ pub enum CommandError {
     #[error("{}", quorate_resp::blob::UPLOAD_LOST)]
     UploadLost,
     #[error(
-        "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; the command was not executed, try again later"
+        "OVERLOADED the unfinished large commands of this group exceed {limit} bytes; this attempt was not executed, try again later"
     )]
     TooMuchStaged { limit: u64 },
     /// The whole text, from `model::error`.

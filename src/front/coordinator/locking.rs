@@ -22,7 +22,7 @@ const PATIENCE_MAX: Duration = Duration::from_secs(4);
 const BARRIER_PATIENCE: Duration = Duration::from_secs(2);
 const LOCK_WITHIN: Duration = Duration::from_secs(10);
 const CONTENDED: &str =
-    "-TRYAGAIN other transactions kept the keys locked for 10 s; the command was not executed\r\n";
+    "-TRYAGAIN other transactions kept the keys locked for 10 s; this attempt was not executed\r\n";
 
 /// What a transaction needs in one group.
 #[derive(Default)]

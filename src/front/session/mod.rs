@@ -399,11 +399,11 @@ impl Session {
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
-pub(super) const LOADING: &str = "LOADING this node is loading the dataset; the command was not executed";
+pub(super) const LOADING: &str = "LOADING this node is loading the dataset; this attempt was not executed";
 const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
 const REMOVED: &str =
-    "CLUSTERDOWN this node was removed from the cluster, so use another; the command was not executed";
-const DRAINING: &str = "CLUSTERDOWN this node is shutting down; the command was not executed";
+    "CLUSTERDOWN this node was removed from the cluster, so use another; this attempt was not executed";
+const DRAINING: &str = "CLUSTERDOWN this node is shutting down; this attempt was not executed";
 
 fn longest_argument(args: Args) -> usize {
     args.from(1).map(<[u8]>::len).max().unwrap_or(0)

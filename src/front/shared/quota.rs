@@ -139,7 +139,7 @@ impl Meter {
     fn error(&self, name: &str, limit: u64) -> String {
         let cure = if name == Quota::CONNECTIONS { "close a connection" } else { "slow down" };
         format!(
-            "QUOTA {} has reached its quota {name}={limit} on this node; the command was not executed: {cure}, or raise the quota",
+            "QUOTA {} has reached its quota {name}={limit} on this node; this attempt was not executed: {cure}, or raise the quota",
             self.title
         )
     }

@@ -24,11 +24,11 @@ use quorate_core::protocol::Capabilities;
 /// It is not an [`Op`], so no transaction or script can contain it.
 pub const OPCODE: u8 = 237;
 /// The error of a group that a resize is replacing or filling.
-pub const FROZEN: &str = "TRYAGAIN the keys are moving to other partitions, and the command was not executed; if this lasts, run \
+pub const FROZEN: &str = "TRYAGAIN the keys are moving to other partitions, and this attempt was not executed; if this lasts, run \
                           `quorate ctl members resume`";
 /// The error of group 1 once it holds only metadata.
 pub const KEYS_MOVED: &str =
-    "TRYAGAIN the keys have moved to other partitions, and the command was not executed";
+    "TRYAGAIN the keys have moved to other partitions, and this attempt was not executed";
 /// The reply to each command of a batch that has met a lock and has not run. No command can produce it.
 pub const LOCKED: &[u8] = b"!6\r\nLOCKED\r\n";
 /// Begins the reply of a script that needs another partition.
@@ -38,7 +38,7 @@ pub const STOPPED: &[u8] = b">1\r\n";
 /// The reply of [`Verb::LookUp`] for a command that has not run.
 pub const UNRECORDED: &[u8] = b">0\r\n";
 /// The error for a command on a key whose transaction cannot end.
-pub const STUCK: &str = "TRYAGAIN a key is locked by a transaction that waits for an unavailable partition; the command was not executed";
+pub const STUCK: &str = "TRYAGAIN a key is locked by a transaction that waits for an unavailable partition; this attempt was not executed";
 
 /// A backup captures so many groups together.
 pub const PARTITIONS_MAX: u32 = 256;

@@ -80,7 +80,7 @@ fn a_failed_part_fails_the_command_and_a_partial_flush_is_indeterminate() {
     for command in ["MGET x a:1", "EXISTS a:1 b:1", "DBSIZE", "KEYS *", "SCAN 4294967296"] {
         assert_eq!(
             node.ask(fd, command),
-            "-CLUSTERDOWN no leader was available in time; the command was not executed"
+            "-CLUSTERDOWN no leader was available in time; this attempt was not executed"
         );
     }
     assert_eq!(node.ask(fd, "SCAN 0"), "*2 $10 4294967296 *1 $1 x", "a scan stops before the failed group");

@@ -228,13 +228,15 @@ fn push_with_cure(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: 
 }
 
 /// The text of `Failure::NoLeader` with its likely cause.
-const CUT_OFF: &str = "-CLUSTERDOWN no leader was available in time; the command was not executed; \
+const CUT_OFF: &str = "-CLUSTERDOWN no leader was available in time; this attempt was not executed; \
                        this node is cut off from a quorum, so try another node\r\n";
 
 /// What a client reads when its command has no reply.
 pub(crate) fn failure_text(why: Failure) -> &'static str {
     match why {
-        Failure::NoLeader => "-CLUSTERDOWN no leader was available in time; the command was not executed\r\n",
+        Failure::NoLeader => {
+            "-CLUSTERDOWN no leader was available in time; this attempt was not executed\r\n"
+        }
         Failure::Overloaded => "-OVERLOADED too many commands are in flight; try again later\r\n",
         Failure::DiskFull => {
             "-OVERLOADED the disk is full; writes are refused until space is freed, reads still work\r\n"
@@ -259,12 +261,12 @@ pub(crate) fn failure_text(why: Failure) -> &'static str {
             "-UNVERIFIED the command was executed, but other nodes contradict this node's reply; use another node\r\n"
         }
         Failure::NoGroup => {
-            "-TRYAGAIN the key's group is being created or dropped; the command was not executed\r\n"
+            "-TRYAGAIN the key's group is being created or dropped; this attempt was not executed\r\n"
         }
         Failure::Witness => {
             "-ERR this node is a witness and holds no data; connect to a node that CLUSTER NODES lists\r\n"
         }
-        Failure::Draining => "-CLUSTERDOWN this node is shutting down; the command was not executed\r\n",
+        Failure::Draining => "-CLUSTERDOWN this node is shutting down; this attempt was not executed\r\n",
     }
 }
 

@@ -20,7 +20,7 @@ const COMMAND_AT: usize = 2;
 const IN_TRANSACTION: &str = "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and writes in a \
                               transaction cannot be queued; send them without MULTI, or try again later";
 const NO_QUEUE: &str =
-    "LOADING this node has not opened its queue of writes yet; the command was not executed";
+    "LOADING this node has not opened its queue of writes yet; this attempt was not executed";
 const NOT_A_NODE: &str = "ERR only a node can queue writes, not `quorate client`; connect to a node";
 const NEEDS_MODE: &str = "ERR IFVERSION can answer with a receipt; send CLIENT WRITEMODE DEFERRED first";
 
@@ -120,8 +120,8 @@ impl Session {
                 return Some(self.enqueue(desk, (handle, op), None, (args, 1), burst));
             }
             _ => format!(
-                "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and '{}' cannot be queued; the \
-                 command was not executed",
+                "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and '{}' cannot be queued; this \
+                 attempt was not executed",
                 command.name
             ),
         };
