@@ -296,8 +296,9 @@ impl<M: StateMachine> Applier<M> {
             Marker::of(entry.origin, entry.sequence).filter(|_| level::CAPACITY <= self.level)
         {
             if marker == Marker::Purge {
-                self.sessions.drop_replies();
+                // A host can undo the machine's part if that fails, but could not bring the replies back.
                 self.machine.purge();
+                self.sessions.drop_replies();
             }
             return admission;
         }

@@ -8,10 +8,11 @@ use super::Keyspace;
 use super::participant::Parts;
 use crate::commands::resize::target;
 use crate::commands::search;
+use crate::commands::state::State;
 use crate::commands::system::acl;
 use crate::commands::types::model;
 use crate::table::undo::Savepoint;
-use crate::values::{Reads, Unreadable};
+use crate::values::{Readiness, Reads, Unreadable};
 use quorate_core::base::Stamp;
 use quorate_core::machine::{Admission, Applier, Replies, StateMachine};
 use quorate_core::wire::Entry;
@@ -39,10 +40,8 @@ impl Keyspace {
         (entry, is_foreseen): (&Entry, bool),
         replies: Option<&mut Replies>,
     ) -> Result<Admission, Unreadable> {
-        // A marker drops cached replies, which would not return.
-        let may_undo = Marker::of(entry.origin, entry.sequence).is_none();
-        let keyspace =
-            find(applier.machine_mut()).filter(|it| may_undo && !(is_foreseen && it.purges_no_field(entry)));
+        let is_foreseen = is_foreseen && Marker::of(entry.origin, entry.sequence) != Some(Marker::Purge);
+        let keyspace = find(applier.machine_mut()).filter(|it| !(is_foreseen && it.purges_no_field(entry)));
         let Some(before) = keyspace.map(Keyspace::begin_undoable) else {
             return Ok(applier.apply(entry, replies));
         };
@@ -77,10 +76,32 @@ impl Keyspace {
 
     /// Like `work_step`. A step that fails is repeated by the next call.
     pub fn attempt_work_step(&mut self) -> Result<(), Unreadable> {
-        self.state.table.storage.may_unwind =
-            !self.state.local.search.has_work() && model::has_work(&self.state);
-        let outcome = Unreadable::catch(|| self.work_step());
-        self.state.table.storage.may_unwind = false;
+        // The other work only deletes, which reads no value.
+        let may_unwind = !self.state.local.search.has_work() && model::has_work(&self.state);
+        self.attempt(may_unwind, Keyspace::work_step)
+    }
+
+    /// Runs a step of the indexes. One that meets a damaged value waits like one that had foreseen it.
+    pub(super) fn attempt_index_step<T>(&mut self, step: impl FnOnce(&mut State) -> T) -> Option<T> {
+        // Loading the indexes again would end a deletion that all replicas must finish.
+        let outcome = self.attempt(!self.state.local.search.has_work(), |it| step(&mut it.state));
+        if outcome.is_err() {
+            self.state.table.drop_loaded();
+            search::restore(&mut self.state);
+            self.state.local.search.wait = Some(Readiness::Failed(Unreadable::CAUSE.into()));
+        }
+        outcome.ok()
+    }
+
+    #[inline]
+    pub(super) fn attempt<T>(
+        &mut self,
+        may_unwind: bool,
+        body: impl FnOnce(&mut Keyspace) -> T,
+    ) -> Result<T, Unreadable> {
+        let outer = std::mem::replace(&mut self.state.table.storage.may_unwind, may_unwind);
+        let outcome = Unreadable::catch(|| body(self));
+        self.state.table.storage.may_unwind = outer;
         outcome
     }
 

@@ -5,6 +5,7 @@ use crate::commands::resize::source::{self, CopyOrder, CopyStep};
 use crate::commands::system::acl::publish;
 use crate::commands::types::crdt::Statistics;
 use crate::snapshot::export::{ExportStep, begin, step};
+use crate::values::Unreadable;
 use quorate_core::machine::{Sessions, StateMachine};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::SnapshotId;
@@ -78,8 +79,11 @@ impl Keyspace {
     /// Copies about one piece.
     pub fn copy_step(&mut self) -> CopyStep {
         // The records are consistent only between entries.
-        let step = if self.has_work() { CopyStep::Pending } else { source::step(&mut self.state) };
+        if self.has_work() {
+            return CopyStep::Pending;
+        }
+        let step = self.attempt(true, |keyspace| source::step(&mut keyspace.state));
         self.state.table.drop_loaded();
-        step
+        step.unwrap_or_else(|_| CopyStep::Failed(Unreadable::CAUSE.into()))
     }
 }

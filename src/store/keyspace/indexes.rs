@@ -12,12 +12,12 @@ impl Keyspace {
     /// Does a bounded step of bringing the indexes up to date. Returns false if there was nothing to do.
     #[inline]
     pub fn index_step(&mut self) -> bool {
-        let State { local: LocalCaches { search, .. }, table, now, .. } = &mut self.state;
+        let State { local: LocalCaches { search, .. }, table, .. } = &mut self.state;
         if !search.is_building && search.is_current(table) {
             return false;
         }
         search.wait = None;
-        search.step(table, *now)
+        self.attempt_index_step(|state| state.local.search.step(&mut state.table, state.now)) == Some(true)
     }
 
     /// Adds one vector to an HNSW graph, which takes less than a millisecond. Returns false if there was nothing to do.
@@ -43,7 +43,8 @@ impl Keyspace {
         }
         search.wait = None;
         let mut budget = Budget::step();
-        let is_ready = prepare(&mut self.state, batch, kind, &mut budget);
+        let is_ready =
+            self.attempt_index_step(|state| prepare(state, batch, kind, &mut budget)) == Some(true);
         if !is_ready {
             self.state.table.drop_loaded();
         }

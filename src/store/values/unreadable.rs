@@ -11,6 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 pub struct Unreadable(pub(crate) ValueDigest);
 
 impl Unreadable {
+    pub(crate) const CAUSE: &str = "a stored value is damaged, and is being fetched from a peer";
+
     pub(crate) fn raise(self) -> ! {
         resume_unwind(Box::new(self))
     }

@@ -1,9 +1,11 @@
 //! A store whose reads of the disk fail at any point, against one that has everything in memory.
 
 use super::*;
-use crate::tests::support::{apply_batch, entry_after};
+use crate::tests::support::{ORIGIN, apply_batch, entry_after};
 use crate::{Keyspace, Replies};
 use quorate_core::machine::Applier;
+use quorate_core::wire::Entry;
+use quorate_core::wire::compaction::Marker;
 use quorate_resp::transaction::Ticket;
 use quorate_resp::{Op, batch};
 use std::borrow::BorrowMut;
@@ -97,4 +99,40 @@ fn a_read_that_meets_a_damaged_value_fails_until_the_repair() {
     }
     assert_eq!(host.values.damaged().len(), 2);
     host.store.check();
+}
+
+#[test]
+fn an_index_that_meets_a_damaged_value_unforeseen_goes_on_after_the_repair() {
+    // One bucket gets more than a step prefetches.
+    let (mut host, padding) = (Host::new(0), "p".repeat(60_000));
+    for key in 0..600 {
+        ask(&mut host.store, &format!("HSET {{a}}{key} n {key} padding {key}{padding}"));
+    }
+    host.settle();
+    ask(&mut host.store, "FT.CREATE i SCHEMA n NUMERIC");
+    lock(&host.disk.0).reads_left = Some(580);
+    let wait = (0..10_000).find_map(|_| {
+        host.values.read_now();
+        keyspace(&mut host.store).index_step();
+        keyspace(&mut host.store).take_index_wait().filter(|wait| *wait != Readiness::Waiting)
+    });
+    assert_eq!(wait, Some(Readiness::Failed(Unreadable::CAUSE.into())));
+    lock(&host.disk.0).reads_left = None;
+    assert_eq!(ask(&mut host.store, "FT.SEARCH i * LIMIT 0 0"), "[:600]");
+}
+
+#[test]
+fn a_marker_that_expires_a_field_of_a_damaged_hash_can_run_again() {
+    let mut host = Host::new(0);
+    ask(&mut host.store, &format!("HSET h short 1 long {}", "v".repeat(999)));
+    ask(&mut host.store, "HPEXPIRE h 5 FIELDS 1 short");
+    host.settle();
+    let quorate_core::wire::Batch { origin, sequence, .. } = Marker::Padding.batch(ORIGIN, 1);
+    let entry = Entry { origin, sequence, ..entry_after(&host.store, Stamp(9000), Vec::new()) };
+    for reads_left in [Some(0), None] {
+        lock(&host.disk.0).reads_left = reads_left;
+        let outcome = Keyspace::attempt_entry((applier(&mut host), |it| Some(it)), (&entry, true), None);
+        assert_eq!(outcome.is_ok(), reads_left.is_none());
+    }
+    assert_eq!(ask(&mut host.store, "HKEYS h"), "[\"long\"]");
 }
