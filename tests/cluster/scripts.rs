@@ -69,19 +69,28 @@ fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
     let mut cluster = Cluster::init_flags("scripts-restart", 3, &[]).patient().serving();
     let leader = cluster.await_leader();
     let restarted = cluster.others(leader)[0];
-    cluster.kill(restarted);
-    cluster.start_node(restarted);
-    cluster.await_all();
-    // Only the node that serves a read runs it, so the restarted one has no interpreter for this script.
     let mut client = cluster.client(leader);
     client.served(["SCRIPT", "LOAD", script]);
-    for _ in 0..3 {
-        assert_eq!(client.served(["EVAL_RO", script, "1", "k", "0"]), Reply::Bulk(None));
+    let mut is_stopped = |key: &str, turns: &u32| {
+        client.served(["EVAL", script, "1", key, &turns.to_string()]).is_error("ERR the script exceeded")
+    };
+    // A call costs at least 100 of the 20,000,000 steps.
+    let most = Vec::from_iter(1..=200_000).partition_point(|turns| !is_stopped("a", turns)) as u32;
+    for (key, turns) in [("b", most), ("c", most + 1)] {
+        // After the compaction it replays no run of the script, and so has no interpreter for it.
+        cluster.ctl_ok("compact");
+        cluster.kill(restarted);
+        cluster.start_node(restarted);
+        cluster.await_all();
+        assert_eq!(is_stopped(key, &turns), most < turns);
+        let value = cluster.served(leader, ["GET", key]);
+        assert!(if most < turns {
+            value == Reply::Bulk(None)
+        } else {
+            value.text().starts_with("table: 13.14")
+        });
+        assert_eq!(cluster.served(restarted, ["GET", key]), value);
     }
-    assert!(client.served(["EVAL", script, "1", "k", "1e9"]).is_error("ERR the script exceeded"));
-    let value = client.served("GET k");
-    assert!(value.text().starts_with("table: 13.14"), "{value:?}");
-    assert_eq!(cluster.served(restarted, "GET k"), value);
 }
 
 #[test]

@@ -110,8 +110,9 @@ fn a_restore_to_just_before_flushall_has_every_earlier_write_despite_a_failover_
         (until, least)
     });
     assert_eq!(await_shipped(&cluster)["gaps"], serde_json::json!([]));
-    assert_eq!(Command::new("grep").args(["-r", "secret-value"]).arg(here.join("b")).run().0, Some(1));
     let flags = cluster.retire(&here.join("old"));
+    // A running node would rename files while they are searched.
+    assert_eq!(Command::new("grep").args(["-r", "secret-value"]).arg(here.join("b")).run().0, Some(1));
     let inspected = json(here, "inspect backup b --identity backup.key --find flushall");
     assert!(
         inspected["is_encrypted"] == true && Some(until) < inspected["found"][0]["time_ms"].as_u64(),
