@@ -119,4 +119,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 11917701314928977626), (2, 15513472008816884989)];
+const RECORDED: [(u64, u64); 2] = [(1, 10756172886775252932), (2, 13744778690787034604)];

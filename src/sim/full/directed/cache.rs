@@ -3,7 +3,7 @@
 use super::storage::{NODES, Run};
 use crate::full::inspect::Waiter;
 use crate::options::ProtocolName::{self, Pbft, Raft};
-use crate::violation::hold;
+use crate::violation::{hold, violates};
 use quorate_core::base::GROUP_ONE;
 use quorate_core::base::ReadMode;
 
@@ -58,21 +58,32 @@ fn remove_jobs(run: &mut Run) {
     }
 }
 
+/// A command may exceed the cache by `slack_bytes`.
+fn scan_and_copy(protocol: ProtocolName, slack_bytes: u64) {
+    let mut run = with_queue(protocol);
+    let all = Vec::from_iter((0..NODES).filter_map(|node| run.values(node)));
+    for values in &all {
+        values.slack_bytes.set(slack_bytes);
+        values.counters.excess_bytes_max.set(0);
+    }
+    remove_jobs(&mut run);
+    expect(&mut run, "COPY a:jobs a:copy", "1");
+    expect(&mut run, "LTRIM a:copy 0 9", "OK");
+    for values in all {
+        let excess = values.counters.excess_bytes_max.get();
+        hold!(BOUNDED, excess <= 4 * CACHE_BYTES, "{protocol:?} exceeds the cache by {excess} bytes");
+    }
+    run.finish();
+}
+
 #[test]
 fn scans_of_a_list_larger_than_the_cache_stop_no_group() {
-    for protocol in [Raft, Pbft] {
-        let mut run = with_queue(protocol);
-        let all = Vec::from_iter((0..NODES).filter_map(|node| run.values(node)));
-        all.iter().for_each(|values| values.counters.excess_bytes_max.set(0));
-        remove_jobs(&mut run);
-        expect(&mut run, "COPY a:jobs a:copy", "1");
-        expect(&mut run, "LTRIM a:copy 0 9", "OK");
-        for values in all {
-            let excess = values.counters.excess_bytes_max.get();
-            hold!(BOUNDED, excess <= 4 * CACHE_BYTES, "{protocol:?} exceeds the cache by {excess} bytes");
-        }
-        run.finish();
-    }
+    [Raft, Pbft].into_iter().for_each(|protocol| scan_and_copy(protocol, CACHE_BYTES));
+}
+
+#[test]
+fn a_command_that_holds_its_whole_collection_is_noticed() {
+    violates("no command holds its whole collection", || scan_and_copy(Raft, 100 * CACHE_BYTES));
 }
 
 /// Zeroes the files of a node's values.
@@ -121,5 +132,5 @@ fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
 fn an_entry_that_pins_the_cache_is_noticed() {
     use quorate_core::base::canary::{self, Canary};
     let mut run = with_queue(Raft);
-    crate::violation::violates(PROGRESS, || canary::with(Canary::EntryPinsCache, || remove_jobs(&mut run)));
+    violates("no command stops its group", || canary::with(Canary::EntryPinsCache, || remove_jobs(&mut run)));
 }
