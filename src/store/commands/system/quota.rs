@@ -66,7 +66,10 @@ impl MemoryQuota {
             user.quota.memory,
             self.bytes
         );
-        let rename = |text: &str| text.replace(&CommandError::OutOfMemory.to_string(), &named);
+        // Only the text that is replaced ends with a full stop.
+        let full = CommandError::OutOfMemory.to_string();
+        let rename =
+            |text: &str| text.replace(&format!("{full} "), &format!("{named}. ")).replace(&full, &named);
         stop.iter_mut().for_each(|cause| *cause = CommandError::limit(rename(&cause.to_string())));
         let Ok(text) = std::str::from_utf8(&replies.bytes[start..]) else { return };
         if !text.starts_with('-') {
