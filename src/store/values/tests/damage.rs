@@ -105,14 +105,17 @@ fn a_read_that_meets_a_damaged_value_fails_until_the_repair() {
 fn an_index_that_meets_a_damaged_value_unforeseen_goes_on_after_the_repair() {
     // One bucket gets more than a step prefetches.
     let (mut host, padding) = (Host::new(0), "p".repeat(60_000));
-    for key in 0..600 {
-        ask(&mut host.store, &format!("HSET {{a}}{key} n {key} padding {key}{padding}"));
+    let table = &keyspace(&mut host.store).state.table;
+    let keys = (0..u32::MAX).filter(|key| table.place(key.to_string().as_bytes()).bucket == 0);
+    for key in Vec::from_iter(keys.take(600)) {
+        ask(&mut host.store, &format!("HSET {key} n {key} padding {key}{padding}"));
     }
     host.settle();
     ask(&mut host.store, "FT.CREATE i SCHEMA n NUMERIC");
-    lock(&host.disk.0).reads_left = Some(580);
     let wait = (0..10_000).find_map(|_| {
+        lock(&host.disk.0).reads_left = None;
         host.values.read_now();
+        lock(&host.disk.0).reads_left = Some(0);
         keyspace(&mut host.store).index_step();
         keyspace(&mut host.store).take_index_wait().filter(|wait| *wait != Readiness::Waiting)
     });
@@ -124,8 +127,8 @@ fn an_index_that_meets_a_damaged_value_unforeseen_goes_on_after_the_repair() {
 #[test]
 fn a_marker_that_expires_a_field_of_a_damaged_hash_can_run_again() {
     let mut host = Host::new(0);
-    ask(&mut host.store, &format!("HSET h short 1 long {}", "v".repeat(999)));
-    ask(&mut host.store, "HPEXPIRE h 5 FIELDS 1 short");
+    (0..99).for_each(|field| _ = ask(&mut host.store, &format!("HSET h {field} {}", "v".repeat(999))));
+    ask(&mut host.store, "HPEXPIRE h 5 FIELDS 1 50");
     host.settle();
     let quorate_core::wire::Batch { origin, sequence, .. } = Marker::Padding.batch(ORIGIN, 1);
     let entry = Entry { origin, sequence, ..entry_after(&host.store, Stamp(9000), Vec::new()) };
@@ -134,5 +137,5 @@ fn a_marker_that_expires_a_field_of_a_damaged_hash_can_run_again() {
         let outcome = Keyspace::attempt_entry((applier(&mut host), |it| Some(it)), (&entry, true), None);
         assert_eq!(outcome.is_ok(), reads_left.is_none());
     }
-    assert_eq!(ask(&mut host.store, "HKEYS h"), "[\"long\"]");
+    assert_eq!(ask(&mut host.store, "HLEN h"), ":98");
 }
