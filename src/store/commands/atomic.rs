@@ -121,7 +121,7 @@ pub(crate) fn run(
     send_reply(state, made, replies);
 }
 
-/// Like `run`, for a share of a transaction that other groups run too, and that no limit may stop any more.
+/// Like `run`, for a transaction that no limit can stop, or a share of one that other groups run too.
 pub(crate) fn run_decided(
     state: &mut State,
     replies: Option<&mut Replies>,

@@ -22,6 +22,9 @@ use quorate_resp::reply::{Version, Writer};
 use quorate_resp::transaction::{FLAG_SHARE, LITERAL, TIME, Ticket, stopped};
 use std::mem::take;
 
+/// The short replies of so many steps need no admission. Changing it needs a new feature level.
+const CERTAIN_STEPS_MAX: usize = 64;
+
 /// WATCH key...
 pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let tickets = Ticket::decode_after(next(&mut args)?).ok_or(CommandError::Syntax)?;
@@ -43,7 +46,7 @@ enum Limits {
     Skip,
     /// It stops the transaction.
     Stop,
-    /// Nothing, because the transaction has been decided.
+    /// Nothing, because the transaction has been decided, or is certain to fit.
     Passed,
 }
 
@@ -67,7 +70,8 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mu
     }
     // Only the replica that owes replies has run the reads before this.
     state.entry.prng = Prng::from_seed(state.entry.write_prng.next_u64());
-    let limits = if is_share && !state.entry.atomic.is_rehearsal { Limits::Passed } else { Limits::Stop };
+    let is_decided = is_share && !state.entry.atomic.is_rehearsal || cannot_be_stopped(state, steps.clone());
+    let limits = if is_decided { Limits::Passed } else { Limits::Stop };
     let run = |state: &mut State, made: &mut Replies| {
         // All replicas make these replies, so an entry's time depends on their sum.
         if limits == Limits::Stop && REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
@@ -147,18 +151,39 @@ fn run_steps(
 
 /// Whether the command is a share of a transaction across partitions that a limit could stop although `Mode::Check` has admitted it.
 pub(crate) fn needs_rehearsal(state: &State, command: &Command<'_>) -> bool {
+    let steps = || Frames::new(command.args().nth(1).unwrap_or_default()).filter_map(|step| step.command());
+    command.op == Op::Exec && command.flags & FLAG_SHARE != 0 && !steps().all(|step| is_certain(state, &step))
+}
+
+/// Whether the step has a short reply, and takes work and memory in proportion to its arguments.
+fn is_certain(state: &State, step: &Command<'_>) -> bool {
     use Op::*;
-    // These have short replies, and take work and memory in proportion to their arguments.
-    let is_certain = |step: Command<'_>| match step.op {
+    match step.op {
         Set => step.argument_count() == 2,
         Setex | Psetex | Setnx | Mset | Incr | Incrby | Decr | Decrby | Del | Unlink | Exists | Touch => true,
         Lpush | Rpush | Sadd | Srem | Zadd | Zincrby | Zrem => true,
         Expire | Pexpire | Expireat | Pexpireat | Persist | Ttl | Pttl => true,
         Hset | Hmset | Hsetnx | Hincrby | Hdel => !state.local.search.is_charged,
         _ => false,
-    };
-    let steps = || Frames::new(command.args().nth(1).unwrap_or_default()).filter_map(|step| step.command());
-    command.op == Exec && command.flags & FLAG_SHARE != 0 && !steps().all(is_certain)
+    }
+}
+
+/// The limits on a step's keys and values.
+fn admit_arguments(state: &State, step: &Command<'_>) -> Outcome {
+    records::admit(state, step)?;
+    blob::admit(state, step)?;
+    if level::ATOMICITY <= state.level && state.entry.access.scope.is_some() {
+        quota::admit(state, step)?;
+    }
+    Ok(())
+}
+
+/// Whether no limit can stop an admitted transaction. It then needs no savepoint, which would copy each page that it changes.
+fn cannot_be_stopped(state: &State, mut steps: Frames<'_>) -> bool {
+    let is_safe = |step: Command<'_>| is_certain(state, &step) && admit_arguments(state, &step).is_ok();
+    state.crdt.is_none()
+        && steps.by_ref().take(CERTAIN_STEPS_MAX).all(|step| step.command().is_some_and(is_safe))
+        && steps.next().is_none()
 }
 
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
@@ -185,11 +210,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
             // These would refuse one partition's share of a command.
             Some(command) if is_check => {
                 state.routing.admit(&command)?;
-                records::admit(state, &command)?;
-                blob::admit(state, &command)?;
-                if level::ATOMICITY <= state.level {
-                    quota::admit(state, &command)?;
-                }
+                admit_arguments(state, &command)?;
             }
             Some(command) => state.routing.admit(&command).and_then(|()| author::admit(state, &command))?,
         }

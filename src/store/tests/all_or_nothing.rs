@@ -6,6 +6,7 @@ use crate::transcript::words;
 use crate::values::tests::{COMMANDS, Host, line};
 use crate::{Replies, Store};
 use quorate_core::base::{Number, Prng, Stamp, level};
+use quorate_resp::blob::{Part, Reference};
 use quorate_resp::{Op, batch};
 
 /// A limit refuses this at no cost.
@@ -140,6 +141,17 @@ fn a_stopped_transaction_does_not_trip_a_watch() {
     apply(&mut store, [batch_of(&["SET a 1"]), watch(1, 1, 0, "a b")].concat());
     apply(&mut store, transaction(&["DEL a", "SET b 1", "FLUSHALL", STOP]));
     assert!(runs(&mut store, 1, 1));
+}
+
+#[test]
+fn a_refused_argument_undoes_a_transaction_of_simple_steps() {
+    let forged = Reference::encode([Part { chunk: 1, len: 1 }].into_iter());
+    let hidden = [&crate::table::chunks::PREFIX[..], b"key"].concat();
+    for refused in [[&b"b"[..], &forged], [&hidden, b"1"]] {
+        let (mut store, steps) = (store_at(level::NEWEST), batch_of(&["RPUSH list 1", "SET a 1"]));
+        let reply = apply(&mut store, exec(0, 0, &[steps, batch::encode(Op::Set, &refused)].concat()));
+        assert!(reply.starts_with("-EXECABORT") && store.is_empty(), "{reply}");
+    }
 }
 
 #[test]
