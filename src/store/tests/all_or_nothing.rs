@@ -145,7 +145,7 @@ fn a_stopped_transaction_does_not_trip_a_watch() {
 
 #[test]
 fn a_refused_argument_undoes_a_transaction_of_simple_steps() {
-    let forged = Reference::encode([Part { chunk: 1, len: 1 }].into_iter());
+    let forged = Reference::encode([Part { chunk: 1, len: 1 }]);
     let hidden = [&crate::table::chunks::PREFIX[..], b"key"].concat();
     for refused in [[&b"b"[..], &forged], [&hidden, b"1"]] {
         let (mut store, steps) = (store_at(level::NEWEST), batch_of(&["RPUSH list 1", "SET a 1"]));
