@@ -2,6 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use quorate_node::status::Client;
+use quorate_node::status::health::Health;
 use quorate_node::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
 use quorate_node::status::threads::ThreadTime;
 use quorate_node::status::usage::Usage;
@@ -30,6 +31,7 @@ pub(crate) struct Sample {
     /// By member id. Nodes of release 0.2.0 report none.
     pub threads: BTreeMap<u32, Vec<ThreadTime>>,
     pub usage: Usage,
+    pub health: Health,
     /// The JSON of `GET /suspects`, or null.
     pub detection: Value,
 }
@@ -69,11 +71,13 @@ fn ask(address: &str) -> Result<Sample, ClientError> {
     let mut body: Value = serde_json::from_str(&client.get("/overview")?.body).map_err(foreign)?;
     let threads = body.get_mut("threads").and_then(|threads| serde_json::from_value(threads.take()).ok());
     let usage = body.get_mut("usage").and_then(|usage| serde_json::from_value(usage.take()).ok());
+    let health = body.get_mut("health").and_then(|health| serde_json::from_value(health.take()).ok());
     let overview = serde_json::from_value(body).map_err(foreign)?;
     let detection = client.get("/suspects").ok().and_then(|reply| serde_json::from_str(&reply.body).ok());
     Ok(Sample {
         overview,
         usage: usage.unwrap_or_default(),
+        health: health.unwrap_or_default(),
         threads: threads.unwrap_or_default(),
         detection: detection.unwrap_or_default(),
     })

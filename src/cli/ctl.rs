@@ -1,5 +1,6 @@
 //! `quorate ctl`: asks running nodes over their service planes.
 
+use super::activity::{Sample, Sampler};
 use super::audit::{self, AuditAsk, EventsArgs};
 use super::backup::take::{self, BackupArgs};
 use super::chosen_group::{ChosenGroup, Listed};
@@ -22,11 +23,13 @@ use crate::certificate_chain;
 use clap::{Args, Subcommand};
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::protocol::ProtocolKind;
+use quorate_node::status::health::{Finding, Health, State};
 use quorate_node::status::{Client, Facts};
 use quorate_runtime::config::{Resolved, address};
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Whom to ask, and what.
@@ -50,10 +53,11 @@ pub struct CtlArgs {
 /// The subcommands of `quorate ctl`.
 #[derive(Subcommand, Debug)]
 enum Ask {
-    /// Show each node's status; exit 5 unless a majority of the queried nodes agrees on a leader
+    /// Show the verdict on health, and each node's status; exit 5 while a class takes no writes
     ///
-    /// It shows group 1, or that of --group, whose members must then agree on its leader. It warns of followers that are catching up,
-    /// of wrong clocks and of groups without a leader.
+    /// The first line says whether writes fail, with the cause and the cure. The table shows group 1, or that of --group. It exits with 5
+    /// unless a majority of the queried nodes agrees on that group's leader, and while a class has no quorum, no leader or no space.
+    /// With --group, only that class decides the exit code.
     Status,
     /// Show nodes, threads, groups, rates and stages live in the terminal
     Top(TopArgs),
@@ -518,23 +522,20 @@ fn no_leader(answers: &[Answered]) -> Failure {
 }
 
 fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Result<(), Failure> {
-    let mut warnings = warnings(answers);
     let text = match group {
         Some(group) => format!("group {}:\n{}", group.0, table(answers)),
-        None => {
-            warnings.extend(warnings_of_groups(answers));
-            groups_table(answers)
-                .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers)))
-        }
+        None => groups_table(answers)
+            .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers))),
     };
     let answering =
         answers.iter().filter_map(|(address, answer)| Some((address.clone(), answer.as_ref().ok()?)));
     let (addresses, facts): (Vec<String>, Vec<&Facts>) = answering.unzip();
     let class = group.and(facts.first()).map(|facts| facts.class.as_str());
-    let mut redundancy = Redundancy::ask(&addresses, class);
-    warnings.append(&mut redundancy.warnings);
-    let sample = crate::activity::Sampler(addresses.clone()).sample().unwrap_or_default();
-    warnings.extend(sample.usage.warnings.iter().cloned());
+    let (redundancy, samples) = (Redundancy::ask(&addresses, class), sample_sides(&addresses, &facts));
+    let (health, outage) = combined_health(&samples, class);
+    let warnings = Vec::from_iter(health.findings.iter().map(|finding| &finding.text));
+    let sample = samples.first().cloned().unwrap_or_default();
+    let text = format!("{}\n\n{text}", health.first_line());
     let view = partition::merged(facts.iter().copied());
     let text = text + &partition::section(view.as_ref()) + &redundancy.section();
     let text = text + &crate::usage::section(&sample, class);
@@ -544,12 +545,13 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
         || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings,
-                  "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.usage}),
+                  "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.usage, "health": health}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),
         None => agreed(answers).map(drop).ok_or_else(|| no_leader(answers)),
-    }
+    }?;
+    outage.map_or(Ok(()), |finding| Err(Failure::new(Exit::Unhealthy, finding.text.clone())))
 }
 
 /// A protocol without a leader is healthy while a quorum of the queried voters runs.
@@ -568,41 +570,28 @@ fn check_quorum(answers: &[Answered], protocol: &str) -> Result<(), Failure> {
     Err(Failure::new(Exit::Unhealthy, message))
 }
 
-/// What is wrong although a leader may be known.
-fn warnings(answers: &[Answered]) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for facts in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
-        warnings.extend(facts.clock_warning.iter().map(|warning| format!("node {}: {warning}", facts.node)));
-        warnings.extend(facts.disk_error.iter().map(|why| format!("node {}: its disk is {why}", facts.node)));
-        warnings.extend(facts.state_warnings().map(|warning| format!("node {}: {warning}", facts.node)));
-        warnings.extend(partition::warnings(facts));
-        for follower in &facts.followers {
-            // Under load, a follower that is being replicated to is always a few entries behind.
-            if 0 < follower.behind && ["probe", "snapshot"].contains(&follower.state.as_str()) {
-                let (node, behind, state) = (follower.node, follower.behind, &follower.state);
-                warnings.push(format!("node {node} is {behind} entries behind the leader (state: {state})"));
-            }
-        }
+/// What one node of each side of the network reports. The side of the most nodes comes first.
+fn sample_sides(addresses: &[String], facts: &[&Facts]) -> Vec<Sample> {
+    let mut sides = BTreeMap::<_, Vec<String>>::new();
+    for (address, facts) in addresses.iter().zip(facts) {
+        sides.entry(facts.partition.as_ref().map(|view| view.own_side())).or_default().push(address.clone());
     }
-    warnings
+    let mut sides = Vec::from_iter(sides.into_values());
+    sides.sort_by_key(|side| std::cmp::Reverse(side.len()));
+    sides.into_iter().filter_map(|side| Sampler(side).sample().ok()).collect()
 }
 
-fn warnings_of_groups(answers: &[Answered]) -> Vec<String> {
-    let all = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let newest = all().map(|facts| facts.catalog_version).max().unwrap_or(0);
-    let mut warnings = Vec::new();
-    for Facts { node, groups, catalog_version, .. } in all() {
-        if 1 < groups.total && 0 < groups.leaderless {
-            let (count, hosted) = (groups.leaderless, groups.hosted);
-            warnings.push(format!("node {node} knows no leader for {count} of its {hosted} groups; see `quorate ctl groups list`"));
-        }
-        if *catalog_version < newest {
-            warnings.push(format!(
-                "node {node} has version {catalog_version} of the list of classes, and others have {newest}"
-            ));
-        }
-    }
-    warnings
+/// The verdict of all sides together, and a class that takes no writes on any of them.
+fn combined_health<'a>(samples: &'a [Sample], class: Option<&str>) -> (Health, Option<&'a Finding>) {
+    let known = || samples.iter().map(|sample| &sample.health).filter(|it| it.state != State::Unknown);
+    let findings = || known().flat_map(|health| &health.findings);
+    let is_everywhere = |finding: &&Finding| {
+        known().all(|side| side.findings.iter().any(|other| other.is_outage && other.class == finding.class))
+    };
+    let mut outages =
+        findings().filter(|it| it.is_outage && (class.is_none() || it.class.as_deref() == class));
+    let health = known().next().map(|_| Health::of(findings().cloned().collect()));
+    (health.unwrap_or_default(), outages.find(is_everywhere))
 }
 
 /// How the groups are spread over the nodes. `None` for one group on one shard.
@@ -831,17 +820,19 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_is_not_being_replicated_to_and_a_wrong_clock_are_warned_of() {
-        let follower = |node, state: &str| quorate_node::status::FollowerFacts {
-            node,
-            matched: 1,
-            behind: 7,
-            state: state.into(),
+    fn writes_fail_if_they_do_on_any_side_but_an_outage_needs_all_sides() {
+        let side = |findings: Value| Sample {
+            health: Health::of(serde_json::from_value(findings).unwrap()),
+            ..Sample::default()
         };
-        let followers = vec![follower(2, "replicate"), follower(3, "probe")];
-        let facts = Facts { node: 1, followers, clock_warning: Some("late".into()), ..Facts::default() };
-        let expected = ["node 1: late", "node 3 is 7 entries behind the leader (state: probe)"];
-        assert_eq!(warnings(&[("h:1".into(), Ok(facts)), silent()]), expected);
+        let cut_off = || side(json!([{"cause": "no_quorum", "class": "a", "is_outage": true, "text": "t"}]));
+        let split = [side(json!([])), cut_off()];
+        let (health, outage) = combined_health(&split, None);
+        assert_eq!((health.first_line(), outage), ("Writes fail: t", None));
+        let all = [cut_off(), cut_off(), Sample::default()];
+        let has_outage = |class| combined_health(&all, class).1.is_some();
+        assert_eq!([None, Some("a"), Some("b")].map(has_outage), [true, true, false]);
+        assert_eq!(combined_health(&[Sample::default()], None).0.state, State::Unknown);
     }
 
     #[test]
@@ -860,11 +851,6 @@ mod tests {
         (facts.groups.total, facts.groups.hosted, facts.groups.leaderless) = (5, 4, 1);
         let answers = [answer(1, Some(1)), ("h:2".into(), Ok(facts))];
         assert!(groups_table(&answers).unwrap().starts_with("5 groups on 2 shards:"));
-        let warnings = warnings_of_groups(&answers).join("\n");
-        assert!(
-            warnings.contains("node 1 has version 0")
-                && warnings.contains("node 2 knows no leader for 1 of its 4")
-        );
     }
 
     #[test]

@@ -133,7 +133,13 @@ impl Report {
             disk: disk(node),
         };
         let peers: Vec<PeerRow> = activity.0.iter().map(peer).collect();
-        let slowest_peer = largest(peers.iter().copied(), PeerRow::total).filter(|peer| 0.0 < peer.total());
+        // A node that leads all its groups acknowledges to nobody.
+        let follows = |peer: &PeerRow| {
+            let groups = activity.0[&peer.node].groups;
+            groups.led == 0 || groups.led < groups.hosted
+        };
+        let slowest_peer =
+            largest(peers.iter().copied().filter(follows), PeerRow::total).filter(|peer| 0.0 < peer.total());
         Report {
             since_start,
             stages: Stage::ALL.map(stage).into(),
@@ -194,6 +200,7 @@ impl PeerRow {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_node::status::GroupCounts;
     use quorate_node::status::overview::{MemberView, StageTotals};
 
     /// Node 1 leads. All times are in milliseconds.
@@ -209,7 +216,8 @@ mod tests {
                     .into_iter()
                     .filter(|_| id == 1),
             );
-            MemberView { id, summary: Some(Summary { stages, ..Summary::default() }) }
+            let groups = GroupCounts { hosted: 1, led: u64::from(id == 1), ..GroupCounts::default() };
+            MemberView { id, summary: Some(Summary { stages, groups, ..Summary::default() }) }
         };
         let overview = Overview { members: (1..).zip(syncs).map(member).collect(), ..Overview::default() };
         let peers: Vec<Value> =
@@ -227,5 +235,10 @@ mod tests {
         assert_eq!(verdict([1.0, 1.0, 50.0], 25.0, [0.1; 3]), ("sync", 3, 3), "one slow disk");
         assert_eq!(verdict([20.0, 21.0, 20.0], 21.0, [0.1; 3]), ("sync", 2, 2), "all disks are slow");
         assert_eq!(verdict([1.0; 3], 31.0, [20.0, 40.0, 20.0]), ("replicate", 1, 2), "a slow network");
+        assert_eq!(
+            verdict([50.0, 2.0, 1.0], 2.0, [0.1; 3]),
+            ("sync", 1, 2),
+            "the leader is not its own peer"
+        );
     }
 }

@@ -43,16 +43,6 @@ pub(super) fn section(view: Option<&Connectivity>) -> String {
     lines.iter().fold(String::new(), |text, line| format!("{text}{line}\n"))
 }
 
-/// The warnings about one node.
-pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = String> {
-    let (node, view) = (facts.node, facts.partition.as_ref());
-    let cut_off = view.and_then(Connectivity::cut_off).map(|why| format!("node {node}: {why}"));
-    let queued = view.map(|view| view.queued_writes).filter(|count| 0 < *count);
-    cut_off
-        .into_iter()
-        .chain(queued.map(|count| format!("node {node}: queued writes that wait for a quorum: {count}")))
-}
-
 /// Tells each node what the others observe, until it is interrupted. Prints each change.
 pub(super) fn monitor(
     args: &MonitorArgs,

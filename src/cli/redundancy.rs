@@ -1,4 +1,4 @@
-//! The part of `quorate ctl status` that says what the next failure would do: the tolerance of each class, and the state of spares.
+//! The part of `quorate ctl status` that says what the next failure would do: the tolerance of each class.
 
 use crate::healing::table;
 use quorate_node::status::Client;
@@ -10,35 +10,23 @@ use serde_json::{Value, json};
 pub(super) struct Redundancy {
     /// The rows of `GET /tolerance`.
     pub classes: Vec<Value>,
-    pub warnings: Vec<String>,
 }
 
 impl Redundancy {
     /// Asks the nodes at these addresses, about one class or all.
     pub fn ask(addresses: &[String], class: Option<&str>) -> Redundancy {
-        let get = |address: &str, path| {
-            serde_json::from_str::<Value>(&Client::new(address, PATIENCE, None).get(path).ok()?.body).ok()
+        let get = |address: &str| {
+            serde_json::from_str::<Value>(&Client::new(address, PATIENCE, None).get("/tolerance").ok()?.body)
+                .ok()
         };
-        let answers =
-            in_parallel(addresses, |address| Some((address.to_owned(), get(address, "/tolerance")?)));
-        let answers: Vec<(String, Value)> = answers.into_iter().flatten().collect();
+        let answers: Vec<Value> = in_parallel(addresses, get).into_iter().flatten().collect();
         // Each node counts those that it reaches, so the most common answer is that of the largest side.
-        let alike = |wanted: &Value| -> Vec<&String> {
-            answers.iter().filter(|(_, answer)| answer == wanted).map(|(address, _)| address).collect()
-        };
-        let chosen =
-            answers.iter().map(|(_, it)| it).max_by_key(|it| (alike(it).len(), it["warning"].is_string()));
+        let alike = |wanted: &Value| answers.iter().filter(|answer| *answer == wanted).count();
+        let chosen = answers.iter().max_by_key(|it| (alike(it), it["warning"].is_string()));
         let Some(chosen) = chosen else { return Redundancy::default() };
         let mut classes = chosen["classes"].as_array().cloned().unwrap_or_default();
         classes.retain(|row| class.is_none_or(|name| row["name"] == name));
-        let reduced = chosen["warning"].as_str().filter(|_| classes.iter().any(|row| row["reduced"] == true));
-        let mut warnings = Vec::from_iter(reduced.map(String::from));
-        let mut states = alike(chosen).into_iter().filter_map(|address| get(address, "/healing?local"));
-        let state = states.find(|state| state["unavailable"].is_null()).unwrap_or_default();
-        let items = |field: &str| state[field].as_array().into_iter().flatten();
-        warnings.extend(items("spares").filter_map(|spare| spare["problem"].as_str().map(String::from)));
-        warnings.extend(items("drained").map(|id| format!("node {id} is drained, so no spare replaces it")));
-        Redundancy { classes, warnings }
+        Redundancy { classes }
     }
 
     pub fn section(&self) -> String {

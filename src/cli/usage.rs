@@ -54,13 +54,19 @@ pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str
         };
         hosts.push([vec![member.id.to_string()], cells].concat());
     }
-    let backup =
-        usage.backup.plan.as_ref().map(|_| format!("\nbackup:\n{}\n", backup_summary(&usage.backup)));
+    let backup = Some(backup_summary(&usage.backup)).filter(|line| !line.is_empty());
+    let backup = backup.map(|line| format!("\nbackup:\n{line}\n"));
     format!("\nusage:\n{}\nhosts:\n{}{}", columns(&classes), columns(&hosts), backup.unwrap_or_default())
 }
 
-/// The line of `ctl status` and `ctl top`. Empty while the backup is off.
+/// The line of `ctl status` and `ctl top`. Empty if no backup has run.
 pub(crate) fn backup_summary(status: &quorate_node::control::backup::continuous::Status) -> String {
+    if let Some(time) = status.stopped.and_then(|stopped| stopped.restorable_ms) {
+        return format!(
+            "It was stopped, and can restore up to {}.",
+            quorate_node::control::backup::show_time(time)
+        );
+    }
     match status.restorable_ms {
         _ if status.plan.is_none() => String::new(),
         None => "The first checkpoints are not complete yet.".into(),

@@ -12,7 +12,7 @@ const DISK_BYTES: u64 = 64 << 20;
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 
 /// `count` nodes of which the last lies on a small file system, and the file that fills that up. `None` where nobody may mount one.
-fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Mounted, PathBuf)> {
+pub(super) fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Mounted, PathBuf)> {
     if !is_root() {
         crate::skip("a full disk needs root to mount a small file system");
         return None;
@@ -39,7 +39,7 @@ pub(super) fn move_data(cluster: &Cluster, node: usize, place: &Path) {
     std::os::unix::fs::symlink(&moved, &data).expect("a link");
 }
 
-fn fill(filler: &PathBuf) {
+pub(super) fn fill(filler: &PathBuf) {
     let filled = std::fs::write(filler, vec![1u8; DISK_BYTES as usize]);
     assert!(filled.is_err(), "the file system is smaller than the filler");
 }

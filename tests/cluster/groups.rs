@@ -106,7 +106,8 @@ fn a_full_group_and_a_group_without_quorum_do_not_stop_the_others() {
         let reply = stalled.reply().expect("it answers");
         assert!(reply.is_put_off(), "{reply:?}");
     }
-    assert_eq!(cluster.ctl(["status"]).0, Some(0));
+    assert_eq!(cluster.ctl(["status"]).0, Some(5), "one class takes no writes");
+    cluster.await_ctl(["--group", "default", "status"]);
     let unhealthy = || cluster.ctl(["--group", "pair", "status"]).0 == Some(5);
     await_true(unhealthy, || "the status of the stalled group is unhealthy".into());
     cluster.start_node(3);

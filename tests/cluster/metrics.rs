@@ -1,6 +1,8 @@
 //! What operators read of a node under load: every stage is timed, and the text is what Prometheus takes.
 
+mod browser;
 mod console;
+mod health;
 mod prometheus;
 mod safety;
 

@@ -46,7 +46,7 @@ tests:
       - { series: 'quorate_class_fullest_partition_ratio{node="1",class="cache"}', values: 1x20 }
       - { series: 'quorate_class_evicts{node="1",class="chat"}', values: 0x20 }
       - { series: 'quorate_class_evicts{node="1",class="cache"}', values: 1x20 }
-      - { series: 'quorate_class_commands_refused_total{node="1",class="chat"}', values: 0x4 1+1x15 }
+      - { series: 'quorate_writes_failing{node="1",class="chat",cause="class_full"}', values: _x5 1x15 }
       - { series: 'quorate_backup_age_seconds{node="1"}', values: 2x4 400x15 }
       - { series: 'quorate_backup_gaps{node="1"}', values: 0x4 1x15 }
       - { series: 'quorate_log_buffered{node="1"}', values: 0x4 1x15 }
@@ -63,8 +63,8 @@ tests:
       - { series: 'quorate_evidence_total{node="1",peer="2"}', values: 0x4 1x15 }
       - { series: 'quorate_consistency_violations_total{node="1",check="log"}', values: 0x4 1x15 }
       - { series: 'quorate_replicas_fenced{node="1"}', values: 0x4 1x15 }
-      - { series: 'quorate_class_batches_total{node="1",class="chat"}', values: 0+1000x20 }
-      - { series: 'quorate_class_batches_failed_total{node="1",class="chat"}', values: 0+1x4 54+50x15 }
+      - { series: 'quorate_class_commands_total{node="1",class="chat"}', values: 0+1000x20 }
+      - { series: 'quorate_class_commands_failed_total{node="1",class="chat"}', values: 0+1x4 54+50x15 }
       - { series: 'quorate_class_commit_seconds_bucket{node="1",class="chat",le="0.5"}', values: 0+10x4 40x15 }
       - { series: 'quorate_class_commit_seconds_bucket{node="1",class="chat",le="2"}', values: 0+10x20 }
       - { series: 'quorate_class_commit_seconds_bucket{node="1",class="chat",le="+Inf"}', values: 0+10x20 }
@@ -88,6 +88,7 @@ tests:
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
           - { labels: '{alertname="QuorateDiskNearlyFull"}', value: 1 }
           - { labels: '{alertname="QuorateClassNearlyFull"}', value: 1 }
+          - { labels: '{alertname="QuorateWritesFail"}', value: 1 }
           - { labels: '{alertname="QuorateClassRefusesWrites"}', value: 1 }
           - { labels: '{alertname="QuorateBackupOld"}', value: 1 }
           - { labels: '{alertname="QuorateBackupGap"}', value: 1 }

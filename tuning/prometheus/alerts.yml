@@ -15,6 +15,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down or unreachable."
           runbook: docs/operating/runbooks.md#a-node-is-down
+      - alert: QuorateWritesFail
+        expr: max by (job, class, cause) (quorate_writes_failing) == 1
+        for: 15s
+        annotations:
+          summary: "Writes fail ({{ $labels.cause }}) in class {{ or $labels.class \"any\" }}. The first line of quorate ctl status has the cure."
+          runbook: docs/operating/runbooks.md#writes-fail
       - alert: QuorateNoLeader
         expr: sum by (group) (quorate_is_leader) < 1 unless on (group) quorate_leaderless
         for: 15s
@@ -62,7 +68,7 @@ groups:
           summary: "A partition of class {{ $labels.class }} has used more than 80 % of its quota."
           runbook: docs/operating/runbooks.md#a-class-is-full
       - alert: QuorateClassRefusesWrites
-        expr: sum by (job, class) (rate(quorate_class_commands_refused_total[5m])) > 0
+        expr: max by (job, class) (quorate_writes_failing{cause=~"class_full|out_of_memory"}) == 1
         annotations:
           summary: "Class {{ $labels.class }} is full, and refuses writes with -OOM."
           runbook: docs/operating/runbooks.md#a-class-is-full
@@ -142,10 +148,10 @@ groups:
           summary: "Node {{ $labels.node }} has failed a safety check and serves no reads of some groups."
           runbook: docs/operating/monitoring.md#the-fence
       - alert: QuorateClassUnavailable
-        expr: sum by (class) (rate(quorate_class_batches_failed_total[5m])) / sum by (class) (rate(quorate_class_batches_total[5m])) > 0.01
+        expr: sum by (class) (rate(quorate_class_commands_failed_total[5m])) / sum by (class) (rate(quorate_class_commands_failed_total[5m]) + rate(quorate_class_commands_total[5m])) > 0.01
         for: 1m
         annotations:
-          summary: "More than 1 % of the batches of class {{ $labels.class }} fail."
+          summary: "More than 1 % of the commands of class {{ $labels.class }} fail."
           runbook: docs/operating/runbooks.md#there-is-no-quorum
       - alert: QuorateSlowCommits
         expr: histogram_quantile(0.99, sum by (class, le) (rate(quorate_class_commit_seconds_bucket[5m]))) > 1

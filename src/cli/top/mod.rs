@@ -7,17 +7,19 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use super::usage;
 use clap::Args;
-use quorate_node::status::overview::{ClassTotals, GroupView, Histogram, MemberView, Summary};
+use quorate_node::status::health::{Finding, Health, State};
+use quorate_node::status::overview::{GroupView, Histogram, MemberView, Summary};
+use quorate_node::status::usage::NodeUsage;
 use quorate_runtime::meter::Stage;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
-use ratatui::widgets::{Block, Paragraph, Sparkline};
+use ratatui::widgets::{Block, Paragraph, Sparkline, Wrap};
 use ratatui::{DefaultTerminal, Frame};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, IsTerminal};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -28,6 +30,7 @@ use threads::Threads;
 const INTERVALS: usize = 3;
 /// A border, a head and one row.
 const TABLE_LINES_MIN: u16 = 4;
+const VERDICT_LINES_MAX: usize = 5;
 const HISTORY_MAX: usize = 512;
 const KEYS_EVERY: Duration = Duration::from_millis(100);
 
@@ -46,6 +49,7 @@ type Table = Vec<Vec<String>>;
 /// What one update shows. The first row of each table is its head.
 #[derive(Default)]
 struct View {
+    health: Health,
     title: String,
     commands_per_second: f64,
     nodes: Table,
@@ -101,7 +105,10 @@ fn show(
                 history.push_front(view.commands_per_second as u64);
                 history.truncate(HISTORY_MAX);
             }
-            Ok(Err(failure)) => view.warnings = vec![format!("these figures are out of date: {failure}")],
+            Ok(Err(failure)) => {
+                view.health = Health::default();
+                view.warnings = vec![format!("these figures are out of date: {failure}")];
+            }
             Err(_) => {}
         }
         scroll = scroll.min(view.groups.len().saturating_sub(2));
@@ -138,7 +145,7 @@ fn to_json(earlier: &Sample, later: &Sample) -> Value {
         "threads": threads.0, "busiest_thread": threads.busiest(),
         "writes_per_second": activity.rate(|node| node.writes), "reads_per_second": activity.rate(|node| node.reads),
         "nodes": later.overview.members.iter().map(node).collect::<Vec<_>>(), "groups": later.overview.groups,
-        "stages": Stage::ALL.map(stage), "usage": later.usage, "warnings": warnings(later),
+        "stages": Stage::ALL.map(stage), "usage": later.usage, "warnings": warnings(later), "health": later.health,
     })
 }
 
@@ -181,17 +188,7 @@ fn lag(sample: &Sample, node: u32, only: Option<u32>) -> Option<u64> {
 }
 
 fn warnings(sample: &Sample) -> Vec<String> {
-    let explained = |suspect: &Value| {
-        format!("node {}: {}", suspect["node"], suspect["explanation"].as_str().unwrap_or_default())
-    };
-    let mut warnings: Vec<String> = suspects(sample).map(explained).collect();
-    for MemberView { id, summary } in &sample.overview.members {
-        warnings.extend(
-            summary.iter().flat_map(|node| &node.warnings).map(|warning| format!("node {id}: {warning}")),
-        );
-    }
-    warnings.extend(sample.usage.warnings.iter().cloned());
-    warnings
+    sample.health.findings.iter().map(|finding| finding.text.clone()).collect()
 }
 
 fn or_dash(number: Option<u64>) -> String {
@@ -216,9 +213,14 @@ fn node_row(sample: &Sample, member: &MemberView, node: Option<&Summary>) -> Vec
     cells
 }
 
-/// The commands per second that the quota of a class refuses.
-fn refusals([earlier, later]: [&Sample; 2], activity: &Activity, name: &str) -> f64 {
-    let total = |sample: &Sample, id| sample.usage.nodes.get(id)?.refused.get(name).copied();
+/// The rate of the commands of one class that `counts` has for each node.
+fn unserved(
+    [earlier, later]: [&Sample; 2],
+    activity: &Activity,
+    name: &str,
+    counts: fn(&NodeUsage) -> &BTreeMap<String, u64>,
+) -> f64 {
+    let total = |sample: &Sample, id| counts(sample.usage.nodes.get(id)?).get(name).copied();
     let added = |id| total(later, id).unwrap_or(0).saturating_sub(total(earlier, id).unwrap_or(0));
     activity.0.iter().fold(0.0, |sum, (id, node)| sum + rate(node, added(id)))
 }
@@ -226,14 +228,15 @@ fn refusals([earlier, later]: [&Sample; 2], activity: &Activity, name: &str) -> 
 fn class_row(samples: [&Sample; 2], activity: &Activity, name: &str) -> Vec<String> {
     let of =
         |node: &Summary| node.classes.iter().find(|class| class.name == name).cloned().unwrap_or_default();
-    let total = |count: fn(ClassTotals) -> u64| activity.rate(|node| count(of(node)));
     let mut latency = Histogram::default();
     activity.0.values().for_each(|node| latency.merge(&of(node).latency));
-    let (batches, failed) = (total(|class| class.batches), total(|class| class.failed));
-    let (commands, refused) = (total(|class| class.commands), refusals(samples, activity, name));
-    let served = |all: f64, lost: f64| if 0.0 < lost { 1.0 - lost / all.max(lost) } else { 1.0 };
-    let available = match 0.0 < batches + failed + refused {
-        true => format!("{:.2} %", 100.0 * served(batches, failed) * served(commands + refused, refused)),
+    let commands = activity.rate(|node| of(node).commands);
+    let refused = unserved(samples, activity, name, |node| &node.refused);
+    let all = commands + refused + unserved(samples, activity, name, |node| &node.failed);
+    let is_down = |finding: &Finding| finding.is_outage && finding.class.as_deref() == Some(name);
+    let available = match 0.0 < all {
+        true => format!("{:.2} %", (10_000.0 * commands / all).floor() / 100.0),
+        false if samples[1].health.findings.iter().any(is_down) => "0.00 %".into(),
         false => "-".into(),
     };
     let usage = samples[1].usage.classes.iter().find(|class| class.name == name);
@@ -290,6 +293,7 @@ impl View {
             format!("{writes:.0} writes/s, {reads:.0} reads/s, {count} group{plural}, seen from node {node}");
         let threads = Threads::between(earlier, later, writes + reads);
         View {
+            health: later.health.clone(),
             title,
             busiest: threads.headline(),
             threads: threads.table(),
@@ -305,7 +309,13 @@ impl View {
     fn to_text(&self) -> String {
         let tables = [&self.nodes, &self.stages, &self.classes, &self.groups].map(|table| columns(table));
         let threads = self.busiest.as_ref().map(|busiest| format!("\n{}{busiest}\n", columns(&self.threads)));
-        let text = format!("{}\n\n{}{}", self.title, tables.join("\n"), threads.unwrap_or_default());
+        let text = format!(
+            "{}\n{}\n\n{}{}",
+            self.health.first_line(),
+            self.title,
+            tables.join("\n"),
+            threads.unwrap_or_default()
+        );
         self.warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n"))
     }
 
@@ -313,16 +323,31 @@ impl View {
     fn draw(&self, frame: &mut Frame, history: &VecDeque<u64>, scroll: usize) {
         let height = |rows: usize| Constraint::Length(rows as u16 + 2);
         let chart_height = if 34 <= frame.area().height { 6 } else { 0 };
-        let [title, busiest, chart, nodes, warnings, rest] = Layout::vertical([
+        let first_line = self.health.first_line();
+        let others = Vec::from_iter(self.warnings.iter().filter(|warning| !first_line.contains(*warning)));
+        // Words are not split, so a line may end early.
+        let verdict_lines =
+            first_line.len().div_ceil(usize::from(frame.area().width).saturating_sub(10).max(1));
+        let [verdict, title, busiest, chart, nodes, warnings, rest] = Layout::vertical([
+            Constraint::Length(verdict_lines.min(VERDICT_LINES_MAX) as u16),
             Constraint::Length(1),
             Constraint::Length(self.busiest.is_some().into()),
             Constraint::Length(chart_height),
             height(self.nodes.len()),
-            Constraint::Length(self.warnings.len().min(4) as u16),
+            Constraint::Length(others.len().min(4) as u16),
             Constraint::Fill(1),
         ])
         .areas(frame.area());
         let bold = Style::new().add_modifier(Modifier::BOLD);
+        let color = match self.health.state {
+            State::Healthy => Color::Green,
+            State::Warning => Color::Yellow,
+            _ => Color::Red,
+        };
+        frame.render_widget(
+            Paragraph::new(first_line).style(bold.fg(color)).wrap(Wrap { trim: true }),
+            verdict,
+        );
         frame.render_widget(Line::styled(format!("{}. Press q to quit.", self.title), bold), title);
         frame.render_widget(Line::raw(self.busiest.as_deref().unwrap_or_default()), busiest);
         let rates: Vec<u64> =
@@ -332,8 +357,7 @@ impl View {
         frame.render_widget(Sparkline::default().block(block).data(rates).style(Color::Cyan), chart);
         let is_unwell = |row: usize| self.nodes[row][1] != "ok";
         draw_table(frame, nodes, " Nodes ", (&self.nodes, 0), is_unwell);
-        let lines: Vec<Line> =
-            self.warnings.iter().map(|warning| Line::styled(warning, Color::Red)).collect();
+        let lines: Vec<Line> = others.iter().map(|warning| Line::styled(*warning, Color::Red)).collect();
         frame.render_widget(Paragraph::new(lines), warnings);
         let stage_lines = self.stages.len() as u16 + 2;
         // The threads get the lines that the other tables can spare, if those hold a row.
@@ -401,6 +425,9 @@ mod tests {
             overview: serde_json::from_value(overview).unwrap(),
             threads,
             detection,
+            health: Health::of(
+                serde_json::from_value(json!([{"text": "node 3: nobody reaches it"}])).unwrap(),
+            ),
             ..Sample::default()
         }
     }

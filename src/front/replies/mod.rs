@@ -7,3 +7,4 @@ pub mod plan;
 pub(crate) mod receivers;
 pub(crate) mod scan;
 pub(crate) mod stream;
+mod tally;

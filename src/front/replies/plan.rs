@@ -5,7 +5,7 @@ use super::receivers::Receivers;
 use super::stream::Streams;
 use crate::outcome::{ChunkError, Kind};
 use bytes::Bytes;
-use quorate_core::base::Number;
+use quorate_core::base::{GroupId, Number};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_runtime::io::Fd;
@@ -124,6 +124,10 @@ pub struct Range {
     pub first: u32,
     /// The number of commands.
     pub count: u32,
+    /// How many of them write.
+    pub writes: u32,
+    /// The group in whose outcomes they count.
+    pub group: GroupId,
     /// The client has said that it wants no replies to them (CLIENT REPLY).
     pub silent: bool,
 }

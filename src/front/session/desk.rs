@@ -112,9 +112,8 @@ pub(crate) struct Desk {
 impl Desk {
     /// Counts a command that the quota of a group refuses, and returns its error.
     #[cold]
-    pub(super) fn refuse_as_full<T: From<&'static str>>(&mut self, group: quorate_core::base::GroupId) -> T {
+    pub(super) fn refuse_as_full<T: From<&'static str>>(&mut self) -> T {
         self.counters.refused_memory += 1;
-        self.fronts.statistics().count_refusal(group);
         "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise it with `quorate ctl groups set-quota`.".into()
     }
 
@@ -256,7 +255,8 @@ impl Desk {
         };
         let flags = if purpose == Purpose::Use { FLAG_UNLOCKED } else { 0 };
         let (batch, first) = self.groups.add((handle, kind), (op, flags, cost), args.iter().copied());
-        let range = Range { batch, first, count: 1, silent: true };
+        let range =
+            Range { batch, first, count: 1, writes: 0, group: self.groups[handle].id.group(), silent: true };
         self.flush_replies();
         self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));
         Ok(())

@@ -198,6 +198,9 @@ impl Session {
                     if let Taken::Not(stop) = self.take(desk, args, &burst) {
                         break stop;
                     }
+                    if self.output.failure.is_some() {
+                        self.count_failure(desk, args);
+                    }
                     if let Some(Transaction::Failed(refused)) = &mut self.transaction {
                         refused.add_input(desk, args);
                     }

@@ -1,8 +1,14 @@
 //! [`Output`]: counts a connection's replies and reserves memory for them. Local replies are written here too.
 
+use super::acl::guard::named;
 use super::groups::Handle;
 use super::{Desk, Session, Stop};
+use crate::arguments::Args;
+use crate::shared::outcomes::Reason;
+use quorate_core::base::{GROUP_ONE, GroupId};
+use quorate_resp::command::Kind;
 use quorate_resp::reply::Writer;
+use quorate_resp::{Op, table};
 use std::collections::VecDeque;
 
 /// A connection that has read all its replies may reserve this much, however much others leave unread.
@@ -24,6 +30,10 @@ pub(crate) struct Output {
     pub planned: u64,
     /// While this is set, a local reply goes here instead of to the client.
     pub captured: Option<Vec<u8>>,
+    /// Why the current command was refused here, until that is counted.
+    pub failure: Option<Reason>,
+    /// The group of the last command that was queued after `MULTI`. A refused `EXEC` counts there.
+    pub queued_for: Option<GroupId>,
     /// For each run with unanswered commands: `planned` at its end, and the most bytes that its replies can have.
     reservations: VecDeque<(u64, u64)>,
     /// Their sum, and that of the current run.
@@ -133,6 +143,23 @@ impl Session {
     /// Answers a command with an error.
     pub fn error(&mut self, desk: &mut Desk, text: &str) {
         desk.fronts.statistics().count_error(text.as_bytes(), 1);
+        self.output.failure = Reason::of(text.as_bytes());
         self.reply(desk, |out| out.error(text));
+    }
+
+    /// Counts a command for the store that was refused before it reached a batch, in the group of its first key.
+    #[cold]
+    pub(super) fn count_failure(&mut self, desk: &Desk, args: Args) {
+        let (Some(reason), Some(outer)) = (self.output.failure.take(), args.get(0).and_then(table::find))
+        else {
+            return;
+        };
+        let (command, first) = named(outer, args.from(1));
+        let Kind::Data(op) = command.kind else { return };
+        let group = match (op.keys(args.from(first)).next(), desk.groups.routes()) {
+            (Some(key), Some(routes)) => routes.router.group_of(key),
+            _ => self.output.queued_for.filter(|_| op == Op::Exec).unwrap_or(GROUP_ONE),
+        };
+        desk.fronts.statistics().outcomes.count_failure(group, reason, 1, u32::from(!op.is_read()));
     }
 }

@@ -78,7 +78,7 @@ impl Session {
         let (group, newest) = (&desk.groups[handle], &mut self.in_flight.sequence.newest);
         self.partition.last_read.note_class(group, is_read, is_part);
         if group.is_full_by(cost.growth) {
-            return Err(Refusal::Error(desk.refuse_as_full(desk.groups[handle].id.group())));
+            return Err(Refusal::Error(desk.refuse_as_full()));
         }
         let road = if !is_logged && newest.write <= burst.answered && !group.reads_in_log {
             self.enter_read_batch(desk, (handle, op, mode), (bytes, reply), burst)?;
@@ -177,7 +177,9 @@ impl Session {
                 self.in_flight.partitions.key_of(op, args),
             );
         }
-        let range = Range { batch, first, count: 1, silent: !is_part && self.output.is_silent() };
+        let (writes, group) = (u32::from(!op.is_read()), desk.groups[handle].id.group());
+        let range =
+            Range { batch, first, count: 1, writes, group, silent: !is_part && self.output.is_silent() };
         match road {
             Road::Read => plan_read(desk, range),
             Road::Write => plan_write(desk, range),
@@ -256,6 +258,9 @@ pub(super) fn plan_write(desk: &mut Desk, range: Range) {
 fn extend(last: &mut Range, next: &Range) -> bool {
     let joins =
         last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
-    last.count += if joins { next.count } else { 0 };
+    if joins {
+        last.count += next.count;
+        last.writes += next.writes;
+    }
     joins
 }

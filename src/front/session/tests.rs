@@ -117,7 +117,7 @@ impl Client {
 }
 
 fn range(batch: u64, first: u32, count: u32) -> Range {
-    Range { batch, first, count, silent: false }
+    Range { batch, first, count, writes: count, group: quorate_core::base::GROUP_ONE, silent: false }
 }
 
 /// Plans in short: `w1:0+2` is two commands of write batch 1 from place 0.

@@ -257,7 +257,7 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         if group.is_full_by(cost.growth) {
-            return Err(Refusal::Error(desk.refuse_as_full(group.id.group())));
+            return Err(Refusal::Error(desk.refuse_as_full()));
         }
         let layout = Layout::of(op, self.flags(), args, is_full).map_err(Refusal::Error)?;
         let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();

@@ -180,15 +180,10 @@ impl Fronts {
     pub(crate) fn has_cold_values(&self) -> bool {
         self.statistics.storage.get().is_some_and(|storage| storage.has_cold_values())
     }
-    /// By group, the commands that the front ends have refused because of its quota.
+    /// By group, what became of the commands of this node's clients.
     #[doc(hidden)]
-    pub fn refusals(&self) -> quorate_core::base::SortedMap<GroupId, u64> {
-        self.statistics.refusals()
-    }
-    /// Counts a command that the group's store has refused for its quota.
-    #[doc(hidden)]
-    pub fn count_refusal(&self, group: GroupId) {
-        self.statistics.count_refusal(group);
+    pub fn outcomes(&self) -> SortedMap<GroupId, super::outcomes::Totals> {
+        self.statistics.outcomes.totals()
     }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics

@@ -8,6 +8,7 @@ pub(crate) mod fronts;
 pub(crate) mod hub;
 pub(crate) mod latencies;
 pub mod outages;
+pub mod outcomes;
 pub mod partition;
 pub(crate) mod quota;
 pub mod routes;

@@ -21,8 +21,7 @@ pub(crate) struct Statistics {
     /// By `Local`.
     local_calls: [AtomicU64; 64],
     errors: Mutex<SortedMap<String, u64>>,
-    /// The commands that a front end has refused because a group was full.
-    refusals: Mutex<SortedMap<GroupId, u64>>,
+    pub outcomes: super::outcomes::Outcomes,
     /// Only of the replicas that have used a database other than 0.
     sizes: Mutex<SortedMap<GroupId, Weak<SharedSizes>>>,
 }
@@ -60,14 +59,14 @@ impl Observer for Replica {
 
 impl Default for Statistics {
     fn default() -> Statistics {
-        let (counts, bytes_out, storage, errors, refusals, sizes) = Default::default();
+        let (counts, bytes_out, storage, errors, outcomes, sizes) = Default::default();
         Statistics {
             counts,
             bytes_out,
             storage,
             local_calls: [const { AtomicU64::new(0) }; _],
             errors,
-            refusals,
+            outcomes,
             sizes,
         }
     }
@@ -101,15 +100,6 @@ impl Statistics {
         let code =
             code.map(String::from).filter(|code| errors.len() < CODES_MAX || errors.contains_key(code));
         *errors.entry(code.unwrap_or("ERR".into())).or_default() += times as u64;
-    }
-
-    #[cold]
-    pub fn count_refusal(&self, group: GroupId) {
-        *lock(&self.refusals).entry(group).or_default() += 1;
-    }
-
-    pub fn refusals(&self) -> SortedMap<GroupId, u64> {
-        lock(&self.refusals).clone()
     }
 
     pub fn errors(&self) -> SortedMap<String, u64> {

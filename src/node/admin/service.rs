@@ -178,6 +178,7 @@ fn run(
         if let Some((listener, limits, guard)) = endpoint {
             env::detach(super::console::record_history(context.clone()));
             env::detach(super::console::watch_quotas(context.clone()));
+            env::detach(super::console::watch_health(context.clone()));
             env::detach(continuous::agent::run(context.clone()));
             env::detach(serve_guarded(listener, context, counts, limits, guard));
         }

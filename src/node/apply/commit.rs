@@ -233,10 +233,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (Replies { bytes, ends, spent }, is_own) = (replies, entry.origin == shared.own);
         shared.spent.reply_bytes += spent;
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
-        // Replies that are all as short as `+OK` hold no error.
-        if is_own && 8 * ends.len() < bytes.len() {
-            self.count_refusals(shared, &bytes, &ends);
-        }
         let (sequence, replies) = (entry.sequence, bytes.into());
         if self.is_fenced() {
             if is_own {
@@ -249,17 +245,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
         } else if let Some(sender) = &mut self.replies {
             sender.replied(entry.origin, sequence, entry.body.bytes(), replies);
-        }
-    }
-
-    /// Scripts and large values are refused only here, and not before they reach the log.
-    fn count_refusals(&self, shared: &Shared, bytes: &[u8], ends: &[u32]) {
-        let starts = std::iter::once(&0).chain(ends).take(ends.len());
-        for _ in starts.filter(|at| bytes.get(**at as usize..).is_some_and(|it| it.starts_with(b"-OOM "))) {
-            shared
-                .directory
-                .iter()
-                .for_each(|(directory, _)| directory.routes().latest().fronts.count_refusal(self.id));
         }
     }
 

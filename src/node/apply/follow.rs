@@ -182,7 +182,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn reconcile(&mut self) {
         let Some(follower) = &mut self.follower else { return };
-        self.shared.commands.follow(&follower.groups.catalog);
         let used = follower.directory.storage().unshipped_bytes.clone();
         self.shared.backup_budget =
             Plan::of(&follower.groups.catalog).map(|plan| Budget { used, limit: plan.buffer_bytes });

@@ -8,7 +8,6 @@ use super::permits::Permits;
 use super::replies::GroupReplies;
 use super::status::Totals;
 use super::{Observable, Ports};
-use crate::groups::PerClass;
 use crate::groups::crash_loop::ShardTracker;
 use hdrhistogram::Histogram;
 use quorate_core::base::ring::Producer;
@@ -89,8 +88,6 @@ pub(super) struct Shared {
     /// A log holds batches of this later incarnation of the node.
     pub superseded_by: Option<u64>,
     pub totals: Totals,
-    /// The commands of this node's clients that were answered.
-    pub commands: PerClass<u64>,
     /// Nanoseconds from an entry's commit until its replies are ready.
     pub latency: Histogram<u64>,
     /// With the shard, if the groups come from one.
@@ -133,7 +130,6 @@ impl Shared {
             level_max: 0,
             superseded_by: None,
             totals: Totals::default(),
-            commands: PerClass::default(),
             latency: latencies(),
             directory: None,
         };
@@ -190,11 +186,6 @@ impl Shared {
     }
     /// Pushes an answer. The caller has checked that the ring has space.
     pub fn answer(&mut self, group: GroupId, answer: Answer) {
-        if let Answer::Write { ends, .. } | Answer::Read { ends, .. } = &answer
-            && let Some(count) = self.commands.of(group)
-        {
-            *count += ends.len() as u64;
-        }
         let pushed = self.answers_at.push(&mut self.ports.answers, group, answer);
         assert!(pushed.is_ok(), "only this agent fills the ring");
     }

@@ -256,7 +256,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Metered for ApplyAgent<M, S> {
         }
         let last = follower.map_or(GroupId(u32::MAX), |follower| follower.groups.last_with_metrics());
         self.groups.range(..=last).for_each(|(_, group)| group.report(to));
-        self.shared.commands.report_commands(to);
         self.shared.cache.iter().for_each(|cache| cache.report(&[("shard", &shard)], to));
         if let Some(follower) = follower.filter(|follower| follower.shard == 0) {
             super::cache::report_memory(follower.directory.storage(), to);

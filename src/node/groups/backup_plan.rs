@@ -34,6 +34,19 @@ impl Plan {
     }
 }
 
+/// What is left of a continuous backup that was stopped. Each node keeps it as JSON in `backup.stopped`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Stopped {
+    /// When it was stopped.
+    pub at_ms: u64,
+    /// The newest moment that can be restored, if any.
+    pub restorable_ms: Option<u64>,
+    /// Its retention time. The warning lasts that long.
+    pub retention_ms: u64,
+}
+
 /// The continuous backup as one node sees it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -59,4 +72,19 @@ pub struct Status {
     pub sent_checkpoint_bytes: u64,
     /// Its attempts that have failed.
     pub failures: u64,
+    /// Set in `GET /overview` while it is off, if it has run before.
+    pub stopped: Option<Stopped>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_a_stopped_backup_keeps_its_format() {
+        let fixture = r#"{"at_ms":3,"restorable_ms":2,"retention_ms":1}"#;
+        let stopped = Stopped { at_ms: 3, restorable_ms: Some(2), retention_ms: 1 };
+        assert_eq!(serde_json::from_str::<Stopped>(fixture).unwrap(), stopped);
+        assert_eq!(serde_json::to_string(&stopped).unwrap(), fixture);
+    }
 }

@@ -49,13 +49,3 @@ impl<T: Default> PerClass<T> {
         self.rows.iter().map(|row| (row.name.as_str(), &row.value))
     }
 }
-
-impl PerClass<u64> {
-    /// Reports the values as commands. The replica agent counts those that other nodes execute and the store all others; the two add up.
-    pub fn report_commands(&self, to: &mut dyn quorate_runtime::meter::Report) {
-        let help = "Commands of this node's clients that were executed, by class of data.";
-        for (class, count) in self.iter() {
-            to.counter("quorate_class_commands_total", help, &[("class", class)], *count);
-        }
-    }
-}

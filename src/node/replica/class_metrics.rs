@@ -1,4 +1,4 @@
-//! [`ClassMetrics`]: availability, consensus latency and throughput for each class of data, as this node's clients experience them.
+//! [`ClassMetrics`]: the batches that this node submits to each class of data, and their consensus latency.
 //!
 //! They are measured where a batch enters, not at a leader, so they mean the same under every protocol.
 
@@ -21,20 +21,18 @@ struct Class {
     /// By `KINDS`.
     submitted: [u64; 2],
     failed: [u64; 2],
-    refused: u64,
     commit_nanos: Histogram<u64>,
 }
 
 impl Default for Class {
     fn default() -> Class {
-        Class { submitted: [0; 2], failed: [0; 2], refused: 0, commit_nanos: timings::unallocated() }
+        Class { submitted: [0; 2], failed: [0; 2], commit_nanos: timings::unallocated() }
     }
 }
 
 #[derive(Default)]
 pub(super) struct ClassMetrics {
     classes: PerClass<Class>,
-    remote_commands: PerClass<u64>,
     /// When each write batch without an outcome left the front end, by group and sequence number.
     pending: SortedMap<(GroupId, u64), Instant>,
 }
@@ -42,7 +40,6 @@ pub(super) struct ClassMetrics {
 impl ClassMetrics {
     pub fn follow(&mut self, catalog: &Catalog) {
         self.classes.follow(catalog);
-        self.remote_commands.follow(catalog);
     }
 
     #[inline]
@@ -75,11 +72,7 @@ impl ClassMetrics {
         for answer in &effects.answers {
             match answer {
                 Answer::Group(selected) => group = *selected,
-                Answer::Write { sequence, ends, .. } => {
-                    self.committed(now, group, *sequence);
-                    self.executed_remotely(group, ends.len());
-                }
-                Answer::Read { ends, .. } => self.executed_remotely(group, ends.len()),
+                Answer::Write { sequence, .. } => self.committed(now, group, *sequence),
                 Answer::WriteFailed { sequence, why } => {
                     self.pending.remove(&(group, *sequence));
                     self.failed(group, WRITE, *why);
@@ -96,18 +89,11 @@ impl ClassMetrics {
         }
     }
 
-    fn executed_remotely(&mut self, group: GroupId, commands: usize) {
-        if let Some(count) = self.remote_commands.of(group) {
-            *count += commands as u64;
-        }
-    }
-
     /// A full quota and a command sent to a witness are the client's errors, not an outage.
     fn failed(&mut self, group: GroupId, kind: usize, why: Failure) {
         let is_outage = !matches!(why, Failure::OutOfMemory | Failure::Witness);
         if let Some(class) = self.classes.of(group) {
             class.failed[kind] += u64::from(is_outage);
-            class.refused += u64::from(why == Failure::OutOfMemory);
         }
     }
 
@@ -115,17 +101,14 @@ impl ClassMetrics {
         for (name, class) in self.classes.iter() {
             for (index, kind) in KINDS.into_iter().enumerate() {
                 let labels = [("class", name), ("kind", kind)];
-                let help = "Batches that this node's clients submitted, by class of data.";
+                let help = "Batches that this node submitted for its clients and itself, by class of data.";
                 to.counter("quorate_class_batches_total", help, &labels, class.submitted[index]);
-                let help = "Batches of this node's clients that failed because their group was unavailable.";
+                let help = "Batches of this node that failed because their group was unavailable.";
                 to.counter("quorate_class_batches_failed_total", help, &labels, class.failed[index]);
             }
-            let help = "Commands of this node's clients that were refused because of the quota. A batch that a leader refuses counts as one.";
-            to.counter("quorate_class_commands_refused_total", help, &[("class", name)], class.refused);
             let help =
                 "Time from the submission of a write batch until this node knows that it is committed.";
             to.latency("quorate_class_commit_seconds", help, &[("class", name)], &class.commit_nanos);
         }
-        self.remote_commands.report_commands(to);
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod adapt;
 pub mod audit;
 pub(crate) mod groups;
 pub(crate) mod healing;
+pub mod health;
 pub(crate) mod model_quality;
 pub mod overview;
 pub mod snapshot_requests;
@@ -259,6 +260,7 @@ pub struct Status {
     /// Takes events for the audit trail, and alerts.
     pub audit: audit::Audit,
     pub(crate) healing: healing::Local,
+    pub(crate) health: health::Local,
     pub(crate) adapt: adapt::Shared,
     pub(crate) monitors: Reports,
     pub(crate) summaries: Summaries,
@@ -290,6 +292,7 @@ impl Status {
             damage: Default::default(),
             audit: Default::default(),
             healing: Default::default(),
+            health: Default::default(),
             adapt: Default::default(),
             monitors: Reports::default(),
             shards: Mutex::new((1..facts.shards).map(|_| ShardFacts::default()).collect()),

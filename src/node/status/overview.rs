@@ -85,9 +85,9 @@ pub struct Summary {
     pub warnings: Vec<String>,
     /// The evidence that it holds: against which node, and of what kind.
     pub evidence: Vec<(u32, String)>,
-    /// Its clients' write commands.
+    /// Its clients' write commands that were served.
     pub writes: u64,
-    /// Their read commands.
+    /// Their read commands that were served.
     pub reads: u64,
     /// The latency of each stage.
     pub stages: Vec<StageTotals>,
@@ -113,9 +113,9 @@ pub struct StageTotals {
 pub struct ClassTotals {
     /// The class.
     pub name: String,
-    /// Executed commands.
+    /// The commands of clients that were served.
     pub commands: u64,
-    /// Submitted batches.
+    /// Submitted batches, including the node's own.
     pub batches: u64,
     /// Batches that failed.
     pub failed: u64,
@@ -215,6 +215,7 @@ pub(crate) struct State {
     pub(crate) threads: SortedMap<NodeId, Vec<ThreadTime>>,
     pub(crate) storage: SortedMap<NodeId, Option<StorageTotals>>,
     pub(crate) usage: SortedMap<NodeId, Option<super::usage::NodeUsage>>,
+    pub(crate) health: SortedMap<NodeId, Option<super::health::NodeHealth>>,
     /// The groups that each node led at its last summary.
     pub(crate) leads: SortedMap<NodeId, Vec<u32>>,
     /// By member id.

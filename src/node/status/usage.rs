@@ -17,7 +17,7 @@ pub struct Usage {
     pub nodes: BTreeMap<u32, NodeUsage>,
     /// The continuous backup, as the answering node sees it.
     pub backup: crate::groups::backup_plan::Status,
-    /// One sentence for each class or disk that is nearly full, and one if the backup is old.
+    /// One sentence for each class or disk that is nearly full, and one if the backup is old or stopped.
     pub warnings: Vec<String>,
 }
 
@@ -34,8 +34,10 @@ pub struct NodeUsage {
     pub disk_free_bytes: u64,
     /// The size of that file system; 0 if it is unknown.
     pub disk_size_bytes: u64,
-    /// By class, the commands of its clients that were refused because of the quota.
+    /// By class, the commands of its clients that were refused because of a quota or the memory limit.
     pub refused: BTreeMap<String, u64>,
+    /// By class, those that failed for another reason than their own fault. A class without any is left out.
+    pub failed: BTreeMap<String, u64>,
     /// Its replica sets, each with its first group. Only the nodes exchange them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) sets: Vec<(u32, ClassUsage)>,
@@ -60,7 +62,7 @@ pub struct ClassUsage {
     pub fullest_partition: u32,
     /// The share of that quota that is used.
     pub fullest_ratio: f64,
-    /// Whether it has an eviction policy, so that being full is normal.
+    /// Whether its eviction policy has keys to evict in that partition, so that being full is normal.
     pub evicts: bool,
 }
 
@@ -69,13 +71,13 @@ impl ClassUsage {
     pub(crate) fn add(&mut self, other: &ClassUsage) {
         if self.partitions == 0 || self.fullest_ratio < other.fullest_ratio {
             (self.fullest_partition, self.fullest_ratio) = (other.fullest_partition, other.fullest_ratio);
+            self.evicts = other.evicts;
         }
         self.name.clone_from(&other.name);
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.quota_bytes = self.quota_bytes.saturating_add(other.quota_bytes);
         self.partitions = self.partitions.saturating_add(other.partitions);
-        self.evicts |= other.evicts;
     }
 
     /// Adds up the parts of each class.

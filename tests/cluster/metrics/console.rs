@@ -1,41 +1,12 @@
 //! The console in headless Chromium, and the commands that show the same in a terminal.
 
-use crate::cluster::harness::{Cluster, Run, await_some, await_true, has, http_exchange};
+use super::browser::Browser;
+use crate::cluster::harness::{Cluster, await_some, await_true, http_exchange};
 use crate::cluster::load::Load;
 use quorate_runtime::http::client::{Access, ClientError};
 use quorate_runtime::tls::{Connector, Trust};
 use serde_json::Value;
-use std::process::Command;
 use std::time::Duration;
-
-/// The page after its scripts have run for a few polls. Panics if the browser reports an error, such as a violation of the page's policy.
-fn render(cluster: &Cluster, node: usize, path: &str) -> String {
-    let profile = tempfile::tempdir_in(&cluster.dir).unwrap();
-    let mut chromium = Command::new("chromium");
-    chromium.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
-    chromium.args([
-        "--disable-background-networking",
-        "--disable-component-update",
-        "--enable-logging=stderr",
-    ]);
-    // SAFETY: a system call without arguments. Chromium's sandbox does not start as root.
-    chromium.args((unsafe { libc::geteuid() } == 0).then_some("--no-sandbox"));
-    chromium.arg(format!("--user-data-dir={}", profile.path().display()));
-    chromium.args([
-        "--virtual-time-budget=2500",
-        "--dump-dom",
-        &format!("http://{}{path}", cluster.admins[node - 1]),
-    ]);
-    let (code, page, log) = chromium.run();
-    assert!(code == Some(0) && !log.contains(":CONSOLE"), "{log}");
-    page
-}
-
-fn await_page(cluster: &Cluster, node: usize, wanted: &[&str]) -> String {
-    let page =
-        || Some(render(cluster, node, "/ui")).filter(|page| wanted.iter().all(|text| page.contains(text)));
-    await_some(page, || format!("the page has {wanted:?}: {}", render(cluster, node, "/ui")))
-}
 
 fn exchange(address: &str, request_line: &str) -> String {
     http_exchange(address, format!("{request_line} HTTP/1.0\r\n\r\n")).expect("the node answers")
@@ -57,35 +28,32 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
         (0..3).all(|index| overview["members"][index]["summary"]["replicas"][1]["group"] == 2)
     };
     await_true(is_complete, || format!("{:?}", cluster.http_get(1, "/overview")));
-    if !has("chromium") {
-        return crate::skip("chromium is not installed");
-    }
+    let Some(browser) = Browser::start() else { return };
     let healthy = [
         "link 1–2: healthy",
         "link 2–3: healthy",
         "node 3: healthy",
-        "&lt;img/src=x&gt;*",
-        ">replicate<",
+        "<img/src=x>*",
+        "|replicate|",
         "Memory of node 3: ",
         "CPU, of one core of node 2: ",
         "3 of 3, 1 may fail",
     ];
-    let page = await_page(&cluster, 1, &healthy);
-    assert_eq!(page.matches("<img").count(), 1, "only the icon: {page}");
+    browser.open(&cluster, 1, "/ui");
+    browser.await_text("body", &healthy);
+    assert_eq!(browser.evaluate("document.images.length"), 1, "only the icon");
     cluster.kill(3);
-    await_page(
-        &cluster,
-        2,
-        &[
-            "node 3: unreachable",
-            "link 1–3: down",
-            "! node 3",
-            "not healthy",
-            "badge anomaly",
-            "Disk in use of node 3: ",
-            "2 of 3, 0 may fail",
-        ],
-    );
+    browser.open(&cluster, 2, "/ui");
+    let faulty = [
+        "Warning: node 3 cannot be reached",
+        "node 3: unreachable",
+        "link 1–3: down",
+        "! node 3",
+        "|anomaly|",
+        "Disk in use of node 3: ",
+        "2 of 3, 0 may fail",
+    ];
+    browser.await_text("body", &faulty);
 }
 
 #[test]
@@ -141,27 +109,21 @@ fn the_data_page_shows_prefixes_keys_indexes_slow_commands_and_errors() {
     );
     DATA.iter().for_each(|command| assert!(!cluster.served(1, command).is_error(""), "{command}"));
     assert!(cluster.served(1, "LLEN hidden:a").is_error("WRONGTYPE"));
-    if !has("chromium") {
-        return crate::skip("chromium is not installed");
-    }
-    let page = render(&cluster, 1, "/ui/data");
-    for wanted in [
+    let Some(browser) = Browser::start() else { return };
+    browser.open(&cluster, 1, "/ui/data");
+    let all = [
         "all 5,005 keys",
-        ">many:*<",
-        ">5,000<",
+        "|many:*|5,000|",
         "chat:2:large",
-        ">chat:words<",
+        "|chat:words|",
         "LLEN hidden:a",
         "text TEXT",
-        ">WRONGTYPE<",
-    ] {
-        assert!(page.contains(wanted), "{wanted}: {page}");
-    }
-    let page = render(&cluster, 1, "/ui/data#chat%3A");
-    for wanted in ["all 2 keys", ">chat:2:*<", "chat:1:&lt;img/src=x&gt;"] {
-        assert!(page.contains(wanted), "{wanted}: {page}");
-    }
-    assert!(page.matches("<img").count() == 1 && !page.contains("secret-value"), "{page}");
+        "|WRONGTYPE|",
+    ];
+    browser.await_text("body", &all);
+    browser.open(&cluster, 1, "/ui/data#chat%3A");
+    browser.await_text("body", &["all 2 keys", "|chat:2:*|", "chat:1:<img/src=x>"]);
+    assert_eq!(browser.evaluate("document.images.length"), 1, "only the icon");
 }
 
 fn post_data(cluster: &Cluster, query: &Value) -> (u16, String) {

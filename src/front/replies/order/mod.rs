@@ -8,6 +8,7 @@ use super::outbox::Outbox;
 use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
 use super::receivers::Receivers;
 use super::stream;
+use super::tally::Tally;
 use crate::outcome::{ChunkError, Kind, Outcome};
 use crate::shared::statistics::Statistics;
 use crate::shared::users::lease::CHANGE_DELAY;
@@ -400,6 +401,7 @@ impl Line {
 /// All connections, and what they wait for.
 pub(crate) struct Order {
     pub statistics: Option<Arc<Statistics>>,
+    tally: Tally,
     pub writes: Road,
     pub reads: Road,
     lines: Vec<Option<Line>>,
@@ -432,6 +434,7 @@ impl Order {
     pub fn new() -> Order {
         Order {
             statistics: None,
+            tally: Tally::default(),
             writes: Road::default(),
             reads: Road::default(),
             lines: Vec::new(),
@@ -680,7 +683,13 @@ impl Order {
                         if writes && outcome.is_uncertain() {
                             line.flow.set_last_uncertain(line.answered + u64::from(range.count));
                         }
-                        parts += line.deliver(outcome, range, &mut self.merging, self.is_cut_off, statistics);
+                        let is_probe = line.probe.is_some();
+                        let hidden =
+                            line.deliver(outcome, range, &mut self.merging, self.is_cut_off, statistics);
+                        parts += hidden;
+                        if let Some(statistics) = statistics.filter(|_| !is_probe || hidden == 0) {
+                            self.tally.count(&statistics.outcomes, outcome, range);
+                        }
                     };
                     if !road.serve(&range, deliver) {
                         break;

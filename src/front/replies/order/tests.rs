@@ -21,7 +21,7 @@ fn open(order: &mut Order, seat: u32, flow: &Arc<Flow>) {
 }
 
 fn range(batch: u64, first: u32, count: u32) -> Range {
-    Range { batch, first, count, silent: false }
+    Range { batch, first, count, writes: 0, group: quorate_core::base::GROUP_ONE, silent: false }
 }
 
 fn local(text: &'static str) -> Plan {

@@ -69,8 +69,9 @@ pub(crate) fn count_receivers_of_steps(desk: &mut Desk, steps: &[u8]) {
 /// Makes the last planned command the first of a range, and puts `receivers` before that.
 fn plan_receivers(desk: &mut Desk, receivers: Receivers) {
     let Some(Plan::Write(range)) = desk.plans.last_mut() else { return };
-    range.count -= 1;
-    let own = Range { first: range.first + range.count, count: 1, ..*range };
+    let writes = range.writes.min(1);
+    (range.count, range.writes) = (range.count - 1, range.writes - writes);
+    let own = Range { first: range.first + range.count, count: 1, writes, ..*range };
     if range.count == 0 {
         desk.plans.pop();
     }

@@ -210,8 +210,9 @@ impl Session {
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
                     queue.group = Some(group.id);
                 }
+                self.output.queued_for = Some(group.id.group());
                 if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
-                    Err(desk.refuse_as_full(group.id.group()))
+                    Err(desk.refuse_as_full())
                 } else {
                     self.push(desk, op as u8, args.from(1))
                 }

@@ -1,19 +1,22 @@
 //! Builds this node's [`Summary`], and the [`Overview`] of all members. It runs only on request, so an unwatched cluster pays nothing.
 
+use super::health::{self, Reach, Reports};
 use super::peers;
+use super::usage::Commands;
 use crate::context::Context;
-use crate::groups::{Group, Groups};
-use crate::status::groups;
+use crate::groups::{Directory, Group, Groups};
 use crate::status::overview::{
     ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
 };
 use crate::status::usage::Usage;
-use quorate_core::base::{Arrange, GROUP_ONE, NodeId, SortedMap};
+use crate::status::{Facts, FollowerFacts, groups};
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, SortedMap};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::http::message::Response;
 use quorate_runtime::meter::{Buckets, Figures, Stage};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(in crate::admin) async fn overview(context: &Context) -> Response {
@@ -41,17 +44,25 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let mut usage =
         Usage::of(answered.filter_map(|(node, id)| Some((*id, usage.get(node)?.clone()?))).collect());
     usage.backup = crate::control::backup::continuous::agent::status(&access.directory);
+    let nodes = peers::state(context).health.clone();
+    let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
+    let nodes = BTreeMap::from_iter(answered.filter_map(|(node, id)| Some((*id, nodes.get(node)?.clone()?))));
+    if usage.backup.plan.is_none() {
+        usage.backup.stopped = nodes.values().filter_map(|node| node.stopped_backup).max();
+    }
     usage.warnings.extend(usage.backup.warning());
-    let usage = json!(usage);
     let mut members: Vec<_> =
         all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);
+    let reach = Reach::of(&context.status, &access.directory);
+    let reports = Reports { members: &members, usage: &usage, nodes: &nodes };
+    let (health, usage) = (json!(health::verdict(context, access, &reach, &reports).await), json!(usage));
     let overview = Overview {
         node: own_id,
         cluster: context.status.facts().cluster,
         bounds: Buckets::bounds().into(),
         members,
-        groups: shown(&groups).map(|group| view(group, membership, &leads)).collect(),
+        groups: shown(&groups).map(|group| view(group, membership, &leads, reach.nodes)).collect(),
         group_count: groups.all.len() as u64,
         partition: context.status.facts().partition,
     };
@@ -59,7 +70,7 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let fields = serde_json::to_string(&overview).expect("plain data");
     let operations = json!(groups.catalog.unfinished());
     let body = format!(
-        "{{\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},\"usage\":{usage},{}\n",
+        "{{\"health\":{health},\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},\"usage\":{usage},{}\n",
         &fields[1..]
     );
     Response { status: 200, content_type: "application/json", body }
@@ -74,7 +85,12 @@ pub(super) fn shown(groups: &Groups) -> impl Iterator<Item = &Arc<Group>> {
     groups.all.range(..=groups.last_with_metrics()).map(|(_, group)| group)
 }
 
-fn view(group: &Group, membership: &Membership, leads: &SortedMap<NodeId, Vec<u32>>) -> GroupView {
+fn view(
+    group: &Group,
+    membership: &Membership,
+    leads: &SortedMap<NodeId, Vec<u32>>,
+    reached: NodeSet,
+) -> GroupView {
     let members = match group.id == GROUP_ONE {
         true => membership.nodes().without(membership.witnesses),
         false => group.placement.current.members.without(group.placement.current.witnesses),
@@ -91,12 +107,20 @@ fn view(group: &Group, membership: &Membership, leads: &SortedMap<NodeId, Vec<u3
         prefix: group.class.prefix.clone(),
         protocol: group.class.protocol.name().into(),
         members: members.iter().map(id).collect(),
-        leader: (leader != 0 && !is_leaderless).then(|| id(NodeId(leader))),
+        // A replica remembers a dead leader until another is elected, which needs a quorum.
+        leader: (leader != 0 && !is_leaderless && reached.contains(NodeId(leader)))
+            .then(|| id(NodeId(leader))),
         is_leaderless,
     }
 }
 
-pub(super) fn summary(context: &Context, groups: &Groups, figures: &Figures) -> Summary {
+pub(super) fn summary(
+    context: &Context,
+    directory: &Directory,
+    figures: &Figures,
+    commands: &Commands,
+) -> Summary {
+    let groups = &*directory.latest();
     let progress = |group: &Arc<Group>| ReplicaProgress {
         group: group.id.0,
         commit: group.told.commit.get(),
@@ -112,11 +136,9 @@ pub(super) fn summary(context: &Context, groups: &Groups, figures: &Figures) -> 
         latency: figures.buckets("quorate_stage_seconds", &[("stage", stage.name())]).into(),
     };
     let classes = figures.label_values("quorate_class_batches_total", "class");
-    let errors =
-        [&facts.clock_warning, &facts.disk_error, &facts.snapshot.error].into_iter().flatten().cloned();
     Summary {
         boot: facts.boot,
-        uptime: figures.total("quorate_uptime_seconds", &[]),
+        uptime: context.status.uptime().as_secs_f64(),
         role: facts.role.clone(),
         groups: facts.groups,
         connections: total("quorate_client_connections"),
@@ -124,24 +146,44 @@ pub(super) fn summary(context: &Context, groups: &Groups, figures: &Figures) -> 
         unlinked: facts.peers.iter().filter(|peer| !peer.up).map(|peer| id(peer.node)).collect(),
         is_fenced: 0 < total("quorate_replicas_fenced"),
         violations: total("quorate_consistency_violations_total"),
-        warnings: errors
-            .chain(facts.state_warnings())
-            .chain(facts.partition.as_ref().and_then(|view| view.cut_off()))
-            .collect(),
+        warnings: warnings(&facts, directory),
         evidence: facts.convicted.iter().map(|proof| (id(proof.node), proof.kind.clone())).collect(),
-        writes: total("quorate_write_commands_total"),
-        reads: total("quorate_read_commands_total") + total("quorate_read_commands_in_log_total"),
+        writes: commands.all.writes,
+        reads: commands.all.reads,
         stages: Stage::ALL.map(stage).into(),
-        classes: classes.into_iter().map(|name| class(figures, name)).collect(),
+        classes: classes.into_iter().map(|name| class(figures, commands, name)).collect(),
         replicas,
     }
 }
 
-fn class(figures: &Figures, name: &str) -> ClassTotals {
+fn warnings(facts: &Facts, directory: &Directory) -> Vec<String> {
+    let mut warnings = Vec::from_iter(facts.disk_error.as_ref().map(|why| format!("its disk is {why}")));
+    warnings.extend([&facts.clock_warning, &facts.snapshot.error].into_iter().flatten().cloned());
+    warnings.extend(facts.state_warnings());
+    if let Some(view) = &facts.partition {
+        let queued = view.queued_writes;
+        warnings.extend(view.cut_off());
+        warnings.extend((0 < queued).then(|| format!("queued writes that wait for a quorum: {queued}")));
+    }
+    for FollowerFacts { node, behind, state, .. } in &facts.followers {
+        // Under load, a follower that is being replicated to is always a few entries behind.
+        let is_linked = facts.peers.iter().any(|peer| peer.node == *node && peer.up);
+        if is_linked && 0 < *behind && ["probe", "snapshot"].contains(&state.as_str()) {
+            warnings
+                .push(format!("its follower at position {node} is {behind} entries behind (state: {state})"));
+        }
+    }
+    let backup = crate::control::backup::continuous::agent::status(directory);
+    warnings
+        .extend(backup.error.map(|why| format!("the continuous backup fails: {why}; check its destination")));
+    warnings
+}
+
+fn class(figures: &Figures, commands: &Commands, name: &str) -> ClassTotals {
     let only = [("class", name)];
     ClassTotals {
         name: name.into(),
-        commands: figures.total("quorate_class_commands_total", &only) as u64,
+        commands: commands.classes.get(name).map_or(0, |counts| counts.reads + counts.writes),
         batches: figures.total("quorate_class_batches_total", &only) as u64,
         failed: figures.total("quorate_class_batches_failed_total", &only) as u64,
         latency: figures.buckets("quorate_class_commit_seconds", &only).into(),

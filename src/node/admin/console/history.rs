@@ -1,6 +1,7 @@
 //! The last hour of every member. Each node sends its points to all others, so a node's history outlives it.
 
 use super::peers;
+use super::usage::{Commands, Counts};
 use crate::admin::routes::diagnostics::cpu_seconds;
 use crate::context::Context;
 use crate::sync::env;
@@ -21,31 +22,23 @@ const COLUMNS: [&str; 9] = ["age", "writes", "reads", "p50", "p99", "p999", "cpu
 pub(crate) async fn record_history(context: Rc<Context>) {
     let Some(access) = context.probe.groups() else { return };
     let read = || {
-        let total = |name| context.board.total(name);
-        let reads = total("quorate_read_commands_total") + total("quorate_read_commands_in_log_total");
-        let totals = [
-            total("quorate_uptime_seconds"),
-            total("quorate_write_commands_total"),
-            reads,
-            context.status.uptime().as_secs_f64(),
-            cpu_seconds(),
-        ];
+        let Counts { writes, reads, .. } = Commands::of(&access.directory).all;
+        let totals = [writes as f64, reads as f64, context.status.uptime().as_secs_f64(), cpu_seconds()];
         (totals, context.board.histogram("quorate_class_commit_seconds", &[]))
     };
     let (mut before, mut pause, node) = (read(), FIRST_PERIOD, &access.directory.config().node);
     loop {
         env::sleep(std::mem::replace(&mut pause, PERIOD)).await;
         let (old, mut new) = (std::mem::replace(&mut before, read()), before.clone());
-        let [counted, writes, reads, passed, cpu] =
-            std::array::from_fn(|at| (new.0[at] - old.0[at]).max(0.0));
+        let [writes, reads, passed, cpu] = std::array::from_fn(|at| (new.0[at] - old.0[at]).max(0.0));
         // It fails after a class was dropped.
         let has_writes = new.1.subtract(&old.1).is_ok() && !new.1.is_empty();
         let [p50, p99, p999] = [0.5, 0.99, 0.999]
             .map(|it| if has_writes { new.1.value_at_quantile(it) as f64 / 1e9 } else { f64::NAN });
         let disk = host::space(&node.dir).map_or(f64::NAN, |[free, size]| 1.0 - free as f64 / size as f64);
         let point = [
-            writes / counted,
-            reads / counted,
+            writes / passed,
+            reads / passed,
             p50,
             p99,
             p999,

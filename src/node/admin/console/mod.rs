@@ -3,12 +3,14 @@
 //! - `assets/` holds the page. Browsers run these files as they are.
 //! - `collect` answers `GET /overview`, and `peers` gets the other members' parts over the peer links.
 //! - `data` answers `POST /data`, for the page that shows keys and indexes.
+//! - `health` computes the verdict on health.
 //! - `history` keeps the last hour.
 //! - `quality` takes the model-quality figures that applications report.
-//! - `usage` measures how full the classes and the disk are.
+//! - `usage` measures how full the classes and the disk are, and sums up the outcomes of clients' commands.
 
 mod collect;
 mod data;
+mod health;
 mod history;
 mod peers;
 mod quality;
@@ -16,6 +18,7 @@ mod usage;
 
 pub(super) use collect::overview;
 pub(super) use data::answer as data;
+pub(super) use health::watch_health;
 pub(super) use history::{history, record_history};
 pub(super) use peers::serve_peers;
 pub(super) use quality::record_quality;

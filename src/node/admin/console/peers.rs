@@ -7,6 +7,7 @@ use super::collect;
 use crate::context::Context;
 use crate::groups::Directory;
 use crate::observations::Topic;
+use crate::status::health::NodeHealth;
 use crate::status::overview::{State, StorageTotals, Summary};
 use crate::status::threads::ThreadTime;
 use crate::status::usage::NodeUsage;
@@ -26,6 +27,7 @@ const REPLY_BYTES_MAX: usize = 16 << 10;
 /// So many threads take about a quarter of a reply.
 const THREADS_KEPT: usize = 32;
 const SETS_KEPT: usize = 16;
+const SYMPTOMS_KEPT: usize = 4;
 /// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// How long a request waits for the peers. Later replies serve the next one.
@@ -35,7 +37,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 const AGE_MAX: Duration = Duration::from_secs(3);
 
 /// `Summary` is released, so it cannot get another field. Older nodes read a reply as a summary, and send nothing else.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Reply {
     #[serde(flatten)]
     summary: Summary,
@@ -45,17 +47,21 @@ struct Reply {
     storage: Option<StorageTotals>,
     #[serde(default)]
     usage: Option<NodeUsage>,
+    #[serde(default)]
+    health: Option<NodeHealth>,
 }
 
 impl Reply {
     fn own(context: &Context, directory: &Directory) -> Reply {
         let figures = crate::admin::routes::node::figures(context);
-        let summary = collect::summary(context, &directory.latest(), &figures);
-        let usage = Some(super::usage::of_node(directory, &figures));
+        let commands = super::usage::Commands::of(directory);
+        let summary = collect::summary(context, directory, &figures, &commands);
+        let usage = Some(super::usage::of_node(directory, &commands));
+        let health = Some(super::health::of_node(&context.status, directory));
         let StorageFigures { cache_bytes, disk_bytes, cache_hits, cold_reads, .. } =
             directory.storage().figures();
         let storage = Some(StorageTotals { cache_bytes, disk_bytes, cache_hits, cold_reads });
-        Reply { summary, threads: context.status.threads.published(), storage, usage }
+        Reply { summary, threads: context.status.threads.published(), storage, usage, health }
     }
 
     fn keep(self, state: &mut State, from: NodeId, now: std::time::Instant) {
@@ -63,6 +69,7 @@ impl Reply {
         state.threads.insert(from, self.threads);
         state.storage.insert(from, self.storage);
         state.usage.insert(from, self.usage);
+        state.health.insert(from, self.health);
     }
 }
 
@@ -152,7 +159,7 @@ fn encode_reply(mut reply: Reply) -> Vec<u8> {
         if bytes.len() <= REPLY_BYTES_MAX {
             return bytes;
         }
-        let Reply { summary, threads, usage, .. } = &mut reply;
+        let Reply { summary, threads, usage, health, .. } = &mut reply;
         // The other members of a replica set report it too.
         if let Some(usage) = usage.as_mut().filter(|it| SETS_KEPT < it.sets.len()) {
             usage.sets.truncate(usage.sets.len() / 2);
@@ -160,6 +167,10 @@ fn encode_reply(mut reply: Reply) -> Vec<u8> {
         }
         let has_lists =
             !(summary.classes.is_empty() && summary.evidence.is_empty() && summary.warnings.is_empty());
+        if let Some(health) = health.as_mut().filter(|it| !has_lists && SYMPTOMS_KEPT < it.symptoms.len()) {
+            health.symptoms.truncate(health.symptoms.len() / 2);
+            continue;
+        }
         if THREADS_KEPT < threads.len() || !has_lists {
             threads.arrange_by(|a, b| b.cpu_seconds.total_cmp(&a.cpu_seconds));
             threads.truncate(threads.len() / 2);
@@ -186,12 +197,9 @@ mod tests {
             b"\x01{\"boot\":2,\"role\":\"leader\",\"unlinked\":[3],\"evidence\":[[4,\"x\"]],\"later\":1}";
         let (role, evidence) = ("leader".into(), vec![(4, "x".into())]);
         let summary = Summary { boot: 2, role, unlinked: vec![3], evidence, ..Summary::default() };
-        assert_eq!(
-            decode_reply(fixture),
-            Some(Reply { summary: summary.clone(), threads: Vec::new(), storage: None, usage: None })
-        );
+        assert_eq!(decode_reply(fixture), Some(Reply { summary: summary.clone(), ..Reply::default() }));
         let thread = |thread| ThreadTime { thread, cpu_seconds: thread.into(), ..ThreadTime::default() };
-        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)], storage: None, usage: None };
+        let reply = Reply { summary: summary.clone(), threads: vec![thread(0)], ..Reply::default() };
         let bytes = encode_reply(reply.clone());
         assert_eq!(decode_reply(&bytes).as_ref(), Some(&reply));
         assert_eq!(

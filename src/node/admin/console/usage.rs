@@ -5,8 +5,9 @@ use crate::groups::{CLASSES_MAX, Directory, Group, Groups};
 use crate::status::usage::{ClassUsage, NodeUsage};
 use crate::sync::env;
 use quorate_core::machine::quota::Eviction;
+use quorate_front::shared::outcomes::Totals;
 use quorate_runtime::io::host;
-use quorate_runtime::meter::{Figures, Metered, Report};
+use quorate_runtime::meter::{Metered, Report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +30,11 @@ fn sets(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<(u32, ClassUsag
             partitions: 1,
             fullest_partition: group.id.0 - group.whole.first_group.0,
             fullest_ratio: if quota_bytes == 0 { 0.0 } else { bytes as f64 / quota_bytes as f64 },
-            evicts: group.quota.is_some_and(|quota| quota.eviction != Eviction::Never),
+            evicts: match group.quota.map(|quota| quota.eviction).unwrap_or_default() {
+                Eviction::Never => false,
+                Eviction::AllLru | Eviction::AllLfu | Eviction::AllRandom => true,
+                _ => 0 < group.store.expiring.get(),
+            },
         });
     }
     sets.into_iter().collect()
@@ -39,16 +44,59 @@ fn classes(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<ClassUsage> 
     ClassUsage::by_class(sets(groups, wanted).iter().map(|(_, set)| set))
 }
 
-pub(super) fn of_node(directory: &Directory, figures: &Figures) -> NodeUsage {
-    const REFUSED: &str = "quorate_class_commands_refused_total";
-    let refused = |name: &str| (name.to_owned(), figures.total(REFUSED, &[("class", name)]) as u64);
+/// What became of some commands of this node's clients.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub reads: u64,
+    pub writes: u64,
+    pub refused: u64,
+    pub failed: u64,
+}
+
+impl Counts {
+    fn add(&mut self, totals: &Totals) {
+        self.reads += totals.reads;
+        self.writes += totals.writes;
+        for (cause, failures) in totals.failures.iter() {
+            *(if cause.is_refusal() { &mut self.refused } else { &mut self.failed }) += failures.commands;
+        }
+    }
+}
+
+/// The commands of this node's clients since it started.
+pub(super) struct Commands {
+    pub all: Counts,
+    /// Of the classes that have metrics.
+    pub classes: BTreeMap<String, Counts>,
+}
+
+impl Commands {
+    pub fn of(directory: &Directory) -> Commands {
+        let (groups, mut all) = (directory.latest(), Counts::default());
+        let names = groups.catalog.owners().take(CLASSES_MAX).map(|class| (class.name, Counts::default()));
+        let mut classes = BTreeMap::from_iter(names);
+        for (id, totals) in directory.routes().latest().fronts.outcomes().iter() {
+            all.add(totals);
+            if let Some(counts) = groups.all.get(id).and_then(|group| classes.get_mut(&group.class.name)) {
+                counts.add(totals);
+            }
+        }
+        Commands { all, classes }
+    }
+}
+
+pub(super) fn of_node(directory: &Directory, commands: &Commands) -> NodeUsage {
+    let by_class = |count: fn(&Counts) -> u64| -> BTreeMap<String, u64> {
+        commands.classes.iter().map(|(name, counts)| (name.clone(), count(counts))).collect()
+    };
     let [disk_free_bytes, disk_size_bytes] = host::space(&directory.config().node.dir).unwrap_or_default();
     NodeUsage {
         host: host::name(),
         version: env!("CARGO_PKG_VERSION").into(),
         disk_free_bytes,
         disk_size_bytes,
-        refused: figures.label_values(REFUSED, "class").into_iter().map(refused).collect(),
+        refused: by_class(|counts| counts.refused),
+        failed: by_class(|counts| counts.failed).into_iter().filter(|(_, count)| 0 < *count).collect(),
         sets: sets(&directory.latest(), |_| true),
     }
 }
@@ -59,10 +107,8 @@ pub(in crate::admin) struct UsageMetrics(pub Directory);
 impl Metered for UsageMetrics {
     fn report(&self, to: &mut dyn Report) {
         let groups = self.0.latest();
-        let mut shown = Vec::from_iter(groups.catalog.owners().map(|class| class.name));
-        shown.dedup();
-        shown.truncate(CLASSES_MAX);
-        for class in classes(&groups, |group| shown.contains(&group.class.name)) {
+        let shown = Commands::of(&self.0).classes;
+        for class in classes(&groups, |group| shown.contains_key(&group.class.name)) {
             let labels = [("class", class.name.as_str())];
             to.gauge(
                 "quorate_class_keys",
@@ -80,17 +126,17 @@ impl Metered for UsageMetrics {
             to.gauge("quorate_class_quota_bytes", help, &labels, class.quota_bytes as f64);
             let help = "The largest share of its quota that a partition on this node has used.";
             to.gauge("quorate_class_fullest_partition_ratio", help, &labels, class.fullest_ratio);
-            let help = "1 if the class has an eviction policy.";
+            let help = "1 if the class has an eviction policy, and keys that it may evict.";
             to.gauge("quorate_class_evicts", help, &labels, u8::from(class.evicts).into());
         }
-        let mut refused = BTreeMap::from_iter(shown.iter().map(|name| (name.as_str(), 0)));
-        for (id, count) in self.0.routes().latest().fronts.refusals() {
-            let name = groups.all.get(&id).map(|group| group.class.name.as_str());
-            name.and_then(|name| refused.get_mut(name)).into_iter().for_each(|sum| *sum += count);
-        }
-        let help = "Commands of this node's clients that were refused because of the quota. A batch that a leader refuses counts as one.";
-        for (name, count) in refused {
-            to.counter("quorate_class_commands_refused_total", help, &[("class", name)], count);
+        for (name, counts) in &shown {
+            let labels = [("class", name.as_str())];
+            let help = "Commands of this node's clients that were served, by class of data.";
+            to.counter("quorate_class_commands_total", help, &labels, counts.reads + counts.writes);
+            let help = "Commands of this node's clients that a quota or the memory limit refused.";
+            to.counter("quorate_class_commands_refused_total", help, &labels, counts.refused);
+            let help = "Commands of this node's clients that failed because the class was unavailable, overloaded or out of disk space.";
+            to.counter("quorate_class_commands_failed_total", help, &labels, counts.failed);
         }
         let host = host::name();
         let labels = [("host", host.as_str()), ("version", env!("CARGO_PKG_VERSION"))];

@@ -23,6 +23,7 @@ pub(in crate::admin) fn figures(context: &Context) -> Figures {
     let mut own = Figures::new(&[("node", &node)]);
     context.own.iter().for_each(|source| source.report(&mut own));
     context.status.model_quality.report(&mut own);
+    context.status.health.report(&mut own);
     figures.merge(&own);
     figures
 }

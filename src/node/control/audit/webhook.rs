@@ -72,6 +72,7 @@ fn authorization(url: &str) -> Option<String> {
 fn runbook(alert: &str) -> &'static str {
     match alert {
         "no_quorum" => "runbooks.md#there-is-no-quorum",
+        "writes_fail" => "runbooks.md#writes-fail",
         "class_full" => "runbooks.md#a-class-is-full",
         "backup_old" | "backup_gap" => "runbooks.md#the-backup-is-old-or-has-a-gap",
         "disk_damage" => "disks.md#a-file-is-damaged",

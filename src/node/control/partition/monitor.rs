@@ -195,13 +195,22 @@ impl Monitor {
         let ids = |nodes: NodeSet| nodes.and(members).iter().map(id).collect();
         let observation =
             |row: &Row| Observation { node: id(row.node), linked: ids(row.linked), hears: ids(row.hears) };
+        // The last row of a member that has died lingers, and would make it a side of its own.
+        let mut heard = NodeSet::from_iter([config.node.id]);
+        loop {
+            let known = rows.iter().filter(|row| heard.contains(row.node));
+            let more = known.fold(heard, |all, row| all.or(row.linked).or(row.hears));
+            if std::mem::replace(&mut heard, more) == more {
+                break;
+            }
+        }
         let voters = membership.nodes().without(membership.learners);
         let mut view = Connectivity {
             node: id(config.node.id),
             members: ids(members),
             voters: ids(voters),
             quorum: config.group.protocol.capabilities().quorum(voters.len(), membership.faulty),
-            observations: rows.iter().map(observation).collect(),
+            observations: rows.iter().filter(|row| heard.contains(row.node)).map(observation).collect(),
             queued_writes: self.directory.routes().latest().fronts.partition().queued(),
             ..Connectivity::default()
         };

@@ -131,8 +131,14 @@ impl Metered for Audit {
     fn report(&self, to: &mut dyn Report) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let help = "Alerts that this node has raised.";
-        let names =
-            &["escalation", "no_quorum", "consistency_violation", "reduced_tolerance", "unusable_spare"];
+        let names = &[
+            "escalation",
+            "no_quorum",
+            "consistency_violation",
+            "reduced_tolerance",
+            "unusable_spare",
+            "writes_fail",
+        ];
         to.declare_counters("quorate_alerts_total", help, &[], "name", names);
         for (name, count) in &lock(&self.alerts).counts {
             to.counter("quorate_alerts_total", help, &[("name", name)], *count);

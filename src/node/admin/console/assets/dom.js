@@ -44,6 +44,19 @@ export function table(columns, rows) {
   return html("table", {}, html("thead", {}, html("tr", {}, ...head)), html("tbody", {}, ...rows.map((row) => html("tr", {}, ...cells(row)))));
 }
 
+/**
+ * Asks the node that served the page. A browser's own error, such as "Failed to fetch", would not say what to do.
+ * @type {(path: string, options: RequestInit) => Promise<{ status: number, text: string }>}
+ */
+export async function request(path, options) {
+  try {
+    const response = await fetch(path, options);
+    return { status: response.status, text: await response.text() };
+  } catch (cause) {
+    throw new Error(`The node at ${location.host} does not answer. Start it, or open another node's console.`, { cause });
+  }
+}
+
 export const NONE = "–";
 
 /** @type {(value: number | undefined) => string} */

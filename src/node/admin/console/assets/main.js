@@ -2,7 +2,7 @@
 
 import { HISTORY_MS, stages, throughput } from "./charts.js";
 import { chord, legend } from "./chord.js";
-import { html, show, time } from "./dom.js";
+import { request, show, time } from "./dom.js";
 import { lastHour } from "./history.js";
 import { activityOf, sum, summaryOf } from "./model.js";
 import * as panels from "./panels.js";
@@ -25,9 +25,9 @@ let hour = { at: 0, answer: null };
 
 /** @type {(path: string) => Promise<any>} */
 async function get(path) {
-  const response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (!response.ok) throw new Error(`${path} answered ${response.status}`);
-  return response.json();
+  const { status, text } = await request(path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (status !== 200) throw new Error(`${path} answered ${status}: ${text}`);
+  return JSON.parse(text);
 }
 
 /** @returns {Promise<Sample>} */
@@ -56,7 +56,8 @@ function update(sample) {
   if (isPaused) return;
 
   const names = summaryOf(overview, overview.node)?.stages.map(({ name }) => name) ?? [];
-  show("verdict", panels.verdict(sample));
+  show("verdict", panels.verdict(overview.health));
+  show("findings", ...panels.findings(overview.health));
   show("source", `cluster ${overview.cluster.slice(0, 8)}, seen from node ${overview.node} at ${time(at)}`);
   show("tiles", ...panels.tiles(sample, activity));
   show("partition", ...panels.partition(overview));
@@ -82,11 +83,10 @@ async function tick() {
     // A hidden tab costs the cluster nothing.
     if (!document.hidden) {
       update(await poll());
-      show("banner");
       document.body.classList.remove("stale");
     }
   } catch (error) {
-    show("banner", html("p", { class: "banner" }, `This page is out of date (${error}). If this node is down, open another node's console.`));
+    show("verdict", panels.verdict({ state: "unknown", summary: `Health unknown, and this page is out of date. ${error instanceof Error ? error.message : error}`, findings: [] }));
     document.body.classList.add("stale");
   }
   setTimeout(tick, Math.max(100, POLL_MS - (performance.now() - began)));

@@ -42,6 +42,12 @@ export function quantile(counts, bounds, fraction) {
 export const summaryOf = (overview, id) => overview.members.find((member) => member.id === id)?.summary ?? undefined;
 
 /**
+ * A class may have the name of an inherited property, such as `constructor`.
+ * @type {(overview: Overview, id: number, kind: "refused" | "failed", name: string) => number}
+ */
+const countOf = (overview, id, kind, name) => new Map(Object.entries(overview.usage.nodes[id]?.[kind] ?? {})).get(name) ?? 0;
+
+/**
  * What each node did between its oldest summary in `window` and its summary in `latest`. A restart begins a new window.
  * @type {(window: Overview[], latest: Overview) => Activity}
  */
@@ -60,11 +66,10 @@ export function activityOf(window, latest) {
     }
     for (const totals of now.classes) {
       const earlier = before.classes.find(({ name }) => name === totals.name);
-      const all = activity.classes.get(totals.name) ?? { commands: 0, batches: 0, failed: 0, refused: 0, latency: [] };
+      const all = activity.classes.get(totals.name) ?? { commands: 0, failed: 0, refused: 0, latency: [] };
       all.commands += rate(totals.commands, earlier?.commands);
-      all.batches += rate(totals.batches, earlier?.batches);
-      all.failed += rate(totals.failed, earlier?.failed);
-      all.refused += rate(latest.usage.nodes[id]?.refused[totals.name] ?? 0, first.usage.nodes[id]?.refused[totals.name]);
+      all.failed += rate(countOf(latest, id, "failed", totals.name), countOf(first, id, "failed", totals.name));
+      all.refused += rate(countOf(latest, id, "refused", totals.name), countOf(first, id, "refused", totals.name));
       addCounts(all.latency, totals.latency.counts, earlier?.latency.counts);
       activity.classes.set(totals.name, all);
     }

@@ -1,23 +1,25 @@
 // The tiles, tables and lists of the page.
 
 import { NONE, badge, count, counted, duration, empty, html, size, table, time } from "./dom.js";
-import { LABELS, addCounts, lagOf, linkState, nodeState, quantile, sum, summaryOf } from "./model.js";
+import { LABELS, addCounts, lagOf, nodeState, quantile, sum, summaryOf } from "./model.js";
 
-/** @import { Activity, ClassRates, Group, Overview, Sample, Suspicion } from "./types" */
+/** @import { Activity, Backup, ClassRates, Finding, Group, Health, Overview, Sample, Suspicion } from "./types" */
 
 /** A partition or a disk that is this full causes a warning. */
 const NEARLY_FULL = 0.9;
 
 /**
- * The share of batches that did not fail, times the share of commands that no quota refused.
- * @type {(classes: ClassRates[]) => number | undefined}
+ * The share of clients' commands that were served. During an outage it is 0 even while they all still wait.
+ * @type {(classes: ClassRates[], outages: Finding[]) => number | undefined}
  */
-function availability(classes) {
-  const total = (/** @type {Exclude<keyof ClassRates, "latency">} */ name) => sum(classes.map((rates) => rates[name]));
-  const served = (/** @type {number} */ all, /** @type {number} */ lost) => (lost > 0 ? 1 - lost / Math.max(all, lost) : 1);
-  const [batches, failed, refused] = [total("batches"), total("failed"), total("refused")];
-  return batches + failed + refused > 0 ? served(batches, failed) * served(total("commands") + refused, refused) : undefined;
+function availability(classes, outages) {
+  const all = sum(classes.map(({ commands, refused, failed }) => commands + refused + failed));
+  if (all > 0) return sum(classes.map(({ commands }) => commands)) / all;
+  return outages.length > 0 ? 0 : undefined;
 }
+
+/** @type {(overview: Overview) => Finding[]} */
+const outagesOf = (overview) => overview.health.findings.filter(({ is_outage }) => is_outage);
 
 /** @type {(ratio: number | undefined, decimals?: number) => string} */
 const percent = (ratio, decimals = 0) => (ratio === undefined ? NONE : `${Math.floor(ratio * 10 ** (2 + decimals)) / 10 ** decimals} %`);
@@ -31,26 +33,31 @@ const words = (name) => name.replaceAll(/[-_]/g, " ");
 /** @type {(overview: Overview) => number} */
 const violations = (overview) => sum(overview.members.map(({ summary }) => summary?.violations ?? 0));
 
-/** @type {(backup: Overview["usage"]["backup"]) => boolean} */
-const isOld = ({ plan, restorable_ms, age_ms }) => plan !== null && restorable_ms !== null && age_ms > plan.alert_ms;
+/** @type {(backup: Backup) => [value: string, note: string, isAlarm: boolean]} */
+function backupTile({ plan, restorable_ms, age_ms, gaps, error, stopped }) {
+  if (stopped) return ["stopped", stopped.restorable_ms === null ? "nothing to restore" : `restores up to ${time(stopped.restorable_ms)}`, true];
+  if (!plan) return ["off", "see quorate ctl backup start", false];
+  if (restorable_ms === null) return [error ? "failing" : "starting", "no checkpoint yet", error !== null];
+  return [`${count(age_ms / 1000)} s old`, counted(gaps.length, "gap"), error !== null || age_ms > plan.alert_ms];
+}
 
-/** @param {Sample} sample */
-export function verdict(sample) {
-  const { members, groups } = sample.overview;
-  const unwell = members.filter((member) => nodeState(sample, member) !== "healthy");
-  const leaderless = groups.filter((group) => group.leader === null && !group.is_leaderless && group.members.includes(sample.overview.node));
-  const links = members.flatMap((a, index) => members.slice(0, index).filter((b) => linkState(sample, a, b) !== "healthy"));
-  const { partition } = sample.overview;
-  if (partition?.has_quorum === false) return badge("alert", "! This node is cut off from a quorum");
-  if (partition && partition.sides.length > 1) return badge("alert", `! The network is split into ${partition.sides.length} sides`);
-  if (leaderless.length > 0) return badge("alert", `! ${counted(leaderless.length, "group")} without a leader`);
-  if (unwell.length > 0) return badge("alert", `! ${unwell.length} of ${counted(members.length, "node")} not healthy`);
-  if (links.length > 0) return badge("alert", `! ${counted(links.length, "faulty link")}`);
-  if (violations(sample.overview) > 0) return badge("alert", "! Safety violations were found");
-  if (isOld(sample.overview.usage.backup)) return badge("alert", "! The backup is old");
-  if (sample.overview.usage.warnings.length > 0) return badge("alert", "! A class or a disk is nearly full");
-  if (members.some(({ summary }) => summary?.warnings.length)) return badge("warning", "! There are warnings");
-  return badge("healthy", "✓ All nodes are healthy");
+/**
+ * The node computes the verdict, so that the page says the same as `quorate ctl status`.
+ * @type {(health: Health) => Element}
+ */
+export function verdict({ state, summary }) {
+  return state === "healthy" ? badge("healthy", `✓ ${summary}`) : badge(state === "warning" ? "warning" : "alert", `! ${summary}`);
+}
+
+/**
+ * A section for the findings that the verdict does not spell out.
+ * @type {(health: Health) => Element[]}
+ */
+export function findings({ summary, findings: all }) {
+  const rows = all.filter(({ text }) => !summary.includes(text)).map(({ cause, text }) =>
+    html("div", { class: "finding" }, cause ? badge("alert", "! writes fail") : badge("warning", "! warning"), html("p", {}, text)),
+  );
+  return rows.length > 0 ? [html("section", {}, html("h2", {}, "Other findings"), html("div", { class: "scroll short" }, ...rows))] : [];
 }
 
 /** @type {(sample: Sample, activity: Activity) => Element[]} */
@@ -58,22 +65,20 @@ export function tiles(sample, activity) {
   const { overview, healing } = sample;
   const [nodes, classes] = [[...activity.nodes.values()], [...activity.classes.values()]];
   const latency = classes.reduce((total, totals) => addCounts(total, totals.latency), /** @type {number[]} */ ([]));
-  const available = availability(classes);
+  const available = availability(classes, outagesOf(overview));
   const healthy = overview.members.filter((member) => nodeState(sample, member) === "healthy").length;
   const [writes, reads] = [sum(nodes.map((node) => node.writes)), sum(nodes.map((node) => node.reads))];
   /** @type {(title: string, value: string, note: string, isAlarm?: boolean) => Element} */
   const tile = (title, value, note, isAlarm = false) =>
     html("div", { class: isAlarm ? "tile alarm" : "tile" }, html("small", {}, title), html("strong", {}, value), html("small", {}, note));
-  const { backup } = overview.usage;
-  const shipped = !backup.plan ? "off" : backup.restorable_ms === null ? "starting" : `${count(backup.age_ms / 1000)} s old`;
   const percentile = (/** @type {number} */ fraction) => duration(quantile(latency, overview.bounds, fraction));
   return [
     tile("Healthy nodes", `${healthy} of ${overview.members.length}`, counted(overview.group_count, "group"), healthy < overview.members.length),
     tile("Commands per second", nodes.length > 0 ? count(writes + reads) : NONE, `${count(writes)} of them writes`),
     tile("Commit latency, p50", percentile(0.5), `p99 ${percentile(0.99)}`),
-    tile("Availability", percent(available, 2), "last five seconds", (available ?? 1) < 1),
+    tile("Availability", percent(available, 2), "of clients' commands, last 5 s", (available ?? 1) < 1),
     tile("Safety violations", count(violations(overview)), "since the nodes started", violations(overview) > 0),
-    tile("Continuous backup", shipped, backup.plan ? counted(backup.gaps.length, "gap") : "see quorate ctl backup start", isOld(backup)),
+    tile("Continuous backup", ...backupTile(overview.usage.backup)),
     tile("Self-healing", healing?.state ?? NONE, healing ? `mode ${healing.mode}, ${counted(healing.spares.length, "spare")}` : "not available", healing?.state === "escalate"),
   ];
 }
@@ -82,13 +87,16 @@ export function tiles(sample, activity) {
  * A section that exists only while a link or a member is missing.
  * @type {(overview: Overview) => Element[]}
  */
-export function partition({ node, partition: view }) {
+export function partition({ node, health, partition: view }) {
   if (!view || view.sides.length + view.cut_links.length + view.unreachable.length === 1) return [];
   const list = (/** @type {number[]} */ ids) => `${ids.length === 1 ? "node" : "nodes"} ${ids.join(", ")}`;
-  const sides = view.sides.map(({ nodes, has_quorum }, index) => [
-    has_quorum ? badge("healthy", `✓ side ${index + 1}`) : badge("alert", `! side ${index + 1}`),
-    `${list(nodes)}: ${has_quorum ? "quorum" : "no quorum"}${nodes.includes(node) ? "; this node is here" : ""}`,
-  ]);
+  const short = [...new Set(health.findings.filter(({ cause }) => cause === "no_quorum").map((finding) => finding.class))];
+  const sides = view.sides.map(({ nodes, has_quorum }, index) => {
+    const isHere = nodes.includes(node);
+    const lack = !has_quorum ? "no quorum" : isHere && short.length > 0 ? `no quorum for ${short.join(", ")}` : "";
+    const label = lack ? badge("alert", `! side ${index + 1}`) : badge("healthy", `✓ side ${index + 1}`);
+    return [label, `${list(nodes)}: ${lack || "quorum"}${isHere ? "; this node is here" : ""}`];
+  });
   const links = view.cut_links.map(({ from, to, is_one_way }) =>
     is_one_way
       ? [badge("suspect", `! ${from} → ${to}`), `packets from node ${from} do not reach node ${to}; the other direction works`]
@@ -124,7 +132,7 @@ export function nodes(sample, activity) {
 }
 
 /** @param {Sample} sample */
-export function suspects({ overview, detection, healing }) {
+export function suspects({ detection, healing }) {
   /** @type {(label: Element, ...lines: Element[]) => Element} */
   const finding = (label, ...lines) => html("div", { class: "finding" }, label, html("div", {}, ...lines));
   /** @type {(who: string, suspicion: Suspicion, detail?: string) => Element} */
@@ -136,17 +144,12 @@ export function suspects({ overview, detection, healing }) {
     const steps = restrictions.length > 0 ? ` in force: ${restrictions.map(words).join(", ")}` : "";
     return finding(badge("action", `→ node ${node}`), html("p", {}, html("strong", {}, `response: ${state}`), html("small", {}, steps)), html("p", {}, text));
   });
-  const warnings = overview.members.flatMap(({ id, summary }) =>
-    (summary?.warnings ?? []).map((warning) => finding(badge("warning", `! node ${id}`), html("p", {}, warning))),
-  );
   const all = [
     ...(detection?.suspects ?? []).map((its) => suspect(`node ${its.node}`, its)),
     ...(detection?.links ?? []).map((its) => suspect(`link ${its.nodes.join("–")}`, its)),
     ...responses,
     ...(detection?.workers ?? []).map((its) => suspect(`worker ${its.worker}`, its, `model ${its.model}, `)),
     ...(detection?.clients ?? []).map((its) => suspect(`client ${its.client}`, its, `${its.address}, `)),
-    ...warnings,
-    ...overview.usage.warnings.map((warning) => finding(badge("alert", "! capacity"), html("p", {}, warning))),
   ];
   if (!detection?.active) all.push(empty("Fault detection is not running. It is switched off, or the cluster is below feature level 3."));
   return all.length > 0 ? all : [empty("No node, link, worker or client is suspected.")];
@@ -162,7 +165,7 @@ export function classes({ overview, tolerance }, activity) {
     const title = html("span", {}, html("strong", {}, name), html("small", {}, ` ${group ? `${group.prefix}*` : ""}`), html("br"), html("small", {}, (group ?? copies)?.protocol ?? ""));
     const head = [title, redundancy];
     if (!totals) return head;
-    return [...head, count(totals.commands), percent(availability([totals]), 2), duration(quantile(totals.latency, overview.bounds, 0.99))];
+    return [...head, count(totals.commands), percent(availability([totals], outagesOf(overview).filter((it) => it.class === name)), 2), duration(quantile(totals.latency, overview.bounds, 0.99))];
   });
   return table([["Class and keys"], ["Redundancy"], ["Commands/s", "number"], ["Available", "number"], ["Commit p99", "number"]], rows);
 }
@@ -199,7 +202,7 @@ export function groups(overview) {
     return html("span", attributes, `${leads ? "★ " : ""}${id}`, html("small", {}, lag === undefined ? " ?" : lag > 0 ? ` −${count(lag)}` : ""));
   };
   const rows = overview.groups.map((group) => {
-    const isHeadless = group.leader === null && !group.is_leaderless && group.members.includes(overview.node);
+    const isHeadless = group.leader === null && !group.is_leaderless;
     const replicas = html("span", {}, ...group.members.map((id) => replica(group, id)), isHeadless ? badge("alert", "! no leader") : "");
     return [String(group.id), group.class, replicas];
   });

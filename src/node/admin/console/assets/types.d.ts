@@ -20,10 +20,13 @@ export interface Storage { cache_bytes: number; disk_bytes: number; cache_hits: 
 export interface ClassUsage {
   name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_partition: number; fullest_ratio: number; evicts: boolean;
 }
-export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number> }
-export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][] }
+export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number>; failed?: Record<string, number> }
+export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][]; error: string | null; stopped: { restorable_ms: number | null } | null }
 export interface Usage { classes: ClassUsage[]; nodes: Record<string, NodeUsage>; backup: Backup; warnings: string[] }
+export interface Finding { cause: string | null; class: string | null; is_outage: boolean; text: string }
+export interface Health { state: string; summary: string; findings: Finding[] }
 export interface Overview {
+  health: Health;
   node: number; cluster: string; bounds: number[]; members: Member[]; groups: Group[]; group_count: number; partition: Partition | null;
   operations: string[]; storage: Record<string, Storage | null>; usage: Usage;
 }
@@ -51,7 +54,7 @@ export interface History { columns: string[]; nodes: { id: number; points: (numb
 export interface Sample { overview: Overview; tolerance: Tolerance | null; detection: Detection | null; healing: Healing | null; audit: { entries: AuditEntry[] } | null }
 
 /** Rates are per second. */
-export interface ClassRates { commands: number; batches: number; failed: number; refused: number; latency: number[] }
+export interface ClassRates { commands: number; failed: number; refused: number; latency: number[] }
 export interface Activity {
   nodes: Map<number, { writes: number; reads: number }>;
   stages: Map<string, number[]>;

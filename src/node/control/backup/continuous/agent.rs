@@ -6,6 +6,7 @@ use super::objects::Recipients;
 use super::{Destination, Failure, Plan, Status, show_time, upload};
 use crate::context::Context;
 use crate::events::Event;
+use crate::groups::backup_plan::Stopped;
 use crate::groups::captures::Capture;
 use crate::groups::{Directory, Group};
 use crate::observations::wrap_backup_report;
@@ -25,6 +26,8 @@ const TICK: Duration = Duration::from_secs(1);
 const REPORTS_PER_TICK: usize = 8;
 /// In the data directory. With it, a cluster that starts again needs no new checkpoints.
 const PROGRESS_FILE: &str = "backup.progress";
+/// In the data directory, from a stop until the next start.
+const STOPPED_FILE: &str = "backup.stopped";
 const SAVE_EVERY_TICKS: u64 = 5;
 /// A request that takes longer counts as a failure, and a checkpoint that waits so long gives up the memory that it holds.
 const STALL_MS: u64 = 120_000;
@@ -75,6 +78,7 @@ impl Shipping {
             sent_log_bytes: self.workers[0].sent_bytes.get(),
             sent_checkpoint_bytes: self.workers[1].sent_bytes.get(),
             failures: self.failures.get(),
+            stopped: None,
         }
     }
 }
@@ -130,12 +134,17 @@ fn active(directory: &Directory) -> SortedMap<u32, Active> {
 pub(crate) async fn run(context: Rc<Context>) {
     let Some(access) = context.probe.groups() else { return };
     let (directory, mut running) = (&access.directory, None::<Running>);
+    let path = directory.config().node.dir.join(STOPPED_FILE);
+    let saved = env::unblock(move || fs::read(&path)).await.unwrap_or_default();
+    context.status.health.lock().stopped_backup = serde_json::from_slice(&saved).ok();
     loop {
         let plan = Plan::of(&directory.latest().catalog);
         let since = |it: &mut Running| lock(&it.shipping.ledger).plan.since_ms;
-        if running.take_if(|it| plan.as_ref().is_none_or(|plan| plan.since_ms != since(it))).is_some()
-            && plan.is_none()
-        {
+        let ended = running.take_if(|it| plan.as_ref().is_none_or(|plan| plan.since_ms != since(it)));
+        if let Some(last) = ended.map(|it| it.shipping.status()).filter(|_| plan.is_none()) {
+            let retention_ms = last.plan.map_or(0, |plan| plan.retention_ms);
+            let stopped = Stopped { at_ms: now_ms(), restorable_ms: last.restorable_ms, retention_ms };
+            record_stop(&context, directory, Some(stopped)).await;
             // The stores may have recorded entries for a moment longer.
             env::sleep(TICK).await;
             directory.latest().all.values().for_each(|group| group.usage.unshipped.trim(u64::MAX));
@@ -143,7 +152,10 @@ pub(crate) async fn run(context: Rc<Context>) {
         match (plan, &mut running) {
             (Some(plan), Some(running)) => running.tick(&context, plan).await,
             (Some(plan), None) => match Running::start(access, plan).await {
-                Ok(started) => running = Some(started),
+                Ok(started) => {
+                    running = Some(started);
+                    record_stop(&context, directory, None).await;
+                }
                 Err(error) => context
                     .status
                     .audit
@@ -152,6 +164,20 @@ pub(crate) async fn run(context: Rc<Context>) {
             (None, _) => {}
         }
         env::sleep(TICK).await;
+    }
+}
+
+async fn record_stop(context: &Context, directory: &Directory, stopped: Option<Stopped>) {
+    if std::mem::replace(&mut context.status.health.lock().stopped_backup, stopped) == stopped {
+        return;
+    }
+    let path = directory.config().node.dir.join(STOPPED_FILE);
+    let store = move || match stopped {
+        Some(stopped) => fs::replace(&path, serde_json::json!(stopped).to_string(), 0o600),
+        None => fs::remove(&path),
+    };
+    if let Err(error) = env::unblock(store).await {
+        context.status.audit.log(Event::Warning { what: format!("cannot update {STOPPED_FILE}: {error}") });
     }
 }
 

@@ -38,8 +38,15 @@ impl Plan {
 }
 
 impl Status {
-    /// A sentence if the backup is older than the plan allows.
+    /// A sentence if the backup is older than the plan allows, or was stopped within its retention time.
     pub fn warning(&self) -> Option<String> {
+        if let Some(stopped) = self.stopped {
+            let end =
+                stopped.restorable_ms.map_or("nothing".into(), |time| format!("up to {}", show_time(time)));
+            return (crate::status::audit::now_ms().saturating_sub(stopped.at_ms) < stopped.retention_ms).then(|| {
+                format!("the continuous backup was stopped, and can restore {end}; resume it with `quorate ctl backup start`")
+            });
+        }
         let plan = self.plan.as_ref()?;
         // The first checkpoints take as long as copying all data.
         let limit = plan.alert_ms.saturating_mul(if self.restorable_ms.is_none() && self.error.is_none() {

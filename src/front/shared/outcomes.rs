@@ -1,0 +1,156 @@
+//! [`Outcomes`]: what became of the commands of this node's clients, by group.
+//!
+//! They are counted where replies go to clients, so the node's own commands are not among them, and every protocol counts alike.
+
+use quorate_core::base::{GroupId, SortedMap, lock};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+const DETAIL_BYTES_MAX: usize = 80;
+/// These put the error of a step behind a text of their own.
+const WRAPPERS: [&[u8]; 2] =
+    [b"EXECABORT Transaction discarded because of: ", b"ERR the script failed after it had written: "];
+
+/// Why a valid command was not served. An error that the command itself has caused, such as `WRONGTYPE`, is none of these.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Cause {
+    /// The quota of the class is used up.
+    ClassFull,
+    /// `store.ram_bytes` is used up.
+    OutOfMemory,
+    /// The user's quota of memory is used up.
+    MemoryQuota,
+    /// The user or the class has reached its quota of commands, bytes or connections.
+    RateQuota,
+    /// A disk has no space.
+    DiskFull,
+    /// A queue is full.
+    Overloaded,
+    /// The group did not answer, or asks for another attempt.
+    Unavailable,
+}
+
+impl Cause {
+    /// Whether a quota or the memory limit has refused the command. Otherwise it has failed.
+    pub fn is_refusal(self) -> bool {
+        matches!(self, Cause::ClassFull | Cause::OutOfMemory | Cause::MemoryQuota | Cause::RateQuota)
+    }
+}
+
+/// A cause with its detail: whose quota it is, like `user 'app'`, or the code of an unavailable group's error.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Reason(pub Cause, pub String);
+
+impl Reason {
+    /// `error` begins with its code.
+    #[cold]
+    pub fn of(error: &[u8]) -> Option<Reason> {
+        let error = WRAPPERS.iter().find_map(|wrapper| error.strip_prefix(*wrapper)).unwrap_or(error);
+        let (code, rest) = error.split_at(error.iter().position(|byte| *byte == b' ')?);
+        let has = |part: &[u8]| rest.windows(part.len()).take(256).any(|window| window == part);
+        let owner = || {
+            let end = (0..rest.len().min(DETAIL_BYTES_MAX)).filter(|at| rest[*at] == b'\'').nth(1);
+            end.map_or(&b"a user"[..], |end| &rest[1..=end])
+        };
+        let (cause, detail) = match code {
+            b"OOM" if has(b"'store.ram_bytes'") => (Cause::OutOfMemory, &b""[..]),
+            b"OOM" => (Cause::ClassFull, &b""[..]),
+            b"QUOTA" if has(b" has reached its quota ") => (Cause::RateQuota, owner()),
+            b"QUOTA" => (Cause::MemoryQuota, owner()),
+            b"OVERLOADED" if has(b" the disk is full") => (Cause::DiskFull, &b""[..]),
+            b"OVERLOADED" => (Cause::Overloaded, &b""[..]),
+            b"CLUSTERDOWN" | b"INDETERMINATE" | b"LOADING" | b"STALE" | b"TRYAGAIN" | b"UNVERIFIED" => {
+                (Cause::Unavailable, code)
+            }
+            _ => return None,
+        };
+        Some(Reason(cause, String::from_utf8_lossy(detail).replace(char::is_control, "?")))
+    }
+}
+
+/// The commands of one group that have failed for one cause.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Failures {
+    /// All of them.
+    pub commands: u64,
+    /// Those that write.
+    pub writes: u64,
+    /// Of the newest such write: whose quota it was, or the error's code.
+    pub detail: String,
+    /// [`Totals::writes`] at that time.
+    pub served_writes: u64,
+}
+
+/// The commands of one group since the node started.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Totals {
+    /// The reads that were served.
+    pub reads: u64,
+    /// The writes that were served.
+    pub writes: u64,
+    /// The others.
+    pub failures: SortedMap<Cause, Failures>,
+}
+
+/// Only one front end writes these.
+#[derive(Debug, Default)]
+pub(crate) struct Served {
+    reads: AtomicU64,
+    writes: AtomicU64,
+}
+
+impl Served {
+    #[inline]
+    pub fn add(&self, reads: u32, writes: u32) {
+        self.reads.store(self.reads.load(Relaxed) + u64::from(reads), Relaxed);
+        self.writes.store(self.writes.load(Relaxed) + u64::from(writes), Relaxed);
+    }
+}
+
+#[derive(Debug, Default)]
+struct Row {
+    served: Vec<Arc<Served>>,
+    failures: SortedMap<Cause, Failures>,
+}
+
+impl Row {
+    fn writes(&self) -> u64 {
+        self.served.iter().map(|served| served.writes.load(Relaxed)).sum()
+    }
+}
+
+/// Shared by all front ends. A command that is served takes no lock.
+#[derive(Debug, Default)]
+pub(crate) struct Outcomes(Mutex<SortedMap<GroupId, Row>>);
+
+impl Outcomes {
+    /// New counters for one front end.
+    #[cold]
+    pub fn register(&self, group: GroupId) -> Arc<Served> {
+        let served = Arc::<Served>::default();
+        lock(&self.0).entry(group).or_default().served.push(served.clone());
+        served
+    }
+
+    #[cold]
+    pub fn count_failure(&self, group: GroupId, Reason(cause, detail): Reason, commands: u32, writes: u32) {
+        let mut rows = lock(&self.0);
+        let row = rows.entry(group).or_default();
+        let served_writes = row.writes();
+        let failures = row.failures.entry(cause).or_default();
+        failures.commands += u64::from(commands);
+        if 0 < writes {
+            failures.writes += u64::from(writes);
+            (failures.detail, failures.served_writes) = (detail, served_writes);
+        }
+    }
+
+    pub fn totals(&self) -> SortedMap<GroupId, Totals> {
+        let totals = |row: &Row| Totals {
+            reads: row.served.iter().map(|served| served.reads.load(Relaxed)).sum(),
+            writes: row.writes(),
+            failures: row.failures.clone(),
+        };
+        lock(&self.0).iter().map(|(group, row)| (*group, totals(row))).collect()
+    }
+}
