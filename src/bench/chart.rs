@@ -156,11 +156,11 @@ impl Chart {
         self.body += &format!("<text class=note x={text_at:.1} y={y} text-anchor={anchor}>{label}</text>");
     }
 
-    /// The chart under its heading.
+    /// The chart under its heading. On a narrow screen it scrolls, because scaling would shrink its text.
     pub fn finish(self, title: &str) -> String {
         let body = self.body;
         format!(
-            "<h2>{title}</h2><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=img aria-label=\"{title}\">{body}</svg>"
+            "<h2>{title}</h2><div class=scroll><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=img aria-label=\"{title}\">{body}</svg></div>"
         )
     }
 }

@@ -11,7 +11,7 @@ use super::plan::Plan;
 use super::report::{CpuPerOperation, Latency, Report, RoundTrip};
 use super::run::{AsNative, Options, Outcome, Testbed};
 use crate::run::scenario::Scenario;
-use crate::units::{duration, grouped, percent_change};
+use crate::units::{grouped, percent_change};
 use quorate_core::base::Arrange;
 use serde::Serialize;
 
@@ -226,7 +226,8 @@ impl Step {
 
     pub fn cells(&self) -> Vec<String> {
         let rates = [self.offered_per_s as f64, self.achieved_per_s].map(grouped);
-        let times = [self.latency_us.p50, self.latency_us.p99, self.latency_us.p999].map(duration);
+        let [p50, _, p99, p999, _] = self.latency_us.cells();
+        let times = [p50, p99, p999];
         let verdict = self.missed.as_ref().map_or("met".to_string(), |why| format!("missed: {why}"));
         rates.into_iter().chain(times).chain([verdict]).collect()
     }

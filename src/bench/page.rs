@@ -18,7 +18,7 @@ h1{margin:0}h2{font-size:18px;margin:1.6em 0 .4em}.lead{font-size:20px;margin:.2
 th,td{padding:.25em .6em;border-bottom:1px solid var(--rule);text-align:left;vertical-align:top}\
 th{font-weight:500;color:var(--faint);white-space:pre}.numbers td,.numbers thead th+th{text-align:right;white-space:nowrap}\
 .wide td:last-child,.wide thead th:last-child{text-align:left!important;width:36%}.bar{height:.9em;margin-top:.3em;background:var(--a)}\
-svg{width:100%;height:auto}text{font:12px system-ui,sans-serif;fill:var(--faint)}\
+svg{width:100%;min-width:780px;height:auto}text{font:12px system-ui,sans-serif;fill:var(--faint)}\
 .note{fill:var(--ink);stroke:var(--paper);stroke-width:3;paint-order:stroke}.band{fill:var(--b);opacity:.1}\
 path{fill:none;stroke-width:1.6;stroke-linecap:round;stroke-linejoin:round}circle{fill:var(--paper);stroke-width:1.6}\
 .grid{stroke:var(--rule);stroke-width:1}.a{stroke:var(--a)}.b{stroke:var(--b)}.c{stroke:var(--c)}.d{stroke:var(--d)}\
@@ -129,9 +129,9 @@ pub(super) fn summary(rows: &[(&str, String)]) -> String {
 }
 
 fn latency_table(report: &Report) -> String {
-    let row = |name: &str, count: Option<u64>, Latency { p50, p90, p99, p999, max }: Latency| {
+    let row = |name: &str, count: Option<u64>, latency: Latency| {
         let count = count.map_or(String::new(), |count| grouped(count as f64));
-        escape_all([name.to_string(), count].into_iter().chain([p50, p90, p99, p999, max].map(duration)))
+        escape_all([name.to_string(), count].into_iter().chain(latency.cells()))
     };
     let with_kinds = |name: &str, latency: Latency, kinds: &BTreeMap<String, OperationReport>| {
         let mut rows = vec![row(name, Some(kinds.values().map(|kind| kind.count).sum()), latency)];

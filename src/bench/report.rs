@@ -598,12 +598,17 @@ impl CpuPerOperation {
 }
 
 impl Latency {
-    fn to_text(self) -> String {
+    /// From p50 to the maximum. Each is `-` if no command has succeeded.
+    pub(crate) fn cells(self) -> [String; 5] {
         let Latency { p50, p90, p99, p999, max } = self;
-        if max == 0.0 {
+        [p50, p90, p99, p999, max].map(|us| if max == 0.0 { "-".into() } else { duration(us) })
+    }
+
+    fn to_text(self) -> String {
+        if self.max == 0.0 {
             return "none: no command succeeded".into();
         }
-        let [p50, p90, p99, p999, max] = [p50, p90, p99, p999, max].map(duration);
+        let [p50, p90, p99, p999, max] = self.cells();
         format!("p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}  max {max}")
     }
 }

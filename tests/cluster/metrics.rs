@@ -2,6 +2,7 @@
 
 mod browser;
 mod console;
+mod data_page;
 mod health;
 mod prometheus;
 mod safety;

@@ -155,7 +155,7 @@ impl Session {
             return;
         };
         let (command, first) = named(outer, args.from(1));
-        let Kind::Data(op) = command.kind else { return };
+        let (Kind::Data(op), false) = (command.kind, self.login.is_console) else { return };
         let group = match (op.keys(args.from(first)).next(), desk.groups.routes()) {
             (Some(key), Some(routes)) => routes.router.group_of(key),
             _ => self.output.queued_for.filter(|_| op == Op::Exec).unwrap_or(GROUP_ONE),

@@ -7,6 +7,7 @@ use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
 use crate::outcome::Kind as Road;
 use crate::replies::plan::{Plan, Range};
+use crate::shared::outcomes::UNCOUNTED;
 use quorate_core::base::ReadMode;
 use quorate_resp::Op;
 use quorate_resp::batch::FLAG_OVERTAKES;
@@ -65,8 +66,10 @@ impl Session {
         }
         self.room_for(desk, handle, reply).map_err(Refusal::Wait)?;
         let (mode, is_logged) = self.choose_way(&desk.groups[handle], op, burst.answered)?;
-        let is_sampled =
-            desk.groups[handle].samples_reads && !is_logged && desk.uses.is_due(desk.now, op, args.clone());
+        let is_sampled = desk.groups[handle].samples_reads
+            && !is_logged
+            && !self.login.is_console
+            && desk.uses.is_due(desk.now, op, args.clone());
         let is_logged = is_logged || is_sampled && !mode.allows_stale();
         if is_logged && burst.answered < self.in_flight.sequence.newest.read {
             self.demote(desk, handle, burst)?;
@@ -177,7 +180,8 @@ impl Session {
                 self.in_flight.partitions.key_of(op, args),
             );
         }
-        let (writes, group) = (u32::from(!op.is_read()), desk.groups[handle].id.group());
+        let writes = u32::from(!op.is_read());
+        let group = if self.login.is_console { UNCOUNTED } else { desk.groups[handle].id.group() };
         let range =
             Range { batch, first, count: 1, writes, group, silent: !is_part && self.output.is_silent() };
         match road {

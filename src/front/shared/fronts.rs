@@ -40,6 +40,8 @@ pub struct Fronts {
     users: Users,
     latencies: Arc<Latencies>,
     statistics: Arc<Statistics>,
+    /// See [`Fronts::console_secret`].
+    console_secret: Arc<std::sync::OnceLock<String>>,
     census: Arc<Census>,
     pub(crate) cursors: Arc<Mutex<super::cursors::Cursors>>,
     partition: Arc<Partition>,
@@ -88,6 +90,7 @@ impl Fronts {
             shard_map,
             latencies,
             statistics: Arc::default(),
+            console_secret: Arc::default(),
             cursors: Arc::default(),
             census: Arc::new(Census::new(count)),
             partition: Arc::default(),
@@ -184,6 +187,19 @@ impl Fronts {
     #[doc(hidden)]
     pub fn outcomes(&self) -> SortedMap<GroupId, super::outcomes::Totals> {
         self.statistics.outcomes.totals()
+    }
+    /// With `HELLO 2 CONSOLE secret`, a connection shows that it is this node's console. It must still log in and keep to the user's rules,
+    /// but it uses no quota, and its commands do not count as a client's. Only the first call uses `generate`.
+    #[doc(hidden)]
+    pub fn console_secret(&self, generate: impl FnOnce() -> String) -> &str {
+        self.console_secret.get_or_init(generate)
+    }
+    /// Compares digests, so that the time taken tells nothing about the secret.
+    pub(crate) fn is_console_secret(&self, given: &[u8]) -> bool {
+        use quorate_resp::acl::hash_password;
+        self.console_secret
+            .get()
+            .is_some_and(|secret| hash_password(secret.as_bytes()) == hash_password(given))
     }
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics

@@ -6,6 +6,8 @@ use quorate_core::base::{GroupId, SortedMap, lock};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
+/// No group has this id. The commands of the console count here, and are left out of the totals.
+pub(crate) const UNCOUNTED: GroupId = GroupId(0);
 const DETAIL_BYTES_MAX: usize = 80;
 /// These put the error of a step behind a text of their own.
 const WRAPPERS: [&[u8]; 2] =
@@ -151,6 +153,10 @@ impl Outcomes {
             writes: row.writes(),
             failures: row.failures.clone(),
         };
-        lock(&self.0).iter().map(|(group, row)| (*group, totals(row))).collect()
+        lock(&self.0)
+            .iter()
+            .filter(|(group, _)| **group != UNCOUNTED)
+            .map(|(group, row)| (*group, totals(row)))
+            .collect()
     }
 }

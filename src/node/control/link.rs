@@ -58,7 +58,11 @@ impl Server {
     /// Connects and logs in.
     pub fn connect(&self) -> io::Result<Link> {
         let socket = Socket { stream: self.open()?, received: 0, heartbeat: None };
-        let mut link = Link { input: BufReader::with_capacity(1 << 16, socket), database: 0 };
+        let mut link = Link {
+            input: BufReader::with_capacity(1 << 16, socket),
+            database: 0,
+            text_bytes_max: usize::MAX,
+        };
         if let Some(password) = &self.password {
             link.call(&Vec::from_iter(
                 [&b"AUTH"[..]].into_iter().chain(self.user.as_deref()).chain([&password[..]]),
@@ -189,6 +193,8 @@ pub fn malformed() -> io::Error {
 pub struct Link {
     pub input: BufReader<Socket>,
     database: u64,
+    /// Longer strings of a reply are cut.
+    pub text_bytes_max: usize,
 }
 
 impl Link {
@@ -247,9 +253,13 @@ impl Link {
         let (item, len) = Item::header(&line).filter(|_| depth < DEPTH_MAX).ok_or_else(malformed)?;
         Ok(match (item.kind, len) {
             (_, Some(len)) => {
-                let mut text = Vec::with_capacity(len.min(1 << 20) + 2);
-                self.input.by_ref().take(len as u64 + 2).read_to_end(&mut text)?;
-                text.truncate(len);
+                let kept = len.min(self.text_bytes_max);
+                let mut text = Vec::with_capacity(kept.min(1 << 20) + 2);
+                self.input.by_ref().take(kept as u64 + 2).read_to_end(&mut text)?;
+                if kept < len {
+                    io::copy(&mut self.input.by_ref().take((len - kept) as u64), &mut io::sink())?;
+                }
+                text.truncate(kept);
                 Reply::Text(text)
             }
             (Kind::Error, _) => Reply::Error(String::from_utf8_lossy(item.bytes).into()),

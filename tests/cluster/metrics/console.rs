@@ -155,7 +155,7 @@ fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
         cursor = serde_json::from_str::<Value>(&page).unwrap()["scan"]["cursor"].clone();
         seen += &page;
     }
-    assert!(["chat:2:large", "words", "\"slow\": \"NOPERM"].iter().all(|it| seen.contains(it)), "{seen}");
+    assert!(["chat:2:large", "words", "may not run SLOWLOG"].iter().all(|it| seen.contains(it)), "{seen}");
     assert!(!seen.contains("hidden:") && !seen.contains("ch*t"), "{seen}");
 
     // This is the loopback address in a form that the node does not take for one.

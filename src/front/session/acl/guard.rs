@@ -153,7 +153,7 @@ impl Session {
 
     fn charge(&mut self, desk: &Desk, command: &Command, args: Args, first: usize) -> Result<(), Refusal> {
         let refuse = |error: String| Refusal::Error(error.into());
-        if self.login.meter.is_none() && desk.access.groups.is_empty() {
+        if self.login.meter.is_none() && desk.access.groups.is_empty() || self.login.is_console {
             return Ok(());
         }
         self.charge_replies(desk.now);

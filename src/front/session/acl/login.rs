@@ -32,6 +32,8 @@ pub(crate) struct Login {
     pub unauthenticated: Option<Arc<()>>,
     /// Whether commands must pass `Session::guard`.
     pub is_guarded: bool,
+    /// Whether it is this node's console (`Fronts::console_secret`).
+    pub is_console: bool,
     /// The first command of the input has been charged to the quotas.
     pub is_charged: bool,
     /// The user whose rules travel with that command.
@@ -186,7 +188,9 @@ impl Session {
 
     fn set_account(&mut self, desk: &mut Desk, account: Option<Arc<Account>>) {
         self.charge_replies(desk.now);
-        let limited = account.as_ref().filter(|account| account.user.quota != Quota::default());
+        let limited = account
+            .as_ref()
+            .filter(|account| account.user.quota != Quota::default() && !self.login.is_console);
         let meter = limited.map(|account| desk.fronts.users().meter(Subject::User, &account.user.name));
         let groups = desk.access.groups.values().map(|(_, meter)| meter);
         self.login.leases.retain(|lease| meter.iter().chain(groups.clone()).any(|meter| lease.is_of(meter)));
@@ -272,7 +276,7 @@ impl Session {
             self.log(desk, Event::new("auth", "toplevel", b"AUTH", name));
             return Err(WRONG_PASSWORD.to_string());
         };
-        if account.user.quota.connections != 0 {
+        if account.user.quota.connections != 0 && !self.login.is_console {
             let meter = desk.fronts.users().meter(Subject::User, &account.user.name);
             let held = meter.hold(&account.user.quota, &mut self.login.leases);
             held.inspect_err(|_| desk.counters.refused_quota += 1)?;

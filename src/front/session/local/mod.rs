@@ -116,6 +116,15 @@ pub(crate) fn log_in(
     args: Args,
     burst: &Burst,
 ) -> Taken {
+    if what == Local::Hello
+        && args.len() == 4
+        && args.is(2, "CONSOLE")
+        && desk.fronts.is_console_secret(args.at(3))
+    {
+        session.login.is_console = true;
+        session.reply(desk, |out| out.ok());
+        return Taken::Yes;
+    }
     let given = if what == Local::Auth {
         credentials(args)
     } else {

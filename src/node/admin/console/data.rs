@@ -1,13 +1,20 @@
-//! `POST /data`: one page of keys with their sizes, and the indexes, slow commands and errors.
+//! `POST /data`: one page of keys with their sizes, and the indexes, slow commands and errors; or the details of some keys.
 //!
 //! The node logs in at its own client port as the user of the request, so the access rules are those of any client. It sends only reads,
-//! and no value of a key.
+//! and they use none of the user's quota.
+
+mod keys;
+mod names;
 
 use super::super::routes::error;
 use crate::context::Context;
 use crate::control::link::{Link, Reply, Server, encode};
 use crate::sync::env;
+use quorate_core::base::hex::to_hex;
+use quorate_front::Fronts;
 use quorate_resp::acl::hash_password;
+use quorate_resp::command::Kind;
+use quorate_resp::table;
 use quorate_runtime::config::{Resolved, is_local};
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::tls::{Connector, Trust};
@@ -16,10 +23,11 @@ use serde_json::{Value, json};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-const PAGE_KEYS: &[u8] = b"2000";
 /// No more commands are sent before their replies are read, so that neither side waits for a full socket.
 const PIPELINED: usize = 200;
-const KEY_BYTES_SHOWN: usize = 256;
+const DESCRIBED_MAX: usize = 100;
+/// Of each string in a value. It is more than is shown.
+const VALUE_BYTES_MAX: usize = 4096;
 const INDEXES_MAX: usize = 200;
 const RUNNING_MAX: usize = 4;
 
@@ -43,12 +51,20 @@ struct Query {
     prefix: String,
     /// Empty for the first page.
     cursor: String,
+    /// The keys to describe, in place of a scan. Like the prefix, they are escaped as by `redis-cli`.
+    keys: Vec<String>,
 }
 
 pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Result<Response, Response> {
     let access = context.probe.groups().ok_or_else(|| error(503, "this node has no data"))?;
-    let expected = "the body must be JSON with user, password, database, prefix and cursor";
+    let expected = "the body must be JSON with user, password, database, prefix, and cursor or keys";
     let mut query: Query = serde_json::from_slice(&request.body).map_err(|_| error(400, expected))?;
+    if DESCRIBED_MAX < query.keys.len() {
+        return Err(error(
+            400,
+            format!("keys has {} names, but the limit is {DESCRIBED_MAX}; ask in parts", query.keys.len()),
+        ));
+    }
     if query.user.is_empty() {
         query.user = "default".into();
     }
@@ -64,9 +80,12 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     if RUNNING_MAX <= earlier {
         return Err(error(503, format!("this node is running {RUNNING_MAX} scans already; try again")));
     }
+    let fronts = access.directory.routes().latest().fronts.clone();
+    let secret = fronts.console_secret(|| to_hex(&env::random_bytes())).to_owned();
     let work = move || {
         let _running = running;
-        connect(&config, &query).and_then(|mut link| read_page(&mut link, &query))
+        let link = connect(&config, &query, &secret)?;
+        read_page(&mut Reader { link, fronts, user: query.user.clone() }, &query)
     };
     match env::on_thread(work).await.map_err(|why| error(503, why.to_string()))? {
         Ok(page) => Ok(Response::json(200, &page)),
@@ -75,65 +94,90 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     }
 }
 
-fn connect(config: &Resolved, query: &Query) -> io::Result<Link> {
+fn connect(config: &Resolved, query: &Query, secret: &str) -> io::Result<Link> {
     let tls = config.tls.as_ref().map(|tls| Connector::new(&Trust::of(tls, config.cluster.post_quantum)));
     let tls = tls.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why.0))?;
     // The certificate has the name by which clients know the node.
     let address = if tls.is_some() { &config.own_member().client } else { &config.client.listen };
-    let (user, password) = (Some(query.user.clone().into()), Some(query.password.clone().into()));
-    let mut link = Server { address: address.clone(), user, password, tls, ..Server::default() }.connect()?;
+    let mut link = Server { address: address.clone(), tls, ..Server::default() }.connect()?;
+    // Behind a load balancer another node may answer, and refuse this. The quota then applies, and a refusal fails the page.
+    link.ask(&[b"HELLO", b"2", b"CONSOLE", secret.as_bytes()])?;
+    link.call(&[b"AUTH", query.user.as_bytes(), query.password.as_bytes()])?;
     link.select(query.database)?;
     Ok(link)
 }
 
-/// A part that the user may not see has the refusal in its place.
-fn read_page(link: &mut Link, query: &Query) -> io::Result<Value> {
+/// A connection of one user. It does not send what the user may not run, which would fill `ACL LOG` and the counts of errors.
+struct Reader {
+    link: Link,
+    fronts: Fronts,
+    user: String,
+}
+
+impl Reader {
+    fn may(&self, words: &[&[u8]]) -> bool {
+        let Some((name, args)) = words.split_first() else { return false };
+        table::find(name)
+            .is_some_and(|it| self.fronts.users().check(&self.user, it, args.iter().copied()).is_ok())
+    }
+
+    /// Sends the commands together. A reply is `None` if the user may not run the command, or if that is empty.
+    fn ask_all(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Option<Reply>>> {
+        let mut replies = Vec::new();
+        for some in commands.chunks(PIPELINED) {
+            let (allowed, mut bytes) = (Vec::from_iter(some.iter().map(|words| self.may(words))), Vec::new());
+            some.iter().zip(&allowed).filter(|it| *it.1).for_each(|(words, _)| encode(&mut bytes, words));
+            self.link.send(&bytes)?;
+            for is_sent in allowed {
+                replies.push(is_sent.then(|| self.link.reply()).transpose()?);
+            }
+        }
+        Ok(replies)
+    }
+
+    fn ask(&mut self, words: &[&[u8]]) -> io::Result<Option<Reply>> {
+        Ok(self.ask_all(&[words.to_vec()])?.pop().flatten())
+    }
+
+    fn call(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+        let forbidden = || {
+            io::Error::other(format!(
+                "This user may not run {}, which this list needs.",
+                names::escape(words[0])
+            ))
+        };
+        self.ask(words)?.ok_or_else(forbidden)?.ok()
+    }
+}
+
+/// A part that is refused has the reason in its place.
+fn read_page(reader: &mut Reader, query: &Query) -> io::Result<Value> {
+    if !query.keys.is_empty() {
+        reader.link.text_bytes_max = VALUE_BYTES_MAX;
+        return Ok(json!({ "keys": keys::describe(reader, &query.keys)? }));
+    }
     let part = |outcome: io::Result<Value>| match outcome {
         Err(why) if why.kind() == io::ErrorKind::Other => Ok(Value::from(why.to_string())),
         other => other,
     };
     let mut page = json!({});
     if query.cursor.is_empty() {
-        page["slow"] = part(slow_commands(link))?;
-        page["errors"] = part(errors(link))?;
-        page["indexes"] = part(indexes(link))?;
+        page["slow"] = part(slow_commands(reader))?;
+        page["errors"] = part(errors(reader))?;
+        page["indexes"] = part(indexes(reader))?;
     }
-    page["scan"] = part(scan(link, query))?;
+    page["scan"] = part(keys::scan(reader, &query.prefix, &query.cursor))?;
     Ok(page)
 }
 
 fn text(reply: &Reply) -> String {
-    let bytes = reply.text();
-    let shown = String::from_utf8_lossy(&bytes[..bytes.len().min(KEY_BYTES_SHOWN)]);
-    if KEY_BYTES_SHOWN < bytes.len() { shown.into_owned() + "…" } else { shown.into_owned() }
+    names::show(reply.text())
 }
 
-fn scan(link: &mut Link, query: &Query) -> io::Result<Value> {
-    let pattern = Vec::from_iter(query.prefix.bytes().flat_map(|byte| [b'\\', byte]).chain(*b"*"));
-    let cursor = if query.cursor.is_empty() { "0" } else { &query.cursor };
-    let found = link.call(&[b"SCAN", cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", PAGE_KEYS])?;
-    let mut keys = Vec::new();
-    for some in found.at(1).items().chunks(PIPELINED / 2) {
-        let mut commands = Vec::new();
-        for key in some {
-            encode(&mut commands, &[b"TYPE", key.text()]);
-            encode(&mut commands, &[b"MEMORY", b"USAGE", key.text()]);
-        }
-        link.send(&commands)?;
-        for key in some {
-            let (kind, bytes) = (link.reply()?, link.reply()?.number::<u64>());
-            if !kind.is("none") {
-                keys.push(json!({ "name": text(key), "type": text(&kind), "bytes": bytes }));
-            }
-        }
-    }
-    Ok(json!({ "cursor": text(found.at(0)), "keys": keys }))
-}
-
-fn indexes(link: &mut Link) -> io::Result<Value> {
+fn indexes(reader: &mut Reader) -> io::Result<Value> {
     let mut rows = Vec::new();
-    for name in link.call(&[b"FT._LIST"])?.items().iter().take(INDEXES_MAX) {
-        let Ok(info) = link.ask(&[b"FT.INFO", name.text()])?.ok() else { continue };
+    for name in reader.call(&[b"FT._LIST"])?.items().iter().take(INDEXES_MAX) {
+        let Some(Ok(info)) = reader.ask(&[b"FT.INFO", name.text()])?.map(Reply::ok) else { continue };
         let field = |it: &Reply| format!("{} {}", text(it.field("attribute")), text(it.field("type")));
         rows.push(json!({
             "name": text(name),
@@ -147,24 +191,29 @@ fn indexes(link: &mut Link) -> io::Result<Value> {
     Ok(rows.into())
 }
 
-fn slow_commands(link: &mut Link) -> io::Result<Value> {
+/// The log is shared by all users. So this has only the commands that the user could have sent, and no argument but the first key.
+fn slow_commands(reader: &mut Reader) -> io::Result<Value> {
+    let entries = reader.call(&[b"SLOWLOG", b"GET", b"128"])?;
     let row = |entry: &Reply| {
-        json!({
+        let words = Vec::from_iter(entry.at(3).items().iter().map(Reply::text));
+        let (name, args) = words.split_first().filter(|_| reader.may(&words))?;
+        let Kind::Data(op) = table::find(name)?.kind else { return None };
+        let shown = std::iter::once(*name).chain(op.keys(args.iter().copied()).take(1));
+        Some(json!({
             "time_ms": entry.at(1).number::<u64>().map(|seconds| seconds * 1000),
             "microseconds": entry.at(2).number::<u64>(),
-            // The later arguments may be values.
-            "command": Vec::from_iter(entry.at(3).items().iter().take(2).map(text)).join(" "),
-        })
+            "command": Vec::from_iter(shown.map(names::show)).join(" "),
+        }))
     };
-    Ok(link.call(&[b"SLOWLOG", b"GET", b"50"])?.items().iter().map(row).collect())
+    Ok(entries.items().iter().filter_map(row).collect())
 }
 
-fn errors(link: &mut Link) -> io::Result<Value> {
+fn errors(reader: &mut Reader) -> io::Result<Value> {
     let row = |line: &str| {
         let (code, count) = line.strip_prefix("errorstat_")?.split_once(":count=")?;
         Some(json!({ "code": code, "count": count.parse::<u64>().ok()? }))
     };
-    Ok(String::from_utf8_lossy(link.call(&[b"INFO", b"errorstats"])?.text())
+    Ok(String::from_utf8_lossy(reader.call(&[b"INFO", b"errorstats"])?.text())
         .lines()
         .filter_map(row)
         .collect())

@@ -76,7 +76,7 @@ const HEALING: Handler = call!(|c, r| healing::answer(c, r).await);
 static ROUTES: &[Route] = &[
     route(Reader, Get, "/ui", call!(|_, r| console::asset(r)), "the console, for a browser"),
     route(Reader, Get, "/overview", call!(|c, _| console::overview(c).await), "every member's status, rates and latencies, for the console and `quorate ctl top`"),
-    route(Reader, Post, "/data", call!(|c, r| console::data(c, r).await.unwrap_or_else(|refusal| refusal)), "keys, indexes, slow commands and errors as a user sees them, for the console"),
+    route(Reader, Post, "/data", call!(|c, r| console::data(c, r).await.unwrap_or_else(|refusal| refusal)), "keys, values, indexes, slow commands and errors as a user sees them, for the console"),
     route(Reader, Get, "/metrics", call!(|c, _| node::metrics(c)), "metrics in Prometheus text format"),
     route(Reader, Get, "/metrics.json", call!(|c, _| Response::json(200, &node::figures(c).to_json())), "metrics as JSON, with quantiles"),
     route(Reader, Get, "/history", call!(|c, _| console::history(c)), "every member's rates, latency, CPU, memory and disk over the last hour"),

@@ -21,9 +21,9 @@ export function roundUp(value) {
   return power * ([1, 2, 5].find((factor) => value <= factor * power) ?? 10);
 }
 
-/** @param {Point[]} points */
-export function throughput(points) {
-  const [left, right, top, bottom] = [56, 530, 8, 192];
+/** @type {(points: Point[], width: number) => Element[]} */
+export function throughput(points, width) {
+  const [left, right, top, bottom] = [56, width - 20, 8, 192];
   const now = points.at(-1)?.at ?? 0;
   const step = roundUp(Math.max(4, ...points.flatMap(({ writes, reads }) => [writes, reads])) / 4);
   const x = (/** @type {number} */ at) => Math.round(right - ((now - at) / HISTORY_MS) * (right - left));
@@ -47,21 +47,28 @@ export function throughput(points) {
     const swatch = svg("svg", { viewBox: "0 0 24 14", "aria-hidden": "true" }, line(`curve ${kind}`, 0, 7, 24, 7));
     return html("span", { class: "key" }, swatch, `${kind} ${count(points.at(-1)?.[kind])}/s`);
   };
-  const chart = svg("svg", { viewBox: "0 0 550 214", role: "img", "aria-label": "Writes and reads per second" }, ...grid, ...ticks, ...curves);
+  const chart = svg("svg", { viewBox: `0 0 ${width} 214`, role: "img", "aria-label": "Writes and reads per second" }, ...grid, ...ticks, ...curves);
   return [chart, html("div", { class: "keys" }, key("writes"), key("reads"))];
 }
 
 /**
  * One row for each stage, all on one logarithmic axis. A row's bars are scaled to its fullest bucket.
- * @type {(names: string[], activity: Activity, bounds: number[]) => Element}
+ * @type {(names: string[], activity: Activity, bounds: number[], total: number) => Element}
  */
-export function stages(names, activity, bounds) {
-  const [left, right, top, height] = [76, 570, 18, 25];
+export function stages(names, activity, bounds, total) {
+  // A narrow chart has no column of counts.
+  const titles = total < 560 ? ["p50", "p99"] : ["p50", "p99", "batches"];
+  const column = total < 560 ? 54 : 70;
+  const [left, right, top, height] = [70, total - column * titles.length, 18, 25];
+  /** @type {(y: number, values: string[], kind?: string) => Element[]} */
+  const cells = (y, values, kind) => titles.map((_, index) => text(right + column * (index + 1), y, "end", values[index] ?? "", index < 2 ? kind : ""));
   const bottom = top + height * names.length;
   const width = (right - left) / (bounds.length + 1);
   const edge = (/** @type {number} */ index) => left + index * width;
+  // A decade has three buckets, and a label needs about 48 pixels.
+  const labelEvery = 3 * Math.ceil(16 / width);
   const axis = bounds.flatMap((bound, index) =>
-    index % 3 === 0 ? [line("grid", edge(index + 1), top, edge(index + 1), bottom), text(edge(index + 1), bottom + 15, "middle", duration(bound))] : [],
+    index % labelEvery === 0 ? [line("grid", edge(index + 1), top, edge(index + 1), bottom), text(edge(index + 1), bottom + 15, "middle", duration(bound))] : [],
   );
   const rows = names.flatMap((name, row) => {
     const counts = (activity.stages.get(name) ?? []).slice(0, bounds.length + 1);
@@ -70,13 +77,13 @@ export function stages(names, activity, bounds) {
       if (value === 0) return [];
       const tall = Math.max(1.5, ((height - 5) * value) / fullest);
       const range = index < bounds.length ? `up to ${duration(bounds[index])}` : `over ${duration(bounds.at(-1))}`;
-      const box = { class: "bar", x: edge(index) + 1, y: base - tall, width: width - 2, height: tall, rx: 1 };
+      const box = { class: "bar", x: edge(index) + 0.5, y: base - tall, width: width - 1, height: tall, rx: 1 };
       return [svg("rect", box, svg("title", {}, `${name}: ${count(value)} batches, ${range}`))];
     });
     const [p50, p99] = [0.5, 0.99].map((fraction) => duration(quantile(counts, bounds, fraction)));
-    const figures = [text(640, base - 6, "end", p50 ?? "", "strong"), text(710, base - 6, "end", p99 ?? "", "strong"), text(780, base - 6, "end", count(sum(counts)))];
-    return [line("grid", 0, base, 780, base), text(0, base - 6, "start", name, "strong"), ...bars, ...figures];
+    const figures = cells(base - 6, [p50 ?? "", p99 ?? "", count(sum(counts))], "strong");
+    return [line("grid", 0, base, total, base), text(0, base - 6, "start", name, "strong"), ...bars, ...figures];
   });
-  const head = [text(640, 11, "end", "p50"), text(710, 11, "end", "p99"), text(780, 11, "end", "batches")];
-  return svg("svg", { viewBox: `0 0 780 ${bottom + 20}`, role: "group", "aria-label": "Latency histograms by stage" }, ...axis, ...head, ...rows);
+  const head = cells(11, titles);
+  return svg("svg", { viewBox: `0 0 ${total} ${bottom + 20}`, role: "group", "aria-label": "Latency histograms by stage" }, ...axis, ...head, ...rows);
 }

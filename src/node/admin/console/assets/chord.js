@@ -35,8 +35,10 @@ const textures = () =>
     texture("dots", "isolated", svg("circle", { class: "dot", cx: 3, cy: 3, r: 1 })),
   );
 
-/** @param {Sample} sample */
-export function chord(sample) {
+/** @type {(sample: Sample, pixels: number) => Element} */
+export function chord(sample, pixels) {
+  // A narrow diagram has short labels in larger letters.
+  const isNarrow = pixels < 500;
   const { members } = sample.overview;
   const size = members.length;
   const span = 0.7 / size;
@@ -61,18 +63,19 @@ export function chord(sample) {
   const nodes = members.map((member, index) => {
     const [from, to, state] = [start(index), start(index) + span, nodeState(sample, member)];
     const d = `M${at(OUTER, from)}${arc(OUTER, from, to)}L${at(INNER, to)}${arc(INNER, to, from)}Z`;
-    const [x, y] = point(OUTER + 22, index / size);
+    const [x, y] = point(OUTER + (isNarrow ? 14 : 22), index / size);
     const anchor = Math.abs(x) < 10 ? "middle" : x < 0 ? "end" : "start";
     const text = (/** @type {string} */ kind, /** @type {number} */ down, /** @type {string} */ content) =>
       svg("text", { class: kind, x: x.toFixed(1), y: (y + down).toFixed(1), "text-anchor": anchor }, content);
-    const name = `node ${member.id}${member.summary?.role === "leader" ? " ★" : ""}`;
+    const star = member.summary?.role === "leader" ? " ★" : "";
+    const name = `node ${member.id}${star}`;
     const symbol = LABELS[state].charAt(0);
-    const labels = size <= 10 ? [text("strong", -3, name), text("symbol", 11, LABELS[state])] : [text("symbol", 4, `${symbol} ${member.id}`)];
+    const labels = size <= 10 && !isNarrow ? [text("strong", -3, name), text("symbol", 11, LABELS[state])] : [text("symbol", 4, `${symbol} ${member.id}${star}`)];
     const title = svg("title", {}, `node ${member.id}: ${state}`);
     return svg("g", { class: state, "data-node": member.id }, svg("path", { class: `arc ${state}`, d }, title), ...labels);
   });
   const label = "Nodes and links. The table of nodes and the list of suspects give the same in words.";
-  return svg("svg", { viewBox: "-275 -188 550 376", role: "img", "aria-label": label }, textures(), ...ribbons.map(({ path }) => path), ...nodes);
+  return svg("svg", { class: isNarrow ? "narrow" : "", viewBox: isNarrow ? "-205 -180 410 360" : "-275 -188 550 376", role: "img", "aria-label": label }, textures(), ...ribbons.map(({ path }) => path), ...nodes);
 }
 
 export function legend() {

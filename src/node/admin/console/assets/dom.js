@@ -19,14 +19,28 @@ export const svg = (tag, attributes = {}, ...children) =>
 
 /**
  * Replaces the content of an element. Equal content stays, and with it the selection and any open tooltip.
+ * The focus goes to the same link in the new content, or else to the element, so that it does not fall back to the top of the page.
  * @type {(id: string, ...children: Child[]) => void}
  */
 export function show(id, ...children) {
   const target = document.getElementById(id);
   if (!target) return;
   const next = fill(/** @type {Element} */ (target.cloneNode(false)), {}, children);
-  if (!target.isEqualNode(next)) target.replaceChildren(...next.childNodes);
+  if (target.isEqualNode(next)) return;
+  const focused = document.activeElement;
+  const hadFocus = focused !== target && target.contains(focused);
+  target.replaceChildren(...next.childNodes);
+  if (!hadFocus) return;
+  const same = [...target.querySelectorAll("a")].find((link) => link.getAttribute("href") === focused?.getAttribute("href"));
+  if (!same) target.tabIndex = 0;
+  (same ?? target).focus({ preventScroll: true });
 }
+
+/**
+ * Charts are drawn at the width that they get, because scaling would shrink their text.
+ * @type {(id: string) => number}
+ */
+export const widthOf = (id) => Math.max(260, document.getElementById(id)?.clientWidth ?? 0);
 
 /** @type {(tone: string, text: string) => Element} */
 export const badge = (tone, text) => html("span", { class: `badge ${tone}` }, text);

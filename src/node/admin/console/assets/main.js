@@ -2,7 +2,7 @@
 
 import { HISTORY_MS, stages, throughput } from "./charts.js";
 import { chord, legend } from "./chord.js";
-import { request, show, time } from "./dom.js";
+import { request, show, time, widthOf } from "./dom.js";
 import { lastHour } from "./history.js";
 import { activityOf, sum, summaryOf } from "./model.js";
 import * as panels from "./panels.js";
@@ -65,12 +65,12 @@ function update(sample) {
   show("quotas", panels.quotas(overview, activity));
   show("hosts", panels.hosts(overview));
   show("history", ...lastHour(hour.answer));
-  show("chord", chord(sample));
+  show("chord", chord(sample, widthOf("chord")));
   show("legend", ...legend());
   show("nodes", panels.nodes(sample, activity));
   show("suspects", ...panels.suspects(sample));
-  show("throughput", ...throughput(points));
-  show("stages", stages(names, activity, overview.bounds));
+  show("throughput", ...throughput(points, widthOf("throughput")));
+  show("stages", stages(names, activity, overview.bounds, widthOf("stages")));
   show("classes", panels.classes(sample, activity));
   show("groups", ...panels.groups(overview));
   show("evidence", ...panels.evidence(overview));

@@ -64,15 +64,24 @@ export interface Point { at: number; writes: number; reads: number }
 export type NodeState = "healthy" | "suspect" | "compromised" | "isolated" | "unreachable" | "silent";
 export type LinkState = "healthy" | "suspect" | "compromised" | "isolated" | "down" | "silent";
 
-export interface Key { name: string; type: string; bytes: number | null }
-/** A string in place of a part is the reason why the user may not see it. */
+/** Null is what the user may not ask for. */
+export interface Key { name: string; type: string | null; bytes: number | null; is_cut?: boolean }
+/** `hidden` says why there is no `value`. The page adds `at`, the time of the answer. */
+export interface Details extends Key { ttl_ms?: number | null; value?: string; hidden?: string; at: number }
+/** `unsized` counts the keys that `bytes` lacks. */
+export interface Totals { keys: number; bytes: number; unsized: number }
+/** A string in place of a part is the reason why it is missing. */
 export interface DataPage {
-  scan: { cursor: string; keys: Key[] } | string;
+  keys?: Omit<Details, "at">[];
+  scan?: { prefix: string; cursor: string; keys: Key[] } | string;
   indexes?: { name: string; prefixes: string[]; fields: string[]; documents: number; failures: number; built: number }[] | string;
   slow?: { time_ms: number; microseconds: number; command: string }[] | string;
   errors?: { code: string; count: number }[] | string;
 }
 export interface Scan {
   query: { user: string; password: string; database: number; prefix: string };
-  cursor: string; keys: number; bytes: number; prefixes: Map<string, { keys: number; bytes: number }>; largest: Key[];
+  cursor: string; keys: Key[]; names: Set<string>; totals: Totals; prefixes: Map<string, Totals>;
+  /** The position in `keys` of the first row on screen. */
+  first: number;
+  details: Map<string, Details | undefined>; isDescribing: boolean;
 }
