@@ -156,6 +156,6 @@ fn a_backup_that_fails_or_was_stopped_is_a_warning_about_the_backup() {
     if let Some(browser) = &browser {
         browser.await_text("#tiles", &["Continuous backup|stopped|restores up to "]);
     }
-    cluster.await_ctl(&start);
+    cluster.await_ctl(start);
     await_verdict(&cluster, browser.as_ref(), &[HEALTHY]);
 }

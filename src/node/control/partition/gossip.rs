@@ -58,6 +58,8 @@ struct Peer {
     key: Option<[u8; 32]>,
     /// The arrival and the stamp of its last datagram.
     datagram: Option<(Instant, (u64, u64))>,
+    /// A heartbeat has arrived since that datagram, which therefore says nothing about a link that ends now.
+    is_datagram_outdated: bool,
     row: Option<(Instant, Row)>,
     /// From its last heartbeat on the present link.
     report: Option<Report>,
@@ -72,7 +74,7 @@ impl Peer {
         self.beat.is_some_and(|at| is_recent(at, now))
     }
     fn is_heard(&self, now: Instant) -> bool {
-        self.datagram.is_some_and(|(at, _)| is_recent(at, now))
+        !self.is_datagram_outdated && self.datagram.is_some_and(|(at, _)| is_recent(at, now))
     }
     fn row(&self, now: Instant) -> Option<Row> {
         self.row.filter(|(at, _)| is_recent(*at, now)).map(|(_, row)| row)
@@ -118,6 +120,7 @@ impl Gossip {
         };
         let Some(sender) = self.peers.get_mut(&from) else { return };
         sender.beat = sender.beat.map(|_| now);
+        sender.is_datagram_outdated = true;
         if sender.key.replace(*key) != Some(*key) {
             sender.datagram = None;
         }
@@ -146,6 +149,7 @@ impl Gossip {
         let is_authentic = peer.key.is_some_and(|key| blake3::keyed_hash(&key, body) == *mac);
         if is_authentic && peer.datagram.is_none_or(|(_, stamp)| stamp < row.stamp) {
             (peer.datagram, peer.row) = (Some((now, row.stamp)), Some((now, row)));
+            peer.is_datagram_outdated = false;
         }
     }
 
@@ -242,6 +246,16 @@ mod tests {
             one.receive_datagram(at, &datagram);
             assert_eq!(one.rows(at)[0].hears, NodeSet(hears));
         }
+    }
+
+    #[test]
+    fn a_node_that_dies_just_after_its_link_came_up_is_not_heard() {
+        let ([mut one, mut two, _], now) = linked();
+        one.receive_datagram(now, &two.datagram(NodeId(1)));
+        let rows = two.rows(now);
+        one.receive_heartbeat(now, NodeId(2), &two.heartbeat(&rows));
+        one.follow(now, ALL, NodeSet(0b1000), true);
+        assert_eq!(one.rows(now)[0].hears, NodeSet(0));
     }
 
     #[test]
