@@ -362,7 +362,7 @@ mod tests {
             init::create(&InitArgs { base_port: 9300, ..args(scratch.path(), "pbft", None) }).unwrap();
         let of = &first.nodes[1].config;
         let more = "[client]\nnotify_keyspace_events = 'Ex'\npassword = 'hunter2'\nlisten = '127.0.0.1:9399'\n\
-                    [raft]\nheartbeat = '7ms'\n[peer]\nencrypt = true\n[admin]\nopen_reads = false\n";
+                    [raft]\nheartbeat = '7ms'\n[peer]\nencrypt = false\n[admin]\nopen_reads = false\n";
         std::fs::write(of, std::fs::read_to_string(of).unwrap().replace("[admin]\n", more)).unwrap();
         let args = InitArgs { segment_bytes: "8MiB".into(), ..args(scratch.path(), "raft", Some(101)) };
         let typed = ["segment_bytes", "protocol"];
@@ -371,7 +371,7 @@ mod tests {
         let (old, new) =
             (layers.resolve().unwrap(), Layers::from_file(&node.config).unwrap().resolve().unwrap());
         assert_eq!(new.client, config::Client { listen: "127.0.0.1:9338".into(), ..old.client.clone() });
-        assert!(new.raft == old.raft && new.peer.encrypt && !new.admin.open_reads);
+        assert!(new.raft == old.raft && !new.peer.encrypt && !new.admin.open_reads);
         assert_eq!(new.log.segment_bytes, 8 << 20);
         assert!(!std::fs::read_to_string(&node.config).unwrap().contains("hunter2"));
         let warnings = inherit::warnings(&layers, &old, &args, &typed);

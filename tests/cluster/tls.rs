@@ -91,7 +91,6 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
     );
 
     assert!(ok(&cluster, "config check -c node-1.toml").contains("valid until"));
-    assert!(Layers::from_file(&cluster.config_path(1)).unwrap().resolve().unwrap().peer.encrypt);
     eventually(&cluster, "ctl status -c node-1.toml");
     eventually(
         &cluster,

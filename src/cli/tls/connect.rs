@@ -102,7 +102,7 @@ pub(crate) fn without_scheme(values: &[String]) -> (Vec<String>, bool) {
 /// The flags of `bench` that concern TLS.
 #[derive(Args, Debug)]
 pub(crate) struct BenchSecurity {
-    /// Connect with TLS. The local cluster then also encrypts its peer links
+    /// Connect with TLS, and set up the local cluster for it
     #[arg(long, conflicts_with = "check")]
     tls: bool,
     /// Create the local cluster with `init --post-quantum`

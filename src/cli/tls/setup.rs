@@ -20,10 +20,10 @@ const CLIENT_CA: &str = "client-ca.crt";
 /// The flags that protect a new cluster on an untrusted network.
 #[derive(Args, Debug, Clone, Copy, Default)]
 pub struct Security {
-    /// Create a CA and node certificates, serve clients and the admin endpoint over TLS, encrypt peer links, and require a token for reads
+    /// Create a CA and node certificates, serve clients and the admin endpoint over TLS, and require a token for reads
     #[arg(long)]
     pub tls: bool,
-    /// Add ML-KEM-768 to key exchanges and ML-DSA-65 to signatures, and encrypt peer links. With --tls, clients must support X25519MLKEM768
+    /// Add ML-KEM-768 to key exchanges and ML-DSA-65 to signatures. With --tls, clients must support X25519MLKEM768
     #[arg(long)]
     pub post_quantum: bool,
 }

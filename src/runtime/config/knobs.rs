@@ -322,8 +322,8 @@ pub const KNOBS: &[Knob] = &[
     knob(
         "peer.encrypt",
         Boolean,
-        Derived("true with tls.cert_file or cluster.post_quantum, else false"),
-        "Encrypt traffic between nodes. It is always authenticated.",
+        Value("true"),
+        "Encrypt traffic between nodes, and to native clients. A link is encrypted if either end has this on, and is always authenticated.",
     ),
     knob(
         "peer.queue_bytes_max",

@@ -315,8 +315,7 @@ impl Layers {
     fn peer(&self, own: &Member) -> Result<Peer, ConfigError> {
         let peer = Peer {
             listen: self.address("peer.listen")?.unwrap_or_else(|| own.peer.clone()),
-            encrypt: self
-                .boolean_or("peer.encrypt", self.has_tls() || self.boolean("cluster.post_quantum")?)?,
+            encrypt: self.boolean("peer.encrypt")?,
             queue_bytes_max: self.size("peer.queue_bytes_max")? as usize,
             reconnect_min: self.duration("peer.reconnect_min")?,
             reconnect_max: self.duration("peer.reconnect_max")?,

@@ -269,6 +269,12 @@ fn what_has_no_default_is_asked_for() {
 }
 
 #[test]
+fn peer_links_are_encrypted_unless_that_is_turned_off() {
+    assert!(load(&file(), &[], &[]).unwrap().peer.encrypt);
+    assert!(!load(&file(), &[], &[("peer.encrypt", "false")]).unwrap().peer.encrypt);
+}
+
+#[test]
 fn an_open_port_is_allowed_with_a_password_or_on_demand() {
     let open = format!("{}[client]\nlisten = \"0.0.0.0:6379\"\n", file());
     assert!(load(&open, &[], &[("client.insecure", "true")]).unwrap().client.password.is_none());
