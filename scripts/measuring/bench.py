@@ -17,6 +17,8 @@ MOST_FAILED = 4
 OVERHEAD_SECONDS_MAX = 600
 # That of the bench's own clusters.
 SEGMENT_SIZE = "32MiB"
+# For comparisons with systems that do not encrypt.
+UNENCRYPTED = "--set peer.encrypt=false"
 UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
 BULKY_FIELDS = ("timeline", "stages", "operations", "command")
 

@@ -35,7 +35,7 @@ def draw(result: Result) -> str:
     runs = result["runs"]
     cases = [case for case in PEERS.cases if median(runs.get(case.name, []), PEER_RATE.metric)]
     cases.sort(key=lambda case: (case.name == REFERENCE, -(median(runs[case.name], PEER_RATE.metric) or 0)))
-    heading = "Smoke test: these figures mean nothing" if result["is_smoke"] else "Durable 256-byte writes, on 5 nodes unless noted"
+    heading = "Smoke test: these figures mean nothing" if result["is_smoke"] else "Durable 256-byte writes without encryption, on 5 nodes unless noted"
     height = TOP + ROW * len(cases) + 36
     size = f'width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'
     parts = [

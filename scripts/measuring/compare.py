@@ -33,7 +33,7 @@ def _running(endpoints: str, setup: Setup, flags: str) -> Report:
 def sections(args: argparse.Namespace) -> list[Section]:
     flags = shlex.join(args.bench_flags)
     flags = bench.shortened(flags) if args.smoke else flags
-    cases = [Case("quorate", "quorate", flags)]
+    cases = [Case("quorate", "quorate", flags if "--tls" in args.bench_flags else f"{bench.UNENCRYPTED} {flags}")]
     for server in args.servers:
         name, _, endpoints = server.partition("=")
         run, needs = (peers.etcd_with_flags, ("etcd",)) if server == "etcd" else (partial(_running, endpoints), ())

@@ -76,7 +76,7 @@ def _version(program: Path) -> str:
 
 
 def quorate(setup: Setup, flags: str) -> Report:
-    return _benched(setup, lambda load: bench.local(setup, f"{flags} {load}"))
+    return _benched(setup, lambda load: bench.local(setup, f"{flags} {bench.UNENCRYPTED} {load}"))
 
 
 @functools.cache

@@ -105,13 +105,13 @@ BASELINES = Section(
     "baselines",
     [
         Case("writes-previous", "", SUSTAINED, run=bench.previous_release, needs=PREVIOUS),
-        Case("writes", "", SUSTAINED),
-        Case("reads", "", "--reads 100"),
+        Case("writes", "", f"{SUSTAINED} {bench.UNENCRYPTED}"),
+        Case("reads", "", f"--reads 100 {bench.UNENCRYPTED}"),
         Case("reads-redis", "", "--reads 100", run=peers.redis_with_flags, needs=REDIS),
         Case("limit", "", "--limit"),
         Case("pbft-limit", "", f"{PBFT4} --limit"),
         Case("half", "", "--limit --rate {half}"),
-        Case("pbft", "", f"{PBFT5} {SUSTAINED}"),
+        Case("pbft", "", f"{PBFT5} {SUSTAINED} {bench.UNENCRYPTED}"),
         Case("pbft-previous", "", f"{PBFT5} {SUSTAINED}", run=bench.previous_release, needs=PREVIOUS),
     ],
     by_comparison(

@@ -159,7 +159,7 @@ pub struct BenchArgs {
     /// Seed for the commands, and for the variant of an --attack
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Also measure a baseline: the same number of processes doing only the protocol's disk and network I/O (Raft's, with --endpoints)
+    /// Also measure a baseline: the same number of processes doing only the protocol's disk and network I/O (Raft's, with --endpoints). It does not encrypt, so this turns peer.encrypt off
     #[arg(long)]
     pub limit: bool,
     /// Kill the leader of group 1, or without one node 1, this long after measuring starts, and report when writes resume

@@ -253,7 +253,7 @@ impl Cli {
             Command::Start(args) => start::run(args, self.output),
             Command::Demo(args) => demo::run(args, self.output),
             Command::Bench { args, security } => {
-                let (args, _certificates) = security.apply(args, ctl::present)?;
+                let (args, _certificates) = security.apply(args, ctl::present, self.output)?;
                 bench::run(&with_plain_endpoints(&args)?, self.output)
             }
             Command::Plan(args) => plan::run(args, self.output),

@@ -2,6 +2,7 @@
 
 use super::{CA_CERT, create_authority, files_of, node_subject, write_issued};
 use crate::exit::{Exit, Failure};
+use crate::output::Output;
 use clap::Args;
 use quorate_bench::cli::BenchArgs;
 use quorate_runtime::config::Resolved;
@@ -118,6 +119,7 @@ impl BenchSecurity {
         &self,
         args: &BenchArgs,
         admins_of: fn(&Resolved) -> Vec<String>,
+        output: Output,
     ) -> Result<(BenchArgs, Option<Scratch>), Failure> {
         let (mut args, (endpoints, wants_tls)) = (args.clone(), without_scheme(&args.endpoints));
         let config = args.config().map(crate::settings::read).transpose()?;
@@ -135,7 +137,14 @@ impl BenchSecurity {
         }
         let (scratch, settings) = self.tls.then(|| local_bench(self.post_quantum)).transpose()?.unzip();
         let post_quantum = self.post_quantum.then(|| "cluster.post_quantum=true".into());
-        args.set.splice(..0, settings.into_iter().flatten().chain(post_quantum));
+        let is_chosen = args.set.iter().any(|pair| pair.contains("peer.encrypt"));
+        let like_baseline = (args.limit && !self.tls && !self.post_quantum && !is_chosen).then(|| {
+            output.progress()(
+                "the baseline of --limit does not encrypt, so the nodes run with peer.encrypt=false",
+            );
+            "peer.encrypt=false".into()
+        });
+        args.set.splice(..0, settings.into_iter().flatten().chain(post_quantum).chain(like_baseline));
         Ok((args, scratch))
     }
 }
@@ -155,6 +164,27 @@ fn local_bench(post_quantum: bool) -> Result<(Scratch, Vec<String>), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_that_is_compared_with_the_baseline_does_not_encrypt_unless_asked() {
+        #[derive(clap::Parser)]
+        struct Bench {
+            #[command(flatten)]
+            args: BenchArgs,
+            #[command(flatten)]
+            security: BenchSecurity,
+        }
+        for (line, is_off) in [
+            ("bench --limit", true),
+            ("bench", false),
+            ("bench --limit --post-quantum", false),
+            ("bench --limit --set peer.encrypt=true", false),
+        ] {
+            let Bench { args, security } = clap::Parser::parse_from(line.split(' '));
+            let (args, _) = security.apply(&args, |_| Vec::new(), Output::Json).unwrap();
+            assert_eq!(args.set.contains(&"peer.encrypt=false".into()), is_off, "{line}");
+        }
+    }
 
     #[test]
     fn a_tls_scheme_asks_for_tls_and_leaves_a_plain_endpoint() {
