@@ -123,6 +123,7 @@ fn create_in(
         crate::init::hosts::inherit_ports(&mut node, &group.cluster.members);
     }
     let node = NodeLayout { config: dir.join(format!("node-{member_id}.toml")), ..node };
+    Joining { config: &group, node: &node, dir: &dir }.check_plaintext(args.plaintext)?;
     let mut layers = super::settings::file_and_environment(of)?;
     if typed.contains(&"segment_bytes") {
         layers.add_flag("--segment-bytes", "log.segment_bytes", &args.segment_bytes)?;
@@ -395,11 +396,22 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_without_tls_grows_beyond_loopback_only_with_plaintext() {
+        let scratch = Scratch::new("join-plaintext");
+        let of = &init::create(&args(scratch.path(), "pbft", None)).unwrap().nodes[0].config;
+        let far = InitArgs { hosts: vec!["e.invalid".into()], ..args(scratch.path(), "pbft", Some(5)) };
+        let error = create(&far, of).unwrap_err();
+        assert!(error.message.contains("pass --plaintext"), "{error}");
+        assert!(create(&InitArgs { plaintext: true, ..far }, of).unwrap().config.exists());
+    }
+
+    #[test]
     fn who_cannot_join_is_told_before_anything_is_written() {
         let scratch = Scratch::new("join-refused");
         let pbft = init::create(&args(&scratch.path().join("pbft"), "pbft", None)).unwrap();
         let hosts = ["127.0.0.1", "127.0.0.1", "127.0.0.1", "10.0.0.4"].map(String::from).to_vec();
-        let spread = InitArgs { hosts, ..args(&scratch.path().join("spread"), "pbft", None) };
+        let spread =
+            InitArgs { hosts, plaintext: true, ..args(&scratch.path().join("spread"), "pbft", None) };
         let spread = init::create(&spread).unwrap();
         let dir = scratch.path().join("new");
         for (of, id, part) in [

@@ -377,6 +377,12 @@ impl Newcomer {
                 cluster.cluster.id
             )));
         }
+        if cluster.tls.is_some() && config.tls.is_none() {
+            return Err(Failure::usage(format!(
+                "the cluster uses TLS, but {} has no [tls], so the node would serve its data unencrypted; create it with `quorate init --join` from this cluster's configuration",
+                file.display()
+            )));
+        }
         let charter = args.charter.clone().unwrap_or_else(|| config.node.charter_file.clone());
         Ok(Newcomer {
             id: config.member_id(),

@@ -136,6 +136,9 @@ impl Cluster {
     pub fn join_with(&mut self, id: usize, flags: &[&str]) {
         let mut init = quorate();
         init.args(["init", "--id", &id.to_string(), "--base-port", &self.base_port().to_string()]);
+        init.args(
+            (!self.config(1).contains_key("tls") && flags.contains(&"--hosts")).then_some("--plaintext"),
+        );
         init.arg("--join").arg(self.config_path(1)).arg("--dir").arg(&self.dir).args(flags).succeed();
         // Numbers in between belong to nobody.
         self.nodes.resize_with(id, || None);
@@ -151,7 +154,8 @@ impl Cluster {
     /// `count` nodes that serve, each in its network namespace; `more` is for `init`.
     pub fn start_apart(name: &str, count: usize, network: &Network, more: &[&str]) -> Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
-        let mut cluster = Cluster::init_on(name, count, &hosts, more);
+        let plaintext = (!more.contains(&"--tls")).then_some("--plaintext");
+        let mut cluster = Cluster::init_on(name, count, &hosts, &[more, plaintext.as_slice()].concat());
         (1..=count).for_each(|node| cluster.place(node, network));
         cluster.elected()
     }

@@ -34,8 +34,8 @@ fn init_makes_one_node_per_host_however_the_hosts_are_typed() {
         let made: Value = serde_json::from_str(&said).expect("JSON");
         let found: Vec<&Value> = made["nodes"].as_array().unwrap().iter().map(|node| &node["peer"]).collect();
         assert_eq!(found, peers, "{flags:?}");
-        assert_eq!(made["warnings"].as_array().unwrap().len(), warnings + 1, "{said}");
-        assert!(said.contains("without --tls"), "{said}");
+        assert_eq!(made["warnings"].as_array().unwrap().len(), warnings, "{said}");
+        assert!(made["ca_file"].is_string(), "{said}");
     }
     let refused: [(&[&str], &str); 5] = [
         (&["--hosts", "a,b,c", "--nodes", "5"], "--nodes is 5, but --hosts names 3"),

@@ -115,7 +115,15 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
         crate::skip("redis-cli with TLS is not installed");
     }
 
+    assert!(
+        run(&cluster, quorate(), "init --join node-1.toml --id 4 --dir . --plaintext").1.contains("uses TLS")
+    );
     cluster.start_new(4);
+    let mut plain = cluster.config(4);
+    plain.remove("tls");
+    std::fs::write(cluster.dir.join("plain.toml"), plain.to_string()).unwrap();
+    let (is_ok, said) = run(&cluster, quorate(), "ctl members add -c node-1.toml --member plain.toml");
+    assert!(!is_ok && said.contains("has no [tls]"), "{said}");
     ok(&cluster, "ctl members add -c node-1.toml --member node-4.toml");
     let mut newcomer = open(&connector(&cluster, None), &cluster.clients[3]).unwrap();
     await_some(|| ask(&mut newcomer, "EXISTS k").ok().filter(|reply| reply == ":1"), || cluster.stderr(4));

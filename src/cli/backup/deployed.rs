@@ -17,7 +17,7 @@ pub(super) struct DeployedArgs {
     #[arg(long, conflicts_with_all = ["nodes", "hosts", "base_port", "same_ports", "segment_bytes"])]
     pub as_deployed: bool,
     /// Issue the certificates with this CA, so that clients keep trusting it; ca.crt and ca.crl are read from beside it
-    #[arg(long, value_name = "FILE", requires = "as_deployed")]
+    #[arg(long, value_name = "FILE", requires = "as_deployed", conflicts_with = "plaintext")]
     ca_key: Option<PathBuf>,
     /// Keep the client password that is in this file
     #[arg(long, value_name = "FILE", requires = "as_deployed")]
@@ -45,7 +45,7 @@ impl<'a> Deployed<'a> {
         }
         let (old, positions) = (locations.deployment(), manifest.nodes());
         if !positions.iter().all(|position| old.addresses.contains_key(position)) {
-            let cure = "leave out --as-deployed, and pass --hosts, --base-port and --tls";
+            let cure = "leave out --as-deployed, and pass --hosts and --base-port";
             return Err(Failure::usage(format!(
                 "this backup does not record how its cluster was deployed; {cure}"
             )));

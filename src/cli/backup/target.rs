@@ -57,6 +57,9 @@ pub(super) struct TargetArgs {
     segment_bytes: String,
     #[command(flatten)]
     security: Security,
+    /// Set up the nodes without TLS: passwords, tokens and clients' data then cross the network unencrypted
+    #[arg(long, conflicts_with = "tls")]
+    plaintext: bool,
 }
 
 /// A new cluster that is checked, but not written yet.
@@ -114,6 +117,7 @@ impl<'a> Target<'a> {
             faulty: args.faulty,
             clients: manifest.clients,
             security: args.security,
+            plaintext: args.plaintext,
             segment_bytes: args.segment_bytes.clone(),
             ..InitArgs::of(&args.dir, args.nodes.unwrap_or(default_nodes))
         };
@@ -150,8 +154,7 @@ impl<'a> Target<'a> {
         deployed.iter().for_each(|deployed| deployed.place(&mut topology));
         let (init, topology) = init::with_trust(&init, &topology, locations.has_trust_rules());
         init::check(&init, &topology)?;
-        let warnings = hosts::warnings(&names).into_iter().chain(init.security.warning(&names));
-        let warnings = warnings.chain(losses(keeps_regions, locations));
+        let warnings = hosts::warnings(&names).into_iter().chain(losses(keeps_regions, locations));
         let warnings = warnings.chain(deployed.iter().flat_map(Deployed::warnings)).collect();
         Ok(Target { manifest, init, topology, deployed, warnings })
     }
@@ -218,7 +221,11 @@ impl<'a> Target<'a> {
     pub fn print(&self, layout: &Layout, done: &str, fields: Value, output: Output) -> Result<(), Failure> {
         let first = layout.first_config()?;
         let (catalog, shards) = (first.catalog(), first.cluster.shards);
-        let mut warnings = self.warnings.clone();
+        let (security, mut warnings) = (Security::of(&first), self.warnings.clone());
+        warnings.extend(security.warning());
+        if security.tls && !self.init.security.tls && self.deployed.is_some() {
+            warnings.push("the new nodes use TLS and the old ones did not, so clients need ca.crt; --plaintext leaves it off".into());
+        }
         // The cluster is complete without its bundles, which take as much space again.
         let (bundles, deployment) = self.write_bundles(layout).unwrap_or_else(|why| {
             warnings.push(format!("there are no bundles, so copy each node's files to its host: {why}"));
@@ -228,8 +235,7 @@ impl<'a> Target<'a> {
             || {
                 format!(
                     "{done}\n{}\nThe id, the keys and the admin token are new{}.{}{}",
-                    layout.to_text(&topology::to_text(&catalog, shards))
-                        + &self.init.security.advice(&layout.dir),
+                    layout.to_text(&topology::to_text(&catalog, shards)) + &security.advice(&layout.dir),
                     if self.deployed.is_some() { "" } else { ", and all other settings have their defaults" },
                     if deployment.is_empty() {
                         String::new()

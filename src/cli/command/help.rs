@@ -9,7 +9,7 @@ const TEMPLATE: &str = "{about-with-newline}\n{before-help}{usage-heading} {usag
 const EXAMPLES: &[&str] = &[
     "demo",
     "demo --nodes 4 --protocol pbft",
-    "init --dir cluster --hosts a,b,c --same-ports --tls",
+    "init --dir cluster --hosts a,b,c --same-ports",
     "init --dir cluster --nodes 4 --group rules:pbft:rules:",
     "install node-1.tar",
     "install operator.tar --dir ops",
@@ -58,7 +58,7 @@ const GROUPS: &[(&str, &str, &str)] = &[
     ("bench", "TLS", "tls"),
     ("init", "Hosts", "nodes hosts base-port same-ports regions"),
     ("init", "Data", "protocol f group partitions replicas shards segment-bytes"),
-    ("init", "Security", "tls post-quantum zero-trust clients operator-key"),
+    ("init", "Security", "tls plaintext post-quantum zero-trust clients operator-key"),
     ("init", "Joining a running cluster", "join id region ca-key"),
     ("import", "Source", "from from-cacert from-cert follow"),
     ("import", "Cluster", "config to user password prune allow-empty dry-run"),

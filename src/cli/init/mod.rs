@@ -70,6 +70,9 @@ pub struct InitArgs {
     /// TLS and post-quantum cryptography. A node that joins takes both from the cluster.
     #[command(flatten)]
     pub security: Security,
+    /// Set up nodes beyond loopback without TLS: passwords, tokens and clients' data then cross the network unencrypted
+    #[arg(long, conflicts_with = "tls")]
+    pub plaintext: bool,
 }
 
 /// A cluster on disk: where its files are and where its nodes will listen.
@@ -112,13 +115,13 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
     let (catalog, shards) = (first.catalog(), first.cluster.shards);
     let names = hosts::names(args, 1)?;
     let warnings: Vec<String> =
-        hosts::warnings(&names).into_iter().chain(args.security.warning(&names)).collect();
+        hosts::warnings(&names).into_iter().chain(Security::of(&first).warning()).collect();
     let (bundles, deployment) =
         if names.is_empty() { Default::default() } else { hosts::write_bundles(&layout)? };
     output.print(
         || {
             layout.to_text(&(topology::to_text(&catalog, shards) + &describe_maxmemory(maxmemory)))
-                + &args.security.advice(&layout.dir)
+                + &Security::of(&first).advice(&layout.dir)
                 + &deployment
                 + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
         },
@@ -327,6 +330,7 @@ impl Plan {
         let dir =
             std::path::absolute(&args.dir).map_err(|e| Failure::io(&args.dir, "resolve the path", &e))?;
         let nodes = hosts::layouts(&dir, count, args, &topology)?;
+        let tls = args.security.tls || !args.plaintext && nodes.iter().any(NodeLayout::is_beyond_loopback);
         let client = |place| ClientLayout::new(&dir, NodeId((NODES_MAX + 1 + place) as u8));
         let clients = (0..args.clients).map(client).collect();
         let operator_file = Some(args.operator_key.clone().unwrap_or_else(|| operator_file(&dir)));
@@ -353,7 +357,7 @@ impl Plan {
             dealings,
             segment_bytes,
             together,
-            security: args.security,
+            security: Security { tls, ..args.security },
             layout,
         };
         plan.dealings = plan.layers(0)?.deal(&random_bytes()).map_err(Topology::blame)?;
@@ -558,6 +562,7 @@ impl InitArgs {
             ca_key: None,
             operator_key: None,
             security: Security::default(),
+            plaintext: false,
             segment_bytes,
         }
     }
@@ -580,6 +585,10 @@ impl NodeLayout {
         let (id, peer, client) = (self.id, self.peer.clone(), self.client.clone());
         let (admin, signing_key) = (Some(self.admin.clone()), Some(key.signing().public()));
         config::Member { id, peer, client, admin, key: key.public(), signing_key }
+    }
+    /// Whether other machines may reach one of its ports.
+    pub(super) fn is_beyond_loopback(&self) -> bool {
+        ![&self.client, &self.peer, &self.admin].into_iter().all(|address| config::is_local(address))
     }
     pub(super) fn key_file(&self) -> PathBuf {
         self.config.with_extension("key")
@@ -705,6 +714,22 @@ mod tests {
         let config = config::Layers::from_file(&layout.nodes[2].config).unwrap().resolve().unwrap();
         assert_eq!(config.client.listen, "10.0.0.3:7003");
         assert!(config.client.password.is_some());
+    }
+
+    #[test]
+    fn nodes_beyond_loopback_get_tls_unless_plaintext_is_asked_for() {
+        for (hosts, plaintext, has_tls) in [
+            ("a.invalid", false, true),
+            ("localhost,192.0.2.1", false, true),
+            ("0.0.0.0", false, true),
+            ("a.invalid", true, false),
+            ("localhost,127.0.0.2,::1", false, false),
+        ] {
+            let scratch = Scratch::new("init-tls");
+            let layout = create(&InitArgs { plaintext, ..args(scratch.path(), 1, &[hosts]) }).unwrap();
+            let certificate = layout.first_config().unwrap().tls.map(|tls| tls.cert_file.exists());
+            assert_eq!(certificate, has_tls.then_some(true), "{hosts}");
+        }
     }
 
     #[test]

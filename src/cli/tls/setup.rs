@@ -7,7 +7,7 @@ use super::{
 use crate::exit::{Exit, Failure};
 use crate::files::{NodeLayout, write_new};
 use clap::Args;
-use quorate_runtime::config::{ClientCerts, Resolved, is_local};
+use quorate_runtime::config::{ClientCerts, Resolved};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::random_bytes;
@@ -20,7 +20,7 @@ const CLIENT_CA: &str = "client-ca.crt";
 /// The flags that protect a new cluster on an untrusted network.
 #[derive(Args, Debug, Clone, Copy, Default)]
 pub struct Security {
-    /// Create a CA and node certificates, serve clients and the admin endpoint over TLS, and require a token for reads
+    /// Create a CA and node certificates, serve clients and the admin endpoint over TLS, and require a token for reads [default: beyond loopback]
     #[arg(long)]
     pub tls: bool,
     /// Add ML-KEM-768 to key exchanges and ML-DSA-65 to signatures. With --tls, clients must support X25519MLKEM768
@@ -100,14 +100,9 @@ impl Security {
         nodes.iter().try_for_each(|node| issue(&authority, dir, node.id.0.into(), node))
     }
 
-    /// `hosts` are those of `--hosts`.
-    pub(crate) fn warning(self, hosts: &[String]) -> Option<String> {
-        if self.tls && self.post_quantum {
-            return Some("TLS clients must support X25519MLKEM768; redis-cli, redis-py and curl need OpenSSL 3.5 or newer".into());
-        }
-        let is_exposed = hosts.iter().any(|host| !is_local(&format!("{host}:0")));
-        (is_exposed && !self.tls).then(|| {
-            "without --tls, passwords, tokens and data cross the network in plaintext, and anyone can read the admin endpoints".into()
+    pub(crate) fn warning(self) -> Option<String> {
+        (self.tls && self.post_quantum).then(|| {
+            "TLS clients must support X25519MLKEM768; redis-cli, redis-py and curl need OpenSSL 3.5 or newer".into()
         })
     }
 
@@ -160,6 +155,21 @@ impl Joining<'_> {
             ("crl_file", CA_CRL, &tls.crl_file),
         ];
         all.into_iter().filter_map(|(key, name, path)| Some((key, name, path.as_deref()?))).collect()
+    }
+
+    /// A new node must match its cluster, so it cannot get TLS by default. Without TLS it leaves loopback only with `--plaintext`.
+    pub fn check_plaintext(&self, plaintext: bool) -> Result<(), Failure> {
+        match (&self.config.tls, plaintext) {
+            (Some(_), true) => Err(Failure::usage(
+                "the cluster uses TLS, and a new node must match it; leave --plaintext out",
+            )),
+            (None, false) if self.node.is_beyond_loopback() => Err(Failure::usage(format!(
+                "the cluster does not use TLS, so passwords and data would reach {} unencrypted; add TLS to the cluster first \
+                 (see `quorate tls`), or pass --plaintext",
+                self.node.client
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// The last lines of `[admin]`, and `[tls]`.
