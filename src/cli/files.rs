@@ -41,6 +41,7 @@ pub struct NodeLayout {
 }
 
 pub(crate) const OPERATOR_TOKEN: &str = "operator.token";
+pub(crate) const READ_TOKEN: &str = "read.token";
 
 /// Where the operator of a zero-trust cluster keeps its token.
 pub(crate) fn operator_token_file(config: &Resolved) -> PathBuf {

@@ -163,6 +163,7 @@ impl Cluster {
     pub fn place(&mut self, node: usize, network: &Network) {
         self.edit(node, "client", |client| _ = client.remove("password_file"));
         self.set(node, "client", "insecure", true);
+        self.set(node, "admin", "open_reads", true);
         // The namespaces look like hosts, but share this machine.
         self.set(node, "placement", "cores", 1);
         self.set(node, "placement", "pin", false);

@@ -131,6 +131,19 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
 }
 
 #[test]
+fn beyond_loopback_reads_need_a_token_also_without_tls() {
+    let mut cluster = Cluster::init("plaintext-tokens", 2);
+    // This is the loopback address in a form that the node does not take for one.
+    cluster.set(2, "admin", "listen", cluster.admins[1].replace("127.0.0.1", "127.1"));
+    (1..=2).for_each(|node| cluster.start_node(node));
+    cluster.await_status(2, "/readyz", 200);
+    let paths = ["/livez", "/metrics", "/members", "/audit", "/ui"];
+    assert_eq!(paths.map(|path| cluster.http_get(2, path).unwrap().0), [200, 401, 401, 401, 401]);
+    assert_eq!(cluster.http_get(1, "/metrics").unwrap().0, 200);
+    assert_eq!(cluster.await_ctl("status")["nodes"][1]["status"]["node"], 2);
+}
+
+#[test]
 fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothing() {
     let cluster = started(Cluster::init_flags("tls-tokens", 1, &["--tls"]));
     let status = |token, path| reader(&cluster, 1, token).look(path).unwrap().status;

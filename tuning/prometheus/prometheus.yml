@@ -1,4 +1,5 @@
 # Scrapes the five nodes of `quorate demo`. For another cluster, list its admin endpoints.
+# Beyond loopback they need the token and the CA that docs/operating/tls.md shows.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -235,7 +235,7 @@ impl<'a> Target<'a> {
             || {
                 format!(
                     "{done}\n{}\nThe id, the keys and the admin token are new{}.{}{}",
-                    layout.to_text(&topology::to_text(&catalog, shards)) + &security.advice(&layout.dir),
+                    layout.to_text(&topology::to_text(&catalog, shards)) + &init::advice(&first, &layout.dir),
                     if self.deployed.is_some() { "" } else { ", and all other settings have their defaults" },
                     if deployment.is_empty() {
                         String::new()

@@ -9,7 +9,7 @@ pub(crate) mod topology;
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use super::tls::Security;
-use crate::files::{NodeLayout, OPERATOR_TOKEN, make_dir, sync_dir, write_new};
+use crate::files::{NodeLayout, OPERATOR_TOKEN, READ_TOKEN, make_dir, sync_dir, write_new};
 use clap::Args;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
@@ -121,7 +121,7 @@ pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> 
     output.print(
         || {
             layout.to_text(&(topology::to_text(&catalog, shards) + &describe_maxmemory(maxmemory)))
-                + &Security::of(&first).advice(&layout.dir)
+                + &advice(&first, &layout.dir)
                 + &deployment
                 + &warnings.iter().map(|text| format!("\nWarning: {text}.")).collect::<String>()
         },
@@ -147,6 +147,15 @@ pub(super) fn maxmemory_for_disk(args: &InitArgs) -> Result<u64, Failure> {
     let free = dir.ancestors().find_map(quorate_runtime::io::host::space).map_or(0, |[free, _]| free);
     let gibibytes = (free / 2 / sharing.unwrap_or(args.nodes).max(1) as u64) >> 30;
     Ok((gibibytes.max(1) << 30).min(quorate_core::catalog::quotas::QUOTA_BYTES_MAX))
+}
+
+/// How to connect to the new cluster in `dir`, whose first node has this configuration.
+pub(super) fn advice(first: &config::Resolved, dir: &Path) -> String {
+    let mut text = Security::of(first).advice(dir);
+    if let Some(file) = &first.admin.read_token_file {
+        text += &format!("\nPrometheus and the console need the read-only token {}.\n", file.display());
+    }
+    text
 }
 
 fn describe_maxmemory(bytes: u64) -> String {
@@ -396,6 +405,7 @@ impl Plan {
         let files = self.layout.nodes.iter().flat_map(|n| [n.config.clone(), n.key_file(), n.data_dir()]);
         let files = files.chain(self.layout.clients.iter().map(|client| client.key_file.clone()));
         let files = files.chain(self.layout.operator_file.clone().filter(|_| self.is_operator_new));
+        let files = files.chain(self.read_token_file());
         let files = files.chain(self.security.files(&self.layout.dir, &self.layout.nodes));
         match files
             .chain([
@@ -426,6 +436,10 @@ impl Plan {
         Token::create(&self.layout.token_file, random)
             .and_then(for_operator)
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        if let Some(file) = self.read_token_file() {
+            Token::create(&file, random_bytes())
+                .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        }
         if !self.together {
             entropy.fill(&mut random);
             write_new(&self.password_file(), &format!("{}\n", to_hex(&random[..16])), 0o600)?;
@@ -455,6 +469,12 @@ impl Plan {
             || self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
     }
 
+    /// Where reads need a token, scrapers get one that can change nothing.
+    fn read_token_file(&self) -> Option<PathBuf> {
+        let is_needed = self.security.tls || self.layout.nodes.iter().any(NodeLayout::is_beyond_loopback);
+        is_needed.then(|| self.layout.dir.join(READ_TOKEN))
+    }
+
     fn password_file(&self) -> PathBuf {
         self.layout.dir.join("client.password")
     }
@@ -465,9 +485,12 @@ impl Plan {
         let mut text = format!(
             "# Written by `quorate init`. Run `quorate config show --config FILE` on this file to list all settings.\n\n\
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\n\n\
-             [admin]\ntoken_file = \"admin.token\"\n{tls}\n\
+             [admin]\ntoken_file = \"admin.token\"\n{read_token}{tls}\n\
              [log]\nsegment_bytes = \"{segment}\"\n\n",
             id = node.id,
+            read_token = String::from_iter(
+                self.read_token_file().map(|_| format!("read_token_file = \"{READ_TOKEN}\"\n"))
+            ),
             tls = self.security.to_toml(node),
             segment = units::show_size(self.segment_bytes),
         );
@@ -745,6 +768,15 @@ mod tests {
         assert_eq!(written, [["auto", "false"], ["auto", ""], ["auto", "false"]]);
         let local = create(&args(&scratch.path().join("local"), 1, &[])).unwrap();
         assert_eq!(placement(&local.nodes[0]), ["", "false"]);
+    }
+
+    #[test]
+    fn nodes_beyond_loopback_get_a_read_only_token_also_without_tls() {
+        let scratch = Scratch::new("init-read-token");
+        let layout =
+            create(&InitArgs { plaintext: true, ..args(scratch.path(), 1, &["a.invalid"]) }).unwrap();
+        let admin = layout.first_config().unwrap().admin;
+        assert!(!admin.open_reads && Token::read(&admin.read_token_file.unwrap()).is_ok());
     }
 
     #[test]

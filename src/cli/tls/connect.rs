@@ -61,13 +61,14 @@ impl ConnectArgs {
     /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
     pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
         let tls = self.connector(config, wants_tls)?;
-        let closed = config.map(|config| &config.admin).filter(|admin| !admin.open_reads);
-        let configured = closed.map(|admin| {
+        let is_closed = config.is_some_and(|config| !config.admin.open_reads);
+        // Also where this node's reads are open, because those of other nodes may not be.
+        let configured = config.map(|Resolved { admin, .. }| {
             admin.read_token_file.as_ref().filter(|file| file.exists()).unwrap_or(&admin.token_file)
         });
         let read_token = match self.token_file.as_ref().or(configured).map(|file| Token::read(file)) {
             // Otherwise reads may be open, and a command that needs the token reads it itself.
-            Some(Err(error)) if tls.is_some() || closed.is_some() => {
+            Some(Err(error)) if tls.is_some() || is_closed => {
                 return Err(Failure::new(Exit::Io, error.to_string()));
             }
             token => token.and_then(Result::ok),

@@ -4,17 +4,14 @@ use super::{
     CA_CERT, CA_CRL, CA_KEY, authority_of, create_authority, files_of, node_subject, refuse_to_overwrite,
     write_issued,
 };
-use crate::exit::{Exit, Failure};
-use crate::files::{NodeLayout, write_new};
+use crate::exit::Failure;
+use crate::files::{NodeLayout, READ_TOKEN, write_new};
 use clap::Args;
 use quorate_runtime::config::{ClientCerts, Resolved};
 use quorate_runtime::fs as durable;
-use quorate_runtime::http::token::Token;
-use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::tls::Authority;
 use std::path::{Path, PathBuf};
 
-const READ_TOKEN: &str = "read.token";
 const CLIENT_CA: &str = "client-ca.crt";
 
 /// The flags that protect a new cluster on an untrusted network.
@@ -67,13 +64,13 @@ impl Security {
         )))
     }
 
-    /// The last lines of `[admin]`, and `[tls]`.
+    /// The section `[tls]`.
     pub(crate) fn to_toml(self, node: &NodeLayout) -> String {
         if !self.tls {
             return String::new();
         }
         format!(
-            "read_token_file = \"{READ_TOKEN}\"\n\n{}ca_file = \"{CA_CERT}\"\ncrl_file = \"{CA_CRL}\"\nclient_certs = \"optional\"\n",
+            "\n{}ca_file = \"{CA_CERT}\"\ncrl_file = \"{CA_CRL}\"\nclient_certs = \"optional\"\n",
             identity_toml(node)
         )
     }
@@ -85,7 +82,7 @@ impl Security {
 
     /// The files that `write` creates.
     pub(crate) fn files(self, dir: &Path, nodes: &[NodeLayout]) -> Vec<PathBuf> {
-        let shared = [CA_CERT, CA_KEY, CA_CRL, READ_TOKEN].map(|name| dir.join(name));
+        let shared = [CA_CERT, CA_KEY, CA_CRL].map(|name| dir.join(name));
         let own = nodes.iter().flat_map(|node| files_of(dir, &stem(node)));
         shared.into_iter().chain(own).filter(|_| self.tls).collect()
     }
@@ -94,8 +91,6 @@ impl Security {
         if !self.tls {
             return Ok(());
         }
-        Token::create(&dir.join(READ_TOKEN), random_bytes())
-            .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         let authority = create_authority(dir)?;
         nodes.iter().try_for_each(|node| issue(&authority, dir, node.id.0.into(), node))
     }
@@ -111,9 +106,9 @@ impl Security {
         if !self.tls {
             return String::new();
         }
-        let [ca, key, token] = [CA_CERT, CA_KEY, READ_TOKEN].map(|name| dir.join(name).display().to_string());
+        let [ca, key] = [CA_CERT, CA_KEY].map(|name| dir.join(name).display().to_string());
         format!(
-            "\nConnect with `redis-cli --tls --cacert {ca}`. Prometheus and the console need the read-only token {token}.\n\
+            "\nConnect with `redis-cli --tls --cacert {ca}`.\n\
              The CA key {key} issues certificates. Nodes do not need it, so move it to a safe place.\n"
         )
     }

@@ -37,7 +37,7 @@ impl Guard {
 
     /// The weakest token that lets this node read from other nodes, if they ask for one.
     pub fn read_token(&self) -> Option<Token> {
-        self.tokens.first().filter(|_| self.closes_reads).cloned()
+        self.tokens.first().cloned()
     }
 
     /// Whether a request shows one of the tokens.

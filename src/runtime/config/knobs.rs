@@ -376,7 +376,7 @@ pub const KNOBS: &[Knob] = &[
     knob(
         "admin.open_reads",
         Boolean,
-        Derived("false with tls.cert_file, else true"),
+        Derived("true on loopback without TLS, else false"),
         "Serve metrics, status and the console without a token. /livez and /readyz never need one.",
     ),
     knob(

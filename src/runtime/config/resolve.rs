@@ -330,13 +330,14 @@ impl Layers {
         let default = || own.admin.clone().unwrap_or_else(|| "127.0.0.1:0".into());
         let above =
             || node.dir.parent().map(|p| p.join("admin.token")).unwrap_or_else(|| "admin.token".into());
+        let listen = self
+            .address("admin.listen")?
+            .map_or_else(|| Ok(default()), |listen| self.not_a_path("admin.listen", listen))?;
         Ok(Admin {
-            listen: self
-                .address("admin.listen")?
-                .map_or_else(|| Ok(default()), |listen| self.not_a_path("admin.listen", listen))?,
             token_file: self.path("admin.token_file")?.unwrap_or_else(above),
             read_token_file: self.path("admin.read_token_file")?,
-            open_reads: self.boolean_or("admin.open_reads", !self.has_tls())?,
+            open_reads: self.boolean_or("admin.open_reads", !self.has_tls() && is_local(&listen))?,
+            listen,
         })
     }
 

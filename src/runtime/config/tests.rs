@@ -287,6 +287,18 @@ fn an_open_port_is_allowed_with_a_password_or_on_demand() {
 }
 
 #[test]
+fn reads_of_the_admin_endpoint_are_open_only_on_loopback() {
+    for (listen, is_open) in [("127.0.0.1:1", true), ("[::1]:1", true), ("0.0.0.0:1", false), ("a:1", false)]
+    {
+        assert_eq!(
+            load(&file(), &[], &[("admin.listen", listen)]).unwrap().admin.open_reads,
+            is_open,
+            "{listen}"
+        );
+    }
+}
+
+#[test]
 fn settings_are_read_as_people_type_them_in_every_layer() {
     let text = format!("{}[store]\nmaxmemory = \"512mb\"\n[times]\nanswer_within = \"1m30s\"\n", file());
     let variables = [("QUORATE_LOG__DURABILITY", "NONE\r"), ("QUORATE_PLACEMENT__PIN", "No")];

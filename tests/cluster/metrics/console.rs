@@ -161,7 +161,7 @@ fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
     // This is the loopback address in a form that the node does not take for one.
     let open = Cluster::init("console-open", 1);
     let listen = open.admins[0].replace("127.0.0.1", "127.1");
-    let open = open.with("admin", "listen", listen).serving();
+    let open = open.with("admin", "listen", listen).with("admin", "open_reads", true).serving();
     let (status, refusal) = post_data(&open, &serde_json::json!({}));
     assert!(status == 403 && refusal.contains("has no password"), "{refusal}");
 }
