@@ -21,7 +21,7 @@ pub struct Overrides {
     /// Override a setting, like --set raft.heartbeat=20ms (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Allow a non-loopback client address without a password
+    /// Let clients beyond loopback log in without a password
     #[arg(long)]
     insecure: bool,
     /// Format of the log lines on stderr: text or json

@@ -66,7 +66,7 @@ pub use batching::gather::{Batcher, Lingering};
 pub use batching::reply_size::Extent;
 #[doc(hidden)]
 pub use coordinator::offline::{Settlement, settle_offline};
-pub use options::Options;
+pub use options::{Options, Passwordless};
 pub use session::acl::commands::acl_change;
 pub use session::local::cluster::show_single_master;
 pub use shared::fronts::Fronts;

@@ -4,6 +4,17 @@ use quorate_core::limits::BATCH_BYTES_MAX;
 use quorate_resp::parse::Limits;
 use std::time::Duration;
 
+/// Who may log in as a user that has no password, apart from a client whose certificate names that user.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Passwordless {
+    /// The port is reachable only from this machine, or the operator has opened it.
+    Anyone,
+    /// Only connections from loopback, as in Redis's protected mode.
+    Loopback,
+    /// Every connection has shown a certificate, which is enough for the user `default`. Other users are as with `Loopback`.
+    CertifiedAsDefault,
+}
+
 /// What the client port may use. Each limit has its own error, or holds the client back by not reading from it.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -11,6 +22,8 @@ pub struct Options {
     pub address: String,
     /// The password of the user `default`; none for an open port.
     pub password: Option<String>,
+    /// Who may log in as a user without a password.
+    pub passwordless: Passwordless,
     /// Of one command. Passing them costs the connection, as in Redis: the stream has lost its place.
     pub limits: Limits,
     /// Most connections; the next gets `-ERR max number of clients reached`.
@@ -52,6 +65,7 @@ impl Options {
         Options {
             address: address.to_string(),
             password: None,
+            passwordless: Passwordless::Anyone,
             limits: Limits { args_max: 1 << 16, bulk_bytes_max: 8 << 20, command_bytes_max: 16 << 20 },
             connections_max: 10_000,
             pipeline_max: 64 * 1024,

@@ -1,6 +1,7 @@
 //! Users and their access rules.
 
 use super::harness::{Client, Cluster, Reply, await_true};
+use super::root::Network;
 use crate::store::{Connection, Redis};
 use std::net::TcpStream;
 
@@ -224,6 +225,34 @@ fn a_native_client_applies_the_users_of_its_group_and_cannot_change_them() {
     fails(app, "ACL SETUSER app allkeys", "a native client cannot change users");
     ok(&mut admin, "ACL SETUSER app -get");
     await_true(|| call(app, "GET a:1").is_error("NOPERM"), || "the change arrives".into());
+}
+
+#[test]
+fn a_user_that_loses_its_password_is_closed_to_the_network() {
+    let Some(network) = Network::make(1) else { return };
+    let mut cluster = Cluster::start_apart("users-nopass", 1, &network, &[]);
+    assert_eq!(cluster.served(1, "SET card 4111"), Reply::ok());
+    cluster.set(1, "client", "insecure", false);
+    cluster.set(1, "client", "password", "sesame");
+    cluster.set(1, "admin", "open_reads", false);
+    cluster.restart(1);
+    cluster.await_status(1, "/readyz", 200);
+    let mut operator = cluster.client(1);
+    ok(&mut operator, "AUTH sesame");
+    fails(
+        &mut operator,
+        "ACL SETUSER default nopass",
+        "ERR this change of user 'default' would leave nobody",
+    );
+    ok(&mut operator, "ACL SETUSER admin on >secret ~* +@all");
+    ok(&mut operator, "ACL SETUSER default nopass");
+    let mut stranger = cluster.client(1);
+    fails(&mut stranger, "GET card", "NOAUTH");
+    fails(&mut stranger, "AUTH sesame", "WRONGPASS");
+    let refusal =
+        cluster.operator(1, std::time::Duration::from_secs(60)).post_body("/data", b"{}").unwrap_err();
+    assert!(refusal.to_string().contains("listens beyond loopback"), "{refusal}");
+    ok(&mut stranger, "AUTH admin secret");
 }
 
 #[test]

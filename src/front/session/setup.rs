@@ -78,7 +78,8 @@ impl Session {
         {
             return Taken::Not(stop);
         }
-        self.reject(desk, Some(command), NO_AUTH);
+        let error = self.confinement_error(desk);
+        self.reject(desk, Some(command), error.as_deref().unwrap_or(NO_AUTH));
         Taken::Yes
     }
 

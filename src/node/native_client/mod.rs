@@ -250,6 +250,7 @@ impl Outside {
             exchange::Exchange::new(capacity, &routes, &doorbells[..1], None).fronts.remove(0);
         let options = quorate_front::Options {
             address: self.listen.clone(),
+            passwordless: wiring::passwordless(config, &self.listen),
             reads_in_log: !config.group.fast_reads,
             ..wiring::client_options(config)
         };

@@ -69,15 +69,23 @@ pub trait Listener: Send + Sync {
 pub struct Logins {
     pub has_configured_password: bool,
     pub has_certificates: bool,
+    /// The connection that makes the change could not log in as a user without a password.
+    pub needs_password: bool,
 }
 
 impl Logins {
     pub fn encode(self) -> [u8; 1] {
-        [u8::from(self.has_configured_password) | u8::from(self.has_certificates) << 1]
+        [u8::from(self.has_configured_password)
+            | u8::from(self.has_certificates) << 1
+            | u8::from(self.needs_password) << 2]
     }
     pub fn decode(bytes: &[u8]) -> Logins {
         let bits = bytes.first().unwrap_or(&0);
-        Logins { has_configured_password: bits & 1 != 0, has_certificates: bits & 2 != 0 }
+        Logins {
+            has_configured_password: bits & 1 != 0,
+            has_certificates: bits & 2 != 0,
+            needs_password: bits & 4 != 0,
+        }
     }
 }
 

@@ -215,7 +215,7 @@ impl User {
 
     /// Whether it can log in and run `ACL SETUSER`, and so undo any change.
     pub fn is_administrator(&self, logins: Logins) -> bool {
-        let has_credential = self.is_open(None)
+        let has_credential = self.is_open(None) && !logins.needs_password
             || !self.passwords.is_empty()
             || logins.has_certificates
             || logins.has_configured_password && self.takes_configured_password();

@@ -227,7 +227,7 @@ pub const KNOBS: &[Knob] = &[
         "client.insecure",
         Boolean,
         Value("false"),
-        "Allow a non-loopback client address without a password. Anyone who can connect can then read and change all data.",
+        "Let clients beyond loopback log in without a password. Anyone who can connect then has the rights of every user that has none.",
     ),
     knob(
         "client.connections_max",

@@ -102,6 +102,7 @@ impl Session {
         let logins = Logins {
             has_configured_password: desk.secret.is_some(),
             has_certificates: self.login.certificate.is_some(),
+            needs_password: !self.may_skip_password(desk, DEFAULT),
         }
         .encode();
         let is_checked = level::METERING <= desk.groups[FIRST].view.level.get();

@@ -1,5 +1,6 @@
 //! [`Login`]: the user of a connection. It follows the changes of the table.
 
+use crate::options::Passwordless;
 use crate::session::local::client;
 use crate::session::{Burst, Desk, Session, Stop};
 use crate::shared::discovery::is_event_channel;
@@ -10,9 +11,12 @@ use crate::shared::users::{UserSource, throttle};
 use quorate_core::base::{Instant, Stamp, lock};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::acl::{Account, Budget, DEFAULT, PasswordHash, Quota, User, hash_password};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+const NEEDS_LOOPBACK: &str = "has no password, so it logs in only from loopback or by certificate; give it one with \
+                              ACL SETUSER or `quorate ctl reset-default-user`, or start the node with --insecure";
 /// With this code, clients try another node.
 const NO_USERS: &str = "LOADING this node is a witness and knows no users; use another node";
 
@@ -147,7 +151,7 @@ impl Session {
             return self.set_account(desk, None);
         };
         let is_in_doubt = login.is_provisional || login.is_pending || table.version < login.at.0;
-        if is_in_doubt && !is_valid(&new.user, login.credential, desk) {
+        if is_in_doubt && !self.is_valid(&new.user, login.credential, desk) {
             self.input.is_closing |=
                 self.is_subscriber || self.current.blocked.is_some() || self.current.span.is_some();
             self.end_transaction();
@@ -171,7 +175,8 @@ impl Session {
         let certified = self.login.certificate.as_ref().and_then(|name| table.find(name));
         if let Some(account) = certified.filter(|account| account.user.is_enabled) {
             self.enter(desk, account.clone(), Credential::Certificate);
-        } else if self.login.account.is_none() && is_valid(&table.users[DEFAULT].user, Credential::None, desk)
+        } else if self.login.account.is_none()
+            && self.is_valid(&table.users[DEFAULT].user, Credential::None, desk)
         {
             self.enter(desk, table.users[DEFAULT].clone(), Credential::None);
             self.login.is_pending |= table.has_rules();
@@ -223,8 +228,44 @@ impl Session {
     }
 
     /// Whether `AUTH` with a password alone is pointless.
-    pub(crate) fn is_default_open(desk: &Desk) -> bool {
-        desk.access.table.users[DEFAULT].user.is_open(desk.secret) && !desk.may_lack_users()
+    pub(crate) fn is_default_open(&self, desk: &Desk) -> bool {
+        desk.access.table.users[DEFAULT].user.is_open(desk.secret)
+            && !desk.may_lack_users()
+            && self.may_skip_password(desk, DEFAULT)
+    }
+
+    /// Whether this connection may be the user of that name, if the user has no password.
+    pub(crate) fn may_skip_password(&self, desk: &Desk, name: &str) -> bool {
+        match desk.options.passwordless {
+            Passwordless::Anyone => true,
+            Passwordless::CertifiedAsDefault if name == DEFAULT => true,
+            _ if self.login.certificate.as_deref() == Some(name.as_bytes()) => true,
+            _ => {
+                let identity = desk.directory.get(self.seat as usize).and_then(Option::as_ref);
+                let peer = identity.and_then(|identity| identity.peer.parse::<SocketAddr>().ok());
+                peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
+            }
+        }
+    }
+
+    /// Whether the user has no password, and so is closed to this connection.
+    fn is_confined(&self, user: &User, desk: &Desk) -> bool {
+        user.is_enabled && user.is_open(desk.secret) && !self.may_skip_password(desk, &user.name)
+    }
+
+    /// The error for a command before a login, if the cause is that `default` has no password.
+    pub(crate) fn confinement_error(&self, desk: &Desk) -> Option<String> {
+        let is_confined = self.is_confined(&desk.access.table.users[DEFAULT].user, desk);
+        is_confined.then(|| format!("NOAUTH Authentication required. The user default {NEEDS_LOOPBACK}"))
+    }
+
+    fn is_valid(&self, user: &User, credential: Credential, desk: &Desk) -> bool {
+        match credential {
+            Credential::Certificate => user.is_enabled,
+            _ if self.is_confined(user, desk) => false,
+            Credential::None => user.is_enabled && user.is_open(desk.secret),
+            Credential::Password(hash) => user.accepts(&hash, desk.secret),
+        }
     }
 
     /// Call it before `log_in`. Fails while the attempt must wait: after wrong passwords, or for a newer table.
@@ -244,7 +285,7 @@ impl Session {
         }
         // A cluster that has no users pays no read for its one password.
         let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));
-        let is_right = access.table.find(name).map(|account| is_valid(&account.user, credential, desk));
+        let is_right = access.table.find(name).map(|account| self.is_valid(&account.user, credential, desk));
         if is_right == Some(true) && access.is_confirmed && !access.table.has_rules() {
             return Ok(());
         }
@@ -269,12 +310,17 @@ impl Session {
         if found.is_none() && desk.is_witness() {
             return Err(NO_USERS.to_string());
         }
-        let Some(account) = found.filter(|account| is_valid(&account.user, credential, desk)) else {
+        let is_confined = found.as_ref().is_some_and(|account| self.is_confined(&account.user, desk));
+        let Some(account) = found.filter(|account| self.is_valid(&account.user, credential, desk)) else {
             desk.counters.authentications_failed += 1;
             let key = self.throttle_key(desk, name);
             lock(&desk.fronts.users().0.throttle).fail(key, desk.now);
             self.log(desk, Event::new("auth", "toplevel", b"AUTH", name));
-            return Err(WRONG_PASSWORD.to_string());
+            return Err(if is_confined {
+                format!("WRONGPASS this user {NEEDS_LOOPBACK}")
+            } else {
+                WRONG_PASSWORD.into()
+            });
         };
         if account.user.quota.connections != 0 && !self.login.is_console {
             let meter = desk.fronts.users().meter(Subject::User, &account.user.name);
@@ -300,13 +346,5 @@ impl Session {
             )
         });
         lock(&desk.fronts.users().0.log).add(event, client.unwrap_or_default(), desk.clock.0);
-    }
-}
-
-fn is_valid(user: &User, credential: Credential, desk: &Desk) -> bool {
-    match credential {
-        Credential::None => user.is_enabled && user.is_open(desk.secret),
-        Credential::Password(hash) => user.accepts(&hash, desk.secret),
-        Credential::Certificate => user.is_enabled,
     }
 }

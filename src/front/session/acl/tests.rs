@@ -1,6 +1,6 @@
 //! Logins and the guard on one connection, with the test in the place of the store.
 
-use crate::options::Options;
+use crate::options::{Options, Passwordless};
 use crate::replies::plan::Dropped;
 use crate::session::tests::Client;
 use crate::shared::users::UserSource;
@@ -192,6 +192,32 @@ fn a_certificate_logs_in_only_a_user_that_is_on() {
         publish(&client, 1, "app", rules);
         client.session.set_certificate_user(b"app");
         assert_eq!(client.ask("ACL WHOAMI"), reply);
+    }
+}
+
+#[test]
+fn a_user_without_a_password_logs_in_only_from_loopback_or_by_certificate() {
+    use Passwordless::{Anyone, CertifiedAsDefault, Loopback};
+    // Whether the connection begins as `default`, and whether it may become `app`.
+    for (passwordless, peer, certificate, expected) in [
+        (Loopback, "192.0.2.1:5", None, [false, false]),
+        (Loopback, "", None, [false, false]),
+        (Loopback, "192.0.2.1:5", Some("other"), [false, false]),
+        (Loopback, "192.0.2.1:5", Some("app"), [false, true]),
+        (Loopback, "127.0.0.1:5", None, [true, true]),
+        (Loopback, "[::ffff:127.0.0.1]:5", None, [true, true]),
+        (CertifiedAsDefault, "192.0.2.1:5", Some("other"), [true, false]),
+        (Anyone, "192.0.2.1:5", None, [true, true]),
+    ] {
+        let mut client = Client::with(Options { passwordless, ..Options::at("") });
+        client.desk.directory[0].as_mut().unwrap().peer = peer.into();
+        publish(&client, 1, "app", "on nopass +@all");
+        certificate.iter().for_each(|name| client.session.set_certificate_user(name.as_bytes()));
+        let replies = ["ACL WHOAMI", "AUTH app x", "HELLO 2 AUTH app x"].map(|command| client.ask(command));
+        let found = [replies[0] == "$7\r\ndefault\r\n", replies[1] == "+OK\r\n"];
+        assert_eq!(found, expected, "{passwordless:?} {peer} {certificate:?}: {replies:?}");
+        assert_eq!(replies[2].starts_with('*'), expected[1], "{replies:?}");
+        assert!(replies.iter().all(|it| !it.starts_with('-') || it.contains("--insecure")), "{replies:?}");
     }
 }
 

@@ -151,7 +151,7 @@ fn credentials<'a>(args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
 }
 
 fn auth(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.len() == 2 && Session::is_default_open(desk) {
+    if args.len() == 2 && session.is_default_open(desk) {
         return session.error(desk, NO_PASSWORD_SET);
     }
     let Some((user, password)) = credentials(args) else { return session.error(desk, "ERR syntax error") };

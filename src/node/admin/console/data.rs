@@ -71,9 +71,10 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     let config = access.directory.config().clone();
     let configured = config.client.password.as_ref().map(|password| hash_password(password.0.as_bytes()));
     let is_open = access.directory.routes().latest().fronts.users().is_open(&query.user, configured);
-    // A firewall may be all that protects the client port of such a user.
-    if is_open && config.admin.open_reads && !is_local(&config.admin.listen) {
-        let why = "this user has no password, and this endpoint needs no token; log in as a user with a password, or set admin.open_reads = false";
+    // The node's own connection may come from loopback, where such a user logs in. With `client.insecure`, a firewall may be all that
+    // protects the client port.
+    if is_open && !is_local(&config.admin.listen) && (config.admin.open_reads || !config.client.insecure) {
+        let why = "this user has no password, and this endpoint listens beyond loopback; log in as a user with a password";
         return Err(error(403, why));
     }
     let (earlier, running) = (RUNNING.fetch_add(1, Relaxed), Running);

@@ -18,10 +18,10 @@ use quorate_front::exchange::{Collect, Collector, Dispatch, Dispatcher, Exchange
 use quorate_front::replies::plan::Settled;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::routes::GroupView;
-use quorate_front::{Facts, Member, Reply, Take, TakePorts, View};
+use quorate_front::{Facts, Member, Passwordless, Reply, Take, TakePorts, View};
 use quorate_resp::parse::Limits;
-use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::{Cores, Role};
+use quorate_runtime::config::{ClientCerts, Resolved, is_local};
 use quorate_runtime::io::driver::{Doorbell, NoDoorbell};
 use quorate_runtime::io::port::SharedPort;
 use std::collections::BTreeMap;
@@ -174,12 +174,22 @@ impl Front {
     }
 }
 
+/// Who may log in without a password at a port on `listen`.
+pub(crate) fn passwordless(config: &Resolved, listen: &str) -> Passwordless {
+    match config.tls.as_ref().map(|tls| tls.client_certs) {
+        _ if config.client.insecure || is_local(listen) => Passwordless::Anyone,
+        Some(ClientCerts::Required) => Passwordless::CertifiedAsDefault,
+        _ => Passwordless::Loopback,
+    }
+}
+
 /// What the client port may use.
 pub(crate) fn client_options(config: &Resolved) -> quorate_front::Options {
     let client = &config.client;
     let command_bytes_max = client.bulk_bytes_max + STAGED_COMMAND_BYTES_MAX;
     quorate_front::Options {
         password: client.password.as_ref().map(|password| password.0.clone()),
+        passwordless: passwordless(config, &client.listen),
         limits: Limits {
             args_max: client.arguments_max,
             bulk_bytes_max: client.bulk_bytes_max,

@@ -17,7 +17,7 @@ mod spread;
 
 pub(crate) use agents::Application;
 pub use front::{Begun, begin, begin_placed, begin_shards};
-pub(crate) use front::{ClientEnds, client_options};
+pub(crate) use front::{ClientEnds, client_options, passwordless};
 pub(crate) use spread::Crossing;
 pub use spread::Helper;
 

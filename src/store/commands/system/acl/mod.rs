@@ -127,6 +127,7 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
     if verb == LOGINS && level::METERING <= state.level {
         (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
+        logins.needs_password &= level::ATOMICITY <= state.level;
     }
     if verb == SET_USER && state.level < level::CAPACITY {
         args.clone().try_for_each(|rule| check_level(rule, state.level))?;

@@ -181,6 +181,15 @@ fn a_configured_password_and_certificates_count_where_the_node_has_them() {
 }
 
 #[test]
+fn a_connection_that_needs_a_password_cannot_take_away_the_last_one() {
+    let line = "SETACL logins \x05 user default nopass";
+    assert!(is_lockout(&run(&mut Store::new(OPTIONS), "", line)));
+    assert_eq!(run(&mut Store::new(OPTIONS), "", &line.replace('\x05', "\x01")), b"+OK\r\n");
+    let mut old = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(2));
+    assert_eq!(run(&mut old, "", line), b"+OK\r\n");
+}
+
+#[test]
 fn the_recovery_batch_ends_a_lockout() {
     let mut store = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet(0b1110));
     run(&mut store, "", "SETACL user app on nopass +get|a|b");
