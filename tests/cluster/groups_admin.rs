@@ -26,7 +26,7 @@ pub(super) fn refused(cluster: &Cluster, words: &str, expected: &str) {
 
 fn http_with(cluster: &Cluster, token: &str, request: &str, body: &[u8]) -> (u16, String) {
     let fields = format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
-    let head = format!("{request} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n{fields}\r\n\r\n");
+    let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{fields}\r\n\r\n");
     let text = http_exchange(&cluster.admins[0], [head.as_bytes(), body].concat()).expect("it answers");
     (text[9..12].parse().expect("a status"), text.split_once("\r\n\r\n").expect("a body").1.to_string())
 }

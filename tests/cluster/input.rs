@@ -1,6 +1,6 @@
 //! Flags and files as people type and save them, and what `config check` finds.
 
-use super::harness::{Cluster, Reply, Run, await_some, quorate};
+use super::harness::{Cluster, Reply, Run, await_some, http_exchange, quorate};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -48,6 +48,34 @@ fn init_makes_one_node_per_host_however_the_hosts_are_typed() {
         let dir = scratch.path().join("refused");
         let (code, said) = init(&dir, flags);
         assert!(code == Some(2) && said.contains(cause) && !dir.exists(), "{flags:?}: {said}");
+    }
+}
+
+#[test]
+fn the_admin_endpoint_refuses_the_host_and_origin_of_another_site() {
+    let cluster = Cluster::init("sites", 1).with("admin", "host_names", "a.invalid, Proxy.invalid").serving();
+    let token = format!(
+        "Authorization: Bearer {}",
+        fs::read_to_string(cluster.dir.join("admin.token")).unwrap().trim()
+    );
+    for (target, host, further, status) in [
+        ("POST /data", "other.invalid:7201", "Origin: http://other.invalid:7201", "403"),
+        ("POST /data", "localhost:7201", "Origin: http://other.invalid:7201", "403"),
+        ("POST /data", "localhost:7201", "Origin: http://localhost:8000", "403"),
+        ("POST /data", "localhost:7201", "Origin: null", "403"),
+        ("POST /data", "localhost:7201", "Origin: http://localhost:7201", "200"),
+        ("POST /data", "127.0.0.1:7201", "Origin: https://proxy.invalid", "200"),
+        ("GET /ui", "127.0.0.1.other.invalid", &token, "403"),
+        ("GET /ui", "PROXY.invalid.:443", "A: b", "200"),
+        ("GET /ui", "[::1]", "A: b", "200"),
+        ("GET /audit", "other.invalid", "A: b", "403"),
+        ("GET /metrics", "other.invalid", &token, "200"),
+        ("GET /livez", "other.invalid", "A: b", "200"),
+    ] {
+        let head = format!("{target} HTTP/1.1\r\nHost: {host}\r\n{further}\r\nConnection: close");
+        let reply =
+            http_exchange(&cluster.admins[0], format!("{head}\r\nContent-Length: 2\r\n\r\n{{}}")).unwrap();
+        assert_eq!(&reply[9..12], status, "{head}: {reply}");
     }
 }
 

@@ -19,7 +19,7 @@ fn stolen_files(cluster: &Cluster) -> PathBuf {
 
 fn post(cluster: &Cluster, node: usize, path: &str, bearer: &str) -> String {
     let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: quorate\r\nAuthorization: Bearer {bearer}\r\nConnection: close\r\n\r\n"
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {bearer}\r\nConnection: close\r\n\r\n"
     );
     http_exchange(&cluster.admins[node - 1], request).unwrap()[9..12].to_string()
 }

@@ -1,6 +1,7 @@
-//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS and tokens.
+//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS, tokens and the names of its site.
 
 use super::routes::table::{self, Handler, Right};
+use super::site::Site;
 use crate::context::Context;
 use crate::sync::env;
 use quorate_runtime::config::Resolved;
@@ -23,6 +24,7 @@ pub struct Guard {
     closes_reads: bool,
     /// The admin token and the read-only token, as far as they exist.
     tokens: Vec<Token>,
+    site: Option<Site>,
 }
 
 impl Guard {
@@ -32,7 +34,7 @@ impl Guard {
         let read_only =
             read_only.and_then(|token| token.inspect_err(|error| warn(token::about_read_token(error))).ok());
         let tokens = read_only.into_iter().chain(token::follow(&config.admin.token_file).ok()).collect();
-        Guard { tls, closes_reads: !config.admin.open_reads, tokens }
+        Guard { tls, closes_reads: !config.admin.open_reads, tokens, site: Some(Site::of(config)) }
     }
 
     /// The weakest token that lets this node read from other nodes, if they ask for one.
@@ -47,8 +49,12 @@ impl Guard {
 
     /// Refuses a request that may not even read.
     pub fn check(&self, request: &Request) -> Result<(), Response> {
-        let is_probe = table::find(request).is_ok_and(|route| route.right == Right::Anyone);
-        if !self.closes_reads || is_probe || self.knows(request) {
+        if table::find(request).is_ok_and(|route| route.right == Right::Anyone) {
+            return Ok(());
+        }
+        let has_token = self.knows(request);
+        self.check_site(request, has_token)?;
+        if !self.closes_reads || has_token {
             return Ok(());
         }
         Err(Response::text(
@@ -62,10 +68,22 @@ impl Guard {
         ))
     }
 
+    fn check_site(&self, request: &Request, has_token: bool) -> Result<(), Response> {
+        let Some(site) = &self.site else { return Ok(()) };
+        site.check_origin(request)?;
+        // Scrapers and tools may know the node by any name, because another site cannot have their token.
+        let is_console = request.path.starts_with("/ui") || request.path == "/data";
+        if is_console || !(has_token || self.closes_reads) {
+            site.check_host(request, self.tls.as_ref())?;
+        }
+        Ok(())
+    }
+
     /// The handler of a request that has the right of its route.
     pub(super) fn admit(&self, context: &Context, request: &Request) -> Result<Handler, Response> {
         let is_operator = shows_operator_token(context, request);
         if is_operator == Some(true) {
+            self.check_site(request, true)?;
             return Ok(table::find(request)?.handler);
         }
         self.check(request)?;

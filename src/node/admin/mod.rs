@@ -10,6 +10,7 @@ mod peers;
 pub mod routes;
 pub mod server;
 pub mod service;
+mod site;
 
 pub use service::{Service, ServiceOptions};
 

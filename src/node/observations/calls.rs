@@ -82,7 +82,17 @@ fn decode_request(bytes: &[u8]) -> Option<Request> {
         str::from_utf8(&bytes[..end]).ok().filter(|it| it.bytes().all(|byte| byte.is_ascii_graphic()))?;
     let ((path, query), body) = (target.split_once('?').unwrap_or((target, "")), bytes[end + 1..].to_vec());
     let (path, query, body_bytes) = (path.into(), query.into(), body.len());
-    Some(Request { method: Method::Post, path, query, bearer: None, body_bytes, body, keep_alive: false })
+    Some(Request {
+        method: Method::Post,
+        path,
+        query,
+        bearer: None,
+        host: None,
+        origin: None,
+        body_bytes,
+        body,
+        keep_alive: false,
+    })
 }
 
 /// The messages of a reply.

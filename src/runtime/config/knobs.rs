@@ -362,6 +362,12 @@ pub const KNOBS: &[Knob] = &[
         "The admin endpoint: metrics, health checks and `quorate ctl`.",
     ),
     knob(
+        "admin.host_names",
+        Text,
+        Derived("none"),
+        "Further names under which the console may be reached, such as that of a proxy, separated by commas. IP addresses, localhost and the hosts of the node's addresses and certificate need no entry.",
+    ),
+    knob(
         "admin.token_file",
         Path,
         Derived("`admin.token` beside node.dir"),

@@ -150,6 +150,8 @@ pub struct Admin {
     pub read_token_file: Option<PathBuf>,
     /// Whether reads need no token.
     pub open_reads: bool,
+    /// Further names under which browsers may reach the endpoint.
+    pub host_names: Vec<String>,
 }
 
 /// `[group]`: the group that this node hosts.

@@ -335,10 +335,24 @@ impl Layers {
             .map_or_else(|| Ok(default()), |listen| self.not_a_path("admin.listen", listen))?;
         Ok(Admin {
             token_file: self.path("admin.token_file")?.unwrap_or_else(above),
+            host_names: self.host_names()?,
             read_token_file: self.path("admin.read_token_file")?,
             open_reads: self.boolean_or("admin.open_reads", !self.has_tls() && is_local(&listen))?,
             listen,
         })
+    }
+
+    fn host_names(&self) -> Result<Vec<String>, ConfigError> {
+        const KEY: &str = "admin.host_names";
+        let text = Vec::from_iter(self.text(KEY).filter(|text| !text.trim().is_empty()));
+        let hosts = super::address::hosts(KEY, &text).map_err(|_| {
+            self.bad(
+                KEY,
+                "it is not a list of host names".into(),
+                "write names like console.example.com, separated by commas",
+            )
+        })?;
+        Ok(hosts.into_iter().map(|host| host.name).collect())
     }
 
     fn raft(&self) -> Result<Raft, ConfigError> {

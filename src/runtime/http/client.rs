@@ -199,9 +199,9 @@ impl<S: DeserializeOwned> ClientOf<S> {
         if self.access.tls.is_some() {
             return attempt(token);
         }
-        // In plaintext, a read shows a token only to an endpoint that asks for one.
+        // In plaintext, a read shows a token only to an endpoint that refuses it without one.
         match attempt(None)? {
-            Reply { status: 401, .. } if token.is_some() => attempt(token),
+            Reply { status: 401 | 403, .. } if token.is_some() => attempt(token),
             reply => Ok(reply),
         }
     }

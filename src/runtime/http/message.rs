@@ -44,6 +44,10 @@ pub struct Request {
     pub query: String,
     /// The token of `Authorization: Bearer`. For GET, HEAD and `POST /data`, the password of `Authorization: Basic` counts too.
     pub bearer: Option<String>,
+    /// The `Host` header, which HTTP/1.0 may leave out.
+    pub host: Option<String>,
+    /// The `Origin` header, with which a browser names the site that has caused the request.
+    pub origin: Option<String>,
     /// How many bytes follow the head.
     pub body_bytes: usize,
     /// They, once they have come.
@@ -148,7 +152,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.
     let only_reads = matches!(method, Method::Get | Method::Head) || path == "/data";
     let bearer = fields.bearer.or(fields.password.filter(|_| only_reads));
-    let request = Request { method, path, query, bearer, body_bytes, body: Vec::new(), keep_alive };
+    let Fields { host, origin, .. } = fields;
+    let request =
+        Request { method, path, query, bearer, host, origin, body_bytes, body: Vec::new(), keep_alive };
     Ok(Some((request, end)))
 }
 
@@ -182,6 +188,8 @@ fn explain(error: httparse::Error, head: &[u8]) -> Malformed {
 #[derive(Default)]
 struct Fields {
     hosts: usize,
+    host: Option<String>,
+    origin: Option<String>,
     length: Option<usize>,
     close: bool,
     keep_alive: bool,
@@ -192,7 +200,13 @@ struct Fields {
 impl Fields {
     fn take(&mut self, name: &[u8], value: &[u8]) -> Result<(), Malformed> {
         match name {
-            b"host" => self.hosts += 1,
+            b"host" => {
+                (self.hosts, self.host) = (self.hosts + 1, Some(String::from_utf8_lossy(value).into()))
+            }
+            b"origin" => {
+                let earlier = self.origin.replace(String::from_utf8_lossy(value).into());
+                earlier.map_or(Ok(()), |_| Err(Malformed::Syntax("duplicate Origin header")))?;
+            }
             b"content-length" => {
                 let length = length(value)?;
                 if self.length.replace(length).is_some() {
@@ -375,12 +389,13 @@ mod tests {
     fn what_is_not_quite_a_request_is_refused_with_the_right_status() {
         let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(HEAD_BYTES_MAX));
         let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "A: b\r\n".repeat(FIELDS_MAX));
-        let cases: [(u16, &str); 29] = [
+        let cases: [(u16, &str); 30] = [
             (400, "\r\nGET / HTTP/1.0\r\n\r\n"),
             (400, "GET /é HTTP/1.0\r\n\r\n"),
             (501, "get / HTTP/1.0\r\n\r\n"),
             (400, "GET / HTTP/1.1\r\n\r\n"),
             (400, "GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"),
+            (400, "GET / HTTP/1.1\r\nHost: a\r\nOrigin: b\r\nOrigin: c\r\n\r\n"),
             (400, "GET /\r\nHost: a\r\n\r\n"),
             (400, "GET  / HTTP/1.1\r\nHost: a\r\n\r\n"),
             (400, "GET / HTTP/1.1 \r\nHost: a\r\n\r\n"),

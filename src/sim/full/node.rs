@@ -674,6 +674,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             token_file: dir.join("token"),
             read_token_file: None,
             open_reads: true,
+            host_names: Vec::new(),
         },
         tls: None,
         group: config::Group {

@@ -19,7 +19,7 @@ pub fn http_exchange(address: &str, request: impl AsRef<[u8]>) -> Option<String>
 
 /// The status code and the body.
 pub fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     let text = http_exchange(address, request)?;
     Some((text.split(' ').nth(1)?.parse().ok()?, text.split_once("\r\n\r\n")?.1.to_string()))
 }
