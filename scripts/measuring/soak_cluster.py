@@ -62,7 +62,7 @@ class SoakCluster(Cluster):
         flags = ["--tls", *SMALL_SEGMENTS.split()]
         if self._backup:
             place = ["--dir", self.dir, "--base-port", self._base_port]
-            return self.box.run(self.program, "restore", *self._backup, "--keep-regions", *place, *flags)
+            return self.box.run(self.program, "restore", *self._backup, *place, *flags)
         flags += [f"--group={name}:{name}:{name}:" for name in CLASSES]
         return super().create("--regions", REGIONS, "--nodes", 1, "--shards", 2, "--partitions", 2, *flags)
 

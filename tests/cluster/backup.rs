@@ -1,6 +1,7 @@
 //! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
 
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_some, await_true, quorate_in};
+use quorate_runtime::config::{ClientCerts, Layers};
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -267,6 +268,37 @@ fn a_restored_cluster_keeps_zero_trust_with_its_users_and_rules_and_its_quota() 
     assert_eq!(cluster.start_client(64).client().served("INCR rules:a"), Reply::Integer(2));
     cluster.ctl_ok("trust acl SETUSER app <secret >other");
     assert!(cluster.ask(2, "AUTH app secret").is_error("WRONGPASS"));
+}
+
+#[test]
+fn a_new_cluster_keeps_every_protection_unless_a_flag_gives_it_up() {
+    let mut cluster =
+        Cluster::init_flags("backup-protected", 2, &["--tls", "--post-quantum", "--regions", "eu,us"])
+            .with("tls", "client_certs", "required")
+            .with("client", "password", "sesame");
+    let scratch = Scratch::new("backup-protected");
+    let here = scratch.path();
+    (1..=2).for_each(|node| cluster.start_node(node));
+    cluster.await_ctl(format!("backup --to {}", here.join("b").display()));
+    cluster.retire(&here.join("old"));
+    let commands = ["restore --from b", "force-new-cluster --yes --config old/node-1.toml old/node-2.toml"];
+    for command in commands {
+        refused(here, &format!("{command} --dir new --nodes 1"), 2, "pass --without-regions");
+        for (flags, is_kept) in [("", true), (" --plaintext --without-post-quantum --without-regions", false)]
+        {
+            json(here, &format!("{command} --dir new --segment-bytes 4MiB{flags}"));
+            let new = Layers::from_file(&here.join("new/node-1.toml")).unwrap().resolve().unwrap();
+            let kept = [
+                new.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required),
+                new.cluster.post_quantum,
+                new.catalog().named("eu").unwrap().locality.regions.contains("eu"),
+            ];
+            assert_eq!(kept, [is_kept; 3], "{command}{flags}");
+            assert!(new.client.password.is_some() && !new.admin.open_reads, "{command}{flags}");
+            fs::remove_dir_all(here.join("new")).unwrap();
+        }
+    }
+    assert!(json(here, "restore --from b --dir new --as-deployed --plaintext")["ca_file"].is_null());
 }
 
 #[test]

@@ -302,7 +302,7 @@ fn recreate(cluster: &mut Cluster, command: &str) {
     std::fs::create_dir(&cluster.dir).expect("it was moved away");
     let first = Some(moved.join("old")).filter(|earlier| earlier.exists());
     std::fs::rename(first.unwrap_or(moved), &old).expect("both are in the temporary directory");
-    let layout = quorate_in(&old, format!("{command} {flags} --tls --keep-regions -o json")).json();
+    let layout = quorate_in(&old, format!("{command} {flags} -o json")).json();
     assert_eq!(layout["regions"].as_array().map(Vec::len), Some(4), "{layout}");
     cluster.nodes.truncate(4);
     cluster.set_all("healing", "mode", "advise");

@@ -103,9 +103,7 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
         assert!(!is_ok && said.contains(cause), "{flags}: {said}");
     }
     eventually(&cluster, "ctl backup -c node-1.toml --to backup --force");
-    assert!(
-        ok(&cluster, "restore --from backup --dir restored --tls --segment-bytes 4MiB").contains("ca.crt")
-    );
+    assert!(ok(&cluster, "restore --from backup --dir restored --segment-bytes 4MiB").contains("ca.crt"));
     let load = "-c 8 -t 500ms --warm-up 0s --keys 50 --reads 50 --verify --no-results";
     eventually(&cluster, &format!("bench --endpoints rediss://{client} --cacert ca.crt {load}"));
     if has("redis-cli") && run(&cluster, Command::new("redis-cli"), "--help").1.contains("--tls") {

@@ -1,11 +1,13 @@
 //! `quorate restore --as-deployed`: gives the new cluster the addresses, settings, CA and password of the old one.
 
+use super::protections::{Protections, read_config, write_config};
 use crate::exit::Failure;
 use crate::init::topology::Topology;
 use crate::init::{InitArgs, Layout};
 use clap::Args;
 use quorate_node::control::backup::deployment::Deployment;
 use quorate_node::control::backup::{Locations, Manifest};
+use quorate_runtime::config::is_local;
 use quorate_runtime::fs as durable;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +15,7 @@ const PASSWORD: &str = "client.password";
 
 #[derive(Args, Debug, Default)]
 pub(super) struct DeployedArgs {
-    /// Give the nodes the hosts, ports, regions, settings and TLS that they had
+    /// Give the nodes the hosts, ports and settings that they had
     #[arg(long, conflicts_with_all = ["nodes", "hosts", "base_port", "same_ports", "segment_bytes"])]
     pub as_deployed: bool,
     /// Issue the certificates with this CA, so that clients keep trusting it; ca.crt and ca.crl are read from beside it
@@ -31,6 +33,7 @@ pub(super) struct Deployed<'a> {
     /// The positions of the old nodes, in the order of the new ones.
     positions: &'a [u8],
     password: Option<Vec<u8>>,
+    has_password: bool,
 }
 
 impl<'a> Deployed<'a> {
@@ -52,25 +55,23 @@ impl<'a> Deployed<'a> {
         }
         let read = |file: &PathBuf| durable::read(file).map_err(|error| Failure::io(file, "read it", &error));
         let password = args.password_file.as_ref().map(read).transpose()?;
-        Ok(Some(Deployed { args, old, positions, password }))
-    }
-
-    fn has_password(&self) -> bool {
-        self.old.has_password || self.password.is_some()
+        Ok(Some(Deployed { args, old, positions, password, has_password: false }))
     }
 
     /// Changes what `init` is to write.
-    pub fn shape(&self, init: &mut InitArgs) {
+    pub fn shape(&mut self, init: &mut InitArgs, protections: &Protections) {
+        self.has_password = self.old.has_password || protections.needs_password || self.password.is_some();
         let host = |position| {
             let [_, peer, _] = &self.old.addresses[position];
             peer.rsplit_once(':').map_or("", |(host, _)| host).to_owned()
         };
         init.hosts = self.positions.iter().map(host).collect();
-        if !self.has_password() && init.hosts.iter().all(|host| host == "127.0.0.1") {
+        if !self.has_password && init.hosts.iter().all(|host| host == "127.0.0.1") {
             init.hosts.clear();
         }
-        init.security.tls |= self.old.tls || self.args.ca_key.is_some();
-        init.security.post_quantum |= self.old.post_quantum;
+        let mut settings = self.positions.iter().flat_map(|position| self.old.settings_of(*position));
+        let is_exposed = settings.any(|(key, value)| key.ends_with(".listen") && !is_local(value));
+        init.security.tls |= self.args.ca_key.is_some() || is_exposed && !init.plaintext;
     }
 
     pub fn place(&self, topology: &mut Topology) {
@@ -78,11 +79,15 @@ impl<'a> Deployed<'a> {
             self.positions.iter().map(|position| self.old.addresses[position].clone()).collect();
     }
 
-    /// What applications must change.
-    pub fn warnings(&self) -> impl Iterator<Item = String> {
+    /// What applications must change, if the new cluster `has_tls` or not.
+    pub fn warnings(&self, has_tls: bool) -> impl Iterator<Item = String> {
         let all = [
             (
-                self.old.tls && self.args.ca_key.is_none(),
+                has_tls && !self.old.tls,
+                "the new nodes use TLS and the old ones did not, so clients need ca.crt; --plaintext leaves it off",
+            ),
+            (
+                has_tls && self.old.tls && self.args.ca_key.is_none(),
                 "the CA is new, so clients need the new ca.crt; --ca-key keeps the old one",
             ),
             (
@@ -101,7 +106,7 @@ impl<'a> Deployed<'a> {
         let file = layout.dir.join(PASSWORD);
         let written = match &self.password {
             Some(password) => durable::replace(&file, password, 0o600),
-            None if !self.has_password() && file.exists() => durable::remove(&file),
+            None if !self.has_password && file.exists() => durable::remove(&file),
             None => Ok(()),
         };
         written.map_err(|error| Failure::io(&file, "write it", &error))?;
@@ -109,20 +114,11 @@ impl<'a> Deployed<'a> {
     }
 
     fn configure(&self, file: &Path, position: u8) -> Result<(), Failure> {
-        let text = durable::read_to_string(file).map_err(|error| Failure::io(file, "read it", &error))?;
-        let mut config: toml::Table = text.parse().expect("init writes valid TOML");
+        let mut config = read_config(file)?;
         config.remove("placement");
-        if !self.has_password() {
+        if !self.has_password {
             config.remove("client");
         }
-        for (name, value) in self.old.settings_of(position) {
-            let Some((section, key)) = name.split_once('.') else { continue };
-            let section = config.entry(section).or_insert_with(|| toml::Table::new().into());
-            let value = value.parse::<bool>().map_or_else(|_| value.into(), toml::Value::from);
-            section.as_table_mut().and_then(|section| section.insert(key.into(), value));
-        }
-        let head = "# Written by `quorate restore`. Run `quorate config show --config FILE` on this file to list all settings.";
-        durable::replace(file, format!("{head}\n\n{config}"), 0o644)
-            .map_err(|error| Failure::io(file, "write it", &error))
+        write_config(file, config, &self.old.settings_of(position))
     }
 }

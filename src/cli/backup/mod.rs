@@ -1,13 +1,14 @@
 //! The commands that take a backup and make a new cluster from old data.
 //!
 //! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_node::control::backup` does their work.
-//! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`.
+//! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`, and keep the old cluster's `protections`.
 //! - `class` and `node`: `restore-class` and `restore-node`. `source` opens the backup for all three kinds of restore.
 
 mod deployed;
 pub mod force;
 pub(crate) mod node;
 pub(crate) mod progress;
+mod protections;
 pub mod restore;
 pub(crate) mod source;
 pub mod take;

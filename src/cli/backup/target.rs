@@ -4,6 +4,7 @@
 
 use super::deployed::Deployed;
 use super::progress::Progress;
+use super::protections::{ProtectionArgs, Protections};
 use crate::bundle;
 use crate::exit::Failure;
 use crate::files::sync_dir;
@@ -31,7 +32,7 @@ pub(super) struct TargetArgs {
     /// Directory of the new cluster; created if missing
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Number of nodes, 1 to 63 [default: for restore, as many as before; for force-new-cluster, 1, or 4 with PBFT or HoneyBadger classes]
+    /// Number of nodes, 1 to 63 [default: as many as before; for force-new-cluster without regions, 1, or 4 with PBFT or HoneyBadger classes]
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
     /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
@@ -49,17 +50,11 @@ pub(super) struct TargetArgs {
     /// Shards per node, 1 to 64 [default: as before]
     #[arg(long, value_name = "S", value_parser = topology::shards)]
     shards: Option<u8>,
-    /// Give the nodes, in id order, and the classes the regions that they had; needs as many nodes as before
-    #[arg(long)]
-    keep_regions: bool,
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     segment_bytes: String,
     #[command(flatten)]
-    security: Security,
-    /// Set up the nodes without TLS: passwords, tokens and clients' data then cross the network unencrypted
-    #[arg(long, conflicts_with = "tls")]
-    plaintext: bool,
+    protections: ProtectionArgs,
 }
 
 /// A new cluster that is checked, but not written yet.
@@ -68,6 +63,7 @@ pub(super) struct Target<'a> {
     init: InitArgs,
     topology: Topology,
     deployed: Option<Deployed<'a>>,
+    protections: Protections,
     pub warnings: Vec<String>,
 }
 
@@ -102,13 +98,13 @@ impl TargetArgs {
 
 impl<'a> Target<'a> {
     pub fn new(
-        (args, deployed): (&TargetArgs, Option<Deployed<'a>>),
+        (args, mut deployed): (&TargetArgs, Option<Deployed<'a>>),
         manifest: &'a Manifest,
         locations: &Locations,
         default_nodes: usize,
     ) -> Result<Target<'a>, Failure> {
-        let keeps_regions = args.keep_regions || deployed.is_some() && locations.has_regions();
-        let default_nodes = if keeps_regions { manifest.nodes().len() } else { default_nodes };
+        let protections = Protections::new(&args.protections, locations);
+        let default_nodes = if protections.has_regions { manifest.nodes().len() } else { default_nodes };
         let default_class = &manifest.classes[0];
         let mut init = InitArgs {
             base_port: args.base_port,
@@ -116,12 +112,12 @@ impl<'a> Target<'a> {
             protocol: default_class.protocol.clone(),
             faulty: args.faulty,
             clients: manifest.clients,
-            security: args.security,
-            plaintext: args.plaintext,
+            security: protections.security,
+            plaintext: args.protections.plaintext,
             segment_bytes: args.segment_bytes.clone(),
             ..InitArgs::of(&args.dir, args.nodes.unwrap_or(default_nodes))
         };
-        deployed.iter().for_each(|deployed| deployed.shape(&mut init));
+        deployed.iter_mut().for_each(|deployed| deployed.shape(&mut init, &protections));
         if args.nodes.is_some() {
             hosts::check_count(&init)?;
         }
@@ -136,10 +132,13 @@ impl<'a> Target<'a> {
             // That quota becomes `store.maxmemory`, which the other classes must not inherit.
             groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or(Some(usual)));
         }
+        let keeps_regions =
+            protections.needs_regions || protections.has_regions && init.nodes == manifest.nodes().len();
         let regions = keeps_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let mut topology = Topology {
             has_same_ports: args.same_ports,
             is_restored: true,
+            needs_password: protections.needs_password,
             addresses: Vec::new(),
             policies: locations.new_policies(manifest, usual),
             // One name for each node, because regions may have come to differ in size.
@@ -154,9 +153,12 @@ impl<'a> Target<'a> {
         deployed.iter().for_each(|deployed| deployed.place(&mut topology));
         let (init, topology) = init::with_trust(&init, &topology, locations.has_trust_rules());
         init::check(&init, &topology)?;
-        let warnings = hosts::warnings(&names).into_iter().chain(losses(keeps_regions, locations));
-        let warnings = warnings.chain(deployed.iter().flat_map(Deployed::warnings)).collect();
-        Ok(Target { manifest, init, topology, deployed, warnings })
+        let mut warnings = hosts::warnings(&names);
+        warnings.extend(losses(protections.has_regions && !keeps_regions, locations));
+        if locations.deployment().has_password && !protections.needs_password && names.is_empty() {
+            warnings.push("the old cluster had a client password and the new one, on loopback, has none; --as-deployed keeps it".into());
+        }
+        Ok(Target { manifest, init, topology, deployed, protections, warnings })
     }
 
     pub fn nodes(&self) -> usize {
@@ -202,7 +204,10 @@ impl<'a> Target<'a> {
     ) -> Result<(), Failure> {
         let layout =
             init::create_exactly(&InitArgs { dir: partial.to_owned(), ..self.init.clone() }, &self.topology)?;
-        self.deployed.iter().try_for_each(|deployed| deployed.apply(&layout))?;
+        match &self.deployed {
+            Some(deployed) => deployed.apply(&layout)?,
+            None => self.protections.apply(&layout)?,
+        }
         let config = |node: &crate::files::NodeLayout| Layers::from_file(&node.config)?.resolve();
         fill(layout.nodes.iter().map(config).collect::<Result<_, _>>()?)
     }
@@ -223,9 +228,7 @@ impl<'a> Target<'a> {
         let (catalog, shards) = (first.catalog(), first.cluster.shards);
         let (security, mut warnings) = (Security::of(&first), self.warnings.clone());
         warnings.extend(security.warning());
-        if security.tls && !self.init.security.tls && self.deployed.is_some() {
-            warnings.push("the new nodes use TLS and the old ones did not, so clients need ca.crt; --plaintext leaves it off".into());
-        }
+        warnings.extend(self.deployed.iter().flat_map(|deployed| deployed.warnings(security.tls)));
         // The cluster is complete without its bundles, which take as much space again.
         let (bundles, deployment) = self.write_bundles(layout).unwrap_or_else(|why| {
             warnings.push(format!("there are no bundles, so copy each node's files to its host: {why}"));
@@ -236,7 +239,11 @@ impl<'a> Target<'a> {
                 format!(
                     "{done}\n{}\nThe id, the keys and the admin token are new{}.{}{}",
                     layout.to_text(&topology::to_text(&catalog, shards)) + &init::advice(&first, &layout.dir),
-                    if self.deployed.is_some() { "" } else { ", and all other settings have their defaults" },
+                    if self.deployed.is_some() {
+                        ""
+                    } else {
+                        ", and only the settings that protect the cluster are kept"
+                    },
                     if deployment.is_empty() {
                         String::new()
                     } else {
@@ -261,14 +268,11 @@ impl<'a> Target<'a> {
 }
 
 /// What the old cluster had and the new one lacks.
-fn losses(keeps_regions: bool, locations: &Locations) -> impl Iterator<Item = String> {
-    let regions = "the old cluster had regions and the new one has none; --keep-regions keeps them";
+fn losses(loses_regions: bool, locations: &Locations) -> impl Iterator<Item = String> {
+    let regions = "the new cluster has no regions, because it has another number of nodes and no class was restricted to any";
     let trust = "the old cluster had zero trust, but its release did not record the rules; run `quorate ctl trust enable` \
                  and set them again before clients connect";
-    let all = [
-        (locations.has_regions() && !keeps_regions, regions),
-        (locations.has_zero_trust() && !locations.has_trust_rules(), trust),
-    ];
+    let all = [(loses_regions, regions), (locations.has_zero_trust() && !locations.has_trust_rules(), trust)];
     all.into_iter().filter(|(is_lost, _)| *is_lost).map(|(_, text)| text.into())
 }
 

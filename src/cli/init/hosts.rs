@@ -126,14 +126,10 @@ pub(crate) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), F
         &layout.nodes[0],
         layout.clients.iter().map(|it| it.key_file.clone()).chain(layout.operator_file.clone()),
     )?;
-    let password = Some(layout.dir.join("client.password")).filter(|file| file.exists());
     let text = format!(
-        "{}\n\
+        "\n\
          Next, install and start each node as a systemd service. Its bundle has only the secrets that it needs:\n{installs}\n\
          Then unpack the operator's bundle, and check the cluster:\n  quorate install {} --dir ops\n  quorate ctl status --config ops/{}\n",
-        password
-            .map(|file| format!("\nClients log in with the password in {}.\n", file.display()))
-            .unwrap_or_default(),
         bundle::quoted(&operator),
         bundle::CLUSTER
     );

@@ -155,6 +155,10 @@ pub(super) fn advice(first: &config::Resolved, dir: &Path) -> String {
     if let Some(file) = &first.admin.read_token_file {
         text += &format!("\nPrometheus and the console need the read-only token {}.\n", file.display());
     }
+    if first.client.password.is_some() {
+        text +=
+            &format!("\nClients log in with the password in {}.\n", dir.join("client.password").display());
+    }
     text
 }
 
@@ -394,7 +398,7 @@ impl Plan {
 
     fn layers(&self, place: usize) -> Result<config::Layers, Failure> {
         let mut layers = config::Layers::from_text(&self.toml(place), &self.layout.nodes[place].config)?;
-        if !self.together {
+        if self.has_password() {
             layers.add_flag("(a password will be there)", "client.insecure", "true")?;
             layers.settings.remove("client.password_file");
         }
@@ -440,7 +444,7 @@ impl Plan {
             Token::create(&file, random_bytes())
                 .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         }
-        if !self.together {
+        if self.has_password() {
             entropy.fill(&mut random);
             write_new(&self.password_file(), &format!("{}\n", to_hex(&random[..16])), 0o600)?;
         }
@@ -479,6 +483,10 @@ impl Plan {
         self.layout.dir.join("client.password")
     }
 
+    fn has_password(&self) -> bool {
+        !self.together || self.topology.needs_password
+    }
+
     /// The configuration of one node: what differs from the defaults, and all members.
     fn toml(&self, place: usize) -> String {
         let node = &self.layout.nodes[place];
@@ -512,7 +520,7 @@ impl Plan {
         // Nodes that are pinned to the same cores would only wait for each other.
         let pin = if self.shares_its_host(node) { "pin = false\n" } else { "" };
         text += &format!("[placement]\n{cores}{pin}\n");
-        if !self.together {
+        if self.has_password() {
             text += "[client]\npassword_file = \"client.password\"\n\n";
         }
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);

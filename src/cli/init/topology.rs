@@ -49,6 +49,9 @@ pub(crate) struct Topology {
     pub has_same_ports: bool,
     #[arg(skip)]
     pub is_restored: bool,
+    /// Whether clients need a password on loopback too.
+    #[arg(skip)]
+    pub needs_password: bool,
     /// The client, peer and admin address of each node, if they do not follow from the hosts and the base port.
     #[arg(skip)]
     pub addresses: Vec<[String; 3]>,
@@ -70,6 +73,7 @@ impl Topology {
             token_key: None,
             has_same_ports: false,
             is_restored: false,
+            needs_password: false,
             addresses: Vec::new(),
             policies: cluster.regions.policies(),
         }

@@ -161,6 +161,10 @@ impl Locations {
     pub fn has_regions(&self) -> bool {
         self.nodes.iter().any(|(.., region)| region.is_some())
     }
+    /// Whether any class is restricted to regions.
+    pub fn confines_data(&self) -> bool {
+        self.classes.values().any(|class| !class.regions.is_empty())
+    }
     /// The id of the node at a position.
     pub fn id_at(&self, position: u8) -> u32 {
         self.nodes.iter().find(|(at, ..)| *at == position).map_or(position.into(), |(_, id, _)| *id)

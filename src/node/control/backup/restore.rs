@@ -163,11 +163,13 @@ pub fn keep_regions(
 ) -> Result<Vec<String>, Failure> {
     let regions: Option<Vec<String>> =
         manifest.nodes().iter().map(|node| locations.region_at(*node)).collect();
-    let unknown = "the regions of the old nodes are not recorded; leave out --keep-regions";
+    let unknown =
+        "the regions of the old nodes are not recorded; leave out --keep-regions, or pass --without-regions";
     let regions = regions.ok_or_else(|| failure(Kind::Usage, unknown))?;
     if regions.len() != nodes {
         let message = format!(
-            "--keep-regions needs the old number of nodes, {}, but the new cluster has {nodes}; change --nodes or --hosts",
+            "to keep its regions, the new cluster needs the old number of nodes, {}, but it has {nodes}; change --nodes or --hosts, \
+             or pass --without-regions to let all data go to any node",
             regions.len()
         );
         return Err(failure(Kind::Usage, message));

@@ -1,5 +1,6 @@
 //! Finds the groups of a cluster and the nodes that can be asked for them, without trusting one node of a Byzantine-tolerant cluster.
 
+use super::deployment::{Deployment, confirmed_settings};
 use super::protocol::{SURVEY_PATH, Survey, SurveyReply};
 use super::{Locations, Manifest, failure};
 use crate::control::members::{Failure, Kind};
@@ -167,7 +168,14 @@ impl Answers {
                 && needed.min(all.len()) <= all.iter().filter(|other| *other == one).count()
         };
         let mut locations = all.iter().copied().find(is_confirmed).cloned().unwrap_or_default();
-        locations.deployment.settings = super::deployment::confirmed_settings(&self.settings, needed);
+        // Nodes can differ in these, and the backup must not depend on which has answered first.
+        let is_reported = |has_it: fn(&Deployment) -> bool| {
+            needed.min(all.len()).max(1) <= all.iter().filter(|it| has_it(&it.deployment)).count()
+        };
+        locations.deployment.tls |= is_reported(|it| it.tls);
+        locations.deployment.post_quantum |= is_reported(|it| it.post_quantum);
+        locations.deployment.has_password |= is_reported(|it| it.has_password);
+        locations.deployment.settings = confirmed_settings(&self.settings, needed);
         locations
     }
 
