@@ -28,23 +28,19 @@ pub fn pin(core: usize) -> bool {
     core_affinity::set_for_current(core_affinity::CoreId { id: core })
 }
 
-/// The cores of the process to which no thread is pinned, or all if there are none. The calling thread may be pinned.
-#[doc(hidden)]
-pub fn spare_cores() -> Vec<usize> {
+/// The cores of the main thread, which is never pinned.
+fn process_cores() -> Vec<usize> {
     // SAFETY: all zeros are an empty set. The call writes at most the size that it is given, and every tested core is within that.
-    let all = unsafe {
+    unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::sched_getaffinity(libc::getpid(), size_of_val(&set), &mut set);
         Vec::from_iter((0..libc::CPU_SETSIZE as usize).filter(|core| libc::CPU_ISSET(*core, &set)))
-    };
-    let spare = Vec::from_iter(all.iter().copied().filter(|core| !lock(&PINNED).contains(core)));
-    if spare.is_empty() { all } else { spare }
+    }
 }
 
-/// Gives the calling thread a low priority, and these cores.
-#[doc(hidden)]
-pub fn run_in_background(cores: &[usize]) {
-    // SAFETY: as above. If a call fails, the thread stays as it was.
+/// Gives the calling thread these cores. If the kernel refuses, the thread stays as it was.
+fn set_cores(cores: &[usize]) {
+    // SAFETY: all zeros are an empty set, and every added core is within its size.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         cores
@@ -52,9 +48,28 @@ pub fn run_in_background(cores: &[usize]) {
             .filter(|core| **core < libc::CPU_SETSIZE as usize)
             .for_each(|core| libc::CPU_SET(*core, &mut set));
         libc::sched_setaffinity(0, size_of_val(&set), &set);
-        // On Linux, 0 is the calling thread.
-        libc::setpriority(libc::PRIO_PROCESS, 0, BACKGROUND_NICENESS);
     }
+}
+
+/// Gives the calling thread all cores of the process.
+pub(super) fn unpin() {
+    set_cores(&process_cores());
+}
+
+/// The cores of the process to which no thread is pinned, or all if there are none. The calling thread may be pinned.
+#[doc(hidden)]
+pub fn spare_cores() -> Vec<usize> {
+    let all = process_cores();
+    let spare = Vec::from_iter(all.iter().copied().filter(|core| !lock(&PINNED).contains(core)));
+    if spare.is_empty() { all } else { spare }
+}
+
+/// Gives the calling thread a low priority, and these cores.
+#[doc(hidden)]
+pub fn run_in_background(cores: &[usize]) {
+    set_cores(cores);
+    // SAFETY: the call takes no pointer. On Linux, 0 is the calling thread.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, BACKGROUND_NICENESS) };
 }
 
 #[cfg(test)]

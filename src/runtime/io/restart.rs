@@ -22,7 +22,10 @@ pub fn is_allowed() -> bool {
     IS_ALLOWED.load(Relaxed)
 }
 
+/// Prepares the calling thread to run the program again.
 fn command() -> Command {
+    // The new process gets the affinity of the thread that calls `exec`.
+    super::affinity::unpin();
     // The program's file may have been replaced by an upgrade.
     let program =
         std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
@@ -42,5 +45,22 @@ pub fn after_failure() {
     let last = std::env::var(FAILED_AT).ok().and_then(|text| text.parse::<u64>().ok());
     if is_allowed() && last.is_none_or(|last| PAUSE_SECONDS_MIN <= now.abs_diff(last)) {
         let _ = command().env(FAILED_AT, now.to_string()).exec();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::affinity::{cores, pin};
+
+    #[test]
+    fn a_pinned_thread_starts_the_program_on_all_cores_of_the_process() {
+        let all = cores();
+        let restarting = std::thread::spawn(|| {
+            assert!(pin(cores()[0]));
+            drop(command());
+            cores()
+        });
+        assert_eq!(restarting.join().unwrap(), all);
     }
 }
