@@ -171,6 +171,9 @@ fn damaged_snapshots_and_values_are_fetched_at_a_start_under_raft_and_pbft() {
         await_keys(&cluster, node, &[]);
         assert!(cluster.stderr(node).contains("its files are repaired"), "{}", cluster.stderr(node));
         prefixes.iter().for_each(|prefix| storage::check(&cluster, node, prefix, 0));
+        for name in ["disk_damage_total", "disk_damage_recent", "disk_repairs_total"] {
+            cluster.await_metric(node, name, 1.0);
+        }
     }
 }
 

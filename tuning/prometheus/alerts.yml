@@ -83,7 +83,7 @@ groups:
           summary: "The continuous backup has got a gap in the last hour."
           runbook: docs/operating/runbooks.md#the-backup-is-old-or-has-a-gap
       - alert: QuorateDiskDamaged
-        expr: quorate_replicas_suspended > 0 or increase(quorate_disk_damage_total[1h]) > 0
+        expr: quorate_replicas_suspended > 0 or quorate_disk_damage_recent > 0 or increase(quorate_disk_damage_total[1h]) > 0
         annotations:
           summary: "Node {{ $labels.node }} has found damaged files."
           runbook: docs/operating/disks.md#a-file-is-damaged

@@ -3,14 +3,19 @@
 //! A replica that lacks a part of its log or its snapshot is *suspended*. It neither votes nor answers, so it cannot deny what it once
 //! had. `snapshots::restore` fetches what it lacks, and the node then starts again.
 
+use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::{GroupId, Number, Slot, SortedMap, lock};
+use quorate_runtime::io::restart::kept_number;
 use quorate_runtime::log::{Health, MissingBody};
 use quorate_runtime::meter::Report;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+
+/// A finding is recent for this long.
+const RECENT_SECONDS: u64 = 3600;
 
 /// What a suspended replica needs.
 #[derive(Default)]
@@ -39,7 +44,10 @@ pub(crate) struct Damage {
     /// What recovery has found, until it is reported.
     pub findings: Mutex<Vec<String>>,
     logs: Mutex<SortedMap<u8, Arc<Health>>>,
+    /// The next three last through the restart that ends a repair, which may come before anyone has read them.
     pub found: Number,
+    /// The Unix time of the last finding in seconds, or 0.
+    found_at: Number,
     pub repaired: Number,
     /// Without those of the logs.
     pub scrubbed_bytes: Number,
@@ -47,13 +55,31 @@ pub(crate) struct Damage {
 
 impl Default for Damage {
     fn default() -> Damage {
-        let (suspended, findings, logs, found, repaired, scrubbed_bytes) = Default::default();
-        let (scrub_interval_ms, restarts) = (Number::new(SCRUB_INTERVAL_MS.load(Relaxed)), bounded(1));
-        Damage { scrub_interval_ms, restarts, suspended, findings, logs, found, repaired, scrubbed_bytes }
+        Damage {
+            scrub_interval_ms: Number::new(SCRUB_INTERVAL_MS.load(Relaxed)),
+            restarts: bounded(1),
+            suspended: Mutex::default(),
+            findings: Mutex::default(),
+            logs: Mutex::default(),
+            found: kept_number("QUORATE_INTERNAL_DAMAGE_FOUND"),
+            found_at: kept_number("QUORATE_INTERNAL_DAMAGE_FOUND_AT"),
+            repaired: kept_number("QUORATE_INTERNAL_DAMAGE_REPAIRED"),
+            scrubbed_bytes: Number::default(),
+        }
     }
 }
 
 impl Damage {
+    pub fn count_finding(&self) {
+        self.found_at.set(env::unix_time().as_secs());
+        self.found.add(1);
+    }
+
+    /// Whether the node has found damage in the last hour.
+    pub fn is_recent(&self) -> bool {
+        0 < self.found.get() && env::unix_time().as_secs().abs_diff(self.found_at.get()) < RECENT_SECONDS
+    }
+
     pub fn suspend(&self, group: GroupId, lack: Lack) {
         let finding = format!("{}; group {group} waits for its repair from peers", lack.what);
         lock(&self.findings).extend((!lack.is_discarded).then_some(finding));
@@ -112,6 +138,9 @@ impl Damage {
         ] {
             to.counter(name, help, &[], value);
         }
+        // A counter shows no increase if its first sample has the finding already.
+        let help = "1 for an hour after the node has found a damaged file or value.";
+        to.gauge("quorate_disk_damage_recent", help, &[], f64::from(u8::from(self.is_recent())));
         let help = "Replicas that wait for the repair of their files.";
         to.gauge("quorate_replicas_suspended", help, &[], lock(&self.suspended).len() as f64);
     }

@@ -84,7 +84,7 @@ impl Core {
     pub(super) fn report_damage(&self, operation: &'static str, what: String) {
         self.events.emit(Event::DiskError { operation: operation.into(), why: what.clone() });
         let Some(directory) = &self.directory else { return };
-        directory.storage().damage.found.add(1);
+        directory.storage().damage.count_finding();
         self.status.audit.alert("disk_damage", Some(directory.config().member_id().get()), what);
     }
 

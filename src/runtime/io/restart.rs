@@ -1,7 +1,9 @@
 //! Lets a node start again in its own process, which is how repaired files take effect.
 
+use quorate_core::base::{Number, lock};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,6 +13,8 @@ const FAILED_AT: &str = "QUORATE_INTERNAL_FAILED_AT";
 const PAUSE_SECONDS_MIN: u64 = 5;
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
+/// The numbers that the next process gets, each in an environment variable.
+static KEPT: Mutex<Vec<(&str, Number)>> = Mutex::new(Vec::new());
 
 /// Declares that this process is one node, and may be replaced by itself with the same arguments.
 pub fn allow() {
@@ -22,6 +26,20 @@ pub fn is_allowed() -> bool {
     IS_ALLOWED.load(Relaxed)
 }
 
+/// A number that keeps its value when the process starts again, by way of this environment variable. At first it is 0.
+pub fn kept_number(variable: &'static str) -> Number {
+    if !is_allowed() {
+        return Number::default();
+    }
+    let number = Number::new(read(variable).unwrap_or(0));
+    lock(&KEPT).push((variable, number.clone()));
+    number
+}
+
+fn read(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
 /// Prepares the calling thread to run the program again.
 fn command() -> Command {
     // The new process gets the affinity of the thread that calls `exec`.
@@ -31,6 +49,7 @@ fn command() -> Command {
         std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or("/proc/self/exe".into());
     let (mut command, mut args) = (Command::new(program), std::env::args_os());
     command.arg0(args.next().unwrap_or_default()).args(args);
+    command.envs(lock(&KEPT).iter().map(|(variable, number)| (variable, number.get().to_string())));
     command
 }
 
@@ -42,8 +61,7 @@ pub fn now() -> std::io::Error {
 /// Starts again after a failure that a start can repair. Returns if that is not allowed, or has just been tried.
 pub fn after_failure() {
     let now = super::clock::wall().0 / 1000;
-    let last = std::env::var(FAILED_AT).ok().and_then(|text| text.parse::<u64>().ok());
-    if is_allowed() && last.is_none_or(|last| PAUSE_SECONDS_MIN <= now.abs_diff(last)) {
+    if is_allowed() && read(FAILED_AT).is_none_or(|last| PAUSE_SECONDS_MIN <= now.abs_diff(last)) {
         let _ = command().env(FAILED_AT, now.to_string()).exec();
     }
 }
