@@ -7,7 +7,7 @@
 //! A row is written once its value is durable, and checkpoints name only values whose rows are. So a start reads just the index files, and
 //! skips any row that fails its checksum. That covers the segment's number too.
 
-use quorate_core::base::{GroupId, SortedMap, SortedSet};
+use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs::{self, File};
 use quorate_store::values::{Batch, Files, Location, ROW_BYTES, Row, ValueDigest, Values, hash_all};
@@ -54,7 +54,9 @@ impl Files for Folder {
     /// After a failure the batches are written again, because the kernel may have dropped their pages.
     fn write(&self, values: &Values, all: bool) -> io::Result<()> {
         for batches in values.unwritten(all).chunk_by(|one, next| one.segment == next.segment) {
-            let (segment, is_new) = (batches[0].segment, batches[0].offset == 0);
+            let segment = batches[0].segment;
+            // The file, or its directory, may have been deleted.
+            let is_new = batches[0].offset == 0 || !fs::exists(&self.path(segment, "values"));
             if is_new {
                 fs::create_directory(&self.0)?;
             }
@@ -250,19 +252,42 @@ impl ValueFiles {
         Ok(())
     }
 
-    /// The live values whose rows a segment's index has lost.
-    pub(crate) fn unlisted(&self, segment: u32) -> Vec<Location> {
-        let end = self.values.durable_end(segment);
-        self.values.unlisted(segment, end, &self.listed_rows(segment))
+    /// Of the values that a cut or deleted file lacks, forgets the dead ones and has the live ones repaired.
+    pub(crate) fn give_up_missing(&self, segment: u32) -> io::Result<()> {
+        let (size, mut rows) = (unless_missing(fs::size(&self.path(segment)))?, self.listed_rows(segment));
+        rows.retain(|(at, _)| size < u64::from(at.offset) + u64::from(at.len));
+        for ((at, row), _) in rows.iter().zip(self.values.keeps(&rows)).filter(|(_, is_live)| *is_live) {
+            self.values.note_if_lost(row.group, &row.digest, &[*at]);
+        }
+        Ok(())
     }
 
-    /// Appends such values to the newest segment, and returns how many. One that is damaged too stays, until a read has it repaired.
-    pub(crate) fn relist(&self, unlisted: &[Location], groups: &[GroupId]) -> usize {
-        let relist = |at: &Location| {
-            let value = self.folder.read(*at).ok()?;
-            self.values.row_of(*at, &value, groups).map(|row| self.values.relocate(*at, &row, &value))
-        };
-        unlisted.iter().filter_map(relist).count()
+    /// The live values whose rows a segment's index has lost, by rising offset.
+    pub(crate) fn unlisted(&self, segment: u32) -> Vec<Location> {
+        let end = self.values.durable_end(segment);
+        let mut unlisted = self.values.unlisted(segment, end, &self.listed_rows(segment));
+        unlisted.arrange_by_key(|at| at.offset);
+        unlisted
+    }
+
+    /// Appends such values to the newest segment, and returns how many. The others are damaged or missing too.
+    pub(crate) fn relist(&self, unlisted: &[Location], groups: &[GroupId]) -> io::Result<usize> {
+        let mut moved = 0;
+        for at in unlisted {
+            let value = match self.folder.read(*at) {
+                Err(error)
+                    if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) =>
+                {
+                    continue;
+                }
+                read => read?,
+            };
+            if let Some(row) = self.values.row_of(*at, &value, groups) {
+                self.values.relocate(*at, &row, &value);
+                moved += 1;
+            }
+        }
+        Ok(moved)
     }
 
     /// The bytes of the values that the indexes of these segments list.
@@ -312,7 +337,14 @@ impl ValueFiles {
     pub(crate) fn delete(&self, segment: u32) -> io::Result<()> {
         let remove = |extension| unless_missing(fs::remove(&self.folder.path(segment, extension)));
         remove("index").and_then(|()| remove("values"))?;
-        fs::sync_directory(&self.folder.0)
+        unless_missing(fs::sync_directory(&self.folder.0))
+    }
+
+    /// Erases what is left of a segment whose readable values are durable elsewhere. The rows of the lost ones stay for the scrubber.
+    pub(crate) fn erase_remains(&self, segment: u32) -> io::Result<()> {
+        unless_missing(fs::remove(&self.path(segment)))?;
+        self.punch(segment)?;
+        unless_missing(fs::sync_directory(&self.folder.0))
     }
 }
 
@@ -370,11 +402,34 @@ mod tests {
         fs::update(&index, &rows, 0o666).unwrap();
         let unlisted = files.unlisted(1);
         assert_eq!(unlisted, [Location { segment: 1, offset: 6, len: 4 }]);
-        assert_eq!(files.relist(&unlisted, &groups), 1);
+        assert_eq!(files.relist(&unlisted, &groups).unwrap(), 1);
         files.values.write_now(true).unwrap();
         let listed = Vec::from_iter(files.rows(1).unwrap().into_iter().map(|(_, row)| row.digest));
         assert_eq!(listed, [values[0], values[3], values[1]].map(ValueDigest::of));
         assert_eq!(files.unlisted(1), []);
+    }
+
+    #[test]
+    fn a_cut_segment_waits_for_the_repair_of_its_live_values_and_is_then_collected() {
+        let scratch = Scratch::new("value-cut");
+        let (files, group) = (ValueFiles::new(scratch.path(), 0, SEGMENT_BYTES), GroupId(7));
+        let values: [&[u8]; 3] = [b"dead and there", b"live", b"dead and lost"];
+        let digests = values.map(ValueDigest::of);
+        digests.iter().zip(values).for_each(|(digest, value)| files.values.put(group, digest, value));
+        files.values.write_now(true).unwrap();
+        files.values.retire(group, Default::default(), &[digests[0], digests[2]]);
+        files.values.release(9);
+        assert_eq!(files.values.segments_with_garbage(), [1]);
+        fs::update(&files.path(1), values[0], 0o666).unwrap();
+
+        files.relocate(&files.rows(1).unwrap()).and_then(|()| files.give_up_missing(1)).unwrap();
+        assert_eq!(Vec::from_iter(files.values.damaged().iter().map(|row| row.digest)), [digests[1]]);
+        files.erase_remains(1).unwrap();
+        files.values.lost(1);
+        assert_eq!((fs::size(&files.path(1)).unwrap(), files.listed_rows(1).len()), (0, 1));
+        assert_eq!(files.values.next_to_collect(), None);
+        files.values.replace(group, &digests[1], values[1]);
+        assert_eq!((files.values.next_to_collect(), files.values.is_vacated(1)), (Some(1), true));
     }
 
     #[test]

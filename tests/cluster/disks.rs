@@ -315,6 +315,24 @@ fn the_scrubber_repairs_what_nobody_has_read() {
 }
 
 #[test]
+fn lost_segments_are_fetched_again_and_do_not_block_a_compaction() {
+    let cluster = storage::start(Cluster::init("disks-lost", 3));
+    storage::fill(&cluster, 1, "", 0);
+    assert_eq!(cluster.served(1, format!("SET dead {}", value(0))), Reply::ok());
+    cluster.ctl_ok("compact");
+    cluster.served(1, "DEL dead");
+    let segments = [2, 3].map(|node| files(&cluster.data_dir(node).join("values"), ".values"));
+    segments[0].iter().for_each(|path| std::fs::remove_file(path).expect("it is ours"));
+    // This node loses the indexes too.
+    std::fs::remove_dir_all(cluster.data_dir(3).join("values")).expect("it is ours");
+    cluster.ctl_ok("compact --wait 60");
+    for node in [2, 3] {
+        cluster.await_metric(node, "disk_repairs_total", 1.0);
+        storage::check(&cluster, node, "", 0);
+    }
+}
+
+#[test]
 fn a_running_leader_whose_log_is_damaged_repairs_it() {
     let cluster = Cluster::init("disks-running", 3).with("store", "scrub_interval", "200ms").serving();
     write_keys(&cluster, &[""]);

@@ -1,6 +1,8 @@
 //! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
 
 use super::Core;
+use super::install::CHUNK_BYTES;
+use super::source::Volume;
 use crate::groups::stall::Stall;
 use crate::sync::bell::Bell;
 use crate::sync::env;
@@ -8,6 +10,8 @@ use crate::value_files::ValueFiles;
 use glommio::sync::Semaphore;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_runtime::io::driver::Doorbell;
+use quorate_store::snapshot::inspect::Inspection;
+use quorate_store::snapshot::merge::is_checkpoint;
 use quorate_store::values::{Location, Row, Values};
 use std::io;
 use std::rc::Rc;
@@ -169,12 +173,16 @@ impl Core {
         let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
         let _turn = collecting.acquire_permit(1).await?;
         let outcome =
-            if files.values.has_segment(segment) { self.vacate(files, segment).await } else { Ok(()) };
-        files.values.collected(segment, outcome.is_ok());
-        outcome
+            if files.values.has_segment(segment) { self.vacate(files, segment).await } else { Ok(true) };
+        match outcome {
+            Ok(false) => files.values.lost(segment),
+            _ => files.values.collected(segment, outcome.is_ok()),
+        }
+        outcome.map(drop)
     }
 
-    async fn vacate(&self, files: &ValueFiles, segment: u32) -> io::Result<()> {
+    /// Returns whether the segment is deleted. If not, all that it still holds is lost and waits for a repair.
+    async fn vacate(&self, files: &ValueFiles, segment: u32) -> io::Result<bool> {
         let own = files.clone();
         let rows = env::unblock_apart(move || own.rows(segment)).await?;
         let mut rest = &rows[..];
@@ -196,19 +204,18 @@ impl Core {
             }
         }
         if !files.values.is_vacated(segment) {
+            let own = files.clone();
+            env::unblock_apart(move || own.give_up_missing(segment)).await?;
             self.repair_index(files, segment).await?;
         }
-        if !files.values.is_vacated(segment) {
-            return Err(io::Error::other(format!(
-                "the index of {} is corrupt",
-                files.path(segment).display()
-            )));
-        }
+        // A repair may move a value at any time, so this is decided before the moves are written.
+        let is_vacated = files.values.is_vacated(segment);
         if files.values.has_unwritten_moves(segment) {
             self.write_values(true).await?;
         }
         let own = files.clone();
-        env::unblock_apart(move || own.delete(segment)).await
+        let remove = move || if is_vacated { own.delete(segment) } else { own.erase_remains(segment) };
+        env::unblock_apart(remove).await.map(|()| is_vacated)
     }
 
     /// A start would not find a value whose row is damaged.
@@ -234,13 +241,19 @@ impl Core {
             let now;
             (now, rest) = rest.split_at(ends.take_while(|before| *before < COLLECTED_BYTES).count());
             let (own, now, groups) = (files.clone(), now.to_vec(), groups.clone());
-            moved += env::unblock_apart(move || Ok(own.relist(&now, &groups))).await?;
+            moved += env::unblock_apart(move || own.relist(&now, &groups)).await?;
             self.write_values(true).await?;
         }
         if 0 < moved {
             let what = format!("the index of {} is damaged", files.path(segment).display());
             self.report_damage("verifying values", what);
             self.count_repairs(moved);
+        }
+        if moved < unlisted.len() {
+            for checkpoint in groups.iter().filter_map(|group| self.newest(*group)) {
+                // The scrubber reports a damaged checkpoint.
+                let _ = note_lost(&files.values, &checkpoint, &unlisted).await;
+            }
         }
         Ok(())
     }
@@ -267,4 +280,23 @@ impl Core {
         self.note_base(group);
         self.values().into_iter().for_each(|values| values.set_oldest(group, Values::DROPPED));
     }
+}
+
+/// Has the values repaired that were lost together with their rows. Peers find a value by its digest, which only a checkpoint still has.
+async fn note_lost(values: &Values, checkpoint: &Volume, lost: &[Location]) -> io::Result<()> {
+    let (mut inspection, total) = (Inspection::of_any(), checkpoint.len().await?);
+    // The first call makes it collect them.
+    inspection.take_values();
+    for offset in (0..total).step_by(CHUNK_BYTES) {
+        let chunk = checkpoint.piece(offset, CHUNK_BYTES.min((total - offset) as usize)).await?;
+        if offset == 0 && !is_checkpoint(&chunk) {
+            break;
+        }
+        inspection.feed(&chunk).map_err(|damage| io::Error::other(damage.to_string()))?;
+        for (digest, _) in inspection.take_values() {
+            values.note_if_lost(checkpoint.id.group, &digest, lost);
+        }
+        env::yield_if_needed().await;
+    }
+    Ok(())
 }

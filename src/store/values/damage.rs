@@ -47,6 +47,18 @@ impl Values {
         }
     }
 
+    /// Has a value repaired if it lies at one of the `lost` locations, which are of one segment and rise.
+    pub fn note_if_lost(&self, group: GroupId, digest: &ValueDigest, lost: &[Location]) {
+        let stored = self.inner().index.get(self.fingerprint(group, digest)).map(|entry| entry.at);
+        let is_lost = |at: &Location| {
+            lost.binary_search_by_key(&at.offset, |it| it.offset).is_ok_and(|index| lost[index] == *at)
+        };
+        if let Some(at) = stored.filter(is_lost) {
+            let why = format!("a value of group {group} is missing from {}", self.files.describe(at.segment));
+            self.note_damage(group, digest, at, &why);
+        }
+    }
+
     /// Describes the values that were found damaged since the last call.
     pub fn take_damage_report(&self) -> Option<String> {
         let (why, count) = self.inner().damage.unreported.take()?;

@@ -66,6 +66,8 @@ struct Segment {
     entries: u32,
     /// Its collection has failed, so others come first.
     failures: u32,
+    /// Its file is gone, so it cannot be collected until its live values are replaced or dead.
+    is_lost: bool,
     /// Where the last value has moved to that has left it.
     last_move: Option<Location>,
     /// Its dead bytes after holes were last punched into it.
@@ -228,7 +230,8 @@ impl Values {
             let is_worth_it = it.space.live_bytes == 0 || (is_sparse(it.space) && is_sparse(segments.total));
             let is_needed = self.is_disk_short()
                 && it.space.bytes < SHORT_DEAD_SHARE_MAX * (it.space.bytes - it.space.live_bytes);
-            (is_worth_it || is_needed) && segments.is_written(**number)
+            let awaits_repair = it.is_lost && 0 < it.space.live_bytes;
+            (is_worth_it || is_needed) && !awaits_repair && segments.is_written(**number)
         });
         let order = |it: &Segment| (it.failures, (it.space.live_bytes << 16) / it.space.bytes.max(1));
         candidates.min_by_key(|(_, segment)| order(segment)).map(|(number, _)| *number)
@@ -390,6 +393,11 @@ impl Values {
         } else {
             segments.all.entry(segment).and_modify(|segment| segment.failures += 1);
         }
+    }
+
+    /// Ends the collection of a segment that still has live values, none of which can be read.
+    pub fn lost(&self, segment: u32) {
+        self.inner().segments.all.entry(segment).and_modify(|segment| segment.is_lost = true);
     }
 
     pub fn has_segment(&self, segment: u32) -> bool {
