@@ -295,6 +295,25 @@ fn compaction_erases_deleted_data_under_every_protocol() {
     compact(cluster, &Vec::from_iter(prefixes.iter().map(String::as_str)), false);
 }
 
+/// The primary gives a node that has too many batches open one slot at a time, so unpaced markers held its clients' writes for seconds.
+#[test]
+fn a_write_waits_behind_few_markers_of_a_compaction_under_pbft() {
+    let cluster = Cluster::init_pbft("compact-pbft", 4, 0).with("log", "flush_delay", "20ms");
+    let cluster =
+        cluster.with("times", "answer_within", "5s").with("group", "request_timeout", "3s").serving();
+    (1..=4).for_each(|node| assert_eq!(cluster.served(node, "SET k 0"), Reply::ok()));
+    let mut compact = cluster.ctl_command("compact --wait 90").spawn().expect("it runs");
+    let ended = loop {
+        for node in 1..=4 {
+            assert_eq!(cluster.client(node).call("SET k 1"), Reply::ok(), "at node {node}");
+        }
+        if let Some(status) = compact.try_wait().expect("it is ours") {
+            break status;
+        }
+    };
+    assert!(ended.success());
+}
+
 #[test]
 fn compaction_names_a_member_that_is_down() {
     compact(Cluster::start("compact-down", 3), &[""], true);

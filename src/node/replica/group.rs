@@ -6,6 +6,7 @@ use super::reads::{self, Reads};
 use super::round_trips::Trips;
 use super::route::{self, Route};
 use super::shard::SeatEra;
+use super::shard::markers::Markers;
 use super::timings::{self, Timings};
 use super::window::Window;
 use crate::groups::disk;
@@ -17,7 +18,6 @@ use quorate_core::protocol;
 use quorate_core::protocol::{
     Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
 };
-use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::{Batch, Message};
@@ -143,8 +143,7 @@ pub struct Seat<E> {
     pub(super) is_suspended: bool,
     /// The members whose disks are short.
     pub(super) short_members: NodeSet,
-    /// The first of the markers to send, and the numbers of all.
-    pub(super) markers: Option<(Marker, std::ops::Range<u64>)>,
+    pub(super) markers: Markers,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
     pub(super) era: SeatEra,
@@ -194,7 +193,7 @@ impl<E: Lead> Seat<E> {
             alarm_vote: None,
             short_members: NodeSet::default(),
             is_suspended: false,
-            markers: None,
+            markers: Markers::default(),
             is_forked: false,
             era: SeatEra::new(0),
             routed: Default::default(),
@@ -443,6 +442,9 @@ impl<E: Lead> Seat<E> {
     pub(super) fn deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         if self.is_suspended {
             return None;
+        }
+        if self.markers.is_due() {
+            return Some(now);
         }
         let of_core = self.engine.deadline();
         let of_reads = self.reads.deadline(self.may_read());

@@ -9,7 +9,7 @@
 pub(super) mod contention;
 mod eras;
 mod leadership;
-mod markers;
+pub(super) mod markers;
 mod merging;
 mod outbox;
 mod pauses;
@@ -888,6 +888,7 @@ impl<E: Lead> Shard<E> {
             }
             if entry.origin.node == own.node {
                 replica.voted = Vote::of(entry.origin, entry.sequence).or(replica.voted);
+                replica.markers.decided(&entry);
             }
             if entry.origin == own {
                 replica.is_forked |= !replica.route.may_have_made(entry.sequence, Some(&entry.body));
@@ -926,7 +927,7 @@ impl<E: Lead> Shard<E> {
         dispatches.extend(replica.take_era_vote());
         dispatches.extend(replica.take_quota_vote());
         dispatches.extend(replica.take_alarm_vote());
-        if replica.markers.is_some() {
+        if replica.markers.is_due() {
             replica.take_markers(&mut dispatches);
         }
         for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
