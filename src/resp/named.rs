@@ -37,9 +37,12 @@ impl Owner {
     pub const NONE: Owner = Owner(0);
     /// That of the names which front ends give to blocking commands.
     pub const NODES: Owner = Owner(1);
+    /// All bits that an owner can have.
+    pub const MASK: u64 = OWNER_MAX as u64;
 
-    pub fn of_user(name: &str) -> Owner {
-        Owner((SipHasher13::new().hash(name.as_bytes()) as u32 & OWNER_MAX).max(2))
+    /// That of the user with this `Account::identity`.
+    pub fn of_user(identity: impl AsRef<[u8]>) -> Owner {
+        Owner((SipHasher13::new().hash(identity.as_ref()) as u32 & OWNER_MAX).max(2))
     }
 }
 

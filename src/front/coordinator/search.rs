@@ -34,11 +34,13 @@ struct Steps<'a, 'p>(Option<&'a mut Program<'p>>);
 
 impl Partitions for Direct<'_> {
     fn keep(&mut self, cursor: Cursor) -> Result<u64, String> {
-        lock(&self.link.routes().fronts.cursors).keep(self.link.now(), cursor)
+        let fronts = &self.link.routes().fronts;
+        lock(&fronts.cursors).keep(self.link.now(), &fronts.users().0.table.latest(), cursor)
     }
 
     fn take(&mut self, id: u64, scope: &[u8]) -> Option<Cursor> {
-        lock(&self.link.routes().fronts.cursors).take(self.link.now(), id, scope)
+        let fronts = &self.link.routes().fronts;
+        lock(&fronts.cursors).take(self.link.now(), &fronts.users().0.table.latest(), id, scope)
     }
 
     fn ask(&mut self, commands: Vec<(GroupId, Vec<u8>)>, access: Access) -> Pending<'_, Results> {

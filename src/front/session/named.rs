@@ -71,7 +71,7 @@ impl Session {
                 false => self.refuse(desk, inner, &error),
             };
         }
-        let name = desk.address(name, handle, Owner::of_user(self.user_name()));
+        let name = desk.address(name, handle, Owner::of_user(self.user_identity()));
         if name.op != Op::Exec {
             return self.submit_named(desk, name, handle, args, burst);
         }

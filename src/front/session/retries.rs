@@ -178,7 +178,7 @@ impl Session {
         let cost = Cost { growth: 0, reply: 8 * SMALL_BYTES + refused.error.len() as u64 };
         let probe =
             Submission { handle, op: Op::Exec, bytes: batch_bytes(args.clone()), cost, is_part: false };
-        let owned = desk.address(name, handle, Owner::of_user(self.user_name()));
+        let owned = desk.address(name, handle, Owner::of_user(self.user_identity()));
         match self.submit_as(desk, owned.into_probe(), probe, args, burst) {
             Ok(()) => Taken::Yes,
             Err(Refusal::Error(error)) => self.refuse_attempt(desk, name.op, &error),

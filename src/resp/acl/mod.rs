@@ -102,18 +102,30 @@ pub fn recovery_batch(password: &[u8]) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Account {
     pub user: User,
-    /// Tells it from an earlier user of the same name.
+    /// Tells it from an earlier user of the same name. It may have the bit [`HAS_IDENTITY`].
     pub created: u64,
+    /// What its queued writes, receipts and `ONCE` records are stored under: name · 0xff · created u64, or only the name.
+    pub identity: Vec<u8>,
     /// The argument of `SCOPE`.
     pub scope: Vec<u8>,
     /// Whether some command, key or channel may be refused.
     pub is_restricted: bool,
 }
 
+/// Set in [`Account::created`] from feature level 6 on. An older user stays known by its name alone, so that it keeps what it has stored.
+pub const HAS_IDENTITY: u64 = 1 << 63;
+/// No name has this byte, because names are UTF-8.
+const NAME_END: u8 = 0xff;
+
 impl Account {
     fn new(user: User, created: u64) -> Arc<Account> {
         let rules = [vec![user.name.clone().into_bytes()], user.permission_rules()].concat();
-        Arc::new(Account { scope: encode_list(&rules), is_restricted: user.is_restricted(), user, created })
+        let mut identity = user.name.clone().into_bytes();
+        if created & HAS_IDENTITY != 0 {
+            identity.extend([NAME_END].into_iter().chain(created.to_le_bytes()));
+        }
+        let (scope, is_restricted) = (encode_list(&rules), user.is_restricted());
+        Arc::new(Account { scope, is_restricted, user, created, identity })
     }
 }
 
@@ -188,6 +200,11 @@ impl Table {
 
     pub fn find(&self, name: &[u8]) -> Option<&Arc<Account>> {
         self.users.get(std::str::from_utf8(name).ok()?)
+    }
+
+    /// The user with this [`Account::identity`], unless it has been deleted.
+    pub fn identified(&self, identity: &[u8]) -> Option<&Arc<Account>> {
+        self.find(identity.split(|byte| *byte == NAME_END).next()?).filter(|it| it.identity == identity)
     }
 }
 

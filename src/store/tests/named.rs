@@ -226,6 +226,15 @@ fn another_user_cannot_displace_the_replies_of_a_client() {
 }
 
 #[test]
+fn only_the_owner_gets_a_recorded_reply() {
+    let mut store = Store::new(OPTIONS);
+    assert_eq!(once(&mut store, of_user("ann", CLIENT, 1), "INCR n"), ":1");
+    assert!(once(&mut store, of_user("bob", CLIENT, 1), "INCR n").starts_with("-ERR sequence 1"));
+    assert_eq!(once(&mut store, name(CLIENT, 1), "INCR n"), ":1", "from a front end below level 6");
+    assert!(once(&mut store, name(CLIENT, 1), "INCR other").starts_with("-ERR sequence 1"));
+}
+
+#[test]
 fn below_level_6_an_owner_is_only_a_large_quota() {
     let digest = |name: Name| {
         let mut store = store_at(level::CAPACITY);

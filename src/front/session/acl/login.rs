@@ -5,7 +5,7 @@ use crate::session::local::client;
 use crate::session::{Burst, Desk, Session, Stop};
 use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::Topic;
-use crate::shared::quota::{Lease, Meter, Subject};
+use crate::shared::quota::{Lease, Meter};
 use crate::shared::users::log::Event;
 use crate::shared::users::{UserSource, throttle};
 use quorate_core::base::{Instant, Stamp, lock};
@@ -87,6 +87,11 @@ impl Session {
 
     pub(crate) fn user_name(&self) -> &str {
         self.login.account.as_ref().map_or(DEFAULT, |account| &account.user.name)
+    }
+
+    /// See [`Account::identity`].
+    pub(crate) fn user_identity(&self) -> &[u8] {
+        self.login.account.as_ref().map_or(DEFAULT.as_bytes(), |account| &account.identity)
     }
 
     /// When a pause ends.
@@ -196,7 +201,7 @@ impl Session {
         let limited = account
             .as_ref()
             .filter(|account| account.user.quota != Quota::default() && !self.login.is_console);
-        let meter = limited.map(|account| desk.fronts.users().meter(Subject::User, &account.user.name));
+        let meter = limited.map(|account| desk.fronts.users().meter_of(account));
         let groups = desk.access.groups.values().map(|(_, meter)| meter);
         self.login.leases.retain(|lease| meter.iter().chain(groups.clone()).any(|meter| lease.is_of(meter)));
         let has_lost = |topic, user: &User| {
@@ -323,7 +328,7 @@ impl Session {
             });
         };
         if account.user.quota.connections != 0 && !self.login.is_console {
-            let meter = desk.fronts.users().meter(Subject::User, &account.user.name);
+            let meter = desk.fronts.users().meter_of(&account);
             let held = meter.hold(&account.user.quota, &mut self.login.leases);
             held.inspect_err(|_| desk.counters.refused_quota += 1)?;
         }

@@ -31,7 +31,7 @@ impl Users {
     /// The command of a queued write, followed by its user's `SCOPE` if it needs one. `None` if the newest rules forbid it.
     pub fn admit_queued(&self, write: &Write) -> Option<Vec<u8>> {
         let (users, command) = (self.0.table.latest(), command_of(&write.command)?);
-        let account = users.find(&write.user).filter(|account| account.user.is_enabled)?;
+        let account = users.identified(&write.user).filter(|account| account.user.is_enabled)?;
         if write.credentials != 0 && write.credentials != credentials(&account.user) {
             return None;
         }

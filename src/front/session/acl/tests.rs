@@ -295,3 +295,30 @@ fn rules_survive_their_stored_form_and_any_bytes_are_rules_or_errors() {
         }
     }
 }
+
+/// A node that installs a snapshot, and a native client, can miss the table in which the name was free.
+#[test]
+fn a_recreated_user_gets_neither_the_queued_writes_nor_the_meter_of_the_deleted_one() {
+    let users = crate::Users::default();
+    let create = |version: u64| {
+        let created = (version | quorate_resp::acl::HAS_IDENTITY).to_le_bytes();
+        let value = [&created[..], &encode_list(&["on", "~*", "+@all"])].concat();
+        let fields = [(&b"version"[..], &version.to_le_bytes()[..]), (&b"uapp"[..], &value[..])];
+        users.listener().changed(Table::of_fields(fields.into_iter()));
+        users.0.table.latest().users["app"].clone()
+    };
+    let (old, mut command) = (create(1), Vec::new());
+    quorate_resp::batch::write(&mut command, Op::Incr, 0, [&b"n"[..]].into_iter());
+    let write = crate::shared::partition::Write {
+        group: quorate_core::base::GROUP_ONE,
+        user: old.identity.clone(),
+        credentials: 0,
+        version: None,
+        command: command.into(),
+    };
+    let meter = users.meter_of(&old);
+    assert!(users.admit_queued(&write).is_some());
+    let new = create(2);
+    assert!(users.admit_queued(&write).is_none());
+    assert!(!std::sync::Arc::ptr_eq(&meter, &users.meter_of(&new)));
+}

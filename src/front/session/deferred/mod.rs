@@ -160,7 +160,7 @@ impl Session {
         let error = match what {
             _ if self.transaction.is_some() => "ERR Command not allowed inside a transaction".to_string(),
             Local::Receipt => {
-                let (receipt, user) = (quoted(args.at(1)), self.user_name().into());
+                let (receipt, user) = (quoted(args.at(1)), self.user_identity().into());
                 return self.ask_queue(desk, |responder| Request::Receipt { receipt, user, responder });
             }
             _ => match self.check_conditional(desk, args) {
@@ -235,7 +235,7 @@ impl Session {
         }
         let mut command = Vec::with_capacity(bytes);
         batch::write(&mut command, op, 0, args.from(first));
-        let (user, credentials) = (self.user_name().into(), self.unconfirmed_credentials(desk));
+        let (user, credentials) = (self.user_identity().into(), self.unconfirmed_credentials(desk));
         let write = Write { group: group.id.group(), user, credentials, version, command: command.into() };
         let may_wait = !desk.fronts.partition().is_cut_off(group.id.group(), &group.view);
         self.ask_queue(desk, |responder| Request::Write { write, may_wait, responder })

@@ -16,7 +16,7 @@ use super::settings::Setting;
 use quorate_core::base::{Instant, Latest, NodeId, SortedMap, lock};
 use quorate_core::wire::Entry;
 use quorate_resp::Op;
-use quorate_resp::acl::{Listener, Quota, Table};
+use quorate_resp::acl::{Account, Listener, Quota, Table};
 use quorate_resp::batch::Frames;
 use quorate_resp::command::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,6 +37,9 @@ pub enum UserSource {
 #[derive(Clone, Debug, Default)]
 pub struct Users(pub(crate) Arc<Shared>);
 
+/// A subject with its name, and the [`Account::created`] of a user.
+type MeterKey = (Subject, String, u64);
+
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) table: Latest<Table>,
@@ -52,7 +55,7 @@ pub(crate) struct Shared {
     pub(crate) log: Mutex<log::Log>,
     pub(crate) throttle: Mutex<throttle::Throttle>,
     /// They outlive connections, so that reconnecting does not refill a quota.
-    meters: Mutex<SortedMap<(Subject, String), Arc<Meter>>>,
+    meters: Mutex<SortedMap<MeterKey, Arc<Meter>>>,
     /// What the settings in the table apply to.
     configured: Option<(Hub, Arc<Latencies>)>,
 }
@@ -83,8 +86,8 @@ impl Shared {
     }
 
     fn adopt(&self, table: Table) {
-        lock(&self.meters).retain(|(subject, name), _| match subject {
-            Subject::User => table.users.contains_key(name),
+        lock(&self.meters).retain(|(subject, name, created), _| match subject {
+            Subject::User => table.users.get(name).is_some_and(|account| account.created == *created),
             Subject::Group => table.groups.contains_key(name),
         });
         // On the store's thread, so that the events of the next entry already follow the new flags.
@@ -173,10 +176,14 @@ impl Users {
         account.user.check(command, args).map_err(|denial| format!("NOPERM {}", denial.text(name, false)))
     }
 
-    pub(crate) fn meter(&self, subject: Subject, name: &str) -> Arc<Meter> {
+    pub(crate) fn meter_of(&self, account: &Account) -> Arc<Meter> {
+        self.meter(Subject::User, &account.user.name, account.created)
+    }
+
+    fn meter(&self, subject: Subject, name: &str, created: u64) -> Arc<Meter> {
         let mut meters = lock(&self.0.meters);
         meters
-            .entry((subject, name.to_string()))
+            .entry((subject, name.to_string(), created))
             .or_insert_with(|| Arc::new(Meter::new(subject, name)))
             .clone()
     }
@@ -239,7 +246,7 @@ impl Access {
     #[cold]
     fn adopt(&mut self, users: &Users, table: Arc<Table>) {
         let metered =
-            |(name, quota): (&String, &Quota)| (name.clone(), (*quota, users.meter(Subject::Group, name)));
+            |(name, quota): (&String, &Quota)| (name.clone(), (*quota, users.meter(Subject::Group, name, 0)));
         self.groups = table.groups.iter().map(metered).collect();
         (self.table, self.epoch) = (table, self.epoch + 1);
     }

@@ -5,6 +5,7 @@
 //! write    1 · sequence u64 · user length u32 · user · group u32 · is conditional u8 · version u64 · credentials u64 · command
 //! result   2 · sequence u64 · user length u32 · user · outcome
 //! ```
+//! A user is stored as its `Account::identity`.
 
 use super::journal::{AppendError, Journal, damage};
 use bytes::{Buf, BufMut, Bytes};

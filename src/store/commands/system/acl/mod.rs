@@ -19,8 +19,8 @@ use crate::table::record::Kind;
 use quorate_core::base::{Arrange, GROUP_ONE, SortedSet, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
-    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, LOGINS, Listener, Logins, Quota,
-    SET_GROUP, SET_SETTINGS, SET_USER, SETTING_FIELD, USER_FIELD, User, VERSION_FIELD, decode_number,
+    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, HAS_IDENTITY, LOGINS, Listener, Logins,
+    Quota, SET_GROUP, SET_SETTINGS, SET_USER, SETTING_FIELD, USER_FIELD, User, VERSION_FIELD, decode_number,
     decode_quota, decode_user, encode_list, rule_error,
 };
 use quorate_resp::batch::Args;
@@ -192,7 +192,9 @@ fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>)
     let field_name = field_name(USER_FIELD, name.as_bytes());
     let (created, mut user) = match field(state, &field_name) {
         Some(value) => decode_user(name, value),
-        None => (if name == DEFAULT { 0 } else { version }, User::initial(name)),
+        None if name == DEFAULT => (0, User::initial(name)),
+        None if state.level < level::ATOMICITY => (version, User::initial(name)),
+        None => (version | HAS_IDENTITY, User::initial(name)),
     };
     let too_long = || {
         CommandError::text(format!(

@@ -31,8 +31,24 @@ fn run(store: &mut Store, rules: &str, line: &str) -> Vec<u8> {
 }
 
 #[test]
+fn a_new_user_has_another_identity_than_a_deleted_one_of_its_name() {
+    let change = |fields: &[u8], line: &str| {
+        crate::keyspace::edit_users(fields, &words(line), Stamp(1000), [0; 32]).unwrap()
+    };
+    let identity = |fields: &[u8]| Table::decode(fields).unwrap().users["app"].identity.clone();
+    let first = change(&encode_list(&[""; 0]), "user app on");
+    // Queues of writes hold these bytes. Never change them.
+    assert_eq!(to_hex(&identity(&first)), "617070ffe803000000000080");
+    assert_eq!(identity(&change(&first, "user app reset")), identity(&first));
+    let second = change(&change(&first, "delete app"), "user app on");
+    let table = Table::decode(&second).unwrap();
+    assert!(table.identified(&identity(&second)).is_some() && table.identified(b"default").is_some());
+    assert!(table.identified(&identity(&first)).is_none() && table.identified(b"app").is_none());
+}
+
+#[test]
 fn the_stored_form_stays_readable_and_survives_a_flush() {
-    let mut store = Store::new(OPTIONS);
+    let mut store = crate::tests::support::store_at(level::CAPACITY);
     let rules = format!("on #{} ~a:* %R~b &c +@read -get (+get) worker=2 memory=9", "ab".repeat(32));
     for line in [&format!("SETACL user app {rules}"), "SETACL group default connections=3", "FLUSHALL"] {
         assert_eq!(run(&mut store, "", line), b"+OK\r\n");
@@ -43,7 +59,7 @@ fn the_stored_form_stays_readable_and_survives_a_flush() {
     let list = reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap().strip_suffix(b"\r\n").unwrap();
     assert_eq!(to_hex(list), include_str!("users.hex").trim());
     let table = Table::decode(list).unwrap();
-    let user = &table.users["app"].user;
+    let user = &table.identified(b"app").unwrap().user;
     assert!(user.is_enabled && user.accepts(&[0xab; 32], None) && !user.accepts(&[0; 32], None));
     assert_eq!((table.version, table.groups["default"].connections, user.worker), (1001, 3, Some(2)));
 }

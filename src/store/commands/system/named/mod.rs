@@ -30,7 +30,7 @@ use quorate_resp::acl::decode_number;
 use quorate_resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use quorate_resp::coordination::UNRECORDED;
-use quorate_resp::named::Name;
+use quorate_resp::named::{Name, Owner};
 use quorate_resp::reply::Version;
 use quorate_resp::transaction::LITERAL;
 
@@ -87,11 +87,7 @@ fn run(
     // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
     let user = state.entry.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
     let (context, level) = (state.entry.staged.unwrap_or(0) ^ user, state.level);
-    let fingerprint_at = |level| fingerprint(&inner, level) ^ context;
-    let fingerprint = fingerprint_at(level);
-    // The level may have risen since the first attempt.
-    let is_same =
-        |first: u64| first == fingerprint || (level::GROUPS..level).any(|it| first == fingerprint_at(it));
+    let (fingerprint, is_same) = recognize(&inner, context, name.owner(level), level);
     if let Mode::Record(reply) = &mut state.entry.mode {
         let reply = std::mem::take(reply);
         // The command has run, so the client gets its reply even if the name has expired meanwhile.
@@ -134,6 +130,16 @@ fn run(
     }
     note_attempt(state, &name, &inner, status_of(&made.bytes));
     send(&without_abort(made.bytes, level), &inner)
+}
+
+/// The fingerprint that is recorded for a command, and a test of whether a recorded one is that of an earlier attempt. The owner tells a
+/// user from all others, and from a deleted one of its name.
+fn recognize(command: &Command<'_>, context: u64, owner: Owner, level: u64) -> (u64, impl Fn(u64) -> bool) {
+    let at = move |level| fingerprint(command, level) ^ context;
+    let owned = at(level) ^ u64::from(owner.0);
+    // The level may have risen since the first attempt, and a front end that has not seen that yet names no owner.
+    let ignored = if level::ATOMICITY <= level && owner == Owner::NONE { Owner::MASK } else { 0 };
+    (owned, move |first| (first ^ owned) & !ignored == 0 || (level::GROUPS..level).any(|it| first == at(it)))
 }
 
 /// The error for an attempt that a front end has refused: that refusal, unless an earlier attempt has run.
