@@ -234,6 +234,8 @@ fn every_class_partition_and_shard_is_backed_up_through_one_node_while_another_i
     assert_eq!((&layout["shards"], &layout["groups"][2]["members"]), (&2.into(), &vec![2, 3, 4].into()));
     let cluster = serve(cluster, &layout);
     ["k", "rules:", "far:"].into_iter().for_each(|prefix| check_filled(&cluster, 1, prefix));
+    let resize = "ctl --config node-1.toml groups resize --name far --replicas 4";
+    refused(&cluster.dir, resize, 2, "the class can use 3");
     let far = json(&cluster.dir, "ctl --config node-1.toml groups list")["groups"][4].clone();
     assert_eq!((&far["name"], &far["maxmemory"]), (&"far".into(), &(4 << 20).into()));
     json(&cluster.dir, "ctl --config node-1.toml groups create --name new --protocol raft --prefix new:");

@@ -215,6 +215,22 @@ fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
 }
 
 #[test]
+fn a_spare_gets_no_class_with_named_nodes() {
+    let cluster = Cluster::init_flags("heal-named", 3, &["--group", "any:raft:any:"])
+        .with_group("name = 'cards'\nprotocol = 'raft'\nprefix = 'cards:'\nnodes = [1, 2, 3]");
+    let mut cluster = with(cluster, &[("rebalance_after", "1s")]).serving();
+    cluster.await_ctl("groups create --name pii --protocol eventual --prefix pii: --nodes 1,2,3");
+    assert_eq!(cluster.served(1, "SET cards:1 ann"), Reply::ok());
+    add_spare(&mut cluster, 4);
+    cluster.kill(3);
+    await_entry(&cluster, "outcome", "replace", "node 4 has replaced node 3");
+    let members = |class| cluster.group(1, class)["members"].clone();
+    await_true(|| members("any") == json!([1, 2, 4]), || members("any").to_string());
+    assert_eq!([members("cards"), members("pii")], [json!([1, 2]), json!([1, 2])]);
+    assert_eq!(cluster.served(4, "GET cards:1"), Reply::bulk("ann"));
+}
+
+#[test]
 fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_presigned() {
     let mut cluster = with(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
     add_spare(&mut cluster, 5);

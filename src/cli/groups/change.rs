@@ -28,6 +28,7 @@ pub(super) fn run(
     let adds_byzantine =
         matches!(&request, Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let survey = target.survey(adds_byzantine, access)?;
+    let named_nodes = request.named_nodes();
     let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
     if let Request::Drop(name) = &request
         && std::io::stderr().is_terminal()
@@ -47,7 +48,11 @@ pub(super) fn run(
     );
     let change =
         Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
-    let mut change = change.map_err(Stopped::from)?.with_replicas(replicas).map_err(Failure::usage)?;
+    let mut change = change
+        .map_err(Stopped::from)?
+        .with_named_nodes(named_nodes)
+        .with_replicas(replicas)
+        .map_err(Failure::usage)?;
     let driver = connect(&survey, target, access, token.clone(), output)?;
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog.clone())?)?;
     let result = finish(&driver, &survey, &change, (&catalog, survey.nodes.voters.or(witnesses)), output);

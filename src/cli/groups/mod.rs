@@ -70,7 +70,7 @@ pub(super) struct CreateArgs {
     /// The class owns the keys that begin with this text, unless another class has a longer matching prefix
     #[arg(long)]
     prefix: String,
-    /// Ids of its members, comma-separated [default: all nodes]
+    /// Ids of its members, comma-separated; healing and rebalancing keep its data on these [default: all nodes]
     #[arg(long, value_name = "IDS", value_parser = groups::nodes)]
     nodes: Option<NodeSet>,
     /// Spread the keys over this many partitions by hash slot

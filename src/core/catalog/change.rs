@@ -204,6 +204,7 @@ pub struct Change {
     example: Option<Vec<u8>>,
     versions: u32,
     replicas: Option<u8>,
+    named_nodes: Option<NodeSet>,
     horizon: Stamp,
 }
 
@@ -277,6 +278,7 @@ impl Catalog {
             next.placements.retain(|first, _| !ids.contains(&first.0));
             next.sections_mut().resize.take_if(|resize| resize.from == ids);
             next.sections_mut().quotas.remove(&class.first_group);
+            next.forget_named_nodes(&class.name);
         }
         next
     }
@@ -407,6 +409,11 @@ pub(super) fn check_keys(
 }
 
 impl Request {
+    /// The nodes that the operator has named for a new class. Call it before [`Request::placed`], which chooses the others.
+    pub fn named_nodes(&self) -> Option<NodeSet> {
+        if let Request::Create(definition) = self { definition.nodes } else { None }
+    }
+
     /// The same with the members of a new class chosen by its regions.
     pub fn placed(self, catalog: &Catalog, nodes: &Nodes) -> Result<Request, ChangeError> {
         Ok(match self {
@@ -452,8 +459,8 @@ impl Change {
             Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
             Request::Drop(_) => {}
         }
-        let (nodes, class, example, versions, replicas, horizon) = Default::default();
-        Ok(Change { request, cluster, nodes, class, example, versions, replicas, horizon })
+        let (nodes, class, example, versions, replicas, named_nodes, horizon) = Default::default();
+        Ok(Change { request, cluster, nodes, class, example, versions, replicas, named_nodes, horizon })
     }
 
     /// Creates the class on these nodes, and only if no node has joined or begun to leave since they were read.
@@ -478,6 +485,11 @@ impl Change {
             }
         }
         Ok(Change { replicas, ..self })
+    }
+
+    /// Confines the class to the result of [`Request::named_nodes`], also if it exists already. Below feature level 6 that is not recorded.
+    pub fn with_named_nodes(self, nodes: Option<NodeSet>) -> Change {
+        Change { named_nodes: nodes.filter(|_| level::ATOMICITY <= self.cluster.level), ..self }
     }
 
     /// What was asked for.
@@ -549,6 +561,9 @@ impl Change {
                 Err(ChangeError::NameTaken(name.clone()))
             }
             ClassState::Creating => Ok(Some((prefix, true, true))),
+            ClassState::Active if self.named_nodes.is_some() && current.listed_nodes(name).is_none() => {
+                Ok(Some((prefix, false, false)))
+            }
             ClassState::Active => Ok(None),
         }
     }
@@ -590,11 +605,12 @@ impl Change {
             let Request::Create(definition) = &self.request else { panic!("a prepared drop has a class") };
             return match example {
                 Some(example) => Err(ChangeError::KeysExist { prefix: definition.prefix.clone(), example }),
-                None => Ok(self.with_new_class(current, definition)),
+                None => self.with_listed_nodes(self.with_new_class(current, definition)),
             };
         };
         let state = match (class.state, &self.request) {
             (ClassState::Dropping, _) => None,
+            (ClassState::Active, Request::Create(_)) => return self.with_listed_nodes(current.successor()),
             (ClassState::Creating, Request::Create(_)) => {
                 self.example = example;
                 Some(if self.example.is_none() { ClassState::Active } else { ClassState::Dropping })
@@ -617,6 +633,12 @@ impl Change {
         let mut next = current.with_class(definition, &self.cluster, ClassState::Creating);
         next.place_last(self.replicas, self.nodes.as_ref().map_or(&[], |nodes| &nodes.ids));
         next
+    }
+
+    fn with_listed_nodes(&self, mut next: Catalog) -> Result<Catalog, ChangeError> {
+        self.named_nodes.into_iter().for_each(|nodes| next.name_nodes(self.request.name(), nodes));
+        let bytes = next.signed_len();
+        if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes)) } else { Ok(next) }
     }
 
     fn class_in<'a>(&self, catalog: &'a Catalog) -> Option<&'a Class> {

@@ -11,6 +11,7 @@ pub mod database;
 mod dealings;
 pub mod handovers;
 pub mod moves;
+pub mod named_nodes;
 pub mod operation;
 mod placement;
 pub mod policy;
@@ -307,7 +308,7 @@ impl Catalog {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
         let has_client =
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
-        if !self.sections().handovers.is_empty() {
+        if !self.sections().handovers.is_empty() || self.sections().named_nodes.is_some() {
             level::ATOMICITY
         } else if self.sections().backup.is_some() {
             level::CAPACITY

@@ -123,6 +123,10 @@ pub enum MoveError {
         "node {node} is in {found}, but the class {class:?} can have this member only in {allowed}; use a running node from there"
     )]
     Region { class: String, node: MemberId, found: String, allowed: String },
+    #[error(
+        "the class {class:?} cannot do without node {lost}, and the spare {spare} is not among the nodes that were named for it"
+    )]
+    NotNamed { class: String, lost: MemberId, spare: MemberId },
 }
 
 impl Class {
@@ -237,6 +241,7 @@ impl Move {
             if let Some(node) = self.from.filter(|node| !catalog.has_departed(*node)) {
                 next.departed.retain(|last| last.position() != node.position());
                 next.departed.push(node);
+                next.unname_node(None, node.position());
                 next.departed.arrange_by_key(|last| last.position());
                 if !catalog.relies_on_region(node.position()) {
                     next.regions.set(node.position(), None);
@@ -253,6 +258,10 @@ impl Move {
             let after = self.place(class, &before, &next)?;
             check_regions(&next, class, &before, &after)?;
             if after != *before {
+                // A node that gives up one partition may get another.
+                if let Some(node) = self.from.filter(|_| !catalog.is_spread(class)) {
+                    next.unname_node(Some(&class.name), node.position());
+                }
                 if class.protocol.capabilities().changes_keys_by_era() {
                     eras::check_spread(&next.regions, class, &before, &after)?;
                     // During an earlier move the target then differs from the era, so no node accepts this version.
@@ -325,6 +334,16 @@ impl Move {
         }
     }
 
+    /// Whether this is a replacement by healing, whose spare the class must not use. The class then only loses the member.
+    fn is_withheld(&self, class: &Class, catalog: &Catalog) -> bool {
+        let Some((lost, (spare, _))) = self.from.zip(self.to).filter(|_| self.class.is_none()) else {
+            return false;
+        };
+        let mut by_healing = catalog.sections().operations.iter().filter(|it| it.by_healing);
+        by_healing.any(|it| (it.change.leaver(), it.change.recipient()) == (Some(lost), Some(spare)))
+            && catalog.withholds(class, lost, spare)
+    }
+
     /// The placement of one class after this move has begun in `next`.
     fn place(&self, class: &Class, before: &Placement, next: &Catalog) -> Result<Placement, MoveError> {
         let (mut hosts, mut goal) = (before.hosts.clone(), before.goal().clone());
@@ -335,6 +354,7 @@ impl Move {
             goal.remove(position);
         }
         let joins = match (self.to, replaced) {
+            _ if self.is_withheld(class, next) => None,
             (Some((node, _)), Some((_, role))) if role_of(node) != Some(MemberRole::Voter) => {
                 Some((node, role))
             }
@@ -409,7 +429,7 @@ fn check_regions(
 }
 
 impl Configuration {
-    fn remove(&mut self, position: NodeId) {
+    pub(super) fn remove(&mut self, position: NodeId) {
         for set in [&mut self.members, &mut self.learners, &mut self.witnesses] {
             set.remove(position);
         }
@@ -457,7 +477,7 @@ impl Configuration {
     }
 
     /// Refuses a target that no group of the class could reach.
-    fn check(&self, class: &Class) -> Result<(), MoveError> {
+    pub(super) fn check(&self, class: &Class) -> Result<(), MoveError> {
         let (name, capabilities) = (class.name.clone(), class.protocol.capabilities());
         let (data, witnesses) = (self.voters().without(self.witnesses).len(), self.witnesses.len());
         if !(capabilities.is_reconfigurable()

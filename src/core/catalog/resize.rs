@@ -131,7 +131,9 @@ impl Catalog {
     /// The voters of group 1 that may hold the data of a class.
     pub fn candidates(&self, class: &Class, nodes: &Membership) -> NodeSet {
         let (regions, voters) = (&class.locality.regions, nodes.voters().without(nodes.witnesses).iter());
+        let named = self.named_nodes(class);
         voters
+            .filter(|node| named.is_none_or(|named| named.contains(*node)))
             .filter(|node| !self.has_departed(nodes.id_at(*node)))
             .filter(|node| {
                 regions.is_empty() || self.regions.of(*node).is_some_and(|it| regions.contains(it))
@@ -184,6 +186,10 @@ impl Catalog {
         next.next_group.0 += partitions;
         next.sections_mut().resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids() });
+        // The new groups would not show that the nodes of an old class were named.
+        if let Some(named) = self.named_nodes(old).filter(|_| crate::base::level::ATOMICITY <= level) {
+            next.name_nodes(&old.name, named);
+        }
         // A class has no field for its policy.
         let cache = self
             .sections()

@@ -10,9 +10,11 @@
 //! tag 6     policy
 //! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5
 //! tag 8     handovers                                                        Needs feature level 6
+//! tag 9     named nodes, also if there are none                              Needs feature level 6
 //! ```
 
 use super::handovers::{self, Handovers};
+use super::named_nodes::{self, NamedNodes};
 use super::operation::{OPERATIONS_MAX, Operation};
 use super::policy::Policy;
 use super::regions::Regions;
@@ -33,6 +35,7 @@ const SHARDS: u8 = 5;
 const POLICY: u8 = 6;
 const BACKUP: u8 = 7;
 const HANDOVERS: u8 = 8;
+const NAMED_NODES: u8 = 9;
 /// The longest plan of a continuous backup.
 pub const BACKUP_BYTES_MAX: usize = 2048;
 
@@ -56,6 +59,8 @@ pub struct Sections {
     pub backup: Option<String>,
     /// The prefixes whose keys have passed to another class.
     pub handovers: Handovers,
+    /// The classes whose nodes the operator has named. A restored cluster has it even if it is empty.
+    pub named_nodes: Option<NamedNodes>,
 }
 
 impl Catalog {
@@ -78,20 +83,22 @@ impl Catalog {
 /// A configuration keeps `cluster.policies` here: the sections that a restored cluster begins with.
 #[doc(hidden)]
 impl Regions {
-    /// The eviction policies, and what zero trust has beside its key. `None` if there is nothing of either.
+    /// The eviction policies, the named nodes, and what zero trust has beside its key. `None` if there is nothing of these.
     pub fn policies(&self) -> Option<Vec<u8>> {
         let policy =
             self.1.policy.as_deref().map(|it| Policy { token_key: Default::default(), ..it.clone() });
         let policy = policy.filter(|it| *it != Policy::new(GROUP_ONE, Default::default())).map(Box::new);
+        let (quotas, named_nodes) = (self.1.quotas.clone(), self.1.named_nodes.clone());
         let (sections, mut out) =
-            (Sections { quotas: self.1.quotas.clone(), policy, ..Sections::default() }, Vec::new());
+            (Sections { quotas, policy, named_nodes, ..Sections::default() }, Vec::new());
         sections.put(&mut out);
         (out != [END]).then_some(out)
     }
 
     /// Takes the result of `policies`. `None` if the bytes are something else, or need a token key that is not set.
     pub fn with_policies(mut self, bytes: &[u8]) -> Option<Regions> {
-        let Sections { quotas, policy, .. } = Sections::take(&mut &*bytes)?;
+        let Sections { quotas, policy, named_nodes, .. } = Sections::take(&mut &*bytes)?;
+        self.1.named_nodes = named_nodes;
         if let Some(policy) = policy {
             let token_key = self.token_key()?;
             self.1.policy = Some(Box::new(Policy { first_group: GROUP_ONE, token_key, ..*policy }));
@@ -143,6 +150,10 @@ impl Sections {
             out.push(HANDOVERS);
             handovers::put(&self.handovers, out);
         }
+        if let Some(all) = &self.named_nodes {
+            out.push(NAMED_NODES);
+            named_nodes::put(all, out);
+        }
         out.push(END);
     }
 
@@ -159,6 +170,7 @@ impl Sections {
                 }
                 [QUOTAS] => sections.quotas = quotas::take(bytes)?,
                 [HANDOVERS] => sections.handovers = handovers::take(bytes)?,
+                [NAMED_NODES] => sections.named_nodes = Some(named_nodes::take(bytes)?),
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
                 [POLICY] => sections.policy = Some(Box::new(Policy::take(bytes)?)),

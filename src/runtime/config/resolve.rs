@@ -10,6 +10,7 @@ use super::origin::Origin;
 use super::process::*;
 use super::{ConfigError, address, text_file, units};
 use quorate_core::base::{Arrange, NodeId, level};
+use quorate_core::catalog::Definition;
 use quorate_core::catalog::regions::Regions;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
@@ -499,7 +500,7 @@ impl Layers {
         let token_key = self.token_key(operator, initial_level)?;
         let regions =
             regions.with_initial_shards((initial < shards).then_some(initial)).with_token_key(token_key);
-        let regions = self.with_policies(regions)?;
+        let regions = self.with_policies(regions, initial_level, &groups, &members)?;
         self.checked_post_quantum(Cluster {
             id,
             members,
@@ -561,7 +562,22 @@ impl Layers {
         Ok(token_key)
     }
 
-    fn with_policies(&self, regions: Regions) -> Result<Regions, ConfigError> {
+    /// Adds the sections with which the catalog begins.
+    fn with_policies(
+        &self,
+        regions: Regions,
+        initial_level: u64,
+        groups: &[Definition],
+        members: &[Member],
+    ) -> Result<Regions, ConfigError> {
+        let regions = self.with_restored_policies(regions)?;
+        Ok(match level::ATOMICITY <= initial_level {
+            true => regions.with_named_nodes(groups, members.iter().map(|member| member.id).collect()),
+            false => regions,
+        })
+    }
+
+    fn with_restored_policies(&self, regions: Regions) -> Result<Regions, ConfigError> {
         const KEY: &str = "cluster.policies";
         let Some(text) = self.text(KEY) else { return Ok(regions) };
         quorate_core::base::hex::from_hex(text.trim())

@@ -56,6 +56,9 @@ pub struct Locations {
     maxmemory: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
+    /// The classes whose nodes were named. Backups of 0.3.0 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    named: Option<BTreeSet<String>>,
     #[serde(default, skip_serializing_if = "is_unknown")]
     pub(crate) deployment: Deployment,
 }
@@ -107,7 +110,9 @@ impl Locations {
             Trust { healing: policy.healing, users: policy.users.map(|it| it.0), rules: rules.collect() }
         });
         let (maxmemory, deployment) = (Some(config.store.maxmemory), Deployment::of(config, membership));
+        let named = catalog.active().filter(|set| catalog.named_nodes(set).is_some());
         Locations {
+            named: Some(named.map(|set| set.name.clone()).collect()),
             nodes: nodes.collect(),
             classes: classes.collect(),
             policies,
@@ -155,7 +160,24 @@ impl Locations {
                 ..Policy::new(GROUP_ONE, Default::default())
             })
         });
+        // A restore writes `nodes` for other classes too, so the configuration must say which were named.
+        let named = manifest.classes.iter().filter(|set| self.has_named_nodes(manifest, set));
+        let has_prefixes = manifest.classes.iter().any(|set| !set.prefix.is_empty());
+        sections.named_nodes =
+            has_prefixes.then(|| named.map(|set| (set.name.clone(), Default::default())).collect());
         Regions::of_sections(sections).policies()
+    }
+    /// If the backup does not say, a class that leaves out a node is taken to have them, unless its regions or replicas explain that.
+    fn has_named_nodes(&self, manifest: &Manifest, set: &ClassShape) -> bool {
+        match &self.named {
+            Some(named) => named.contains(&set.name),
+            None => {
+                !set.prefix.is_empty()
+                    && set.members.len() < manifest.nodes().len()
+                    && manifest.sets_of(set).len() == 1
+                    && !self.classes.contains_key(&set.name)
+            }
+        }
     }
     /// Whether any node has a region.
     pub fn has_regions(&self) -> bool {

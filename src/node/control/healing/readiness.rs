@@ -122,6 +122,11 @@ impl Readiness<'_> {
 
     fn obstacle(&self, spare: &Spare, old: NodeId) -> Option<String> {
         let (id, node, epoch) = (spare.id, self.now.id_at(old), self.now.epoch);
+        if let Some(Err(why)) =
+            MemberId::new(id).map(|id| self.host.directory().latest().catalog.check_healing(node, id))
+        {
+            return Some(format!("{why}; give the class another member"));
+        }
         Some(match self.answers.get(&id) {
             None => format!("the spare {id} does not answer at {}; start that spare", spare.admin),
             Some(Answer { verified_epoch: Some(known), .. }) if *known < epoch => format!(

@@ -27,12 +27,14 @@ pub(crate) fn plan_replicas(
     onto: NodeSet,
     newcomers: NodeSet,
 ) -> Vec<(String, NodeId, NodeId)> {
-    // The operator has chosen the regions of some classes, and with them their nodes. A node that gave up an eventual class could no
+    // The operator has named the nodes of some classes, or their regions. A node that gave up an eventual class could no
     // longer serve it during a partition.
     let is_movable = |class: &&Class| {
         !catalog.is_spread(class)
             && !class.prefix.is_empty()
             && !class.locality.is_set()
+            && catalog.named_nodes(class).is_none()
+            && !catalog.may_have_named_nodes(class)
             && !class.protocol.capabilities().is_eventual()
     };
     let mut moves = even_out(catalog, catalog.active().filter(is_movable).collect(), newcomers);
@@ -41,6 +43,7 @@ pub(crate) fn plan_replicas(
         .active()
         .filter(|set| matches!(catalog.sets_of(set), [first, _, ..] if first.first_group == set.first_group))
     {
+        let onto = catalog.named_nodes(class).map_or(onto, |named| named.and(onto));
         moves.extend(even_out(catalog, catalog.sets_of(class).iter().collect(), onto));
     }
     moves
@@ -191,7 +194,8 @@ mod tests {
     fn catalog(names: &[&str], partitions: u32) -> Catalog {
         let class =
             |name: &&str| Definition { partitions, ..Definition::new(*name, ProtocolKind::DEFAULT, *name) };
-        let default = Class::new_default(ProtocolKind::DEFAULT, 1, set(&[1, 2, 3]), 4);
+        let default =
+            Class::new_default(ProtocolKind::DEFAULT, 1, set(&[1, 2, 3]), quorate_core::base::level::NEWEST);
         Catalog::genesis(Default::default(), default, &Vec::from_iter(names.iter().map(class)))
     }
 
@@ -208,6 +212,19 @@ mod tests {
         (1..=6).for_each(|node| catalog.regions.set(NodeId(node), Some(format!("r{}", node % 3))));
         let moves = plan_replicas(&catalog, set(&[1, 2, 3, 4, 5, 6]), set(&[]));
         assert!(moves.len() == 18 && moves.iter().all(|(_, from, to)| from.0 + 3 == to.0), "{moves:?}");
+    }
+
+    #[test]
+    fn replicas_stay_on_named_nodes_and_in_classes_that_are_too_old_to_tell() {
+        let mut named = catalog(&[&["spread"; 12][..], &["a", "b"]].concat(), 1);
+        let nodes = [("spread", set(&[4])), ("a", set(&[])), ("b", set(&[]))];
+        named.sections_mut().named_nodes = Some(nodes.map(|(class, nodes)| (class.into(), nodes)).into());
+        let moves = plan_replicas(&named, set(&[4, 5]), set(&[4, 5]));
+        let is_allowed = |(title, _, to): &(String, NodeId, NodeId)| title.starts_with("spread") && to.0 == 4;
+        assert!(moves.len() == 9 && moves.iter().all(is_allowed), "{moves:?}");
+        let mut old = catalog(&["a", "b"], 1);
+        old.classes.iter_mut().for_each(|class| class.level = 5);
+        assert_eq!(plan_replicas(&old, set(&[4]), set(&[4])), []);
     }
 
     #[test]

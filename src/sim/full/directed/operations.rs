@@ -174,6 +174,34 @@ fn a_forwarded_write_that_takes_effect_is_a_violation() {
     });
 }
 
+#[cfg(test)]
+fn check_named_nodes(world: &World, class: &str, named: NodeSet) {
+    const BINDING: &str = "named nodes are binding";
+    let catalog = world.catalog();
+    let hosts = catalog.named(class).map(|class| catalog.placement(class).positions());
+    hold!(BINDING, hosts.is_none_or(|it| it.without(named).is_empty()), "{class} is on {hosts:?}");
+}
+
+#[test]
+fn no_replica_leaves_the_named_nodes_when_a_spare_replaces_one() {
+    const NAMED: NodeSet = NodeSet(0b1110);
+    let check = |world: &mut World| check_named_nodes(world, Command::CONFINED_CLASS, NAMED);
+    let mut world = world(3, ProtocolKind::Raft);
+    let class = Definition::new(Command::CONFINED_CLASS, ProtocolKind::Raft, "confined:");
+    world.carry_out(
+        Command::Groups(change::Request::Create(Definition { nodes: Some(NAMED), ..class })),
+        check,
+    );
+    let spare = world.joiner(None).unwrap();
+    world.prepare_joiner(spare.member.id, false);
+    world.carry_out(Command::AddSpare(spare.clone()), check);
+    world.carry_out(Command::AwaitHealing, check);
+    world.carry_out(Command::Submit(Request::Rebalance), check);
+    // The class without named nodes has gone to the spare.
+    crate::violation::violates("named nodes are binding", || check_named_nodes(&world, "a", NAMED));
+    world.play(0);
+}
+
 #[test]
 fn transfers_survive_the_death_of_each_coordinator_under_each_protocol() {
     for protocol in [ProtocolKind::Raft, ProtocolKind::Paxos, ProtocolKind::MultiPaxos] {

@@ -53,6 +53,9 @@ pub(super) struct Terminal {
 }
 
 impl Command {
+    /// The only class whose named nodes are binding. Random runs lose one node after another, and need healing to refill their classes.
+    pub const CONFINED_CLASS: &str = "confined";
+
     pub fn name(&self) -> &'static str {
         match self {
             Command::Submit(request) => match request {
@@ -161,8 +164,11 @@ async fn change_groups(control: &Control<'_>, request: &change::Request) -> Resu
         matches!(request, change::Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let target = Target { addresses: control.endpoints, config: control.config };
     let survey = Survey::take(&target, adds_byzantine, WAIT).await?;
+    let named_nodes = request.named_nodes().filter(|_| request.name() == Command::CONFINED_CLASS);
     let placed = request.clone().placed(&survey.catalog, &survey.nodes)?;
-    let mut change = Change::new(placed, survey.cluster.clone())?.among(survey.nodes.clone())?;
+    let mut change = Change::new(placed, survey.cluster.clone())?
+        .among(survey.nodes.clone())?
+        .with_named_nodes(named_nodes);
     let driver = control.catalog_driver(&survey).await?;
     match driver.apply(&mut change, driver.believe(survey.catalog)?).await {
         // An earlier attempt has dropped it without saying so, or it was never created.

@@ -151,7 +151,7 @@ impl World {
     }
 
     /// A node that has never been used, in the region of `beside`.
-    pub(super) fn joiner(&self, beside: Option<NodeId>) -> Option<Joiner> {
+    pub(in crate::full) fn joiner(&self, beside: Option<NodeId>) -> Option<Joiner> {
         let is_near = |node| {
             beside.is_none_or(|old| self.swarm.region_name(index(old)) == self.swarm.region_name(node))
         };

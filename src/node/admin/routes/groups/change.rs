@@ -76,10 +76,11 @@ async fn carry_out(
     }
     let nodes = access.nodes(known.version);
     let witnesses = if replicas.is_none() { access.witnesses() } else { Default::default() };
+    let named_nodes = request.named_nodes();
     let request = request.placed(&known, &nodes).map(|it| it.with_witness(&known, &nodes, witnesses));
     let change = request.and_then(|it| Change::new(it, access.cluster())?.among(nodes));
-    let change =
-        change.map_err(|why| refusal(&why.into()))?.with_replicas(replicas).map_err(|why| error(400, why))?;
+    let change = change.map_err(|why| refusal(&why.into()))?.with_named_nodes(named_nodes);
+    let change = change.with_replicas(replicas).map_err(|why| error(400, why))?;
     access.run(Procedure::change(change, access.genesis())).await
 }
 

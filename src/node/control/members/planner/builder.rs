@@ -287,8 +287,16 @@ impl<'a> Builder<'a> {
         if self.observed.level < level::GROUPS || skips_catalog {
             return Ok(());
         }
-        if let NodeChange::Remove(old) = operation.change {
-            self.hand_over_replicas(old)?;
+        match operation.change {
+            NodeChange::Remove(old) => self.hand_over_replicas(old, None)?,
+            NodeChange::Replace(old, Joiner { id: spare, .. }) if operation.by_healing => {
+                self.catalog.check_healing(old, spare)?;
+                // A replacement that is signed in advance cannot depend on which nodes are up.
+                if !self.observed.catalog.needs_signature(&self.catalog) {
+                    self.hand_over_replicas(old, Some(spare))?;
+                }
+            }
+            _ => {}
         }
         let moves = Moves {
             request: Some(self.move_of(operation)),

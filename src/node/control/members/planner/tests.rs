@@ -60,9 +60,12 @@ impl Observed {
 
     /// The cluster after each change that the request commits.
     fn states(&self, request: &Request) -> Vec<Observed> {
+        self.states_with(request, &Options::default())
+    }
+
+    fn states_with(&self, request: &Request, options: &Options) -> Vec<Observed> {
         let (mut now, mut states) = (self.clone(), Vec::new());
-        let plan =
-            plan(self, request, &Options::default()).unwrap_or_else(|why| panic!("{request:?}: {why}"));
+        let plan = plan(self, request, options).unwrap_or_else(|why| panic!("{request:?}: {why}"));
         (now.answering, now.linked) = (plan.up, plan.up);
         for step in plan.steps {
             match step {
@@ -380,4 +383,41 @@ fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
     start.refuses(&quota("other", 0), "no class named");
     start.refuses(&quota("default", u64::MAX), "above the limit");
     start.without(3).refuses(&quota("paxos", 0), "0 of 1 voters");
+}
+
+#[test]
+fn healing_keeps_a_class_on_its_named_nodes_and_the_operator_can_name_a_successor() {
+    let named = |class: &str, nodes: &[u8]| {
+        let mut observed = cluster("raft", 4, &[(class, nodes), ("paxos", &[1, 2, 3])]).without(3);
+        observed.catalog.sections_mut().named_nodes = Some([(class.to_string(), set(nodes))].into());
+        observed
+    };
+    let members = |observed: Observed| {
+        Vec::from_iter(
+            observed.catalog.classes[1..].iter().map(|it| observed.catalog.placement(it).current.members),
+        )
+    };
+    let healing = Options { by_healing: true, ..Options::default() };
+    for (class, nodes, rest) in [("raft", &[1, 2, 3][..], &[1, 2][..]), ("eventual", &[3, 4], &[4])] {
+        let healed = named(class, nodes).states_with(&replace(3, 5), &healing).pop().unwrap();
+        assert_eq!(healed.catalog.named_nodes(&healed.catalog.classes[1]), Some(set(rest)));
+        assert_eq!(members(healed), [set(rest), set(&[1, 2, 5])]);
+    }
+    let replaced = named("raft", &[1, 2, 3]).after(&replace(3, 5));
+    assert_eq!(replaced.catalog.named_nodes(&replaced.catalog.classes[1]), Some(set(&[1, 2, 5])));
+    let refusal = plan(&named("pbft", &[1, 2, 3, 4]), &replace(3, 5), &healing).unwrap_err();
+    assert!(refusal.message.contains("were named for it"), "{refusal}");
+}
+
+#[test]
+fn the_partitions_of_a_lost_node_go_to_other_named_nodes() {
+    let mut observed = cluster("raft", 5, &[("raft", &[1, 2, 3]), ("raft", &[2, 3, 4])]).without(3);
+    observed.catalog.sections_mut().named_nodes = Some([("raft".to_string(), set(&[1, 2, 3, 4]))].into());
+    for (request, by_healing) in [(replace(3, 6), true), (Request::Remove(id(3)), false)] {
+        let options = Options { by_healing, ..Options::default() };
+        let catalog = observed.states_with(&request, &options).pop().unwrap().catalog;
+        assert!(
+            catalog.classes[1..].iter().all(|it| catalog.placement(it).current.members == set(&[1, 2, 4]))
+        );
+    }
 }

@@ -215,12 +215,17 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Hands the replicas of a node that leaves to others, so that each partition keeps its number.
-    pub(super) fn hand_over_replicas(&mut self, old: MemberId) -> Result<(), Failure> {
+    /// Hands the replicas of a node that leaves to others, so that each partition keeps its number. A `spare` takes those that it may.
+    pub(super) fn hand_over_replicas(
+        &mut self,
+        old: MemberId,
+        spare: Option<MemberId>,
+    ) -> Result<(), Failure> {
         let catalog = self.catalog.clone();
         let is_hosted = |set: &&Class| {
             catalog.placement(set).host(old).is_some()
                 && catalog.placement(set).goal().members.contains(old.position())
+                && spare.is_none_or(|spare| catalog.withholds(set, old, spare))
         };
         for set in catalog.active().filter(|set| catalog.is_spread(set)).filter(is_hosted) {
             check_not_resizing(&catalog)?;
