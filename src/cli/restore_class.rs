@@ -25,7 +25,7 @@ pub(crate) struct ClassArgs {
     #[arg(long, value_name = "NAME")]
     class: String,
     /// Restore the keys with this prefix instead of the class's own; no key may have it yet
-    #[arg(long, value_name = "TEXT", required_unless_present = "replace", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "TEXT", required_unless_present = "replace", value_parser = clap::builder::NonEmptyStringValueParser::new(), value_parser = quorate_runtime::config::groups::prefix)]
     prefix: Option<String>,
     /// Restore them in place: overwrite the class's keys, and delete those that the backup lacks
     #[arg(long, conflicts_with = "prefix", requires = "config")]

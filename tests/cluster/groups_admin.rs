@@ -55,6 +55,7 @@ fn groups_are_created_listed_and_dropped_over_http() {
     let chat = chat.to_string();
     assert_eq!(http_with(&cluster, "wrong", "POST /groups", chat.as_bytes()).0, 401);
     assert_eq!(http(&cluster, "POST /groups", chat.replace("chat\"", "7\"")).0, 400);
+    assert_eq!(http(&cluster, "POST /groups", chat.replace("chat:", "chat:*")).0, 400);
     assert_eq!(cluster.ask(1, "SET chat:old v"), Reply::ok());
     let (status, said) = http(&cluster, "POST /groups", &chat);
     assert!(status == 409 && said.contains("chat:old"), "{said}");

@@ -24,7 +24,7 @@ pub(super) struct Remote {
     #[arg(long, alias = "username", requires = "remote", value_name = "NAME")]
     pub user: Option<String>,
     /// Use only keys that begin with this and then `bench:`. The prefix of a class loads that class [default with --config or --clean: none before `bench:`]
-    #[arg(long, alias = "key-prefix", requires = "remote", value_name = "TEXT")]
+    #[arg(long, alias = "key-prefix", requires = "remote", value_name = "TEXT", value_parser = quorate_runtime::config::groups::prefix)]
     prefix: Option<String>,
     /// Afterwards, also after Ctrl-C, delete all keys and indexes under that prefix
     #[arg(long, alias = "cleanup", requires = "remote")]

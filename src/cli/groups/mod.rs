@@ -68,7 +68,7 @@ pub(super) struct CreateArgs {
     #[arg(long, value_parser = groups::protocol)]
     protocol: ProtocolKind,
     /// The class owns the keys that begin with this text, unless another class has a longer matching prefix
-    #[arg(long)]
+    #[arg(long, value_parser = groups::prefix)]
     prefix: String,
     /// Ids of its members, comma-separated; healing and rebalancing keep its data on these [default: all nodes]
     #[arg(long, value_name = "IDS", value_parser = groups::nodes)]

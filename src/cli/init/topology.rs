@@ -175,9 +175,7 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
     if prefix.starts_with(char::is_whitespace) {
         return Err("the prefix begins with a space; remove it".into());
     }
-    if prefix.ends_with('*') {
-        return Err("the prefix is not a pattern; leave out the `*`".into());
-    }
+    groups::prefix(prefix).map_err(|why| why.to_string())?;
     let is_definition =
         |rest: &str| rest.split(':').nth(1).is_some_and(|word| groups::protocol(word).is_ok());
     if prefix.split([',', ' ', ';']).skip(1).any(is_definition) {

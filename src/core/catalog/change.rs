@@ -84,6 +84,10 @@ pub enum ChangeError {
     #[error("the prefix has {0} bytes; give one of 1 to {NAME_BYTES_MAX} bytes")]
     PrefixLength(usize),
     #[error(
+        "the prefix {0:?} is not a pattern, so it would match only keys with a `*` there; leave out the `*`"
+    )]
+    PrefixStar(String),
+    #[error(
         "the prefix {prefix:?} belongs to the class {owner:?}; choose another prefix, or drop that class first"
     )]
     PrefixTaken { prefix: String, owner: String },
@@ -358,6 +362,11 @@ pub fn check_name(name: &str) -> Result<(), ChangeError> {
     if name == DEFAULT_CLASS { Err(ChangeError::DefaultClass) } else { Ok(()) }
 }
 
+/// Refuses a prefix that is written like a pattern. Classes that an earlier release has created may have one, so [`check`] allows it.
+pub fn check_prefix(prefix: &str) -> Result<(), ChangeError> {
+    if prefix.trim_end().ends_with('*') { Err(ChangeError::PrefixStar(prefix.into())) } else { Ok(()) }
+}
+
 /// The checks that do not depend on other classes.
 fn check_settings(definition: &Definition, cluster: &Cluster) -> Result<(), ChangeError> {
     let Definition { name, protocol, prefix, nodes, partitions, memory_max, .. } = definition;
@@ -455,7 +464,10 @@ impl Change {
             return Err(ChangeError::Level { level: cluster.level });
         }
         match &request {
-            Request::Create(definition) => check_settings(definition, &cluster)?,
+            Request::Create(definition) => {
+                check_prefix(&definition.prefix)?;
+                check_settings(definition, &cluster)?;
+            }
             Request::Drop(name) if name == DEFAULT_CLASS => return Err(ChangeError::DefaultClass),
             Request::Drop(_) => {}
         }

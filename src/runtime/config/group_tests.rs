@@ -46,6 +46,17 @@ fn the_tables_become_a_valid_catalog_and_can_be_written_again() {
 }
 
 #[test]
+fn a_prefix_with_a_star_is_refused_unless_the_cluster_is_old_or_restored() {
+    let (starred, newest) = (CHAT.replace("chat:", "chat:*"), ("cluster.initial_level", "6"));
+    let refusal = old(&starred, &[newest]).unwrap_err().to_string();
+    assert!(refusal.contains("leave out the `*`"), "{refusal}");
+    for flags in [&[("cluster.initial_level", "5")][..], &[newest, ("cluster.policies", "09000000")]] {
+        let catalog = old(&starred, flags).unwrap().catalog();
+        assert_eq!(Catalog::decode(&catalog.encode()).unwrap().named("chat").unwrap().prefix, "chat:*");
+    }
+}
+
+#[test]
 fn a_bad_table_is_refused_with_its_line_and_the_cause() {
     let many = |n| CHAT.replace("chat", &format!("c{n}")) + "partitions = 16384\n";
     for (tables, cause) in [

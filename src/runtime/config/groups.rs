@@ -65,6 +65,14 @@ impl Layers {
         })
     }
 
+    /// Refuses a prefix with a trailing star, unless an earlier release may have accepted it for this cluster or the one that it restores.
+    pub(super) fn check_prefixes(&self, initial_level: u64, regions: &Regions) -> Result<(), ConfigError> {
+        if initial_level < level::ATOMICITY || regions.lists_named_nodes() {
+            return Ok(());
+        }
+        self.groups.iter().try_for_each(|table| optional(table, "prefix", prefix).map(drop))
+    }
+
     fn check_level(&self, cluster: &Cluster) -> Result<(), ConfigError> {
         if level::GROUPS <= cluster.initial_level {
             return Ok(());
@@ -120,6 +128,17 @@ pub fn protocol(text: &str) -> Result<ProtocolKind, Invalid> {
     let known = ProtocolKind::NAMES.join(", ");
     ProtocolKind::named(&text.trim().to_ascii_lowercase())
         .ok_or_else(|| Invalid::new(format!("the protocol must be one of {known}"), "write one of them"))
+}
+
+/// A prefix of keys.
+pub fn prefix(text: &str) -> Result<String, Invalid> {
+    let invalid = |_| {
+        Invalid::new(
+            "the prefix is not a pattern, so it would match only keys with a `*` there",
+            "leave out the `*`",
+        )
+    };
+    change::check_prefix(text).map(|()| text.into()).map_err(invalid)
 }
 
 /// Node ids, separated by commas or spaces.

@@ -571,6 +571,7 @@ impl Layers {
         members: &[Member],
     ) -> Result<Regions, ConfigError> {
         let regions = self.with_restored_policies(regions)?;
+        self.check_prefixes(initial_level, &regions)?;
         Ok(match level::ATOMICITY <= initial_level {
             true => regions.with_named_nodes(groups, members.iter().map(|member| member.id).collect()),
             false => regions,

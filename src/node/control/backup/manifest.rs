@@ -160,7 +160,8 @@ impl Locations {
                 ..Policy::new(GROUP_ONE, Default::default())
             })
         });
-        // A restore writes `nodes` for other classes too, so the configuration must say which were named.
+        // A restore writes `nodes` for other classes too, so the configuration must say which were named. The list also exempts
+        // the prefixes from the checks for a new class.
         let named = manifest.classes.iter().filter(|set| self.has_named_nodes(manifest, set));
         let has_prefixes = manifest.classes.iter().any(|set| !set.prefix.is_empty());
         sections.named_nodes =

@@ -166,6 +166,7 @@ fn refusal(why: &ProcedureError) -> Response {
             Name(_)
             | DefaultClass
             | PrefixLength(_)
+            | PrefixStar(_)
             | Partitions(_)
             | NoNodes
             | Region(_)
