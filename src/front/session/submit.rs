@@ -235,7 +235,7 @@ impl Session {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn plan_read(desk: &mut Desk, range: Range) {
     desk.flush_replies();
     if let Some(Plan::Read(last)) = desk.plans.last_mut()
@@ -246,7 +246,7 @@ pub(super) fn plan_read(desk: &mut Desk, range: Range) {
     desk.plans.push(Plan::Read(range));
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn plan_write(desk: &mut Desk, range: Range) {
     desk.flush_replies();
     if let Some(Plan::Write(last)) = desk.plans.last_mut()
@@ -258,7 +258,7 @@ pub(super) fn plan_write(desk: &mut Desk, range: Range) {
 }
 
 /// Adds `next` to `last` if it stands directly behind it.
-#[inline]
+#[inline(always)]
 fn extend(last: &mut Range, next: &Range) -> bool {
     let joins =
         last.batch == next.batch && last.silent == next.silent && last.first + last.count == next.first;
