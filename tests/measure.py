@@ -165,7 +165,7 @@ class Suites(unittest.TestCase):
             cluster = Cluster(setup, box, SMALL_SEGMENTS, size=1)
             done = measure("compare", "1", f"other={cluster.leader().endpoint}", "--smoke", "--", "--rate", "100", "--keys", "1")
             self.assertEqual(done.returncode, 0, done.stderr)
-            self.assertRegex(done.stdout, r"\| quorate \| (`--rate 100 .*`) .*\n\| other \| \1 ")
+            self.assertRegex(done.stdout, r"\| quorate \| `--set peer.encrypt=false (--rate 100 .*`) .*\n\| other \| `\1 ")
             with closing(cluster.connect(cluster.leader())) as client:
                 self.assertEqual(client.call("DBSIZE"), 1)
 
