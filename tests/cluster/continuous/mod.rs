@@ -293,7 +293,7 @@ fn one_class_returns_to_a_running_cluster_beside_the_old_one_or_in_its_place() {
     assert_eq!(std::fs::read_dir(here).unwrap().count(), 1, "no plain data is left behind");
 }
 
-/// The commands are those of "After losing every host" in `docs/operating/backup.md`.
+/// The commands are those of "After losing every host" in `docs/operating/restore.md`.
 #[test]
 fn the_manual_leads_from_the_loss_of_every_host_to_a_serving_cluster() {
     let Some(network) = Network::make(4) else { return };
@@ -309,7 +309,7 @@ fn the_manual_leads_from_the_loss_of_every_host_to_a_serving_cluster() {
     await_shipped(&cluster);
     cluster.retire(&here.join("ops"));
 
-    let manual = include_str!("../../../docs/operating/backup.md");
+    let manual = include_str!("../../../docs/operating/restore.md");
     let line = |start: &str| {
         let line = manual
             .lines()

@@ -1,4 +1,4 @@
-//! Takes and restores backups. `docs/operating/backup.md` describes the commands.
+//! Takes and restores backups. `docs/operating/backup.md` and `restore.md` describe the commands.
 //!
 //! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
 //! - [`restore`] turns old states into those of a new cluster.
