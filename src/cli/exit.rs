@@ -109,7 +109,7 @@ impl From<members::Failure> for Failure {
             Kind::ServerError => Exit::ServerError,
             Kind::Unhealthy => Exit::Unhealthy,
             Kind::Io => Exit::Io,
-            Kind::CheckFailed => Exit::CheckFailed,
+            Kind::CheckFailed | Kind::Missing => Exit::CheckFailed,
             Kind::Unknown => Exit::Unknown,
         };
         Failure { exit, message }

@@ -10,3 +10,4 @@ pub(crate) mod leader_regions;
 pub mod link;
 pub mod members;
 pub(crate) mod partition;
+pub(crate) mod s3;

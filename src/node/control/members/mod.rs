@@ -85,6 +85,8 @@ pub enum Kind {
     Io,
     /// A signature or a key is wrong.
     CheckFailed,
+    /// A backup's destination answers, and lacks an object.
+    Missing,
     /// A step may or may not have taken effect.
     Unknown,
 }

@@ -1,0 +1,5 @@
+//! The S3 client of the continuous backup.
+
+mod client;
+
+pub(crate) use client::{Bucket, OBJECT_BYTES_MAX};
