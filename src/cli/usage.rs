@@ -63,15 +63,20 @@ pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str
 pub(crate) fn backup_summary(status: &quorate_node::control::backup::continuous::Status) -> String {
     if let Some(time) = status.stopped.and_then(|stopped| stopped.restorable_ms) {
         return format!(
-            "It was stopped, and can restore up to {}.",
-            quorate_node::control::backup::show_time(time)
+            "It was stopped, and can restore up to {}, {} s ago.",
+            quorate_node::control::backup::show_time(time),
+            status.now_ms.saturating_sub(time) / 1000
         );
     }
+    let holder = status.held_back_by.as_ref().map_or_default(|group| format!(" It waits for {group}."));
     match status.restorable_ms {
         _ if status.plan.is_none() => String::new(),
-        None => "The first checkpoints are not complete yet.".into(),
+        None if status.has_lost_objects => {
+            format!("The destination has lost objects that are being replaced.{holder}")
+        }
+        None => format!("The first checkpoints are not complete yet.{holder}"),
         Some(time) => format!(
-            "It can restore up to {}, {} s ago, and has {}.",
+            "It can restore up to {}, {} s ago, and has {}.{holder}",
             quorate_node::control::backup::show_time(time),
             status.age_ms / 1000,
             crate::backup::count(status.gaps.len(), "gap")

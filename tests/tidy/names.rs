@@ -185,9 +185,10 @@ const SIMULATED: &[&str] = &[
 fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
     let path = file.room().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
     // That file starts the thread on which healing runs.
-    // The simulator does not start the continuous backup, whose I/O has threads of its own.
+    // The simulator replaces the backup's directory. Only a restore reads key files, and downloads in parallel.
+    let outside = ["destination.rs", "objects.rs", "mod.rs"];
     if path == "control/healing/mod.rs"
-        || path.starts_with("control/backup/continuous/")
+        || path.strip_prefix("control/backup/continuous/").is_some_and(|name| outside.contains(&name))
         || !SIMULATED.iter().any(|part| path.starts_with(part))
     {
         return Vec::new();

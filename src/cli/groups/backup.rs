@@ -24,18 +24,20 @@ use std::time::{Duration, Instant};
 const ATTEMPTS_MAX: usize = 32;
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// How long `stop` waits without progress while every node reports an error.
+const FAILING_MAX: Duration = Duration::from_secs(10);
 const OFF: &str =
     "no continuous backup runs; begin one with `quorate ctl backup start --to DIRECTORY|s3://BUCKET/PREFIX`";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupAsk {
-    /// Have the cluster ship its checkpoints and its log all the time; repeat it to change a setting
+    /// Have the cluster ship its checkpoints and its log all the time; repeat it with a setting to change only that
     Start(StartArgs),
-    /// Stop shipping; what was shipped stays
-    Stop(PlainArgs),
-    /// Show how old the continuous backup is, and its gaps; exit 5 if it is off or too old
+    /// Ship every acknowledged write, and stop; what was shipped stays. Exit 5 if the last writes could not be shipped
+    Stop(StopArgs),
+    /// Show how old the continuous backup is, and its gaps; exit 5 if it is off, too old or incomplete
     Status,
-    /// Ship a checkpoint of each group that has changed, and wait for it
+    /// Compare the destination with the records, ship a checkpoint of each group that has changed, and wait for it
     Checkpoint(PlainArgs),
 }
 
@@ -43,25 +45,37 @@ pub(crate) enum BackupAsk {
 pub(crate) struct StartArgs {
     /// A directory that all nodes have mounted, or s3://BUCKET/PREFIX?region=NAME, with &endpoint=URL for a store other than AWS
     #[arg(long, value_name = "DIRECTORY|URL")]
-    to: String,
-    /// The path, on every node, of an AWS credentials file [default: each node's AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
+    to: Option<String>,
+    /// The path, on every node, of an AWS credentials file [default: each node's standard AWS variables, profile or role]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
     /// Encrypt to this public key of `quorate keygen --backup` or age-keygen; repeat it for several
     #[arg(long, value_name = "KEY")]
     encrypt_to: Vec<String>,
-    /// How far back a restore can go
-    #[arg(long, value_name = "TIME", default_value = "168h", value_parser = units::seconds)]
-    retention: u64,
-    /// How often a group that has changed gets a checkpoint; at most the retention time
-    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = units::seconds)]
-    checkpoint_every: u64,
-    /// Raise the alert backup_old at this age
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = units::seconds)]
-    alert_after: u64,
-    /// Each node's memory for writes that are not shipped yet; beyond it, the backup gets a gap
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = units::size)]
-    buffer: u64,
+    /// How far back a restore can go [default: 168h]
+    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
+    retention: Option<u64>,
+    /// How often a group that has changed gets a checkpoint; at most the retention time [default: 6h]
+    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
+    checkpoint_every: Option<u64>,
+    /// Raise the alert backup_old at this age [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = units::seconds)]
+    alert_after: Option<u64>,
+    /// Each node's memory for writes that are not shipped yet; beyond it, the backup gets a gap [default: 256MiB]
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    buffer: Option<u64>,
+    /// Give each setting that is left out its default, which also ends the encryption
+    #[arg(long, requires = "to")]
+    reset: bool,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct StopArgs {
+    /// Do not wait until the backup has every write
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     access: AccessArgs,
 }
@@ -80,22 +94,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match ask {
         BackupAsk::Start(args) => start(args, target, token(args.access.token_file.as_ref())?, output),
-        BackupAsk::Stop(PlainArgs { access }) => {
-            publish(
-                None,
-                &target.survey(false, access)?,
-                (target, access, token(access.token_file.as_ref())?),
-                output,
-            )?;
-            output.print(
-                || {
-                    "The continuous backup is off. What it has shipped stays, and is no longer deleted."
-                        .into()
-                },
-                || json!({"plan": null}),
-            );
-            Ok(())
-        }
+        BackupAsk::Stop(args) => stop(args, target, token(args.access.token_file.as_ref())?, output),
         BackupAsk::Status => status(target.addresses, output),
         BackupAsk::Checkpoint(PlainArgs { access }) => {
             checkpoint(target.addresses, (access, token(access.token_file.as_ref())?), output)
@@ -103,41 +102,97 @@ pub(crate) fn run(
     }
 }
 
+fn default_plan() -> Plan {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut plan = Plan::default();
+    (plan.retention_ms, plan.checkpoint_ms, plan.alert_ms) = (168 * HOUR_MS, 6 * HOUR_MS, 60_000);
+    plan.buffer_bytes = 256 << 20;
+    plan
+}
+
 impl StartArgs {
-    fn plan(&self, current: Option<Plan>) -> Result<Plan, Failure> {
+    /// What is not given stays as it is in the `running` plan, or in a `stopped` one with the same destination.
+    fn plan(&self, running: Option<&Plan>, stopped: Option<Plan>) -> Result<Plan, Failure> {
         let absolute = |path: &std::path::Path| {
             std::path::absolute(path).map_err(|error| Failure::io(path, "resolve the path", &error))
         };
-        let mut plan = Plan::default();
-        plan.to = match self.to.contains("://") {
-            true => self.to.clone(),
-            false => absolute(self.to.as_ref())?.to_string_lossy().trim_end_matches('/').into(),
+        let to = match &self.to {
+            Some(to) if !to.contains("://") => {
+                Some(absolute(to.as_ref())?.to_string_lossy().trim_end_matches('/').into())
+            }
+            to => to.clone(),
         };
-        plan.credentials_file = self.credentials_file.as_deref().map(absolute).transpose()?;
-        plan.recipients = self.encrypt_to.iter().map(|key| key.trim().into()).collect();
-        let times = [self.retention, self.checkpoint_every.min(self.retention), self.alert_after];
-        [plan.retention_ms, plan.checkpoint_ms, plan.alert_ms] =
-            times.map(|seconds| seconds.min(u32::MAX.into()) * 1000);
-        plan.buffer_bytes = self.buffer;
-        if times.contains(&0) || self.buffer < BUFFER_BYTES_MIN {
+        let resumed = stopped.filter(|plan| to.as_ref().is_none_or(|to| *to == plan.to));
+        let earlier = running.cloned().or(resumed).filter(|_| !self.reset);
+        let to = to.or(earlier.as_ref().map(|plan| plan.to.clone())).ok_or_else(|| Failure::usage(OFF))?;
+        let mut plan = earlier.unwrap_or_else(default_plan);
+        plan.to = to;
+        plan.credentials_file =
+            self.credentials_file.as_deref().map(absolute).transpose()?.or(plan.credentials_file);
+        if !self.encrypt_to.is_empty() {
+            plan.recipients = self.encrypt_to.iter().map(|key| key.trim().into()).collect();
+        }
+        let given = [self.retention, self.checkpoint_every, self.alert_after];
+        plan.buffer_bytes = self.buffer.unwrap_or(plan.buffer_bytes);
+        if given.contains(&Some(0)) || plan.buffer_bytes < BUFFER_BYTES_MIN {
             return Err(Failure::usage(
                 "--retention, --checkpoint-every and --alert-after must be at least 1s, and --buffer at least 1MiB",
             ));
         }
-        let current = current.unwrap_or_default();
-        if plan.recipients.is_empty() && !current.recipients.is_empty() {
-            return Err(Failure::usage(
-                "the running backup is encrypted; pass --encrypt-to again, or stop it first to go on without",
-            ));
+        for (time, given) in
+            [&mut plan.retention_ms, &mut plan.checkpoint_ms, &mut plan.alert_ms].into_iter().zip(given)
+        {
+            *time = given.map_or(*time, |seconds| seconds.min(u32::MAX.into()) * 1000);
         }
-        let is_same = (&current.to, &current.recipients) == (&plan.to, &plan.recipients);
-        plan.since_ms = if is_same {
-            current.since_ms
-        } else {
-            quorate_import::target::now_ms().max(current.since_ms + 1)
+        plan.checkpoint_ms = plan.checkpoint_ms.min(plan.retention_ms);
+        plan.since_ms = match running {
+            Some(it) if (&it.to, &it.recipients) == (&plan.to, &plan.recipients) => it.since_ms,
+            _ => quorate_import::target::now_ms().max(running.map_or(0, |it| it.since_ms + 1)),
         };
         Ok(plan.check().map(|()| plan)?)
     }
+}
+
+/// The plan that was stopped last. It is not signed, so a majority must name the same.
+fn stopped_plan(addresses: &[String]) -> Result<Option<Plan>, Failure> {
+    let plans = Vec::from_iter(statuses(addresses)?.into_iter().filter_map(|(_, it)| it.stopped_plan));
+    let has_majority =
+        |plan: &&Plan| addresses.len() < 2 * plans.iter().filter(|other| other == plan).count();
+    Ok(plans.iter().find(has_majority).cloned())
+}
+
+/// Has every node that is up try the destination. Returns a warning for each that is down.
+fn check_access(
+    addresses: &[String],
+    plan: &str,
+    access: &AccessArgs,
+    token: &Token,
+    may_create: bool,
+) -> Result<Vec<String>, Failure> {
+    let ask = |address: &str, query: &str| {
+        Client::new(address, access.wait(), Some(token.clone()))
+            .post_body(&format!("{PATH}/check{query}"), plan.as_bytes())
+    };
+    let is_down = |answer: &Result<_, ClientError>| matches!(answer, Err(ClientError::Connect { .. }));
+    let mut answers = in_parallel(addresses, |address| ask(address, ""));
+    // If only some nodes find the destination, the others lack its mount, and must not create another below that.
+    if let Some(first) = answers
+        .iter()
+        .position(|it| !is_down(it))
+        .filter(|_| may_create && answers.iter().all(Result::is_err))
+    {
+        ask(&addresses[first], "?create")?;
+        answers = in_parallel(addresses, |address| ask(address, ""));
+    }
+    let mut warnings = Vec::new();
+    for (address, answer) in addresses.iter().zip(answers) {
+        if is_down(&answer) {
+            warnings.push(format!("{address} is down, so its access to the destination is not checked"));
+        } else {
+            answer?;
+        }
+    }
+    Ok(warnings)
 }
 
 fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) -> Result<(), Failure> {
@@ -148,7 +203,9 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
             "a continuous backup needs feature level {needed}, but the cluster has {now}; upgrade all nodes first"
         )));
     }
-    let plan = args.plan(Plan::of(&survey.catalog))?;
+    let running = Plan::of(&survey.catalog);
+    let stopped = if running.is_none() { stopped_plan(&survey.addresses)? } else { None };
+    let plan = args.plan(running.as_ref(), stopped)?;
     let text = serde_json::to_string(&plan)
         .map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))?;
     if BACKUP_BYTES_MAX < text.len() {
@@ -157,19 +214,7 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
             "these settings take {bytes} bytes, but the limit is {BACKUP_BYTES_MAX}; name fewer keys"
         )));
     }
-    // Only the first node may create the destination, so the others show that they share it.
-    let (mut checked, mut warnings) = (0, Vec::new());
-    for address in &survey.addresses {
-        let path = format!("{PATH}/check{}", if checked == 0 { "?create" } else { "" });
-        match Client::new(address, args.access.wait(), Some(token.clone())).post_body(&path, text.as_bytes())
-        {
-            Ok(_) => checked += 1,
-            Err(ClientError::Connect { .. }) => {
-                warnings.push(format!("{address} is down, so its access to the destination is not checked"))
-            }
-            Err(refusal) => return Err(refusal.into()),
-        }
-    }
+    let mut warnings = check_access(&survey.addresses, &text, &args.access, &token, args.to.is_some())?;
     warnings.extend(plan.recipients.is_empty().then(|| "it is not encrypted; --encrypt-to does that".into()));
     publish(Some(text), &survey, (target, &args.access, token), output)?;
     output.print(
@@ -183,6 +228,84 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
         || json!({"plan": plan, "warnings": warnings}),
     );
     Ok(())
+}
+
+/// Waits until the backup has every write that was acknowledged so far. The error says why it has not.
+fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: Output) -> Result<(), String> {
+    let (path, mut progress) =
+        (format!("{PATH}/checkpoint?flush"), Progress::new("shipping the last writes", 0, output));
+    progress.begin(2);
+    // A restore takes only the checkpoints of eventual classes that the log has passed, so the log goes last.
+    for is_log in [false, true] {
+        let ask = |address: &str| Client::new(address, PATIENCE, Some(token.clone())).post(&path);
+        let wanted_ms =
+            ask_all(addresses, ask).map_err(|why| why.message)?.iter().map(|(_, it)| it.now_ms).max();
+        let is_done = |it: &Status| match is_log {
+            true => wanted_ms <= it.restorable_ms,
+            false => it.class_times.iter().all(|class| wanted_ms <= class.restorable_ms),
+        };
+        let (mut moved, mut reached) = (Instant::now(), (None, 0));
+        loop {
+            let nodes = statuses(addresses).map_err(|why| why.message)?;
+            if has_compared(&nodes) && nodes.iter().any(|(_, it)| is_done(it)) {
+                break;
+            }
+            let newest = nodes.iter().filter_map(|(_, it)| it.restorable_ms).max().filter(|_| is_log);
+            let sent = nodes.iter().map(|(_, it)| it.sent_checkpoint_bytes).fold(0, u64::saturating_add);
+            if std::mem::replace(&mut reached, (newest, sent)) != (newest, sent) {
+                moved = Instant::now();
+            }
+            let is_failing = nodes.iter().all(|(_, it)| it.error.is_some());
+            if access.wait().min(if is_failing { FAILING_MAX } else { Duration::MAX }) < moved.elapsed() {
+                return Err(obstacle(&nodes));
+            }
+            std::thread::sleep(POLL_PAUSE);
+        }
+        progress.step();
+    }
+    Ok(())
+}
+
+/// Whether the nodes that can reach the destination have compared it with their records, and it lacks nothing now.
+fn has_compared(nodes: &[(String, Status)]) -> bool {
+    let is_settled = |it: &Status| !it.has_lost_objects && (!it.is_comparing || it.error.is_some());
+    nodes.iter().all(|(_, it)| is_settled(it)) && nodes.iter().any(|(_, it)| !it.is_comparing)
+}
+
+/// Why the backup makes no progress.
+fn obstacle(nodes: &[(String, Status)]) -> String {
+    let error = nodes.iter().find_map(|(address, it)| Some(format!("{address}: {}", it.error.as_ref()?)));
+    let holder =
+        nodes.iter().find_map(|(_, it)| Some(format!("{} holds it back; ", it.held_back_by.as_ref()?)));
+    error.unwrap_or_else(|| format!("{}check `quorate ctl status`", holder.unwrap_or_default()))
+}
+
+fn stop(args: &StopArgs, target: &Target<'_>, token: Token, output: Output) -> Result<(), Failure> {
+    let (survey, began) = (target.survey(false, &args.access)?, Instant::now());
+    let is_running = Plan::of(&survey.catalog).is_some();
+    let flushed = if is_running && !args.now {
+        flush(&survey.addresses, (&args.access, &token), output)
+    } else {
+        Ok(())
+    };
+    let deadline = began.elapsed() + args.access.wait().min(FAILING_MAX);
+    publish(None, &survey, (target, &args.access, token), output)?;
+    // Each node ships what has come in meanwhile, and only then knows where the backup ends.
+    let restorable_ms = loop {
+        let nodes = statuses(&survey.addresses).unwrap_or_default();
+        if !is_running || nodes.iter().all(|(_, it)| it.stopped.is_some()) || deadline < began.elapsed() {
+            break nodes.iter().filter_map(|(_, it)| it.stopped?.restorable_ms).max();
+        }
+        std::thread::sleep(POLL_PAUSE);
+    };
+    let end = restorable_ms.map_or_default(|time| format!(", and can restore up to {}", show_time(time)));
+    output.print(
+        || format!("The continuous backup is off{end}. What it has shipped stays, and is no longer deleted."),
+        || json!({"plan": null, "restorable_ms": restorable_ms, "restorable": restorable_ms.map(show_time)}),
+    );
+    flushed.map_err(|why| {
+        Failure::new(Exit::Unhealthy, format!("the backup has stopped without the last writes; {why}"))
+    })
 }
 
 fn publish(
@@ -238,14 +361,45 @@ fn statuses(addresses: &[String]) -> Result<Vec<(String, Status)>, Failure> {
     ask_all(addresses, |address| Client::new(address, PATIENCE, None).get(PATH))
 }
 
+fn show_stopped(nodes: &[(String, Status)], output: Output) -> Failure {
+    let newest =
+        nodes.iter().map(|(_, it)| it).max_by_key(|it| it.stopped.map(|it| (it.restorable_ms, it.at_ms)));
+    let Some((status, stopped)) = newest.and_then(|it| Some((it, it.stopped?))) else {
+        return Failure::new(Exit::Unhealthy, OFF);
+    };
+    let age_ms = status.now_ms.saturating_sub(stopped.restorable_ms.unwrap_or(stopped.at_ms));
+    let place = status.stopped_plan.as_ref().map_or_default(|plan| format!(" to {}", plan.to));
+    let age = show_duration(Duration::from_secs(age_ms / 1000));
+    let end = stopped
+        .restorable_ms
+        .map_or("nothing".into(), |time| format!("up to {}, {age} ago", show_time(time)));
+    output.print(
+        || format!("The backup{place} was stopped at {}.\nIt can restore {end}.", show_time(stopped.at_ms)),
+        || {
+            json!({"plan": null, "stopped_ms": stopped.at_ms, "stopped_plan": status.stopped_plan, "age_ms": age_ms,
+                   "restorable_ms": stopped.restorable_ms, "restorable": stopped.restorable_ms.map(show_time)})
+        },
+    );
+    Failure::new(Exit::Unhealthy, "no continuous backup runs; resume it with `quorate ctl backup start`")
+}
+
+/// Why the nodes cannot tell what the destination holds. That one node lacks its mount says nothing about the backup.
+fn doubt(nodes: &[(String, Status)]) -> Option<String> {
+    let is_comparing = nodes.iter().any(|(_, it)| it.is_unverified && it.error.is_none());
+    let why =
+        if is_comparing { "the nodes are comparing it with their records".into() } else { obstacle(nodes) };
+    (is_comparing || nodes.iter().all(|(_, it)| it.is_unverified))
+        .then(|| format!("the destination may have lost the continuous backup; {why}"))
+}
+
 fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
     let nodes = statuses(addresses)?;
-    let best = nodes
-        .iter()
-        .map(|(_, it)| it)
-        .max_by_key(|it| (it.plan.as_ref().map(|plan| plan.since_ms), it.restorable_ms));
+    // The news of a loss takes a moment to reach all nodes.
+    let order =
+        |it: &&Status| (it.plan.as_ref().map(|plan| plan.since_ms), it.has_lost_objects, it.restorable_ms);
+    let best = nodes.iter().map(|(_, it)| it).max_by_key(order);
     let Some((best, plan)) = best.and_then(|it| Some((it, it.plan.as_ref()?))) else {
-        return Err(Failure::new(Exit::Unhealthy, OFF));
+        return Err(show_stopped(&nodes, output));
     };
     let errors = Vec::from_iter(
         nodes.iter().filter_map(|(address, it)| Some(format!("{address}: {}", it.error.as_ref()?))),
@@ -256,14 +410,19 @@ fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
         || {
             let gaps = String::from_iter(best.gaps.iter().map(|gap| format!("\n  {} to {}", show_time(gap[0]), show_time(gap[1]))));
             let sent = format!("The nodes have sent {} of log and {} of checkpoints since they started.", HumanBytes(log), HumanBytes(checkpoints));
-            format!("{}\n{}{gaps}\n{sent}{}", describe(plan), crate::usage::backup_summary(best), crate::backup::warning_lines(&errors))
+            let eventual = String::from_iter(best.class_times.iter().map(|it| match it.restorable_ms {
+                Some(time) => format!("\nThe eventual class {} returns to its state of {}.", it.class, show_time(time)),
+                None => format!("\nThe eventual class {} has no checkpoint yet.", it.class),
+            }));
+            format!("{}\n{}{gaps}{eventual}\n{sent}{}", describe(plan), crate::usage::backup_summary(best), crate::backup::warning_lines(&errors))
         },
         || {
             json!({"plan": plan, "restorable_ms": best.restorable_ms, "restorable": best.restorable_ms.map(show_time), "age_ms": best.age_ms,
-                   "gaps": best.gaps, "sent_log_bytes": log, "sent_checkpoint_bytes": checkpoints, "errors": errors})
+                   "gaps": best.gaps, "held_back_by": best.held_back_by, "has_lost_objects": best.has_lost_objects, "class_times": best.class_times,
+                   "sent_log_bytes": log, "sent_checkpoint_bytes": checkpoints, "errors": errors})
         },
     );
-    best.warning().map_or(Ok(()), |warning| Err(Failure::new(Exit::Unhealthy, warning)))
+    doubt(&nodes).or(best.warning()).map_or(Ok(()), |warning| Err(Failure::new(Exit::Unhealthy, warning)))
 }
 
 fn checkpoint(
@@ -289,18 +448,59 @@ fn checkpoint(
         let more = nodes.iter().map(since).sum::<u64>().saturating_sub(sent);
         progress.add_bytes(more as usize);
         (sent, moved) = (sent + more, if 0 < more { Instant::now() } else { moved });
-        let error = nodes.iter().find_map(|(address, it)| Some(format!("{address}: {}", it.error.as_ref()?)));
-        if nodes.iter().all(|(_, it)| it.checkpoints_due == 0 && it.restorable_ms.is_some()) {
+        if has_compared(&nodes)
+            && nodes.iter().all(|(_, it)| it.checkpoints_due == 0 && it.restorable_ms.is_some())
+        {
             output
                 .print(|| format!("Shipped {} of checkpoints.", HumanBytes(sent)), || json!({"bytes": sent}));
             return Ok(());
         } else if access.wait() < moved.elapsed() {
-            let why = error.unwrap_or("check `quorate ctl status`".into());
+            let why = obstacle(&nodes);
             return Err(Failure::new(
                 Exit::Unhealthy,
                 format!("the checkpoints make no progress, and the nodes keep trying; {why}"),
             ));
         }
         std::thread::sleep(POLL_PAUSE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches};
+
+    fn plan(words: &str, running: Option<&Plan>, stopped: Option<&Plan>) -> Result<Plan, Failure> {
+        let matches = StartArgs::augment_args(Command::new("start"))
+            .get_matches_from(format!("start {words}").split(' '));
+        StartArgs::from_arg_matches(&matches).unwrap().plan(running, stopped.cloned())
+    }
+
+    #[test]
+    fn a_repeated_start_changes_only_what_it_is_given() {
+        let key = quorate_node::control::backup::continuous::new_identity().1;
+        let all = format!(
+            "--to /b --encrypt-to {key} --credentials-file /c --retention 2160h --checkpoint-every 1h --buffer 2MiB"
+        );
+        let first = plan(&all, None, None).unwrap();
+        let mut expected = first.clone();
+        expected.alert_ms = 300_000;
+        for words in ["--alert-after 5m", "--to /b/ --alert-after 5m"] {
+            assert_eq!(plan(words, Some(&first), None).unwrap(), expected);
+            let mut resumed = plan(words, None, Some(&first)).unwrap();
+            resumed.since_ms = first.since_ms;
+            assert_eq!(resumed, expected);
+        }
+        let moved = plan("--to /other", Some(&first), None).unwrap();
+        assert!(
+            moved.recipients == [key]
+                && moved.retention_ms == first.retention_ms
+                && first.since_ms < moved.since_ms
+        );
+        for fresh in [plan("--to /other", None, Some(&first)), plan("--to /b --reset", Some(&first), None)] {
+            let fresh = fresh.unwrap();
+            assert!(fresh.recipients.is_empty() && fresh.retention_ms == default_plan().retention_ms);
+        }
+        assert!(plan("--alert-after 5m", None, None).unwrap_err().message.contains("--to"));
     }
 }

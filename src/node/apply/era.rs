@@ -8,8 +8,9 @@ use super::hosted::Hosted;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
 use super::snapshot::Snapshots;
+use crate::groups::unshipped::era_entry;
 use crate::groups::{Group, Handover, Start};
-use quorate_core::base::{NodeId, Slot};
+use quorate_core::base::{NodeId, Slot, level};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::wire::hop::SnapshotId;
@@ -107,6 +108,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return false;
         }
         let (base, term) = next.era_start(seal);
+        // The restore of an older release could not read it.
+        if let Some(budget) =
+            shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
+        {
+            let entry = era_entry(base, term, self.applier().stamp(), &next.class.membership());
+            self.usage.unshipped.record_from(self.applier().applied().next(), &entry, budget);
+        }
         self.applier_mut().begin_era(base, term, next.class.membership());
         let id = SnapshotId { group: self.id, slot: base, term, stamp: self.applier().stamp() };
         next.handover.set_start(Start::of(id, self.applier()));

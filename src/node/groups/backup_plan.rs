@@ -72,8 +72,53 @@ pub struct Status {
     pub sent_checkpoint_bytes: u64,
     /// Its attempts that have failed.
     pub failures: u64,
-    /// Set in `GET /overview` while it is off, if it has run before.
+    /// Set while it is off, if it has run before.
     pub stopped: Option<Stopped>,
+    /// The plan that it had then.
+    pub stopped_plan: Option<Plan>,
+    /// The group that keeps `restorable_ms` from advancing, once that is late.
+    pub held_back_by: Option<NamedGroup>,
+    /// The destination has lost objects of that group, and its new checkpoint is not complete yet.
+    pub has_lost_objects: bool,
+    /// This node does not know what the destination holds: the marker is gone, or the comparison is overdue.
+    pub is_unverified: bool,
+    /// This node has yet to compare its records with the destination, as it was asked to.
+    pub is_comparing: bool,
+    /// Eventual classes have only checkpoints, so each has a time of its own.
+    pub class_times: Vec<EventualClass>,
+    /// This node's clock.
+    pub now_ms: u64,
+}
+
+/// A group with the name of its class.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NamedGroup {
+    /// Its id.
+    pub group: u32,
+    /// Empty if the group was dropped.
+    pub class: String,
+}
+
+impl std::fmt::Display for NamedGroup {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.class.as_str() {
+            "" => write!(out, "the dropped group {}", self.group),
+            class => write!(out, "group {} of the class {class}", self.group),
+        }
+    }
+}
+
+/// How far the backup of an eventual class reaches.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct EventualClass {
+    /// Its name.
+    pub class: String,
+    /// Its checkpoints have every write that had reached their nodes by then. `None` before the first.
+    pub restorable_ms: Option<u64>,
 }
 
 #[cfg(test)]

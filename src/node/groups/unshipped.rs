@@ -4,15 +4,24 @@
 //! entry   term u64 · slot u64 · stamp u64 · boot u64 · sequence u64 · floor u64 · memory limit u32 · length u32
 //!         · kind u8 · node u8 · lane u8 · body                                                        (little endian)
 //! ```
+//!
+//! A switch of protocol skips many slots. An [`era_entry`] stands for all of them, so that a restore can follow the switch.
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{Body, NodeId, Number, Origin, Slot, Stamp, Term, lock};
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::machine::era;
+use quorate_core::wire::members::Membership;
 use quorate_core::wire::{Entry, EntryKind};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 /// Entries are dropped in runs of about this size.
 const RUN_BYTES: usize = 256 << 10;
+/// A run grows by chunks of one size, so nothing is moved, and the allocator reuses those of earlier runs.
+const CHUNK_BYTES: usize = 32 << 10;
+const HEAD_BYTES: usize = 6 * 8 + 2 * 4 + 3;
+const ERA_ORIGIN: Origin = Origin { node: OPERATOR, lane: era::LANE, boot: 0 };
 
 /// The memory that all replicas of a node share for this.
 #[derive(Clone, Debug, Default)]
@@ -22,19 +31,38 @@ pub(crate) struct Budget {
 }
 
 /// Consecutive entries.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Run {
     pub first: u64,
     pub last: u64,
     pub last_stamp: u64,
-    pub bytes: Bytes,
+    pub bytes: usize,
+    pub chunks: Vec<Vec<u8>>,
+}
+
+impl Run {
+    fn append(&mut self, mut bytes: &[u8]) {
+        self.bytes += bytes.len();
+        while !bytes.is_empty() {
+            let chunk = match self.chunks.last_mut() {
+                Some(chunk) if chunk.len() < CHUNK_BYTES => chunk,
+                // The first starts small, because most groups are quiet.
+                None => self.chunks.push_mut(Vec::new()),
+                Some(_) => self.chunks.push_mut(Vec::with_capacity(CHUNK_BYTES)),
+            };
+            let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - chunk.len()));
+            chunk.extend_from_slice(now);
+            bytes = later;
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 struct Queue {
-    runs: VecDeque<Run>,
-    /// The bytes of the last run, while it grows.
-    open: Vec<u8>,
+    closed: VecDeque<Arc<Run>>,
+    open: Option<Run>,
+    /// The slot and the time of the newest entry, also after it was dropped.
+    newest: (u64, u64),
     used: Number,
 }
 
@@ -44,16 +72,15 @@ pub(crate) struct Unshipped(Arc<Mutex<Queue>>);
 
 impl Queue {
     fn close(&mut self) {
-        if let Some(last) = self.runs.back_mut().filter(|_| !self.open.is_empty()) {
-            last.bytes = std::mem::take(&mut self.open).into_boxed_slice().into();
-        }
+        self.closed.extend(self.open.take().map(Arc::new));
     }
 
     fn drop_while(&mut self, is_unwanted: impl Fn(&Run) -> bool) {
-        while self.runs.front().is_some_and(&is_unwanted) {
-            let closed = self.runs.pop_front().map_or(0, |run| run.bytes.len());
-            let open = if self.runs.is_empty() { std::mem::take(&mut self.open).len() } else { 0 };
-            self.used.add(((closed + open) as u64).wrapping_neg());
+        while let Some(run) = self.closed.pop_front_if(|run| is_unwanted(run)) {
+            self.used.add((run.bytes as u64).wrapping_neg());
+        }
+        if let Some(run) = self.open.take_if(|run| self.closed.is_empty() && is_unwanted(run)) {
+            self.used.add((run.bytes as u64).wrapping_neg());
         }
     }
 }
@@ -66,22 +93,29 @@ impl Drop for Queue {
 
 impl Unshipped {
     /// Copies the entry, because its body shares a buffer of the network. Beyond the budget, the replica's oldest entries go.
-    #[inline(never)]
     pub fn record(&self, entry: &Entry, budget: &Budget) {
-        let (queue, slot) = (&mut *lock(&self.0), entry.slot.0);
-        if RUN_BYTES <= queue.open.len() || queue.runs.back().is_some_and(|run| run.last + 1 != slot) {
+        self.record_from(entry.slot, entry, budget);
+    }
+
+    /// Like `record`, for an entry that stands for all slots from `first` to its own.
+    #[inline(never)]
+    pub fn record_from(&self, Slot(first): Slot, entry: &Entry, budget: &Budget) {
+        let queue = &mut *lock(&self.0);
+        if queue.open.as_ref().is_some_and(|run| RUN_BYTES <= run.bytes || run.last + 1 != first) {
             queue.close();
         }
-        if queue.open.is_empty() {
+        let run = queue.open.get_or_insert_with(|| {
             queue.used = budget.used.clone();
-            queue.runs.push_back(Run { first: slot, ..Run::default() });
+            Run { first, ..Run::default() }
+        });
+        run.append(&encode_head(entry));
+        run.append(entry.body.bytes());
+        (run.last, run.last_stamp) = (entry.slot.0, run.last_stamp.max(entry.stamp.0));
+        queue.newest = (run.last, run.last_stamp);
+        let bytes = (HEAD_BYTES + entry.body.len()) as u64;
+        if budget.limit < budget.used.add(bytes) + bytes {
+            queue.drop_while(|_| budget.limit < budget.used.get());
         }
-        let before = queue.open.len();
-        encode(entry, &mut queue.open);
-        queue.used.add((queue.open.len() - before) as u64);
-        let run = queue.runs.back_mut().expect("one is open");
-        (run.last, run.last_stamp) = (slot, run.last_stamp.max(entry.stamp.0));
-        queue.drop_while(|_| budget.limit < budget.used.get());
     }
 
     /// Drops the runs that end at this slot or before.
@@ -89,45 +123,65 @@ impl Unshipped {
         lock(&self.0).drop_while(|run| run.last <= shipped);
     }
 
+    /// The slot and the time of the last entry that was recorded. An entry is recorded before it is acknowledged.
+    pub fn newest(&self) -> (u64, u64) {
+        lock(&self.0).newest
+    }
+
     pub fn has(&self, slot: u64) -> bool {
-        let runs = &lock(&self.0).runs;
-        runs.get(runs.partition_point(|run| run.last < slot)).is_some_and(|run| run.first <= slot)
+        let Queue { closed, open, .. } = &*lock(&self.0);
+        let run = closed.get(closed.partition_point(|run| run.last < slot)).map(Arc::as_ref);
+        run.or(open.as_ref()).is_some_and(|run| (run.first..=run.last).contains(&slot))
     }
 
     /// The first consecutive runs with entries after `shipped`. The last may pass `bytes_max`.
-    pub fn after(&self, shipped: u64, bytes_max: usize) -> Vec<Run> {
-        let (queue, mut found, mut bytes) = (&mut *lock(&self.0), Vec::<Run>::new(), 0);
+    pub fn after(&self, shipped: u64, bytes_max: usize) -> Vec<Arc<Run>> {
+        let (queue, mut found, mut bytes) = (&mut *lock(&self.0), Vec::<Arc<Run>>::new(), 0);
         queue.close();
-        for run in queue.runs.iter().skip_while(|run| run.last <= shipped) {
+        for run in queue.closed.iter().skip_while(|run| run.last <= shipped) {
             if bytes_max <= bytes || found.last().is_some_and(|last| last.last + 1 != run.first) {
                 break;
             }
-            bytes += run.bytes.len();
+            bytes += run.bytes;
             found.push(run.clone());
         }
         found
     }
 }
 
-fn encode(entry: &Entry, out: &mut Vec<u8>) {
+/// The arguments of `Applier::begin_era` as an entry. It is empty, so that nothing takes its body for commands.
+pub(crate) fn era_entry(base: Slot, term: Term, stamp: Stamp, membership: &Membership) -> Entry {
+    let mut body = Vec::new();
+    membership.encode(&mut body);
+    Entry { term, slot: base, stamp, origin: ERA_ORIGIN, body: Body::new(body.into()), ..Entry::default() }
+}
+
+/// The members of the new era, if this is an [`era_entry`].
+pub(crate) fn era_members(entry: &Entry) -> Option<Membership> {
+    let is_era = entry.kind == EntryKind::Empty && entry.origin == ERA_ORIGIN;
+    is_era.then(|| Membership::take(&mut &entry.body.bytes()[..]))?
+}
+
+fn encode_head(entry: &Entry) -> [u8; HEAD_BYTES] {
     let Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body } = entry;
+    let mut head = [0; HEAD_BYTES];
+    let mut out = &mut head[..];
     [term.0, slot.0, stamp.0, origin.boot, *sequence, *floor].into_iter().for_each(|it| out.put_u64_le(it));
     [*memory_mib_max, body.len() as u32].into_iter().for_each(|it| out.put_u32_le(it));
-    out.extend([*kind as u8, origin.node.0, origin.lane]);
-    out.extend_from_slice(body.bytes());
+    out.put_slice(&[*kind as u8, origin.node.0, origin.lane]);
+    head
 }
 
 /// Takes an entry from the front of a run's bytes. `None` if there is no complete one.
 pub(crate) fn decode(bytes: &mut Bytes) -> Option<Entry> {
-    let mut rest = bytes.get(..6 * 8 + 2 * 4 + 3)?;
-    let head = rest.len();
+    let mut rest = bytes.get(..HEAD_BYTES)?;
     let [term, slot, stamp, boot, sequence, floor] = [(); 6].map(|()| rest.get_u64_le());
     let [memory_mib_max, len] = [(); 2].map(|()| rest.get_u32_le());
     let [kind, node, lane] = [(); 3].map(|()| rest.get_u8());
     let kind = *[EntryKind::Empty, EntryKind::Batch].get(usize::from(kind))?;
-    let end = Some(head + len as usize).filter(|end| *end <= bytes.len())?;
+    let end = Some(HEAD_BYTES + len as usize).filter(|end| *end <= bytes.len())?;
     let (origin, body) =
-        (Origin { node: NodeId(node), lane, boot }, Body::new(bytes.split_to(end).slice(head..)));
+        (Origin { node: NodeId(node), lane, boot }, Body::new(bytes.split_to(end).slice(HEAD_BYTES..)));
     let (term, slot, stamp) = (Term(term), Slot(slot), Stamp(stamp));
     Some(Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body })
 }
@@ -144,7 +198,7 @@ mod tests {
         (1..=20).chain([30]).for_each(|slot| queue.record(&entry(slot), &budget));
         assert!(budget.used.get() <= budget.limit && !queue.has(12) && queue.has(13) && !queue.has(21));
         let runs = queue.after(0, usize::MAX);
-        let mut bytes = Bytes::from(Vec::from_iter(runs.iter().map(|run| &run.bytes[..])).concat());
+        let mut bytes = Bytes::from_iter(runs.iter().flat_map(|run| run.chunks.concat()));
         assert_eq!(
             Vec::from_iter(std::iter::from_fn(|| decode(&mut bytes))),
             Vec::from_iter((13..=20).map(entry))

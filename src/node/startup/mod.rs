@@ -18,9 +18,11 @@ pub(crate) mod tls;
 pub mod wiring;
 
 use crate::byzantine::Lies;
+use crate::control::backup::continuous;
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::log_lines::{LogFormat, LogLines};
 use crate::events::{Event, EventSink};
+use crate::sync::env;
 use crate::{groups, identity, startup};
 use quorate_core::base::NodeId;
 use quorate_runtime::config::{LineFormat, Resolved};
@@ -184,8 +186,10 @@ fn live(
     *next = Next::after(&ended, &directory, events);
     let ended = ended.map(|why| {
         events.emit(Event::Stop { why: why.into() });
+        env::block_on(continuous::before_drain(&directory));
         finish_transactions(&directory, config.times.drain_within);
         threads.drain(&endings, config.times.drain_within);
+        env::block_on(continuous::after_drain(&directory));
         threads.close_logs(&directory.storage().damage.logs());
     });
     if !signals.is_empty() {

@@ -1,6 +1,6 @@
 //! [`Health`]: the one verdict on a cluster. It is the field `health` of `GET /overview`, and `admin::console::health` computes it.
 
-use crate::groups::backup_plan::Stopped;
+use crate::groups::backup_plan::{Plan, Stopped};
 use quorate_core::base::{Arrange, GroupId, SortedMap, lock};
 use quorate_front::shared::outcomes;
 use quorate_runtime::meter::{Metered, Report};
@@ -189,6 +189,7 @@ pub(crate) struct Memory {
     pub quotas: SortedMap<GroupId, u64>,
     pub leaderless_since: SortedMap<GroupId, Instant>,
     pub stopped_backup: Option<Stopped>,
+    pub stopped_backup_plan: Option<Plan>,
     /// The failures that this node has found by itself.
     pub failing: Vec<Finding>,
 }

@@ -1,6 +1,7 @@
 //! [`extract`]: makes the state of one moment from checkpoints and entries, and writes it as a backup file.
 
 use crate::control::backup::continuous::cut::{self, Scan};
+use crate::control::backup::continuous::inventory::Inventory;
 use crate::control::backup::continuous::objects::{self, Checkpoint, Description, NODES, Row};
 use crate::control::backup::continuous::timeline::{Route, Timeline};
 use crate::control::backup::continuous::{Destination, Identities, SKEW_MS, damaged, in_parallel};
@@ -9,6 +10,7 @@ use crate::control::backup::merge::snapshot_of;
 use crate::control::backup::{Gaps, Locations, Manifest, Progress};
 use crate::control::backup::{failure, show_time};
 use crate::control::members::{Failure, Kind};
+use crate::groups::unshipped::era_members;
 use crate::groups::{Directory, Group};
 use crate::identity::members;
 use crate::sizes::Sizes;
@@ -20,6 +22,7 @@ use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
 use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
 use quorate_resp::coordination::{Id, is_transactional};
+use quorate_runtime::config::Resolved;
 use quorate_store::{Keyspace, Store};
 use std::borrow::BorrowMut;
 use std::fs::File;
@@ -102,8 +105,19 @@ pub fn extract(
     file: &mut dyn Sink,
     progress: &mut dyn Progress,
 ) -> Result<Extracted, Failure> {
+    extract_from(wanted, None, file, progress)
+}
+
+/// Like [`extract`]. A simulated cluster passes its `genesis`, because its nodes have no configuration files to describe.
+#[doc(hidden)]
+pub fn extract_from(
+    wanted: &Extraction<'_>,
+    genesis: Option<(&Resolved, &Sizes)>,
+    file: &mut dyn Sink,
+    progress: &mut dyn Progress,
+) -> Result<Extracted, Failure> {
     let mut replay = Replay::new(wanted)?;
-    let (directory, descriptions) = read_nodes(wanted)?;
+    let (directory, descriptions) = read_nodes(wanted, genesis)?;
     let first = directory.latest().first().clone();
     replay.choose_time()?;
     replay.prepare(std::slice::from_ref(&first), progress)?;
@@ -153,7 +167,10 @@ pub fn extract(
 }
 
 /// The cluster as it began, and its nodes, the one that has written last at the end.
-fn read_nodes(wanted: &Extraction<'_>) -> Result<(Directory, Vec<Description>), Failure> {
+fn read_nodes(
+    wanted: &Extraction<'_>,
+    genesis: Option<(&Resolved, &Sizes)>,
+) -> Result<(Directory, Vec<Description>), Failure> {
     let mut all = SortedMap::new();
     for name in wanted.destination.list(NODES)?.iter().filter(|name| objects::numbers::<1>(name).is_some()) {
         let name = format!("{NODES}/{name}");
@@ -169,8 +186,11 @@ fn read_nodes(wanted: &Extraction<'_>) -> Result<(Directory, Vec<Description>), 
     }
     let none = || failure(Kind::CheckFailed, "the backup is still empty; check `quorate ctl backup status`");
     let newest = all.pop_last().ok_or_else(none)?.1?;
-    let config = newest.genesis.resolve().map_err(|why| damaged(NODES, why))?;
-    let directory = Directory::new(&config, &Sizes::NODE, &members::first(&config));
+    let (config, sizes) = match genesis {
+        Some((config, sizes)) => (config.clone(), sizes),
+        None => (newest.genesis.resolve().map_err(|why| damaged(NODES, why))?, &Sizes::NODE),
+    };
+    let directory = Directory::new(&config, sizes, &members::first(&config));
     Ok((directory, all.into_values().flatten().chain([newest]).collect()))
 }
 
@@ -196,7 +216,7 @@ impl<'a> Replay<'a> {
         let destination = wanted.destination;
         destination.require_cluster()?;
         let log = objects::list_log(destination)?;
-        let timeline = Timeline::new(&Checkpoint::list(destination)?, &objects::list_dropped(destination)?);
+        let timeline = Timeline::new(&Inventory::usable(destination)?, &objects::list_dropped(destination)?);
         let file =
             File::options().read(true).append(true).create_new(true).open(wanted.scratch.join("entries"));
         let spool = Spool {
@@ -424,7 +444,14 @@ impl<'a> Replay<'a> {
         keyspace(&mut store).follow_protocol(&group.in_era(era).class);
         let (last, mut outcome) = (self.cuts[&group.id], Ok(()));
         self.entries(group.id, |entry| {
-            if entry.slot.0 <= last && entry.slot == store.applied().next() && outcome.is_ok() {
+            let applier = BorrowMut::<Applier<Keyspace>>::borrow_mut(&mut store);
+            if let Some(members) =
+                era_members(&entry).filter(|_| entry.slot.0 <= last && applier.era().seal.is_some())
+            {
+                applier.begin_era(entry.slot, entry.term, members);
+                let class = &group.in_era(applier.era().number).class;
+                applier.machine_mut().follow_protocol(class);
+            } else if entry.slot.0 <= last && entry.slot == store.applied().next() && outcome.is_ok() {
                 store.apply(without_forgets(&entry, kept).as_ref().unwrap_or(&entry), None);
                 store.drop_step(usize::MAX);
                 keyspace(&mut store).retire_values(entry.slot);
@@ -435,6 +462,12 @@ impl<'a> Replay<'a> {
             }
         })?;
         outcome.map_err(unwritable)?;
+        if store.applied().0 < last {
+            return Err(damaged(
+                objects::LOG,
+                format!("group {} cannot go on after entry {}", group.id, store.applied().0),
+            ));
+        }
         Ok(Recovered {
             committed: store.applied(),
             store,

@@ -209,6 +209,23 @@ pub(crate) async fn unblock_apart<T: Send + 'static>(
     if is_simulated() { simulate_work(work).await } else { on_thread(work).await? }
 }
 
+/// Starts a task that may [`block`], on a thread of its own.
+pub(crate) fn detach_apart<F: Future<Output = ()> + 'static>(
+    name: &str,
+    task: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<()> {
+    if is_simulated() {
+        detach(task());
+        return Ok(());
+    }
+    std::thread::Builder::new().name(name.into()).spawn(move || block_on(task())).map(drop)
+}
+
+/// Does blocking work in a task of [`detach_apart`]. In a simulation it takes `simulated_time`, and has its effect halfway.
+pub(crate) async fn block<T>(simulated_time: Duration, work: impl FnOnce() -> T) -> T {
+    if is_simulated() { simulate_work_for(simulated_time, work).await } else { work() }
+}
+
 pub(crate) fn is_simulated() -> bool {
     simulation().is_some()
 }
@@ -223,9 +240,13 @@ async fn unblock_boxed(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) ->
     }
 }
 
-/// Other tasks run, and the process may crash, both before the effect and before the caller learns of it.
 async fn simulate_work<T>(work: impl FnOnce() -> T) -> T {
-    let half = simulation().map_or(Duration::ZERO, |simulation| simulation.work_time() / 2);
+    simulate_work_for(simulation().map_or(Duration::ZERO, |simulation| simulation.work_time()), work).await
+}
+
+/// Other tasks run, and the process may crash, both before the effect and before the caller learns of it.
+async fn simulate_work_for<T>(time: Duration, work: impl FnOnce() -> T) -> T {
+    let half = time / 2;
     sleep(half).await;
     let result = work();
     sleep(half).await;

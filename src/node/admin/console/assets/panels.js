@@ -34,9 +34,10 @@ const words = (name) => name.replaceAll(/[-_]/g, " ");
 const violations = (overview) => sum(overview.members.map(({ summary }) => summary?.violations ?? 0));
 
 /** @type {(backup: Backup) => [value: string, note: string, isAlarm: boolean]} */
-function backupTile({ plan, restorable_ms, age_ms, gaps, error, stopped }) {
+function backupTile({ plan, restorable_ms, age_ms, gaps, error, stopped, has_lost_objects }) {
   if (stopped) return ["stopped", stopped.restorable_ms === null ? "nothing to restore" : `restores up to ${time(stopped.restorable_ms)}`, true];
   if (!plan) return ["off", "see quorate ctl backup start", false];
+  if (has_lost_objects) return ["incomplete", "replacing lost objects", true];
   if (restorable_ms === null) return [error ? "failing" : "starting", "no checkpoint yet", error !== null];
   return [`${count(age_ms / 1000)} s old`, counted(gaps.length, "gap"), error !== null || age_ms > plan.alert_ms];
 }

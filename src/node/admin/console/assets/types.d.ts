@@ -21,7 +21,7 @@ export interface ClassUsage {
   name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_partition: number; fullest_ratio: number; evicts: boolean;
 }
 export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number>; failed?: Record<string, number> }
-export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][]; error: string | null; stopped: { restorable_ms: number | null } | null }
+export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][]; error: string | null; has_lost_objects: boolean; stopped: { restorable_ms: number | null } | null }
 export interface Usage { classes: ClassUsage[]; nodes: Record<string, NodeUsage>; backup: Backup; warnings: string[] }
 export interface Finding { cause: string | null; class: string | null; is_outage: boolean; text: string }
 export interface Health { state: string; summary: string; findings: Finding[] }

@@ -5,7 +5,7 @@
 
 use super::SKEW_MS;
 use quorate_core::base::{GroupId, SortedMap};
-use quorate_core::wire::Entry;
+use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::{Id, Message, OPCODE, Part, Verb, decode_groups};
 
@@ -40,7 +40,8 @@ impl Scan {
 
     /// Takes the next entry. `is_owner` says that the group serves keys at `until`.
     pub fn add(&mut self, entry: &Entry, until: u64, is_owner: bool) {
-        let (slot, body) = (entry.slot.0, entry.body.bytes());
+        let (slot, body) =
+            (entry.slot.0, if entry.kind == EntryKind::Batch { &entry.body.bytes()[..] } else { &[] });
         self.has_passed |= until < entry.stamp.0;
         if !self.has_passed || is_owner && quorate_store::is_import(body) {
             self.last = slot;
@@ -124,6 +125,7 @@ mod tests {
                     &Entry {
                         slot: Slot(slot),
                         stamp: Stamp(UNTIL.wrapping_add_signed(*time)),
+                        kind: EntryKind::Batch,
                         body,
                         ..Entry::default()
                     },

@@ -1,13 +1,17 @@
 //! [`Destination`]: named objects in a directory or in an S3 bucket. All calls block, and an object appears only when it is complete.
 
+use super::objects::{CHECKPOINTS, LOG, NODES};
 use super::{Failure, Kind, failure};
 use crate::control::s3::{Bucket, OBJECT_BYTES_MAX};
 use quorate_core::base::Arrange;
 use quorate_runtime::fs;
 use quorate_runtime::io::{host, page_cache};
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Names the cluster. Without it nothing is written, so a mount that is missing does not fill the disk below it.
 const MARKER: &str = "quorate-backup.json";
@@ -24,6 +28,27 @@ pub struct Destination {
 enum Place {
     Directory(PathBuf),
     Bucket(Box<Bucket>),
+    Simulated(Arc<dyn SimulatedStore>),
+}
+
+/// The simulator's bucket.
+#[allow(missing_docs)]
+pub trait SimulatedStore: Send + Sync {
+    fn put(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
+    fn get(&self, name: &str, first: Option<u64>) -> io::Result<Vec<u8>>;
+    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
+    fn delete(&self, name: &str) -> io::Result<()>;
+    /// How long the next request takes.
+    fn latency(&self) -> Duration;
+}
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Arc<dyn SimulatedStore>>> = const { RefCell::new(None) };
+}
+
+/// Makes every address stand for `store` on this thread, which runs a whole simulated cluster.
+pub fn simulate(store: Option<Arc<dyn SimulatedStore>>) {
+    SIMULATED.set(store);
 }
 
 impl Destination {
@@ -34,6 +59,9 @@ impl Destination {
 
     /// Reads a directory, or `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It makes no request.
     pub fn parse(address: &str, credentials_file: Option<&Path>) -> Result<Destination, Failure> {
+        if let Some(store) = SIMULATED.with_borrow(Clone::clone) {
+            return Ok(Destination { address: address.into(), place: Place::Simulated(store) });
+        }
         let place = match address.split_once("://") {
             None => Place::Directory(address.into()),
             Some(("s3", _)) => Place::Bucket(Box::new(
@@ -55,6 +83,18 @@ impl Destination {
             bucket.be_patient(Box::new(report));
         }
         self
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.place, Place::Directory(_))
+    }
+
+    pub(crate) fn lacks_directory(&self) -> bool {
+        matches!(&self.place, Place::Directory(root) if !fs::is_directory(root))
+    }
+
+    pub(crate) fn simulated_latency(&self) -> Duration {
+        if let Place::Simulated(store) = &self.place { store.latency() } else { Duration::ZERO }
     }
 
     /// The destination is unreachable or refuses, which says nothing about the object.
@@ -87,21 +127,46 @@ impl Destination {
     /// Fails unless it belongs to this cluster. With `may_take`, one that belongs to none becomes this cluster's.
     pub(crate) fn claim(&self, cluster: &str, may_take: bool) -> Result<(), Failure> {
         if may_take && self.cluster()?.is_none() {
-            let marker = json!({"format": FORMAT, "cluster": cluster}).to_string();
-            self.write(MARKER, marker.as_bytes()).map_err(|error| self.failed("write", MARKER, error))?;
-        }
-        match self.require_cluster()? {
-            owner if owner == cluster => Ok(()),
-            owner => {
-                let message =
-                    format!("{} holds the backup of cluster {owner}; choose another place", self.address);
-                Err(failure(Kind::Usage, message))
+            if let Place::Directory(root) = &self.place {
+                std::fs::create_dir_all(root).map_err(|error| self.failed("write", MARKER, error))?;
             }
+            self.write_marker(cluster)?;
         }
+        self.check_owner(&self.require_cluster()?, cluster)
+    }
+
+    /// Like `claim`, for a running backup. It replaces a lost marker unless a mount may be missing, and returns whether it has.
+    pub(crate) fn reclaim(&self, cluster: &str) -> Result<bool, Failure> {
+        if let Some(owner) = self.cluster()? {
+            return self.check_owner(&owner, cluster).map(|()| false);
+        }
+        // One object can get below a mount that vanishes while it is written.
+        let is_used = |folder: &&str| self.list(folder).is_ok_and(|names| !names.is_empty());
+        if self.is_directory() && [NODES, CHECKPOINTS, LOG].into_iter().filter(is_used).count() < 2 {
+            let cure = "mount it, or if its volume is new, repeat `quorate ctl backup start --to` with it";
+            return Err(failure(Kind::Usage, format!("{} has no {MARKER}; {cure}", self.address)));
+        }
+        self.write_marker(cluster).map(|()| true)
+    }
+
+    /// Makes the marker new in the eyes of a lifecycle rule.
+    pub(crate) fn renew_marker(&self, cluster: &str) -> Result<(), Failure> {
+        self.claim(cluster, false).and_then(|()| self.write_marker(cluster))
+    }
+
+    fn write_marker(&self, cluster: &str) -> Result<(), Failure> {
+        let marker = json!({"format": FORMAT, "cluster": cluster}).to_string();
+        self.write(MARKER, marker.as_bytes()).map_err(|error| self.failed("write", MARKER, error))
+    }
+
+    fn check_owner(&self, owner: &str, cluster: &str) -> Result<(), Failure> {
+        let message =
+            || format!("{} holds the backup of cluster {owner}; choose another place", self.address);
+        if owner == cluster { Ok(()) } else { Err(failure(Kind::Usage, message())) }
     }
 
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
-        if matches!(self.place, Place::Directory(_)) {
+        if self.is_directory() {
             self.require_cluster()?;
         }
         self.write(name, bytes).map_err(|error| self.failed("write", name, error))
@@ -124,6 +189,7 @@ impl Destination {
                 paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
             }),
             Place::Bucket(s3) => s3.list(folder),
+            Place::Simulated(store) => store.list(folder),
         };
         let mut names: Vec<String> = names.map_err(|error| self.failed("list", folder, error))?;
         names.arrange();
@@ -134,6 +200,7 @@ impl Destination {
         let deleted = match &self.place {
             Place::Directory(root) => fs::remove(&root.join(name)),
             Place::Bucket(s3) => s3.delete(name),
+            Place::Simulated(store) => store.delete(name),
         };
         unless_missing(deleted).map_err(|error| self.failed("delete", name, error))
     }
@@ -142,7 +209,6 @@ impl Destination {
         match &self.place {
             Place::Directory(root) => {
                 let path = root.join(name);
-                std::fs::create_dir_all(root)?;
                 fs::create_directory(fs::parent(&path))?;
                 let spared = |size: u64| (size / 20).min(SPARED_BYTES_MAX) + bytes.len() as u64;
                 if host::space(root).is_some_and(|[free, size]| 0 < size && free < spared(size)) {
@@ -156,6 +222,7 @@ impl Destination {
                 Ok(())
             }
             Place::Bucket(s3) => s3.put(name, bytes),
+            Place::Simulated(store) => store.put(name, bytes),
         }
     }
 
@@ -166,6 +233,7 @@ impl Destination {
                 file.take(first.unwrap_or(OBJECT_BYTES_MAX)).read_to_end(&mut bytes).map(|_| bytes)
             }
             Place::Bucket(s3) => s3.get(name, first),
+            Place::Simulated(store) => store.get(name, first),
         }
     }
 }

@@ -1,23 +1,32 @@
 //! Continuous backup: the nodes ship their groups' checkpoints and entries to a directory or an S3 bucket, from which the state of any
 //! moment can be made again. `docs/internals/storage.md#continuous-backup` has the design and the objects.
 //!
-//! - `ledger` decides who ships what, without I/O. `agent` feeds it, and `upload` and `retention` do the slow work on threads.
+//! - `ledger` decides who ships what, without I/O. `agent` feeds it, and `routes` shows its status.
+//! - Two workers do the slow work, each on a thread of its own: `upload`, and `checkpoints` with `compare` and `retention`.
 //! - [`Destination`] stores the `objects`.
 //! - `Timeline` finds out which moments they cover, and `startup::recovery::continuous` turns one into a backup file. `cut` keeps transactions whole.
 
 pub(crate) mod agent;
+mod checkpoints;
+mod compare;
 pub(crate) mod cut;
 mod destination;
+pub(crate) mod inventory;
 mod ledger;
+mod link;
 pub(crate) mod objects;
 mod retention;
+mod routes;
+mod shipping;
 pub(crate) mod timeline;
 mod upload;
 mod verify;
 
-pub use crate::groups::backup_plan::{Plan, Status};
-pub use destination::Destination;
+pub use crate::groups::backup_plan::{EventualClass, NamedGroup, Plan, Status};
+pub use agent::{after_drain, before_drain};
+pub use destination::{Destination, SimulatedStore, simulate};
 pub use objects::{Identities, new_identity};
+pub use routes::status;
 pub use verify::{Found, Verified, verify};
 
 use super::{Failure, Kind, failure, show_time};
@@ -38,26 +47,37 @@ impl Plan {
 }
 
 impl Status {
-    /// A sentence if the backup is older than the plan allows, or was stopped within its retention time.
+    /// A sentence if the backup has lost objects, is older than the plan allows, or was stopped within its retention time.
     pub fn warning(&self) -> Option<String> {
+        let now = if self.now_ms == 0 { crate::status::audit::now_ms() } else { self.now_ms };
         if let Some(stopped) = self.stopped {
             let end =
                 stopped.restorable_ms.map_or("nothing".into(), |time| format!("up to {}", show_time(time)));
-            return (crate::status::audit::now_ms().saturating_sub(stopped.at_ms) < stopped.retention_ms).then(|| {
+            return (now.saturating_sub(stopped.at_ms) < stopped.retention_ms).then(|| {
                 format!("the continuous backup was stopped, and can restore {end}; resume it with `quorate ctl backup start`")
             });
         }
         let plan = self.plan.as_ref()?;
+        let error = self.error.as_deref().unwrap_or("see `quorate ctl backup status`");
+        if let Some(group) = self.held_back_by.as_ref().filter(|_| self.has_lost_objects) {
+            return Some(format!(
+                "the continuous backup has lost objects of {group}, and cannot restore the present until that has a new checkpoint; {error}"
+            ));
+        }
         // The first checkpoints take as long as copying all data.
-        let limit = plan.alert_ms.saturating_mul(if self.restorable_ms.is_none() && self.error.is_none() {
-            60
-        } else {
-            1
-        });
-        let cause = self.error.as_deref().unwrap_or("see `quorate ctl backup status`");
-        (limit < self.age_ms).then(|| match self.restorable_ms {
-            Some(time) => format!("the continuous backup ends at {}; {cause}", show_time(time)),
-            None => format!("the continuous backup has no complete checkpoint yet; {cause}"),
+        let is_starting = self.restorable_ms.is_none() && self.error.is_none() && self.gaps.is_empty();
+        if plan.alert_ms.saturating_mul(if is_starting { 60 } else { 1 }) < self.age_ms {
+            let holder = self.held_back_by.as_ref().map_or_default(|group| format!(", held back by {group}"));
+            return Some(match self.restorable_ms {
+                Some(time) => format!("the continuous backup ends at {}{holder}; {error}", show_time(time)),
+                None => format!("the continuous backup has no complete checkpoint yet{holder}; {error}"),
+            });
+        }
+        let oldest_ms =
+            now.saturating_sub(plan.checkpoint_ms.min(ledger::EVENTUAL_CHECKPOINT_MS) + plan.alert_ms);
+        self.class_times.iter().find_map(|EventualClass { class, restorable_ms }| {
+            let time = show_time(restorable_ms.filter(|time| *time < oldest_ms)?);
+            Some(format!("the continuous backup of the eventual class {class} ends at {time}; {error}"))
         })
     }
 }

@@ -188,25 +188,25 @@ impl Recipients {
         keys.iter().map(parse).collect::<Result<_, _>>().map(Recipients)
     }
 
-    /// The bytes of an object.
-    pub fn seal(&self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Vec<u8> {
+    /// Replaces the content of `out` with the bytes of an object.
+    pub fn seal(&self, name: &str, rows: Vec<Row>, payload: &[u8], out: &mut Vec<u8>) {
         let header = Header { is_encrypted: !self.0.is_empty() && !payload.is_empty(), rows };
         let block = lz4_flex::block::compress_prepend_size(&serde_json::to_vec(&header).expect("plain data"));
-        let mut out = [&MAGIC[..], &(block.len() as u32).to_le_bytes(), &block].concat();
+        out.clear();
+        out.extend([&MAGIC[..], &(block.len() as u32).to_le_bytes(), &block].concat());
         let start = out.len();
-        out.extend(checksum(name.as_bytes(), &out));
+        out.extend(checksum(name.as_bytes(), out));
         if header.is_encrypted {
             let encryptor =
                 age::Encryptor::with_recipients(self.0.iter().map(|it| it as _)).expect("there is one");
             let written = encryptor
-                .wrap_output(&mut out)
+                .wrap_output(&mut *out)
                 .and_then(|mut it| it.write_all(payload).and_then(|()| it.finish()));
             written.expect("it writes to memory");
         } else {
             out.extend_from_slice(payload);
         }
         out.extend(checksum(&[], &out[start..]));
-        out
     }
 }
 
@@ -352,8 +352,11 @@ pub(crate) fn entries(
     let bytes_max = (row.bytes as usize).min(block.len().saturating_mul(255));
     let mut bytes = lz4_flex::block::decompress(block, bytes_max).map_err(|why| damaged(name, why))?.into();
     let entries = Vec::from_iter(std::iter::from_fn(|| crate::groups::unshipped::decode(&mut bytes)));
-    let is_complete = entries.iter().map(|entry| entry.slot.0).eq(row.first..=row.last);
-    is_complete
+    let follow = |next: u64, entry: &quorate_core::wire::Entry| {
+        let skips = next < entry.slot.0 && crate::groups::unshipped::era_members(entry).is_some();
+        (entry.slot.0 == next || skips).then(|| entry.slot.0.saturating_add(1))
+    };
+    (entries.iter().try_fold(row.first, follow) == Some(row.last + 1))
         .then_some(entries)
         .ok_or_else(|| damaged(name, format!("it lacks entries of group {}", row.group)))
 }

@@ -1,6 +1,7 @@
 //! Three ledgers ship one group under crashes, lost reports and outages. The timeline must have what they claim.
 
 use super::super::Timeline;
+use super::super::objects::{Checkpoint, Row};
 use super::*;
 use crate::groups::unshipped::Budget;
 use quorate_core::base::{Body, Prng, Slot, Stamp};
@@ -56,11 +57,12 @@ impl World {
             let Some(Node { ledger, replica, .. }) = &mut self.nodes[at] else { continue };
             let facts =
                 Active { members, is_owner: true, replica: Some(replica.clone()), ..Active::default() };
-            ledger.observe(now, [(GROUP, facts)].into());
-            let rows = Vec::from_iter(ledger.next_rows(now).0.into_iter().map(|(row, _)| row));
+            ledger.observe(now, [(GROUP, facts)].into(), self.log.len() as u64);
+            ledger.barriers(now, 1).into_iter().for_each(|(_, confirmed_ms)| confirmed_ms.set(now));
+            let rows = Vec::from_iter(ledger.next_rows(now).rows.into_iter().map(|(row, _)| row));
             ledger.is_failing = self.is_unreachable;
             if !self.is_unreachable {
-                ledger.shipped(&rows);
+                ledger.shipped(now, &rows);
                 self.objects.push(rows);
             }
             if ledger.checkpoints_due(now).any(|(_, may_try)| may_try) {
@@ -74,7 +76,7 @@ impl World {
                     stamp_ms,
                     parts: 1,
                 });
-                ledger.checkpointed(self.checkpoints[self.checkpoints.len() - 1]);
+                ledger.checkpointed(now, &self.checkpoints[self.checkpoints.len() - 1]);
             }
             let (me, report) = (ledger.me, ledger.reports(now, 1).remove(0));
             for peer in self.nodes.iter_mut().flatten().filter(|it| it.ledger.me != me && !prng.chance(1, 10))
