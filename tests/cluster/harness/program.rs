@@ -72,7 +72,11 @@ impl Run for Command {
 
 /// The binary under test: this build's, or the one that `TEST_BINARY` names.
 pub fn quorate() -> Command {
-    Command::new(std::env::var_os("TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()))
+    let mut command =
+        Command::new(std::env::var_os("TEST_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()));
+    // A backup to a bucket must reach neither this machine's proxy nor its cloud's metadata service.
+    command.env("no_proxy", "*").env("AWS_EC2_METADATA_DISABLED", "true");
+    command
 }
 
 pub fn quorate_in(dir: &Path, words: impl Words) -> Command {

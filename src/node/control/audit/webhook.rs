@@ -54,10 +54,15 @@ pub(crate) fn start(status: &Arc<Status>, config: &Resolved, stop: &Receiver<()>
     std::thread::Builder::new().name("webhook".into()).spawn(run).map(drop)
 }
 
-/// Trusts the system's CAs and the cluster's own. The receiver is outside the cluster, so a classical key exchange is allowed.
-pub(crate) fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
+/// Trusts the system's CAs and the cluster's own.
+fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
     let own = ca_file.and_then(|path| tls::certificates(path).ok()).unwrap_or_default();
-    let roots = tls::system_roots().into_iter().chain(own).map(|der| Certificate::from_der(&der).to_owned());
+    trusting([tls::system_roots(), own].concat())
+}
+
+/// For a server outside the cluster, so a classical key exchange is allowed.
+pub(crate) fn trusting(roots: Vec<rustls::pki_types::CertificateDer<'static>>) -> TlsConfig {
+    let roots = roots.iter().map(|der| Certificate::from_der(der).to_owned());
     let builder = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&roots.collect::<Vec<_>>()));
     builder.unversioned_rustls_crypto_provider(tls::provider(false)).build()
 }
