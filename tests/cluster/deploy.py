@@ -114,6 +114,9 @@ def kubernetes():
     for volume in pod["volumes"]:
         # As the kubelet does: links into a hidden directory, whose files belong to root and the pod's group.
         name, secret = volume["name"], volume["secret"]
+        if secret.get("optional"):
+            sh(f"mkdir {name}")
+            continue
         sh(f"mkdir {name}; mv {secret['secretName']} {name}/..data; cd {name}; ln -s ..data/* .")
         sh(f"chgrp {pod['securityContext']['fsGroup']} {name}/*; chmod {secret['defaultMode']:o} {name}/*")
 

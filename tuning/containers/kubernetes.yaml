@@ -85,18 +85,20 @@ spec:
             - {name: QUORATE_ADMIN__TOKEN_FILE, value: /run/secrets/shared/admin.token}
             - {name: QUORATE_ADMIN__READ_TOKEN_FILE, value: /run/secrets/shared/read.token}
             - {name: QUORATE_CLIENT__PASSWORD_FILE, value: /run/secrets/shared/client.password}
-          # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, for a continuous backup in a bucket.
+            # The keys of a continuous backup's bucket. Unlike a variable, a file follows its secret while the pod runs.
+            - {name: AWS_SHARED_CREDENTIALS_FILE, value: /run/secrets/backup/credentials}
+          # Variables for that bucket, such as HTTPS_PROXY.
           envFrom:
             - secretRef: {name: quorate-backup, optional: true}
           ports:
             - {name: client, containerPort: 7001}
             - {name: peer, containerPort: 7101}
             - {name: admin, containerPort: 7201}
-          # The admin endpoint opens after the log is read, for which this allows an hour.
+          # The admin endpoint opens after `restore-node` has ended and the log is read. A restart would only begin both anew, so this allows a week.
           startupProbe:
             httpGet: {path: /livez, port: admin, scheme: HTTPS}
             periodSeconds: 2
-            failureThreshold: 1800
+            failureThreshold: 302400
           livenessProbe:
             httpGet: {path: /livez, port: admin, scheme: HTTPS}
             timeoutSeconds: 5
@@ -113,11 +115,14 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: shared, mountPath: /run/secrets/shared, readOnly: true}
+            - {name: backup, mountPath: /run/secrets/backup, readOnly: true}
       volumes:
         - name: bundles
           secret: {secretName: quorate-bundles, defaultMode: 0440}
         - name: shared
           secret: {secretName: quorate-shared, defaultMode: 0440}
+        - name: backup
+          secret: {secretName: quorate-backup, defaultMode: 0440, optional: true}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
