@@ -17,6 +17,8 @@ pub type Sizes = [[u64; 2]; database::COUNT];
 
 /// Receives the statistics of a replica.
 pub trait Observer: Send + Sync {
+    /// A script calls a command with these arguments.
+    fn note_call(&self, _op: super::Op, _args: &[Vec<u8>]) {}
     /// What has happened since the last call, by [`Count`].
     fn add(&self, counts: [u64; 4]);
     /// Is called only if a database other than 0 is in use.

@@ -102,14 +102,17 @@ pub(crate) fn run(args: &NodeArgs, output: Output) -> Result<(), Failure> {
         },
     )?;
     new.finish(|| ())?;
+    // The file that was made from a continuous backup lacks only the groups of other nodes.
+    let gaps = source.scratch.is_none().then(|| reader.gaps().warnings(&reader.header.manifest));
+    let warnings = [source.warnings, gaps.unwrap_or_default()].concat();
     drop(source.scratch);
     let owner = data.metadata().map_err(unwritable)?;
     give_to(&data, [owner.uid(), owner.gid()]).map_err(unwritable)?;
     drop(_alone);
     durable::remove(&marker).and_then(|()| durable::sync_directory(&data)).map_err(unwritable)?;
     output.print(
-        || format!("restored {} to node {node}{}", count(keys, "key"), warning_lines(&source.warnings)),
-        || json!({"node": node.get(), "keys": keys, "warnings": source.warnings}),
+        || format!("restored {} to node {node}{}", count(keys, "key"), warning_lines(&warnings)),
+        || json!({"node": node.get(), "keys": keys, "warnings": warnings}),
     );
     Ok(())
 }

@@ -19,7 +19,7 @@ pub(crate) struct KeyArgs {
     /// The private key of an encrypted continuous backup; repeat it for several
     #[arg(long, value_name = "FILE")]
     identity: Vec<PathBuf>,
-    /// An AWS credentials file [default: the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
+    /// An AWS credentials file [default: the variables, profile or role that the tools of AWS would use]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
 }
@@ -54,25 +54,35 @@ pub(crate) struct Source {
 }
 
 impl KeyArgs {
-    pub fn open(&self, address: &Path) -> Result<(Destination, Identities), Failure> {
+    pub fn open(&self, address: &Path, output: Output) -> Result<(Destination, Identities), Failure> {
         let destination = Destination::parse(&address.to_string_lossy(), self.credentials_file.as_deref())?;
-        Ok((destination, Identities::read(&self.identity)?))
+        let report = move |why: &str| {
+            if output == Output::Text {
+                eprintln!("{why}; trying again");
+            }
+        };
+        Ok((destination.patient(report), Identities::read(&self.identity)?))
     }
 }
 
+/// A directory in `parent` that only its owner can read. It is removed if the command ends or is interrupted.
+pub(super) fn scratch_in(parent: &Path) -> Result<TempDir, Failure> {
+    let made = tempfile::Builder::new()
+        .prefix("quorate-restore-")
+        .permissions(PermissionsExt::from_mode(0o700))
+        .tempdir_in(parent);
+    let scratch =
+        made.map_err(|error| Failure::io(parent, "create a directory in it", &error.kind().into()))?;
+    super::remove_on_signal(scratch.path());
+    Ok(scratch)
+}
+
 impl SourceArgs {
-    /// A directory in or above `near` that only its owner can read. It is removed if the command ends or is interrupted.
+    /// A private temporary directory, in or above `near` unless `--temp-dir` names another place.
     pub fn scratch(&self, near: &Path) -> Result<TempDir, Failure> {
-        let parent =
-            self.temp_dir.as_deref().or(near.ancestors().find(|it| it.is_dir())).unwrap_or(Path::new("."));
-        let made = tempfile::Builder::new()
-            .prefix("quorate-restore-")
-            .permissions(PermissionsExt::from_mode(0o700))
-            .tempdir_in(parent);
-        let scratch =
-            made.map_err(|error| Failure::io(parent, "create a directory in it", &error.kind().into()))?;
-        super::remove_on_signal(scratch.path());
-        Ok(scratch)
+        scratch_in(
+            self.temp_dir.as_deref().or(near.ancestors().find(|it| it.is_dir())).unwrap_or(Path::new(".")),
+        )
     }
 
     /// Of a continuous backup, the file has only the groups that are wanted.
@@ -90,7 +100,7 @@ impl SourceArgs {
             let source = Source { path: self.from.clone(), warnings: Vec::new(), scratch: None };
             return if moment.until.is_some() { Err(Failure::usage(message)) } else { Ok(source) };
         }
-        let ((destination, identities), scratch) = (self.keys.open(&self.from)?, self.scratch(near)?);
+        let ((destination, identities), scratch) = (self.keys.open(&self.from, output)?, self.scratch(near)?);
         let path = scratch.path().join("backup");
         let mut file = durable::File::create_new(&path, 0o600)
             .map_err(|error| Failure::io(&path, "create it", &error))?;

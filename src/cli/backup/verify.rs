@@ -1,6 +1,7 @@
 //! `quorate inspect backup`: reads a whole backup, checks it and summarizes it.
 
 use super::progress::Progress;
+use super::source::scratch_in;
 use super::{count, table, warning_lines};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -11,6 +12,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_node::control::backup::continuous::{self, Destination, Verified};
 use quorate_node::control::backup::file::{Header, Position, Reader};
 use quorate_node::control::backup::{ClassShape, Gaps, Progress as _, show_time};
+use quorate_node::startup::recovery::continuous::search_scripts;
 use quorate_store::snapshot::inspect::{Inspection, Summary};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -28,6 +30,9 @@ pub struct VerifyArgs {
     /// List when a continuous backup's log has this command, like FLUSHALL
     #[arg(long, value_name = "COMMAND")]
     find: Option<String>,
+    /// Where --find unpacks the groups in which scripts have run [default: the system's temporary directory]
+    #[arg(long, value_name = "DIR", requires = "find")]
+    temp_dir: Option<PathBuf>,
 }
 
 /// What an intact backup holds.
@@ -50,42 +55,62 @@ pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn verify_continuous(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
-    let (destination, identities) = args.keys.open(&args.file)?;
-    let progress = &mut Progress::new("verifying objects", 0, output);
-    let verified =
-        continuous::verify((&destination, &identities), args.find.as_deref().map(str::trim), progress)?;
-    let Verified { cluster, spans, checkpoints, bytes, is_encrypted, damaged, found, .. } = &verified;
-    let text = || {
-        let state = [
-            if damaged.is_empty() { "intact" } else { "damaged" },
-            if *is_encrypted { ", encrypted" } else { "" },
-        ]
-        .concat();
-        let spans = table(&["restorable from", "to"], spans.iter().map(|span| span.map(show_time).into()));
-        let row = |it: &continuous::Found| {
-            vec![show_time(it.time_ms), it.group.to_string(), it.key.clone().unwrap_or_default()]
-        };
-        let found = args
-            .find
-            .as_ref()
-            .map(|name| format!("\n{}", table(&[name, "group", "key"], found.iter().rev().map(row))));
-        let (place, size, checkpoints) =
-            (args.file.display(), HumanBytes(*bytes), count(*checkpoints, "checkpoint"));
-        format!(
-            "{place}: {state}, {size}, {checkpoints} of cluster {cluster}\n\n{spans}{}{}",
-            found.unwrap_or_default(),
-            warning_lines(damaged)
-        )
-    };
-    output.print(text, || json!(verified));
-    let cure = "restore only the times that are listed, and run `quorate ctl backup stop` and `start` for new checkpoints";
-    match damaged.len() {
-        0 => Ok(()),
-        number => Err(Failure::new(
-            Exit::CheckFailed,
-            format!("{} cannot be used; {cure}", count(number, "object")),
-        )),
+    let (destination, identities) = args.keys.open(&args.file, output)?;
+    let (backup, command) = ((&destination, &identities), args.find.as_deref().map(str::trim));
+    let mut verified =
+        continuous::verify(backup, command, &mut Progress::new("verifying objects", 0, output))?;
+    let scratch = || scratch_in(&args.temp_dir.clone().unwrap_or_else(std::env::temp_dir));
+    let cache_bytes = crate::settings::cache_bytes()?;
+    search_scripts(
+        backup,
+        &mut verified,
+        scratch,
+        cache_bytes,
+        &mut Progress::new("replaying scripts", 0, output),
+    )?;
+    output.print(|| continuous_text(args, &verified), || json!(verified));
+    if verified.damaged.is_empty() && verified.missing.is_empty() {
+        return Ok(());
     }
+    let cure = "restore only the times that are listed, or bring the objects back from a copy; \
+                `quorate ctl backup status` shows whether the cluster has replaced them";
+    Err(Failure::new(Exit::CheckFailed, format!("the backup is {}; {cure}", state_of(&verified))))
+}
+
+fn state_of(verified: &Verified) -> &'static str {
+    match (verified.damaged.is_empty(), verified.missing.is_empty()) {
+        (false, false) => "damaged and incomplete",
+        (false, true) => "damaged",
+        (true, false) => "incomplete",
+        (true, true) if verified.gaps.is_empty() => "intact",
+        (true, true) => "restorable with gaps",
+    }
+}
+
+fn continuous_text(args: &VerifyArgs, verified: &Verified) -> String {
+    let Verified { cluster, spans, checkpoints, bytes, damaged, missing, gaps, warnings, found, .. } =
+        verified;
+    let spans = table(&["restorable from", "to"], spans.iter().map(|span| span.map(show_time).into()));
+    let row = |it: &continuous::Found| {
+        vec![show_time(it.time_ms), it.group.to_string(), it.key.clone().unwrap_or_default()]
+    };
+    let found = args
+        .find
+        .as_ref()
+        .map(|name| format!("\n{}", table(&[name, "group", "key"], found.iter().rev().map(row))));
+    let gaps = gaps.iter().map(|gap| gap.map(show_time)).map(|[from, to]| {
+        format!("the log between {from} and {to} is missing, because it was not shipped or was lost")
+    });
+    format!(
+        "{}: {}{}, {}, {} of cluster {cluster}\n\n{spans}{}{}",
+        args.file.display(),
+        state_of(verified),
+        if verified.is_encrypted { ", encrypted" } else { "" },
+        HumanBytes(*bytes),
+        count(*checkpoints, "checkpoint"),
+        found.unwrap_or_default(),
+        warning_lines(&[&damaged[..], missing, &Vec::from_iter(gaps), warnings].concat())
+    )
 }
 
 /// What `quorate inspect backup` checks, without output.

@@ -1,5 +1,6 @@
 //! The continuous backup: shipping under faults, and the three kinds of restore. `s3` has the tests with a bucket.
 
+mod reading;
 mod s3;
 
 use super::harness::{Cluster, Reply, Run, Stop, await_some, await_true, quorate, quorate_in};

@@ -6,6 +6,7 @@ use super::credentials::{self, Credentials};
 use super::{Cause, Error, Variables, printable};
 use futures_lite::future::block_on;
 use http::{Method, Request, Response, StatusCode};
+use quorate_core::base::lock;
 use quorate_runtime::io::entropy;
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::SignRequest;
@@ -14,8 +15,8 @@ use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use serde::Deserialize;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
@@ -34,7 +35,8 @@ pub(crate) struct Bucket {
     address: Address,
     credentials_file: Option<PathBuf>,
     variables: Variables,
-    store: OnceLock<Store>,
+    /// It is made anew after a failure that only a change of the configuration can cure.
+    store: Mutex<Option<Arc<Store>>>,
     /// It has one if it is patient.
     report: Option<Report>,
     /// Until the store has answered, a mistyped address is likelier than an outage, and patience would only delay the error.
@@ -101,7 +103,7 @@ impl Bucket {
             address: Address::parse(address)?,
             credentials_file: credentials_file.map(Into::into),
             variables,
-            store: OnceLock::new(),
+            store: Mutex::new(None),
             report: None,
             has_answered: AtomicBool::new(false),
         })
@@ -161,9 +163,10 @@ impl Bucket {
         }
     }
 
-    fn store(&self) -> Result<&Store, Error> {
-        if let Some(store) = self.store.get() {
-            return Ok(store);
+    fn store(&self) -> Result<Arc<Store>, Error> {
+        let mut known = lock(&self.store);
+        if let Some(store) = &*known {
+            return Ok(store.clone());
         }
         let (mut variables, file) = (self.variables.clone(), self.credentials_file.as_deref());
         let profile = credentials::profile(&credentials::offline_context(&variables, file))?;
@@ -180,7 +183,7 @@ impl Bucket {
         // A role is assumed in the host's region, or else in the bucket's.
         variables.insert("AWS_REGION".into(), profile.region().unwrap_or(&region).into());
         let credentials = Credentials::new(&variables, file, &connection, &profile);
-        Ok(self.store.get_or_init(|| Store { root, region, connection, credentials }))
+        Ok(known.insert(Arc::new(Store { root, region, connection, credentials })).clone())
     }
 
     /// Repeats a request that may have failed by chance, and returns the body of the answer.
@@ -196,7 +199,11 @@ impl Bucket {
             match cause {
                 Cause::Missing => return Err(io::Error::new(io::ErrorKind::NotFound, text)),
                 Cause::Transient if begun.elapsed() + pause < patience => {}
-                _ => return Err(io::Error::other(text)),
+                Cause::Transient | Cause::Refused => return Err(io::Error::other(text)),
+                Cause::Permanent => {
+                    *lock(&self.store) = None;
+                    return Err(io::Error::other(text));
+                }
             }
             if let Some(report) = report.filter(|_| REPORTED_PAUSE_MIN <= pause) {
                 report(&text);

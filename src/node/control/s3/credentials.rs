@@ -4,6 +4,7 @@ use super::connection::{Connection, Route};
 use super::{Cause, Error, Variables, printable};
 use bytes::Bytes;
 use futures_lite::future::block_on;
+use quorate_core::base::lock;
 use quorate_runtime::config::text_file::{self, CONFIG_BYTES_MAX};
 use reqsign_aws_v4::{
     AssumeRoleWithWebIdentityCredentialProvider, Credential, DefaultCredentialProvider,
@@ -17,7 +18,7 @@ use reqsign_core::{
 };
 use reqsign_crypto_rustcrypto::RustCryptoProvider;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Keys without an expiry time are read again this often, so that they can be rotated.
@@ -86,7 +87,7 @@ impl Credentials {
     }
 
     pub fn get(&self) -> Result<Credential, Error> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = lock(&self.cached);
         let usable = cached.take().filter(|(keys, _)| keys.is_valid_at(Timestamp::now() + 3 * RENEW_AFTER));
         let is_fresh = |(keys, at): &(Credential, Instant)| match keys.expires_in {
             Some(_) => keys.is_valid() || at.elapsed() < RENEW_AFTER,
@@ -102,7 +103,7 @@ impl Credentials {
 
     /// Loads them anew after the store has refused these. Returns whether they have changed.
     pub fn replace(&self, refused: &Credential) -> bool {
-        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.cached) = None;
         let secrets = |it: &Credential| (it.secret_access_key.clone(), it.session_token.clone());
         self.get().is_ok_and(|keys| secrets(&keys) != secrets(refused))
     }

@@ -1,9 +1,14 @@
 //! [`extract`]: makes the state of one moment from checkpoints and entries, and writes it as a backup file.
 
+mod scripts;
+
+pub use scripts::search_scripts;
+
 use crate::control::backup::continuous::cut::{self, Scan};
-use crate::control::backup::continuous::inventory::Inventory;
-use crate::control::backup::continuous::objects::{self, Checkpoint, Description, NODES, Row};
-use crate::control::backup::continuous::timeline::{Route, Timeline};
+use crate::control::backup::continuous::objects::{
+    self, Checkpoint, Description, MARKER_MISSING, NODES, Row,
+};
+use crate::control::backup::continuous::timeline::{LAG_MS_MAX, Route, Timeline};
 use crate::control::backup::continuous::{Destination, Identities, SKEW_MS, damaged, in_parallel};
 use crate::control::backup::file::{Header, Sink, Writer};
 use crate::control::backup::merge::snapshot_of;
@@ -85,6 +90,12 @@ struct Replay<'a> {
     routes: SortedMap<GroupId, Route>,
     cuts: SortedMap<GroupId, u64>,
     loads: std::cell::Cell<u32>,
+    /// Why objects were left out.
+    unusable: Vec<String>,
+    /// The time of the newest object of the log whose header cannot be read.
+    unreadable_ms: u64,
+    /// A warning for each group whose route ends before `until`.
+    outdated: SortedMap<GroupId, String>,
     warnings: Vec<String>,
 }
 
@@ -117,7 +128,7 @@ pub fn extract_from(
     progress: &mut dyn Progress,
 ) -> Result<Extracted, Failure> {
     let mut replay = Replay::new(wanted)?;
-    let (directory, descriptions) = read_nodes(wanted, genesis)?;
+    let (directory, descriptions) = replay.read_nodes(genesis)?;
     let first = directory.latest().first().clone();
     replay.choose_time()?;
     replay.prepare(std::slice::from_ref(&first), progress)?;
@@ -135,6 +146,10 @@ pub fn extract_from(
         all.all.get(&id).cloned().ok_or_else(|| damaged(NODES, format!("group {id} is unknown")))
     };
     let groups = manifest.groups().map(|(id, _)| group(id)).collect::<Result<Vec<_>, _>>()?;
+    // Other commands will fetch the groups, and they should not be the first to notice that the moment is not covered.
+    if chosen.is_empty() {
+        groups.iter().try_for_each(|group| replay.find_route(group).map(drop))?;
+    }
     let is_needed = |it: &Arc<Group>| {
         chosen.contains(&it.id)
             || is_transactional(&it.whole) && it.whole.groups().any(|id| chosen.contains(&id))
@@ -163,35 +178,8 @@ pub fn extract_from(
     }
     writer.finish(&gaps).map_err(unwritable)?;
     replay.warnings.extend(open.remarks.into_iter().filter(|remark| remark.contains("only in part")));
-    Ok(Extracted { until_ms: replay.until, warnings: replay.warnings })
-}
-
-/// The cluster as it began, and its nodes, the one that has written last at the end.
-fn read_nodes(
-    wanted: &Extraction<'_>,
-    genesis: Option<(&Resolved, &Sizes)>,
-) -> Result<(Directory, Vec<Description>), Failure> {
-    let mut all = SortedMap::new();
-    for name in wanted.destination.list(NODES)?.iter().filter(|name| objects::numbers::<1>(name).is_some()) {
-        let name = format!("{NODES}/{name}");
-        match wanted.identities.open(wanted.destination, &name) {
-            Ok((_, text)) => {
-                let description: Description =
-                    serde_json::from_slice(&text).map_err(|why| damaged(&name, why))?;
-                all.insert((description.written_ms, name), Ok(description));
-            }
-            // A node that was removed may have used an earlier key.
-            Err(why) => _ = all.insert((0, name), Err(why)),
-        }
-    }
-    let none = || failure(Kind::CheckFailed, "the backup is still empty; check `quorate ctl backup status`");
-    let newest = all.pop_last().ok_or_else(none)?.1?;
-    let (config, sizes) = match genesis {
-        Some((config, sizes)) => (config.clone(), sizes),
-        None => (newest.genesis.resolve().map_err(|why| damaged(NODES, why))?, &Sizes::NODE),
-    };
-    let directory = Directory::new(&config, sizes, &members::first(&config));
-    Ok((directory, all.into_values().flatten().chain([newest]).collect()))
+    let warnings = replay.unusable.into_iter().chain(replay.outdated.into_values()).chain(replay.warnings);
+    Ok(Extracted { until_ms: replay.until, warnings: warnings.collect() })
 }
 
 /// Gives `directory` the catalog in the state of group 1, and returns the cluster's shape.
@@ -214,9 +202,10 @@ fn describe(directory: &Directory, first: &Store, nodes: Vec<Description>) -> (M
 impl<'a> Replay<'a> {
     fn new(wanted: &'a Extraction<'a>) -> Result<Replay<'a>, Failure> {
         let destination = wanted.destination;
-        destination.require_cluster()?;
-        let log = objects::list_log(destination)?;
-        let timeline = Timeline::new(&Inventory::usable(destination)?, &objects::list_dropped(destination)?);
+        let unusable =
+            Vec::from_iter(objects::cluster(destination)?.is_none().then(|| MARKER_MISSING.into()));
+        let (log, checkpoints) = (objects::list_log(destination)?, Checkpoint::list(destination)?);
+        let timeline = Timeline::new(&checkpoints, &objects::list_dropped(destination)?);
         let file =
             File::options().read(true).append(true).create_new(true).open(wanted.scratch.join("entries"));
         let spool = Spool {
@@ -225,9 +214,10 @@ impl<'a> Replay<'a> {
             objects: SortedSet::new(),
             offsets: SortedMap::new(),
         };
-        let until = wanted.until_ms.or(log.last().map(|(time, _)| *time)).unwrap_or(0);
+        let times = checkpoints.iter().map(|it| it.taken_ms).chain(log.last().map(|(time, _)| *time));
+        let until = wanted.until_ms.or(times.max()).unwrap_or(0);
         let at = log.partition_point(|(time, _)| *time < until);
-        let (routes, cuts, loads, warnings) = Default::default();
+        let (routes, cuts, loads, outdated, warnings) = Default::default();
         Ok(Replay {
             wanted,
             until,
@@ -239,8 +229,45 @@ impl<'a> Replay<'a> {
             routes,
             cuts,
             loads,
+            unusable,
+            unreadable_ms: 0,
+            outdated,
             warnings,
         })
+    }
+
+    /// The cluster as it began, and its nodes, the one that has written last at the end.
+    fn read_nodes(
+        &mut self,
+        genesis: Option<(&Resolved, &Sizes)>,
+    ) -> Result<(Directory, Vec<Description>), Failure> {
+        let Extraction { destination, identities, .. } = self.wanted;
+        let (mut all, mut error) = (SortedMap::new(), None);
+        for name in destination.list(NODES)?.iter().filter(|name| objects::numbers::<1>(name).is_some()) {
+            let name = format!("{NODES}/{name}");
+            let parse = |(_, text): (_, Vec<u8>)| {
+                serde_json::from_slice::<Description>(&text).map_err(|why| damaged(&name, why))
+            };
+            match identities.open(destination, &name).and_then(parse) {
+                Ok(description) => _ = all.insert((description.written_ms, name), description),
+                Err(why) if objects::is_unusable(&why) => {
+                    self.unusable.push(format!("{why}, so that node's settings are not restored"));
+                    error.get_or_insert(why);
+                }
+                // A node that was removed may have used an earlier key.
+                Err(why) if why.kind == Kind::Usage => error = Some(why),
+                Err(why) => return Err(why),
+            }
+        }
+        let none = format!(
+            "the backup's objects in {NODES}/ are missing, or it has only begun; check `quorate ctl backup status`"
+        );
+        let newest = all.values().next_back().ok_or_else(|| error.unwrap_or(failure(Kind::Missing, none)))?;
+        let (config, sizes) = match genesis {
+            Some((config, sizes)) => (config.clone(), sizes),
+            None => (newest.genesis.resolve().map_err(|why| damaged(NODES, why))?, &Sizes::NODE),
+        };
+        Ok((Directory::new(&config, sizes, &members::first(&config)), all.into_values().collect()))
     }
 
     /// Reads more headers. Returns false if there are none.
@@ -252,39 +279,68 @@ impl<'a> Replay<'a> {
         (self.known, self.span) = (from.min(before.start)..to.max(before.end), self.span.saturating_mul(2));
         let new = Vec::from_iter(self.known.clone().filter(|at| !before.contains(at)));
         let (log, destination) = (&self.log, self.wanted.destination);
-        let read = |at: &usize| match objects::read_header(destination, &log[*at].1) {
-            // It is a gap, unless another object has its entries.
-            Err(why) if why.kind == Kind::CheckFailed => Ok(Err(why.message)),
-            header => header.map(Ok),
-        };
+        let read = |at: &usize| Ok(objects::read_header(destination, &log[*at].1));
         in_parallel(&new, read, |at, header| {
-            header.map_or_else(|why| self.warnings.push(why), |header| self.timeline.add(*at, &header.rows));
+            match header {
+                Ok(header) => self.timeline.add(*at, &header.rows),
+                // It is a gap, unless another object has its entries.
+                Err(why) if objects::is_unusable(&why) => {
+                    self.unusable.push(why.message);
+                    self.unreadable_ms = self.unreadable_ms.max(log[*at].0);
+                }
+                Err(why) => return Err(why),
+            }
             Ok(())
         })?;
         Ok(before.len() < self.log.len())
     }
 
+    /// Without a time, it takes the newest that all groups cover, unless that would leave out writes which the backup shows to exist.
     fn choose_time(&mut self) -> Result<(), Failure> {
         self.widen()?;
         if self.wanted.until_ms.is_some() || self.wanted.accepts_gaps {
             return Ok(());
         }
         let newest = self.until;
-        self.until = self.timeline.reached_ms().unwrap_or(newest);
-        while !self.timeline.spans().iter().any(|[from, to]| (*from..=*to).contains(&self.until)) {
-            if !self.widen()? {
-                self.until = self.timeline.spans().last().ok_or_else(|| self.uncovered(None))?[1].min(newest);
+        let end = |timeline: &Timeline| timeline.spans().last().map(|[_, to]| newest.min(*to));
+        let is_whole = |timeline: &Timeline| {
+            end(timeline).is_some_and(|end| newest <= end + LAG_MS_MAX)
+                && !timeline.shortfalls().iter().any(|it| it.is_loss)
+        };
+        while !is_whole(&self.timeline) && self.widen()? {}
+        let (losses, lags): (Vec<_>, Vec<_>) =
+            self.timeline.shortfalls().into_iter().partition(|it| it.is_loss);
+        let losses = Vec::from_iter(losses.into_iter().map(|it| it.text));
+        self.until = match end(&self.timeline) {
+            Some(end) if losses.is_empty() && self.unreadable_ms <= end => end,
+            Some(end) => {
+                let choice = format!("pass --until {} to restore what precedes that, or ", show_time(end));
+                return Err(self.refusal("the backup's newest writes cannot be restored", &losses, &choice));
             }
-        }
-        if self.until + SPAN_MS < newest {
+            None => return Err(self.refusal("the backup lacks any complete state", &losses, "")),
+        };
+        self.warnings.extend(lags.into_iter().map(|it| it.text));
+        if self.log.is_empty() {
+            self.warnings.push("the backup has no log, so it ends with its checkpoints".into());
+        } else if self.until + LAG_MS_MAX < newest {
             let cure = "pass --accept-gaps for the newest state of each";
             self.warnings
                 .push(format!("some groups were shipped until {}, but not all; {cure}", show_time(newest)));
         }
-        Ok(())
+        // The headers so far surround the newest object, and not this time.
+        self.widen().map(drop)
     }
 
-    fn uncovered(&self, group: Option<&Group>) -> Failure {
+    /// `choices` is empty, or ends with "or ".
+    fn refusal(&self, what: &str, losses: &[String], choices: &str) -> Failure {
+        const CAUSES_MAX: usize = 3;
+        let causes =
+            String::from_iter(self.unusable.iter().chain(losses).take(CAUSES_MAX).flat_map(|it| ["; ", it]));
+        let cure = "pass --accept-gaps for the last state that it has of each group";
+        failure(Kind::CheckFailed, format!("{what}{causes}; {choices}{cure}"))
+    }
+
+    fn uncovered(&self, group: &Group) -> Failure {
         let spans = self.timeline.spans();
         let before = spans
             .iter()
@@ -295,16 +351,10 @@ impl<'a> Replay<'a> {
             .find(|[from, _]| self.until < *from)
             .map(|[from, _]| format!("{} or later", show_time(*from)));
         let choices = Vec::from_iter(before.into_iter().chain(after)).join(", or ");
-        let what = group.map_or("any complete state".into(), |it| {
-            format!("the class {} at {}", it.class.name, show_time(self.until))
-        });
+        let what = format!("the backup lacks the class {} at {}", group.class.name, show_time(self.until));
         let choices = if choices.is_empty() { choices } else { format!("choose {choices}, or ") };
-        failure(
-            Kind::CheckFailed,
-            format!(
-                "the backup lacks {what}; {choices}pass --accept-gaps for the last state that it has before"
-            ),
-        )
+        let losses = Vec::from_iter(self.timeline.shortfalls().into_iter().map(|it| it.text));
+        self.refusal(&what, &losses, &choices)
     }
 
     fn find_route(&mut self, group: &Group) -> Result<Route, Failure> {
@@ -333,43 +383,29 @@ impl<'a> Replay<'a> {
                 "the eventual class {name} returns to its checkpoint of {}",
                 show_time(route.through_ms)
             )),
-            _ if !self.wanted.accepts_gaps => return Err(self.uncovered(Some(group))),
+            _ if !self.wanted.accepts_gaps => return Err(self.uncovered(group)),
             Some(route) => Some(format!(
                 "group {id} of the class {name} has only the writes until {}",
                 show_time(route.through_ms)
             )),
             None => Some(format!("the backup has nothing of group {id} of the class {name}, so it is empty")),
         };
-        self.warnings.extend(warning);
+        self.outdated.extend(warning.map(|warning| (group.id, warning)));
         Ok(found.unwrap_or_default())
     }
 
-    /// Downloads the entries of these groups, and chooses where each ends.
+    /// Downloads what these groups need, and chooses where each ends. An earlier checkpoint may stand in for an unusable object.
     fn prepare(&mut self, groups: &[Arc<Group>], progress: &mut dyn Progress) -> Result<(), Failure> {
-        for group in groups {
-            if !self.routes.contains_key(&group.id) {
+        let new = Vec::from_iter(groups.iter().filter(|group| !self.routes.contains_key(&group.id)));
+        loop {
+            for group in &new {
                 let route = self.find_route(group)?;
                 self.routes.insert(group.id, route);
             }
+            if self.fetch(progress)? {
+                break;
+            }
         }
-        let needed =
-            SortedSet::from_iter(self.routes.values().flat_map(|it| &it.rows).map(|(_, object)| *object));
-        let needed = Vec::from_iter(needed.difference(&self.spool.objects).copied());
-        let (log, wanted, spool) = (&self.log, self.wanted, &mut self.spool);
-        in_parallel(
-            &needed,
-            |at| wanted.identities.open(wanted.destination, &log[*at].1),
-            |at, (header, payload)| {
-                progress.add_bytes(payload.len());
-                for (row, block) in objects::blocks(&log[*at].1, &header.rows, &payload)? {
-                    spool.offsets.insert((*at, row.group), spool.end);
-                    spool.file.write_all(block).map_err(unwritable)?;
-                    spool.end += block.len() as u64;
-                }
-                spool.objects.insert(*at);
-                Ok(())
-            },
-        )?;
         let mut scans = SortedMap::new();
         for group in groups {
             let (slot, from_ms) =
@@ -381,6 +417,41 @@ impl<'a> Replay<'a> {
         cut::settle(&mut scans, self.until);
         self.cuts.extend(scans.into_iter().map(|(group, scan)| (group, scan.last)));
         Ok(())
+    }
+
+    /// Downloads the objects of all routes. Returns false if some are unusable, which it then removes from the timeline.
+    fn fetch(&mut self, progress: &mut dyn Progress) -> Result<bool, Failure> {
+        let needed =
+            SortedSet::from_iter(self.routes.values().flat_map(|it| &it.rows).map(|(_, object)| *object));
+        let needed = Vec::from_iter(needed.difference(&self.spool.objects).copied());
+        let (log, wanted, spool, known) = (&self.log, self.wanted, &mut self.spool, self.unusable.len());
+        let read = |at: &usize| Ok(wanted.identities.open(wanted.destination, &log[*at].1));
+        in_parallel(&needed, read, |at, opened| {
+            let (header, payload) = match opened {
+                Err(why) if objects::is_unusable(&why) => {
+                    self.timeline.remove_entries(*at);
+                    self.unusable.push(why.message);
+                    return Ok(());
+                }
+                opened => opened?,
+            };
+            progress.add_bytes(payload.len());
+            for (row, block) in objects::blocks(&log[*at].1, &header.rows, &payload)? {
+                spool.offsets.insert((*at, row.group), spool.end);
+                spool.file.write_all(block).map_err(unwritable)?;
+                spool.end += block.len() as u64;
+            }
+            spool.objects.insert(*at);
+            Ok(())
+        })?;
+        for checkpoint in Vec::from_iter(self.routes.values().filter_map(|route| route.checkpoint)) {
+            if let Some((link, why)) = self.download(&checkpoint, progress)? {
+                std::fs::remove_dir_all(self.directory_of(GroupId(link.group))).map_err(unwritable)?;
+                self.timeline.remove_checkpoint(&link);
+                self.unusable.push(why.message);
+            }
+        }
+        Ok(self.unusable.len() == known)
     }
 
     /// Passes on the entries that follow the group's checkpoint.
@@ -405,23 +476,55 @@ impl<'a> Replay<'a> {
         self.wanted.scratch.join(group.to_string())
     }
 
-    /// The file of a checkpoint, beside those of its bases.
-    fn download(&self, checkpoint: &Checkpoint) -> Result<PathBuf, Failure> {
-        let (group, Extraction { destination, identities, .. }) = (GroupId(checkpoint.group), self.wanted);
-        let path_of = |it: &Checkpoint| path_of(&self.directory_of(group), group, Slot(it.slot));
-        for link in self.timeline.chain(checkpoint).iter().rev().filter(|it| !path_of(it).exists()) {
-            let mut file = File::create_new(path_of(link)).map_err(unwritable)?;
+    fn file_of(&self, checkpoint: &Checkpoint) -> PathBuf {
+        let group = GroupId(checkpoint.group);
+        path_of(&self.directory_of(group), group, Slot(checkpoint.slot))
+    }
+
+    /// Writes the file of a checkpoint beside those of its bases. Returns the first of them that is unusable, with the cause.
+    fn download(
+        &self,
+        checkpoint: &Checkpoint,
+        progress: &mut dyn Progress,
+    ) -> Result<Option<(Checkpoint, Failure)>, Failure> {
+        let Extraction { destination, identities, .. } = self.wanted;
+        std::fs::create_dir_all(self.directory_of(GroupId(checkpoint.group))).map_err(unwritable)?;
+        for link in self.timeline.chain(checkpoint).iter().rev().filter(|it| !self.file_of(it).exists()) {
+            let mut file = File::create_new(self.file_of(link)).map_err(unwritable)?;
             let read = |part: &u64| identities.open(destination, &link.part(*part));
+            let mut write = |_: &u64, (_, bytes): (_, Vec<u8>)| {
+                progress.add_bytes(bytes.len());
+                file.write_all(&bytes).map_err(unwritable)
+            };
             for first in (0..link.parts).step_by(1024) {
-                let some = Vec::from_iter(first..link.parts.min(first + 1024));
-                in_parallel(&some, read, |_, (_, bytes)| file.write_all(&bytes).map_err(unwritable))?;
+                match in_parallel(&Vec::from_iter(first..link.parts.min(first + 1024)), read, &mut write) {
+                    Err(why) if objects::is_unusable(&why) => return Ok(Some((*link, why))),
+                    outcome => outcome?,
+                }
             }
         }
-        Ok(path_of(checkpoint))
+        let name = checkpoint.name();
+        let why = format::Reader::open(&self.file_of(checkpoint)).err().map(|why| match why.kind() {
+            io::ErrorKind::NotFound => {
+                failure(Kind::Missing, format!("a checkpoint that {name} builds on is missing"))
+            }
+            _ => damaged(&name, why),
+        });
+        Ok(why.map(|why| (*checkpoint, why)))
     }
 
     /// The group's state at its cut. It remembers the transactions in `kept`.
     fn recover(&self, group: &Group, kept: &SortedSet<Id>) -> Result<Recovered, Failure> {
+        self.recover_with(group, kept, &mut |_, _| ())
+    }
+
+    /// Like `recover`, and calls `before` for each entry that it is about to apply.
+    fn recover_with(
+        &self,
+        group: &Group,
+        kept: &SortedSet<Id>,
+        before: &mut dyn FnMut(&mut Keyspace, &Entry),
+    ) -> Result<Recovered, Failure> {
         let (mut store, directory) = (group.earliest().empty_store(), self.directory_of(group.id));
         std::fs::create_dir_all(&directory).map_err(unwritable)?;
         self.loads.update(|count| count + 1);
@@ -431,8 +534,7 @@ impl<'a> Replay<'a> {
         store.use_values(&values);
         if let Some(checkpoint) = &self.routes[&group.id].checkpoint {
             let invalid = |why: &dyn std::fmt::Display| damaged(&checkpoint.name(), why);
-            let mut reader =
-                format::Reader::open(&self.download(checkpoint)?).map_err(|why| invalid(&why))?;
+            let mut reader = format::Reader::open(&self.file_of(checkpoint)).map_err(|why| invalid(&why))?;
             let (mut loading, mut chunk) = (store.loading(reader.id()), vec![0; CHUNK_BYTES]);
             while let length @ 1.. = reader.read(&mut chunk).map_err(|why| invalid(&why))? {
                 loading.feed(&chunk[..length]).map_err(|why| invalid(&why))?;
@@ -452,6 +554,7 @@ impl<'a> Replay<'a> {
                 let class = &group.in_era(applier.era().number).class;
                 applier.machine_mut().follow_protocol(class);
             } else if entry.slot.0 <= last && entry.slot == store.applied().next() && outcome.is_ok() {
+                before(keyspace(&mut store), &entry);
                 store.apply(without_forgets(&entry, kept).as_ref().unwrap_or(&entry), None);
                 store.drop_step(usize::MAX);
                 keyspace(&mut store).retire_values(entry.slot);

@@ -207,7 +207,7 @@ impl Host<'_> {
         replies: &mut Replies,
     ) -> Result<(), Refused> {
         let max = name_bytes_max(self.state.level);
-        let (State { entry: EntryContext { mode: Mode::Script(replay), .. }, share, .. }, words) =
+        let (State { entry: EntryContext { mode: Mode::Script(replay), .. }, share, local, .. }, words) =
             (&mut *self.state, args.iter().map(Vec::as_slice))
         else {
             return Err(NOT_ALLOWED.into());
@@ -232,7 +232,11 @@ impl Host<'_> {
             && is_valid
             && share.as_ref().is_some_and(|share| op.keys(words.clone()).any(|key| !share.contains(key)))
         {
-            write(replay.call.insert(Vec::new()), op, self.run.command_flags(), words);
+            write(replay.call.insert(Vec::new()), op, self.run.command_flags(), words.clone());
+            // With one key, the script goes on in that key's partition, and reports the call there.
+            if let (Some(observer), Some(_)) = (&local.statistics.observer, op.keys(words).nth(1)) {
+                observer.note_call(op, args);
+            }
         }
         if replay.call.is_some() {
             return Err(NOT_ALLOWED.into());
@@ -249,6 +253,7 @@ impl Host<'_> {
     }
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
+        self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, args));
         let args = args.iter().map(Vec::as_slice);
         self.check_keys(op, args.clone()).map_err(|text| self.stop(text))?;
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;

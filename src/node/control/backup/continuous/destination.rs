@@ -54,7 +54,8 @@ pub fn simulate(store: Option<Arc<dyn SimulatedStore>>) {
 impl Destination {
     /// Whether a `--from` names one, and not a file.
     pub fn is_named_by(text: &Path) -> bool {
-        text.to_str().is_some_and(|text| text.contains("://")) || text.join(MARKER).exists()
+        text.to_str().is_some_and(|text| text.contains("://"))
+            || [MARKER, CHECKPOINTS].iter().any(|name| text.join(name).exists())
     }
 
     /// Reads a directory, or `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It makes no request.
@@ -99,7 +100,14 @@ impl Destination {
 
     /// The destination is unreachable or refuses, which says nothing about the object.
     fn failed(&self, action: &str, name: &str, error: io::Error) -> Failure {
-        failure(Kind::Io, format!("cannot {action} {name} in {}: {error}", self.address))
+        let cure = match error.kind() {
+            io::ErrorKind::ReadOnlyFilesystem => {
+                "; mount it writable, and under systemd add ReadWritePaths= with it by `systemctl edit quorate@` and restart the node"
+            }
+            io::ErrorKind::PermissionDenied => "; check its owner, whose id must be the same on all hosts",
+            _ => "",
+        };
+        failure(Kind::Io, format!("cannot {action} {name} in {}: {error}{cure}", self.address))
     }
 
     /// The id of the cluster whose backup it holds.

@@ -1,7 +1,6 @@
 //! [`Inventory`]: which checkpoints of a destination have all their objects, as far as names tell.
 
-use super::objects::{Checkpoint, PARTS, numbers};
-use super::{Destination, Failure};
+use super::objects::{Checkpoint, numbers};
 use quorate_core::base::{SortedMap, SortedSet};
 
 /// What a checkpoint shares with the names of its parts: the group, the node and the time.
@@ -27,20 +26,6 @@ impl Inventory {
             *counts.entry([group, node, time]).or_default() += 1;
         }
         counts
-    }
-
-    /// The checkpoints that a restore tries. One that lacks an object is left out if its group has another, from which the log leads on.
-    pub fn usable(destination: &Destination) -> Result<Vec<Checkpoint>, Failure> {
-        let listed = Checkpoint::list(destination)?;
-        let inventory = Inventory { listed, parts: destination.list(PARTS)? };
-        let complete = inventory.complete();
-        let has_other =
-            |it: &Checkpoint| complete.binary_search_by_key(&it.group, |other| other.group).is_ok();
-        Ok(inventory
-            .listed
-            .into_iter()
-            .filter(|it| !has_other(it) || complete.binary_search(it).is_ok())
-            .collect())
     }
 
     /// Those that have their parts, and so do the checkpoints that they are deltas on.

@@ -11,7 +11,7 @@ mod checkpoints;
 mod compare;
 pub(crate) mod cut;
 mod destination;
-pub(crate) mod inventory;
+mod inventory;
 mod ledger;
 mod link;
 pub(crate) mod objects;
@@ -20,7 +20,7 @@ mod routes;
 mod shipping;
 pub(crate) mod timeline;
 mod upload;
-mod verify;
+pub(crate) mod verify;
 
 pub use crate::groups::backup_plan::{EventualClass, NamedGroup, Plan, Status};
 pub use agent::{after_drain, before_drain};

@@ -15,9 +15,9 @@
 use super::super::deployment::Deployment;
 use super::{Destination, Failure, Kind, damaged, failure};
 use age::secrecy::ExposeSecret;
-use age::x25519;
+use age::{pq, x25519};
 use quorate_runtime::config::layers::{Setting, WrittenMember};
-use quorate_runtime::config::{Layers, Origin, Resolved, knobs};
+use quorate_runtime::config::{Layers, Origin, Resolved, knobs, text_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -27,6 +27,7 @@ const MAGIC: &[u8; 8] = b"QUOSHIP1";
 /// Most headers end within this many bytes.
 const HEAD_BYTES: u64 = 4096;
 const HEADER_BYTES_MAX: usize = 16 << 20;
+pub(crate) const MARKER_MISSING: &str = "the backup's object quorate-backup.json is missing";
 pub(crate) const NODES: &str = "nodes";
 pub(crate) const LOG: &str = "log";
 pub(crate) const CHECKPOINTS: &str = "checkpoints";
@@ -104,6 +105,19 @@ impl Checkpoint {
     }
 }
 
+/// Whether an object is missing or damaged. Any other failure says nothing about the object.
+pub(crate) fn is_unusable(why: &Failure) -> bool {
+    matches!(why.kind, Kind::Missing | Kind::CheckFailed)
+}
+
+/// The id of the cluster. `None` if the object that names it is missing from a backup.
+pub(crate) fn cluster(destination: &Destination) -> Result<Option<String>, Failure> {
+    match destination.cluster()? {
+        None if destination.list(CHECKPOINTS)?.is_empty() => destination.require_cluster().map(Some),
+        cluster => Ok(cluster),
+    }
+}
+
 /// The objects of the log with their times, oldest first.
 pub(crate) fn list_log(destination: &Destination) -> Result<Vec<(u64, String)>, Failure> {
     let parse = |name: &String| numbers(name).map(|[time, _]| (time, format!("{LOG}/{name}")));
@@ -175,17 +189,29 @@ impl Genesis {
 }
 
 /// The public keys that objects are encrypted to. Without any, they are plain.
-#[expect(deprecated, reason = "the keys that `age-keygen` makes by default are X25519")]
-pub(crate) struct Recipients(Vec<x25519::Recipient>);
+pub(crate) struct Recipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 
 impl Recipients {
+    #[expect(deprecated, reason = "the keys that `age-keygen` makes by default are X25519")]
     pub fn parse(keys: &[String]) -> Result<Recipients, Failure> {
         // The text is not repeated, because it may be the private key.
-        let cure = "pass the public key, which begins with age1; `quorate keygen --backup FILE` makes a pair";
-        let parse = |key: &String| {
-            key.parse().map_err(|_| failure(Kind::Usage, format!("a key to encrypt to is invalid; {cure}")))
-        };
-        keys.iter().map(parse).collect::<Result<_, _>>().map(Recipients)
+        let invalid = "a key to encrypt to is neither an X25519 public key (age1...) nor a post-quantum one (age1pq1...); \
+                       pass all of the key that `quorate keygen --backup FILE` or `age-keygen` printed";
+        let mut all = Recipients(Vec::new());
+        for key in keys.iter().map(|key| key.trim()) {
+            all.0.push(match (key.parse::<x25519::Recipient>(), key.parse::<pq::Recipient>()) {
+                (Ok(key), _) => Box::new(key),
+                (_, Ok(key)) => Box::new(key),
+                _ => return Err(failure(Kind::Usage, invalid)),
+            });
+        }
+        let mixed =
+            "an X25519 key would void the protection of a post-quantum key; encrypt to keys of only one kind";
+        if 1 < all.0.len() && all.encryptor().is_err() { Err(failure(Kind::Usage, mixed)) } else { Ok(all) }
+    }
+
+    fn encryptor(&self) -> Result<age::Encryptor, age::EncryptError> {
+        age::Encryptor::with_recipients(self.0.iter().map(|it| &**it as _))
     }
 
     /// Replaces the content of `out` with the bytes of an object.
@@ -197,9 +223,9 @@ impl Recipients {
         let start = out.len();
         out.extend(checksum(name.as_bytes(), out));
         if header.is_encrypted {
-            let encryptor =
-                age::Encryptor::with_recipients(self.0.iter().map(|it| it as _)).expect("there is one");
-            let written = encryptor
+            let written = self
+                .encryptor()
+                .expect("there are keys of one kind")
                 .wrap_output(&mut *out)
                 .and_then(|mut it| it.write_all(payload).and_then(|()| it.finish()));
             written.expect("it writes to memory");
@@ -252,10 +278,10 @@ pub(crate) fn read_header(destination: &Destination, name: &str) -> Result<Heade
 
 /// The private keys that the operator has named.
 #[derive(Default)]
-pub struct Identities(Vec<x25519::Identity>);
+pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 /// The text of a new private key's file, as `age-keygen` writes it, and the public key.
-#[expect(deprecated, reason = "as for `Recipients`")]
+#[expect(deprecated, reason = "every release and every tool of age can use an X25519 key")]
 pub fn new_identity() -> (zeroize::Zeroizing<String>, String) {
     let identity = x25519::Identity::generate();
     let public = identity.to_public().to_string();
@@ -265,22 +291,29 @@ pub fn new_identity() -> (zeroize::Zeroizing<String>, String) {
 impl Identities {
     /// Reads files with one key on each line.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Identities, Failure> {
-        let mut all = Vec::new();
+        let mut all = Identities::default();
         for path in paths.iter().map(AsRef::as_ref) {
             let unusable = |kind, why: &str| failure(kind, format!("{}: {why}", path.display()));
-            let text = std::fs::read_to_string(path).map_err(|error| unusable(Kind::Io, &error.to_string()));
-            let (text, before) = (zeroize::Zeroizing::new(text?), all.len());
-            all.extend(
-                text.lines().filter_map(|line| line.trim_start_matches('\u{feff}').trim().parse().ok()),
-            );
-            if all.len() == before {
-                return Err(unusable(
-                    Kind::Usage,
-                    "it has no line that begins with AGE-SECRET-KEY-1; name the private key's file",
-                ));
+            let text = text_file::read(path, text_file::CONFIG_BYTES_MAX);
+            let (text, before) = (text.map_err(|error| unusable(Kind::Io, &error.to_string()))?, all.0.len());
+            for line in text.lines().map(str::trim) {
+                all.0.extend(line.parse::<x25519::Identity>().ok().map(|key| Box::new(key) as _));
+                all.0.extend(line.parse::<pq::Identity>().ok().map(|key| Box::new(key) as _));
+            }
+            if all.0.len() == before {
+                let why = match text.lines().position(|line| line.contains("AGE-SECRET-KEY-")) {
+                    Some(at) => &format!(
+                        "the key in line {} is incomplete or altered; copy it again, alone on its line",
+                        at + 1
+                    ),
+                    None => {
+                        "it has no line that begins with AGE-SECRET-KEY-; name a private key's file that has no passphrase and needs no plugin"
+                    }
+                };
+                return Err(unusable(Kind::Usage, why));
             }
         }
-        Ok(Identities(all))
+        Ok(all)
     }
 
     /// Reads and verifies an object. The payload is `None` if it is encrypted, and there is no key at all.
@@ -316,8 +349,8 @@ impl Identities {
     }
 
     fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Failure> {
-        let opened =
-            age::Decryptor::new_buffered(payload).and_then(|it| it.decrypt(self.0.iter().map(|it| it as _)));
+        let opened = age::Decryptor::new_buffered(payload)
+            .and_then(|it| it.decrypt(self.0.iter().map(|it| &**it as _)));
         let mut reader = opened.map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => failure(
                 Kind::Usage,
@@ -359,4 +392,47 @@ pub(crate) fn entries(
     (entries.iter().try_fold(row.first, follow) == Some(row.last + 1))
         .then_some(entries)
         .ok_or_else(|| damaged(name, format!("it lacks entries of group {}", row.group)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_runtime::io::scratch::Scratch;
+
+    #[test]
+    fn both_kinds_of_key_open_an_object_however_their_file_was_saved() {
+        let (scratch, hybrid) = (Scratch::new("backup-keys"), pq::Identity::generate());
+        let (file, root) = (scratch.path().join("key"), scratch.path().join("b"));
+        let destination = Destination::parse(root.to_str().unwrap(), None).unwrap();
+        destination.claim("cluster", true).unwrap();
+        let pairs = [
+            new_identity(),
+            (format!("{}\n", hybrid.to_string().expose_secret()).into(), hybrid.to_public().to_string()),
+        ];
+        for (private, public) in &pairs {
+            let mut sealed = Vec::new();
+            Recipients::parse(std::slice::from_ref(public)).unwrap().seal(
+                "log/1",
+                Vec::new(),
+                b"text",
+                &mut sealed,
+            );
+            destination.put("log/1", &sealed).unwrap();
+            let open = |bytes: &[u8]| {
+                std::fs::write(&file, bytes).unwrap();
+                let opened = Identities::read(&[&file]).and_then(|it| it.open(&destination, "log/1"));
+                opened.map(|(_, payload)| payload).map_err(|why| why.message)
+            };
+            let windows = format!("\u{feff}{}", private.replace('\n', "\r\n"));
+            let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+            for bytes in [private.as_bytes(), windows.as_bytes(), &utf16] {
+                assert_eq!(open(bytes).unwrap(), b"text");
+            }
+            assert!(
+                open(&private.as_bytes()[..private.len() - 2]).unwrap_err().contains("incomplete or altered")
+            );
+        }
+        let mixed = Recipients::parse(&pairs.map(|(_, public)| public));
+        assert!(mixed.is_err_and(|why| why.message.contains("only one kind")));
+    }
 }

@@ -1,8 +1,13 @@
 //! [`Timeline`]: which moments the checkpoints and rows of a backup cover, and how to get to one. It does no I/O.
 
-use super::SKEW_MS;
 use super::objects::{Checkpoint, Row};
+use super::{SKEW_MS, show_time};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// In normal operation, the groups' logs end within this time of each other.
+const LAG_MS_USUAL: u64 = SKEW_MS / 2;
+/// A failover is over within this time.
+pub(crate) const LAG_MS_MAX: u64 = 6 * SKEW_MS;
 
 /// Spans of time with both ends, rising and apart.
 pub(crate) type Spans = Vec<[u64; 2]>;
@@ -27,6 +32,20 @@ pub(crate) struct Route {
     pub rows: Vec<(Row, usize)>,
     /// They have all entries up to this time.
     pub through_ms: u64,
+}
+
+impl Route {
+    /// The last slot that it reaches.
+    pub fn last(&self) -> u64 {
+        self.rows.last().map(|(row, _)| row.last).or(self.checkpoint.map(|it| it.slot)).unwrap_or(0)
+    }
+}
+
+/// A group whose newest state is older than other objects of the backup.
+pub(crate) struct Shortfall {
+    pub text: String,
+    /// Objects are missing. Otherwise the group may only have been shipped late.
+    pub is_loss: bool,
 }
 
 impl Group {
@@ -115,9 +134,104 @@ impl Timeline {
         of_groups.reduce(both).unwrap_or_default()
     }
 
-    /// The newest time that all groups have reached which the rows name.
-    pub fn reached_ms(&self) -> Option<u64> {
-        let live = self.0.values().filter(|group| group.dropped_ms.is_none());
-        live.filter_map(|group| group.rows.values().map(|(row, _)| row.through_ms).max()).min()
+    /// The way past `slot`, and as far as possible.
+    pub fn route_over(&self, id: u32, slot: u64) -> Option<Route> {
+        let group = self.0.get(&id)?;
+        let route = group.route(group.checkpoints.iter().rfind(|it| it.slot < slot).copied(), u64::MAX);
+        (slot <= route.last()).then_some(route)
+    }
+
+    /// Leaves out a checkpoint that cannot be used, with the deltas on it.
+    pub fn remove_checkpoint(&mut self, checkpoint: &Checkpoint) {
+        self.0.entry(checkpoint.group).or_default().checkpoints.retain(|it| !it.needs(checkpoint));
+    }
+
+    /// Leaves out the entries of an object that cannot be used.
+    pub fn remove_entries(&mut self, object: usize) {
+        for group in self.0.values_mut() {
+            group.rows.retain(|_, (row, other)| *other != object || row.last < row.first);
+        }
+    }
+
+    /// Why a restore of the newest moment would lack writes that the backup shows to exist.
+    pub fn shortfalls(&self) -> Vec<Shortfall> {
+        let live = || self.0.iter().filter(|(_, group)| !group.is_eventual && group.dropped_ms.is_none());
+        let written = live().flat_map(|(_, group)| {
+            let rows = group.rows.values().filter(|(row, _)| row.first <= row.last);
+            rows.map(|(row, _)| row.through_ms).chain(group.checkpoints.iter().map(|it| it.stamp_ms))
+        });
+        let written_ms = written.max().unwrap_or(0);
+        let shortfall = |(id, group): (&u32, &Group)| {
+            let route = group.route(group.checkpoints.last().copied(), u64::MAX);
+            let (next, end) = (route.last() + 1, show_time(route.through_ms));
+            let (text, is_loss) = match group.rows.keys().find(|(first, _)| next < *first) {
+                Some(_) if route.through_ms == 0 => {
+                    (format!("a checkpoint of group {id} is missing, or is not complete yet"), true)
+                }
+                Some((first, _)) => (
+                    format!(
+                        "the entries {next} to {} of group {id} are missing from the log, so its writes after {end} cannot be restored",
+                        first - 1
+                    ),
+                    true,
+                ),
+                None if 0 < route.through_ms && route.through_ms + LAG_MS_USUAL < written_ms => (
+                    format!(
+                        "the log of group {id} ends at {end}, but other groups have writes until {}",
+                        show_time(written_ms)
+                    ),
+                    route.through_ms + LAG_MS_MAX < written_ms,
+                ),
+                None => return None,
+            };
+            Some(Shortfall { text, is_loss })
+        };
+        live().filter_map(shortfall).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each row is its group, its first and last slots, and its time in seconds. Each checkpoint is its group, its slot and its time.
+    fn shortfalls(checkpoints: &[[u64; 3]], rows: &[[u64; 4]]) -> Vec<(bool, String)> {
+        let checkpoint = |&[group, slot, time]: &[u64; 3]| Checkpoint {
+            group: group as u32,
+            slot,
+            taken_ms: time * 1000,
+            stamp_ms: time * 1000,
+            ..Checkpoint::default()
+        };
+        let mut timeline =
+            Timeline::new(&Vec::from_iter(checkpoints.iter().map(checkpoint)), &BTreeMap::new());
+        for (object, &[group, first, last, time]) in rows.iter().enumerate() {
+            timeline.add(
+                object,
+                &[Row { group: group as u32, first, last, through_ms: time * 1000, ..Row::default() }],
+            );
+        }
+        timeline.shortfalls().into_iter().map(|it| (it.is_loss, it.text)).collect()
+    }
+
+    #[test]
+    fn a_hole_is_a_loss_until_a_checkpoint_follows_it() {
+        for after in [[1, 31, 40, 9], [1, 31, 30, 9]] {
+            let rows = [[1, 11, 20, 3], after];
+            let [(true, text)] = &shortfalls(&[[1, 10, 1]], &rows)[..] else { panic!() };
+            assert!(text.contains("entries 21 to 30 of group 1") && text.contains("00:00:03.000Z"), "{text}");
+            assert_eq!(shortfalls(&[[1, 10, 1], [1, 30, 8]], &rows), []);
+        }
+        assert!(shortfalls(&[], &[[1, 11, 20, 3]])[0].1.contains("a checkpoint of group 1 is missing"));
+        assert_eq!(shortfalls(&[], &[[1, 1, 20, 3]]), []);
+    }
+
+    #[test]
+    fn a_log_that_ends_early_counts_only_if_others_have_later_writes() {
+        let beside = |other| {
+            Vec::from_iter(shortfalls(&[], &[[1, 1, 5, 10], [2, 1, 5, 10], other]).into_iter().map(|it| it.0))
+        };
+        assert_eq!([beside([2, 6, 6, 12]), beside([2, 6, 5, 900])], [[false; 0]; 2]);
+        assert_eq!([beside([2, 6, 6, 30]), beside([2, 6, 6, 900])], [[false], [true]]);
     }
 }

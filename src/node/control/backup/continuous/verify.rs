@@ -1,16 +1,13 @@
 //! [`verify`]: reads all objects of a continuous backup, and says which moments it can restore.
 
+pub(crate) mod search;
+
 use super::super::Progress;
-use super::objects::{self, Checkpoint, NODES, Row};
-use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel};
-use quorate_core::wire::Entry;
-use quorate_resp::batch::Frames;
-use quorate_resp::coordination::{Message, Part};
+use super::objects::{self, Checkpoint, MARKER_MISSING, NODES, PARTS};
+use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel, show_time};
+use search::Search;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The newest commands that a search returns.
-const FOUND_MAX: usize = 1000;
 
 /// What a continuous backup holds.
 #[derive(Debug, Default, Serialize)]
@@ -26,10 +23,19 @@ pub struct Verified {
     pub bytes: u64,
     /// Whether any is encrypted.
     pub is_encrypted: bool,
-    /// A sentence for each object that is damaged or missing. They do not count toward the spans.
+    /// A sentence for each object that is damaged. They do not count toward the spans.
     pub damaged: Vec<String>,
+    /// A sentence for each object or stretch of the log that a restore would need, and that is not there.
+    pub missing: Vec<String>,
+    /// The times between the spans. The nodes could not ship their log, or its objects were lost, and a checkpoint has followed.
+    pub gaps: Vec<[u64; 2]>,
+    /// What else limits the spans or the search.
+    pub warnings: Vec<String>,
     /// The commands that were searched for, oldest first.
     pub found: Vec<Found>,
+    /// The search, which has yet to see what scripts have called.
+    #[serde(skip)]
+    pub(crate) search: Option<Search>,
 }
 
 /// A command in the log.
@@ -44,61 +50,102 @@ pub struct Found {
     pub key: Option<String>,
 }
 
-/// The first key of each command with this name, also within a transaction across partitions.
-fn find<'a>(entry: &'a Entry, name: &str) -> Vec<Option<&'a [u8]>> {
-    let body = &entry.body.bytes()[..];
-    let parts = Frames::new(body).filter_map(|frame| Part::decode(Message::decode(&frame)?.body));
-    let batches = [body].into_iter().chain(parts.flat_map(|part| [part.commands, part.program]));
-    let commands = batches.flat_map(Frames::new).filter_map(|frame| frame.command());
-    commands.filter(|it| it.op.name().eq_ignore_ascii_case(name)).map(|it| it.keys().next()).collect()
+/// The objects that the destination lists, or that its checkpoints name.
+struct Listing {
+    nodes: Vec<String>,
+    log: Vec<(u64, String)>,
+    checkpoints: Vec<Checkpoint>,
 }
 
-/// The time, the group, the slot and the position in the entry, with the first key.
-type Hit = ((u64, u32, quorate_core::base::Slot, usize), Option<String>);
+impl Listing {
+    fn read(destination: &Destination) -> Result<Listing, Failure> {
+        let nodes = destination.list(NODES)?.into_iter().filter(|name| objects::numbers::<1>(name).is_some());
+        let nodes = nodes.map(|name| format!("{NODES}/{name}")).collect();
+        Ok(Listing {
+            nodes,
+            log: objects::list_log(destination)?,
+            checkpoints: Checkpoint::list(destination)?,
+        })
+    }
 
-/// Decodes every entry of an object, and returns the newest commands with that name.
-fn search(name: &str, rows: &[Row], payload: &[u8], command: Option<&str>) -> Result<Vec<Hit>, Failure> {
-    let mut found = Vec::new();
-    let shown = |key: &[u8]| quorate_resp::database::split(key).0.escape_ascii().to_string();
-    for (row, block) in objects::blocks(name, rows, payload)? {
-        for entry in objects::entries(name, &row, block)? {
-            let keys =
-                command.into_iter().flat_map(|command| find(&entry, command)).take(FOUND_MAX).enumerate();
-            found.extend(keys.map(|(at, key)| ((entry.stamp.0, row.group, entry.slot, at), key.map(shown))));
-            found.drain(..found.len().saturating_sub(2 * FOUND_MAX));
+    fn names(&self) -> Vec<String> {
+        let parts = self.checkpoints.iter().flat_map(parts);
+        self.nodes.iter().chain(self.log.iter().map(|(_, name)| name)).cloned().chain(parts).collect()
+    }
+}
+
+fn parts(checkpoint: &Checkpoint) -> impl Iterator<Item = String> {
+    (0..checkpoint.parts.min(1 << 20)).map(|part| checkpoint.part(part))
+}
+
+impl Verified {
+    /// The checkpoints whose whole chain is intact.
+    fn usable(&mut self, checkpoints: &[Checkpoint], bad: &BTreeMap<String, Failure>) -> Vec<Checkpoint> {
+        let broken =
+            Vec::from_iter(checkpoints.iter().filter(|it| parts(it).any(|name| bad.contains_key(&name))));
+        let mut is_usable = |it: &&Checkpoint| {
+            let has_root = checkpoints.iter().any(|link| it.needs(link) && link.taken_ms == it.root_ms);
+            if !has_root {
+                self.missing.push(format!("the full checkpoint that {} builds on is missing", it.name()));
+            }
+            has_root && !broken.iter().any(|link| it.needs(link))
+        };
+        checkpoints.iter().filter(&mut is_usable).copied().collect()
+    }
+
+    /// Only a delta's encrypted content names its base. But the parts of a base remain if the object that completes it is lost.
+    fn check_chains(&mut self, checkpoints: &[Checkpoint], parts: &[String]) {
+        for [group, taken_ms, node, _] in
+            parts.iter().filter_map(|name| objects::numbers(name)).filter(|it| it[3] == 0)
+        {
+            let mut later = checkpoints.iter().filter(|it| {
+                [u64::from(it.group), it.node.into()] == [group, node] && taken_ms <= it.taken_ms
+            });
+            if let Some(next) = later.next().filter(|it| it.root_ms < taken_ms && taken_ms < it.taken_ms) {
+                self.warnings.push(format!(
+                    "the checkpoint of group {group} from {} is incomplete, and {} may build on it",
+                    show_time(taken_ms),
+                    next.name()
+                ));
+            }
         }
     }
-    Ok(found)
+
+    fn add_times(&mut self, timeline: &Timeline, Listing { nodes, log, checkpoints }: &Listing) {
+        // A state that has not changed for long is valid for times at which the backup did not run yet.
+        let begun =
+            log.iter().map(|it| it.0).chain(checkpoints.iter().map(|it| it.taken_ms)).min().unwrap_or(0);
+        let spans = timeline.spans().into_iter().filter(|[_, to]| begun <= *to);
+        self.spans = spans.map(|[from, to]| [from.max(begun), to]).collect();
+        // Retention keeps the bases of deltas without their log.
+        let logged_ms = log.first().map_or(u64::MAX, |(time, _)| *time);
+        let between = self.spans.array_windows().map(|[[_, end], [begin, _]]| [*end, *begin]);
+        self.gaps = between.filter(|[end, _]| logged_ms <= *end).collect();
+        for shortfall in timeline.shortfalls() {
+            if shortfall.is_loss { &mut self.missing } else { &mut self.warnings }.push(shortfall.text);
+        }
+        if log.is_empty() {
+            self.warnings.push("the backup has no log, so it ends with its checkpoints".into());
+        } else if nodes.is_empty() {
+            self.missing
+                .push(format!("the backup's objects in {NODES}/ are missing, and every restore needs one"));
+        }
+        if self.spans.is_empty() && self.missing.is_empty() && self.damaged.is_empty() {
+            self.missing.push("the backup has no moment that all groups cover".into());
+        }
+    }
 }
 
-/// Those whose whole chain is intact.
-fn usable(checkpoints: &[Checkpoint], bad: &BTreeMap<String, String>) -> Vec<Checkpoint> {
-    let is_intact = |it: &Checkpoint| {
-        bad.range(it.part(0)..)
-            .next()
-            .is_none_or(|(name, _)| !name.starts_with(it.part(0).trim_end_matches('0')))
-    };
-    let is_usable = |it: &&Checkpoint| {
-        let mut chain = checkpoints.iter().filter(|link| it.needs(link)).peekable();
-        chain.peek().is_some_and(|root| root.taken_ms == it.root_ms) && chain.all(is_intact)
-    };
-    checkpoints.iter().filter(is_usable).copied().collect()
-}
-
-/// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for.
+/// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for, which
+/// `startup::recovery::continuous::search_scripts` completes. It fails if the destination cannot be read.
 pub fn verify(
     (destination, identities): (&Destination, &Identities),
     command: Option<&str>,
     progress: &mut dyn Progress,
 ) -> Result<Verified, Failure> {
-    let mut verified = Verified { cluster: destination.require_cluster()?, ..Verified::default() };
-    let (log, mut checkpoints) = (objects::list_log(destination)?, Checkpoint::list(destination)?);
-    let nodes = destination.list(NODES)?.into_iter().filter(|name| objects::numbers::<1>(name).is_some());
-    let parts = checkpoints.iter().flat_map(|it| (0..it.parts.min(1 << 20)).map(|part| it.part(part)));
-    let names = Vec::from_iter(
-        nodes.map(|name| format!("{NODES}/{name}")).chain(log.iter().map(|it| it.1.clone())).chain(parts),
-    );
-    let (mut rows, mut bad, mut found) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let mut search = command.map(Search::new).transpose()?;
+    let (cluster, mut listing) = (objects::cluster(destination)?, Listing::read(destination)?);
+    let (mut verified, mut rows, mut bad) = (Verified::default(), Vec::new(), BTreeMap::new());
     let read = |name: &String| {
         let (header, payload, bytes) = identities.check(destination, name)?;
         if command.is_some() && payload.is_none() {
@@ -107,25 +154,26 @@ pub fn verify(
                 "the backup is encrypted, so --find needs its private key; pass --identity FILE",
             ));
         }
-        let found =
-            payload.map(|it| search(name, &header.rows, &it, command)).transpose()?.unwrap_or_default();
-        Ok((header, bytes, found))
+        let blocks = payload.as_ref().map(|it| objects::blocks(name, &header.rows, it)).transpose()?;
+        let decode = |(row, block)| Ok((row, objects::entries(name, &row, block)?));
+        let entries = blocks.into_iter().flatten().map(decode).collect::<Result<Vec<_>, Failure>>()?;
+        Ok((header, bytes, entries))
     };
+    let names = listing.names();
     progress.begin(names.len());
     in_parallel(
         &names,
         |name| Ok(read(name)),
         |name, outcome| {
             match outcome {
-                Err(why) if why.kind == Kind::Usage => return Err(why),
-                Err(why) => _ = bad.insert(name.clone(), why.message),
-                Ok((header, bytes, more)) => {
+                Err(why) if objects::is_unusable(&why) => _ = bad.insert(name.clone(), why),
+                Err(why) => return Err(why),
+                Ok((header, bytes, entries)) => {
                     progress.add_bytes(bytes);
-                    (verified.bytes, verified.is_encrypted) =
-                        (verified.bytes + bytes as u64, verified.is_encrypted || header.is_encrypted);
+                    verified.bytes += bytes as u64;
+                    verified.is_encrypted |= header.is_encrypted;
+                    search.iter_mut().for_each(|search| search.add(&header.rows, &entries));
                     rows.push(header.rows);
-                    found.extend(more);
-                    (FOUND_MAX..found.len()).for_each(|_| _ = found.pop_first());
                 }
             }
             progress.step();
@@ -133,22 +181,30 @@ pub fn verify(
         },
     )?;
     // Retention may have deleted objects meanwhile.
-    let (log_now, checkpoints_now) =
-        (BTreeSet::from_iter(objects::list_log(destination)?), Checkpoint::list(destination)?);
-    log.iter().filter(|it| !log_now.contains(it)).for_each(|(_, name)| _ = bad.remove(name));
-    for gone in checkpoints.extract_if(.., |it| checkpoints_now.binary_search(it).is_err()) {
-        (0..gone.parts).for_each(|part| _ = bad.remove(&gone.part(part)));
+    let (parts, now) = (destination.list(PARTS)?, Listing::read(destination)?);
+    let names = BTreeSet::from_iter(now.names());
+    bad.retain(|name, _| names.contains(name));
+    listing.checkpoints.retain(|it| now.checkpoints.binary_search(it).is_ok());
+    if destination.cluster()? != cluster {
+        return Err(failure(
+            Kind::Io,
+            "the backup has vanished or was replaced while it was read; check its mount",
+        ));
     }
-    let usable = usable(&checkpoints, &bad);
+    verified.missing.extend(cluster.is_none().then(|| MARKER_MISSING.into()));
+    let usable = verified.usable(&listing.checkpoints, &bad);
+    for why in bad.into_values() {
+        if why.kind == Kind::Missing { &mut verified.missing } else { &mut verified.damaged }
+            .push(why.message);
+    }
     let mut timeline = Timeline::new(&usable, &objects::list_dropped(destination)?);
     rows.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
-    // A state that has not changed for long is valid for times at which the backup did not run yet.
-    let begun = log.iter().map(|it| it.0).chain(checkpoints.iter().map(|it| it.taken_ms)).min().unwrap_or(0);
-    let spans =
-        timeline.spans().into_iter().filter(|[_, to]| begun <= *to).map(|[from, to]| [from.max(begun), to]);
-    (verified.spans, verified.checkpoints, verified.damaged) =
-        (spans.collect(), usable.len(), bad.into_values().collect());
-    verified.found =
-        found.into_iter().map(|((time_ms, group, ..), key)| Found { time_ms, group, key }).collect();
-    Ok(verified)
+    verified.check_chains(&now.checkpoints, &parts);
+    verified.add_times(&timeline, &listing);
+    Ok(Verified {
+        cluster: cluster.unwrap_or_else(|| "unknown".into()),
+        checkpoints: usable.len(),
+        search,
+        ..verified
+    })
 }
