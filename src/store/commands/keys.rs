@@ -6,6 +6,7 @@ use super::state::State;
 use super::system::acl::scope::is_listed;
 use super::system::named::records::flush_others;
 use super::types::collection::args::is;
+use super::types::collection::pass::{self, Span, Subject};
 use super::types::model;
 use super::types::strings::next;
 use super::{memory, search, work};
@@ -147,7 +148,7 @@ pub(crate) fn move_key(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
 
 /// MEMORY USAGE key [SAMPLES count]: the bytes that count against the memory limit. A collection does not know the size of its large
 /// values, so that is estimated from its first elements.
-pub(crate) fn memory(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+pub(crate) fn memory(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     const SAMPLES: usize = 128;
     let verb = next(&mut args)?;
     if is(verb, "HELP") {
@@ -173,11 +174,15 @@ pub(crate) fn memory(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -
     };
     let mut bytes = usage::size(record) as usize;
     if let Some(View::Collection(collection)) = record.cached_view() {
-        for tree in (0..TREES_MAX).map(|at| Reader::new(&state.table, collection).tree(at)) {
-            let seen = tree.len().clamp(1, samples);
-            let large: usize =
-                tree.iter().take(seen).filter_map(|it| Reference::parse(it.value)).map(Reference::len).sum();
-            bytes += large.saturating_mul(tree.len()) / seen;
+        let lens: [usize; TREES_MAX] =
+            std::array::from_fn(|tree| Reader::new(&state.table, collection).tree(tree).len());
+        for (tree, len) in lens.into_iter().enumerate() {
+            let (seen, mut large) = (len.clamp(1, samples), 0);
+            pass::scan(state, Subject::Key(key), Span::forward(tree, 0..len.min(seen)), |_, entry| {
+                large += Reference::parse(entry.value).map_or(0, Reference::len);
+                true
+            });
+            bytes += large.saturating_mul(len) / seen;
             reply.looked_at(seen);
         }
     }

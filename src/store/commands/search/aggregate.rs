@@ -357,8 +357,9 @@ impl Pipeline {
         (total, rows): (usize, Vec<Row>),
     ) -> Outcome {
         write_results(reply, total, (rows.len(), 1), |reply, at| {
-            let pairs =
-                self.content(rows[at].slot.map(|slot| Found::new(context, slot)).as_ref(), &rows[at].cells)?;
+            let copy = std::cell::OnceCell::new();
+            let found = rows[at].slot.map(|slot| Found::new(context, slot, &copy));
+            let pairs = self.content(found.as_ref(), &rows[at].cells)?;
             write_row(reply, context.evaluator.query, None, None, Some(pairs));
             Ok(())
         })
@@ -390,8 +391,7 @@ impl Pipeline {
             return context.meter.charge(work).map(|()| cells);
         }
         let copy = std::cell::OnceCell::new();
-        let mut found = Found::new(context, slot);
-        found.copy = Some(&copy);
+        let found = Found::new(context, slot, &copy);
         context.meter.charge(20 * self.columns.len())?;
         self.columns
             .iter()

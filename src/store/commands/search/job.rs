@@ -19,6 +19,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::Table;
 use crate::values::Readiness;
 use quorate_core::base::level;
+use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
@@ -26,7 +27,7 @@ use quorate_resp::batch::Args;
 const GRAPH_COST: usize = 8000;
 /// The documents that an aggregation fetches at a time.
 const ROWS_FETCHED_MAX: usize = 1024;
-/// The results whose documents are fetched for the reply. Further ones are read while the store waits.
+/// The results whose documents are fetched for the reply, up to the size of a reply. Further ones are read while the store waits.
 const RESULTS_FETCHED_MAX: usize = 16 << 10;
 
 pub(super) struct Job {
@@ -123,8 +124,9 @@ impl Job {
                 0
             }
         };
-        for document in hits().skip(skipped).take(RESULTS_FETCHED_MAX).filter_map(|slot| index.document(slot))
-        {
+        let fetched = hits().skip(skipped).take(RESULTS_FETCHED_MAX);
+        let fetched = fetched.take_while(|_| self.records.reads.borrow().bytes() < REPLY_BYTES_MAX);
+        for document in fetched.filter_map(|slot| index.document(slot)) {
             evaluator.prefetch(document);
         }
         self.records.readiness() == Readiness::Ready

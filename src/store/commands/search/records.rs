@@ -87,10 +87,11 @@ impl Evaluator<'_> {
             .fold(true, |all, stub| table.storage.prefetch(stub, reads) & all)
     }
 
-    /// Counts a record that is about to be read. Returns a copy of a cold one if so many would flush the cache.
+    /// Counts a record that is about to be read. Returns a copy of a cold one if so many, or so much, would flush the cache.
     pub fn copy_of(self, record: &Record) -> Option<Record> {
         self.records.count.set(self.records.count.get() + 1);
-        (record.is_cold() && CACHED_MAX < self.records.count.get()).then(|| self.table.copy(record))
+        let has_read_much = CACHED_MAX < self.records.count.get() || self.table.needs_relief();
+        (record.is_cold() && has_read_much).then(|| self.table.copy(record))
     }
 
     /// The record may be newer than the document. The index then reports a change of the slot before the search ends.

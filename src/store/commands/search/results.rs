@@ -68,14 +68,14 @@ pub(super) struct Found<'a> {
     slot: u32,
     pub document: &'a Document,
     source: OnceCell<Option<Source<'a>>>,
-    /// If it is set, it takes a copy of a cold record that is not to enter the cache.
-    pub copy: Option<&'a OnceCell<Record>>,
+    /// It takes a copy of a cold record that is not to enter the cache.
+    copy: &'a OnceCell<Record>,
 }
 
 impl<'a> Found<'a> {
-    pub fn new(context: Context<'a>, slot: u32) -> Found<'a> {
+    pub fn new(context: Context<'a>, slot: u32, copy: &'a OnceCell<Record>) -> Found<'a> {
         let document = context.evaluator.index.document(slot).expect("a hit has a document");
-        Found { context, slot, document, source: OnceCell::new(), copy: None }
+        Found { context, slot, document, source: OnceCell::new(), copy }
     }
 
     fn source(&self) -> Option<&Source<'a>> {
@@ -83,8 +83,7 @@ impl<'a> Found<'a> {
         let read = || {
             let table = evaluator.table;
             let record = table.peek(table.place(key), key)?;
-            let copy =
-                self.copy.and_then(|cell| evaluator.copy_of(record).map(|copy| cell.get_or_init(|| copy)));
+            let copy = evaluator.copy_of(record).map(|copy| self.copy.get_or_init(|| copy));
             let record = copy.unwrap_or_else(|| table.load(record));
             let parsed = json::document_bytes(table, record);
             meter.allow_for(parsed);
@@ -198,31 +197,40 @@ impl<'a> Found<'a> {
         })
     }
 
-    /// The whole document.
-    pub fn all(&self) -> Pairs<'a> {
+    /// Like `merge_all`, but it merges only with the row's first `named` values. A hash can be larger than the memory, so it stops at
+    /// a size that makes the reply fail anyway.
+    fn add_all(&self, pairs: &mut Pairs<'a>, named: usize, is_replaced: impl Fn(usize) -> bool) -> Outcome {
+        /// RESP adds at least this much to a name and a value.
+        const FRAMING_BYTES: usize = 12;
+        let mut bytes = 0;
+        let mut add = |name: &'a [u8], value: Loaded<'a>| {
+            match pairs[..named].iter().position(|(other, _)| *other == name) {
+                Some(at) if is_replaced(at) => pairs[at].1 = value,
+                Some(_) => {}
+                None => {
+                    bytes += name.len() + value.size() + FRAMING_BYTES;
+                    pairs.push((name, value));
+                }
+            }
+            bytes <= REPLY_BYTES_MAX
+        };
         match self.source() {
             Some(Source::Hash(hash, _)) => {
-                hash.iter().map(|(name, value)| (name, Loaded::Stored(value))).collect()
+                self.context.meter.charge(4 * named * hash.len())?;
+                hash.iter().all(|(name, value)| add(name, Loaded::Stored(value)));
             }
             Some(Source::Json(root)) => {
-                vec![(b"$", Loaded::Cell(Cell::Text(root.to_text().as_bytes().into())))]
+                self.context.meter.charge(4 * named)?;
+                add(b"$", Loaded::Cell(Cell::Text(root.to_text().as_bytes().into())));
             }
-            None => Vec::new(),
+            None => {}
         }
+        Ok(())
     }
 
     /// Adds the whole document to a row. A field that the row already has stays in its place, and `is_replaced` decides its value.
     pub fn merge_all(&self, pairs: &mut Pairs<'a>, is_replaced: impl Fn(usize) -> bool) -> Outcome {
-        let (named, all) = (pairs.len(), self.all());
-        self.context.meter.charge(4 * named * all.len())?;
-        for (name, value) in all {
-            match pairs[..named].iter().position(|(other, _)| *other == name) {
-                Some(at) if is_replaced(at) => pairs[at].1 = value,
-                Some(_) => {}
-                None => pairs.push((name, value)),
-            }
-        }
-        Ok(())
+        self.add_all(pairs, pairs.len(), is_replaced)
     }
 }
 
@@ -341,7 +349,8 @@ pub(super) fn write_page(
 ) -> Outcome {
     let slots = page.of(slots);
     write_results(reply, total, (slots.len(), page.width()), |reply, position| {
-        let found = Found::new(context, slots[position]);
+        let copy = OnceCell::new();
+        let found = Found::new(context, slots[position], &copy);
         let pairs = page.has_content.then(|| page.content(&found)).transpose()?;
         write_row(
             reply,
@@ -369,7 +378,7 @@ impl Page {
         let mut pairs =
             collect_pairs(self.columns.iter().map(|column| (&column.name[..], found.get(&column.origin))))?;
         if self.loads_all && found.context.evaluator.query.is_legacy() {
-            pairs.extend(found.all());
+            found.add_all(&mut pairs, 0, |_| false)?;
         } else if self.loads_all {
             found.merge_all(&mut pairs, |at| !matches!(self.columns[at].origin, Origin::Distance(_)))?;
         }

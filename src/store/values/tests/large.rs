@@ -97,7 +97,7 @@ fn lists_need_no_more_than_the_slack() {
 #[test]
 fn hashes_need_no_more_than_the_slack() {
     Pair::filled(&["HSET h #~ v"], 500).check_all(
-        "HGETALL h|HVALS h|HSCAN h 0 COUNT 9999|HSCAN h 0 COUNT 9999 MATCH 77*|HMGET h #~|HRANDFIELD h -900 WITHVALUES|HDEL h #x|\
+        "MEMORY USAGE h SAMPLES 0|HGETALL h|HVALS h|HSCAN h 0 COUNT 9999|HSCAN h 0 COUNT 9999 MATCH 77*|HMGET h #~|HRANDFIELD h -900 WITHVALUES|HDEL h #x|\
          HSET h #~+w|HEXPIRE h 99 FIELDS 500 #~|HTTL h FIELDS 500 #~|HGETEX h FIELDS 500 #~|HSETEX h FXX KEEPTTL FIELDS 500 #~+u|\
          HKEYS h|HPERSIST h FIELDS 500 #x|HGETDEL h FIELDS 500 #~",
         EXCESS_BYTES_MAX,
@@ -147,4 +147,27 @@ fn set_operations_need_no_more_than_a_window() {
         |pair: &mut Pair| call(&mut pair.cold.store, Stamp(5), 0, &arguments("SMISMEMBER s #~", 12_000));
     assert!(!count(&mut pair).contains(":0"));
     pair.check_all("SDIFF s t|ZUNION 2 d t WITHSCORES", WINDOW_BYTES_MAX);
+}
+
+#[test]
+fn a_search_stops_loading_a_document_that_no_reply_can_hold() {
+    let mut pair = Pair::filled(&["HSET h # ~"], 45_000);
+    assert_eq!(pair.check("FT.CREATE i SCHEMA tag TAG", EXCESS_BYTES_MAX), "+OK\\r\\n");
+    let excess_max = quorate_core::limits::REPLY_BYTES_MAX as u64 + WINDOW_BYTES_MAX;
+    for line in ["FT.SEARCH i *", "FT.AGGREGATE i * LOAD *"] {
+        assert!(pair.check(line, excess_max).starts_with("-ERR the reply exceeds"), "{line}");
+    }
+}
+
+#[test]
+fn the_results_of_a_search_need_no_more_than_the_slack() {
+    let mut pair = Pair::filled(&["HSET d# number # text ~"], 2000);
+    // The first search builds the index, in steps that have a budget of their own.
+    for line in ["FT.CREATE i SCHEMA tag TAG", "FT.SEARCH i * LIMIT 0 0"] {
+        pair.check(line, 1 << 20);
+    }
+    pair.check_all(
+        "FT.SEARCH i * RETURN 1 number LIMIT 0 9999|FT.AGGREGATE i * LOAD 1 number",
+        EXCESS_BYTES_MAX,
+    );
 }

@@ -18,6 +18,7 @@ use crate::values::Readiness;
 use quorate_core::base::level;
 use quorate_core::limits::{KIB, MIB, REPLY_BYTES_MAX};
 use quorate_resp::batch::Args;
+use std::cell::OnceCell;
 
 /// The first matches come with their contents, which usually saves a round. Most later ones would not be on the page.
 const EAGER_MATCHES_MAX: usize = 128;
@@ -128,7 +129,8 @@ fn count_candidates(evaluator: Evaluator<'_>, probe: usize) -> usize {
 }
 
 fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>> {
-    let found = Found::new(context, slot);
+    let copy = OnceCell::new();
+    let found = Found::new(context, slot, &copy);
     Ok(codec::content(match &request.output {
         Output::Page(page) => page.content(&found)?,
         Output::Pipeline(pipeline) => pipeline.content(Some(&found), &[])?,
@@ -148,9 +150,9 @@ fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, V
     let (mut eager_bytes, mut values) = (0, Vec::new());
     for (position, hit) in hits.iter().enumerate() {
         let cells = match &request.output {
-            Output::Page(page) => {
-                Vec::from_iter(page.has_scores.then(|| Cell::of(Found::new(context, hit.slot).score())))
-            }
+            Output::Page(page) => Vec::from_iter(
+                page.has_scores.then(|| Cell::of(Found::new(context, hit.slot, &OnceCell::new()).score())),
+            ),
             Output::Pipeline(pipeline) => pipeline.cells(context, hit.slot, &mut loaded)?,
         };
         let second = if request.ranks_twice() {
