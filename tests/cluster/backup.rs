@@ -462,6 +462,14 @@ fn without_a_quorum_the_other_classes_are_saved_and_eventual_replicas_are_merged
         let found = ["e:count", "e:deleted", "solo:k", "lost"].map(|key| cluster.served(1, ["GET", key]));
         assert_eq!(found, [Reply::bulk("2"), Reply::Bulk(None), Reply::bulk("v"), lost]);
     };
+    let config = Layers::from_file(&cluster.config_path(1)).unwrap().resolve().unwrap();
+    let password = config.client.password.expect("without its users, the cluster is not open").0;
+    cluster.start_node(1);
+    cluster.await_status(1, "/readyz", 200);
+    assert!(cluster.client(1).ask("GET solo:k").is_error("NOAUTH"));
+    assert_eq!(cluster.client(1).served(["AUTH", &password]), Reply::ok());
+    cluster.stop(1);
+    cluster.edit(1, "client", |client| _ = client.remove("password_file"));
     let mut cluster = serve(cluster, &restored);
     check(&cluster, Reply::Bulk(None));
 

@@ -69,7 +69,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     let survivors = open(&args.config, output)?;
     let (manifest, locations) = describe(&survivors)?;
     let nodes = if manifest.is_byzantine() { BYZANTINE_NODES_MIN } else { 1 };
-    let target = Target::new((&args.target, None), &manifest, &locations, nodes)?;
+    let target = Target::new((&args.target, None), &manifest, &locations, nodes, false)?;
     let open = OpenTransactions::settle(&survivors, &manifest)?;
     let report = Report::of(&manifest, &locations, (&survivors, &open), output)?;
     let fields = json!({ "written": args.yes, "old_cluster": manifest.cluster, "recovered": report.groups, "risks": report.risks(&manifest) });

@@ -37,7 +37,8 @@ pub(super) struct Protections {
 }
 
 impl Protections {
-    pub fn new(args: &ProtectionArgs, locations: &Locations) -> Protections {
+    /// If the old cluster's users are lost, nothing tells whom they kept out. So only a password lets anybody in.
+    pub fn new(args: &ProtectionArgs, locations: &Locations, lacks_users: bool) -> Protections {
         let (old, has_regions) = (locations.deployment(), locations.has_regions() && !args.without_regions);
         let settings = Vec::from_iter(old.protections());
         let loses_certificates = args.plaintext && settings.iter().any(|(key, _)| *key == "tls.client_certs");
@@ -46,7 +47,7 @@ impl Protections {
                 tls: args.security.tls || old.tls && !args.plaintext,
                 post_quantum: args.security.post_quantum || old.post_quantum && !args.without_post_quantum,
             },
-            needs_password: old.keeps_password() || loses_certificates,
+            needs_password: old.keeps_password() || loses_certificates || lacks_users,
             has_regions,
             needs_regions: args.keep_regions || has_regions && locations.confines_data(),
             settings,

@@ -10,6 +10,7 @@ use super::verify::{Contents, open, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
+use quorate_core::base::GROUP_ONE;
 use quorate_node::control::backup::show_time;
 use quorate_runtime::fs as durable;
 use serde_json::json;
@@ -41,9 +42,14 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let (manifest, started) = (reader.header.manifest.clone(), show_time(reader.header.started_ms));
     let locations = reader.header.locations.clone();
     let deployed = Deployed::new(&args.deployed, &manifest, &locations)?;
-    let mut target = Target::new((&args.target, deployed), &manifest, &locations, manifest.nodes().len())?;
+    // Without data, a continuous backup is not unpacked.
+    let is_whole = !args.without_data || source.scratch.is_none();
+    let contents = is_whole.then(|| verify(&source.path, output)).transpose()?;
+    let lacks_users = contents.iter().flat_map(|it| &it.gaps.missing).any(|group| group.id == GROUP_ONE.0);
+    let mut target =
+        Target::new((&args.target, deployed), &manifest, &locations, manifest.nodes().len(), lacks_users)?;
     target.warnings.extend(source.warnings.iter().cloned());
-    if args.without_data {
+    let (Some(Contents { end, gaps, .. }), false) = (contents, args.without_data) else {
         let moment = MomentArgs { until: Some(reader.header.started_ms), ..args.moment };
         let layout = target.write_without_data(&Pending { cluster: manifest.cluster.clone(), moment })?;
         let done = format!(
@@ -51,8 +57,8 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
             manifest.cluster
         );
         return target.print(&layout, &done, json!({ "started": started }), output);
-    }
-    let (Contents { end, gaps, .. }, mut keys) = (verify(&source.path, output)?, 0);
+    };
+    let mut keys = 0;
     target.warnings.extend(gaps.warnings(&manifest));
     let layout = target.write(output, |cluster| {
         cluster.seeder().restore(

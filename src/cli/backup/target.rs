@@ -102,8 +102,9 @@ impl<'a> Target<'a> {
         manifest: &'a Manifest,
         locations: &Locations,
         default_nodes: usize,
+        lacks_users: bool,
     ) -> Result<Target<'a>, Failure> {
-        let protections = Protections::new(&args.protections, locations);
+        let protections = Protections::new(&args.protections, locations, lacks_users);
         let default_nodes = if protections.has_regions { manifest.nodes().len() } else { default_nodes };
         let default_class = &manifest.classes[0];
         let mut init = InitArgs {
@@ -157,6 +158,12 @@ impl<'a> Target<'a> {
         warnings.extend(losses(protections.has_regions && !keeps_regions, locations));
         if locations.deployment().has_password && !protections.needs_password && names.is_empty() {
             warnings.push("the old cluster had a client password and the new one, on loopback, has none; --as-deployed keeps it".into());
+        }
+        if lacks_users {
+            warnings.push(
+                "the users are lost, so clients need the password in client.password; create the users again"
+                    .into(),
+            );
         }
         Ok(Target { manifest, init, topology, deployed, protections, warnings })
     }
