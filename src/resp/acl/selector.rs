@@ -189,6 +189,10 @@ impl Selector {
             && self.has_all_channels()
     }
 
+    /// Whether a rule names the command itself, and not only its category.
+    pub fn has_rule_for(&self, command: &Command) -> bool {
+        self.commands.iter().any(|rule| rule.name == command.name)
+    }
     pub fn allows_command(&self, command: &Command, first: Option<&[u8]>) -> bool {
         let mut bits = None;
         let matches = |rule: &&CommandRule| match (rule.category, &rule.first) {

@@ -1,6 +1,6 @@
 //! `ACL`. Changes go through the log of group 1, with their passwords hashed. The other subcommands are answered from the shard's table.
 
-use super::guard::{checked_outer, named};
+use super::guard::{check_outer, named};
 use crate::arguments::Args;
 use crate::replies::plan::{Boundary, Plan, SpanPlan};
 use crate::session::groups::FIRST;
@@ -365,7 +365,7 @@ fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
     if !entry.accepts(args.len() - 3) {
         return out.error(&wrong_number(&entry.name()));
     }
-    let outer = checked_outer(command).map_or(Ok(()), |once| account.user.check(once, std::iter::empty()));
+    let outer = check_outer(&account.user, command);
     let (command, first) = named(command, args.from(4));
     match outer.and_then(|()| account.user.check(command, args.from(3 + first))) {
         Err(denial) if !is_discovery(command, args.from(3 + first)) => {

@@ -7,7 +7,7 @@ use crate::session::transaction::ends_transaction;
 use crate::session::{Burst, Desk, Refusal, Session, Stop, Taken};
 use crate::shared::users::log::Event;
 use quorate_core::base::Instant;
-use quorate_resp::acl::{Account, Budget, DEFAULT, Denial};
+use quorate_resp::acl::{Account, Budget, DEFAULT, Denial, User};
 use quorate_resp::command::{Command, Flags, Group, Kind, Local};
 use quorate_resp::database;
 use quorate_resp::waiting::hash;
@@ -39,9 +39,15 @@ pub(crate) fn named<'c, 'a>(
     }
 }
 
-/// `ONCE` writes a record whatever it names, so it needs a permission of its own. `outer` is the command as it was sent.
-pub(crate) fn checked_outer(outer: &Command) -> Option<&Command> {
-    (outer.kind == Kind::Data(Op::Once)).then_some(outer)
+/// Checks the command as it was sent. `ONCE` writes a record whatever it names, so it needs a permission of its own. `IFVERSION` only
+/// restricts the command within, so it needs none unless a rule names it.
+pub(crate) fn check_outer(user: &User, outer: &Command) -> Result<(), Denial> {
+    let needs_permission = match outer.kind {
+        Kind::Data(Op::Once) => true,
+        Kind::Local(Local::Ifversion) => user.selectors.iter().any(|selector| selector.has_rule_for(outer)),
+        _ => false,
+    };
+    if needs_permission { user.check(outer, std::iter::empty()) } else { Ok(()) }
 }
 
 /// Whether the store needs the user's rules to run the command.
@@ -125,8 +131,7 @@ impl Session {
         let account = self.login.account.as_ref().expect("the connection is authenticated");
         if account.is_restricted
             && !is_discovery(command, args.from(first))
-            && let Err(denial) = checked_outer(outer)
-                .map_or(Ok(()), |once| account.user.check(once, std::iter::empty()))
+            && let Err(denial) = check_outer(&account.user, outer)
                 .and_then(|()| check_counted(desk, account, command, args.from(first)))
         {
             let (name, context) =

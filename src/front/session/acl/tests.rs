@@ -249,6 +249,20 @@ fn once_needs_a_permission_of_its_own() {
 }
 
 #[test]
+fn ifversion_needs_the_command_within_and_obeys_a_rule_that_names_it() {
+    for (rules, is_refused) in [
+        ("+set", false),
+        ("+ifversion", true),
+        ("+@all -ifversion", true),
+        ("+set -ifversion +@write", false),
+    ] {
+        let mut client = Client::new();
+        publish(&client, 1, "default", &format!("on nopass ~* {rules}"));
+        assert_eq!(client.ask("IFVERSION 0 SET a 1").starts_with("-NOPERM"), is_refused, "{rules}");
+    }
+}
+
+#[test]
 fn a_connection_over_its_quota_is_refused_and_then_paused() {
     let mut client = Client::new();
     publish(&client, 1, "default", "on nopass +@all commands-per-second=2");
