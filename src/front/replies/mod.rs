@@ -8,3 +8,5 @@ pub(crate) mod receivers;
 pub(crate) mod scan;
 pub(crate) mod stream;
 mod tally;
+
+pub use tally::NativeTally;

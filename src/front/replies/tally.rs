@@ -1,10 +1,14 @@
-//! [`Tally`]: counts the replies that go to clients as served or failed.
+//! [`Tally`]: counts the replies that go to clients as served or failed. [`NativeTally`] does so for native clients.
 
 use super::order::failure_text;
 use super::plan::Range;
+use crate::Fronts;
 use crate::outcome::Outcome;
 use crate::shared::outcomes::{Outcomes, Reason, Served};
 use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::wire::hop::Failure;
+use quorate_resp::batch::Frames;
+use quorate_resp::coordination::unnamed;
 use std::sync::Arc;
 
 /// One front end's part of the [`Outcomes`].
@@ -63,11 +67,73 @@ impl Tally {
     }
 }
 
+/// Counts the commands of native clients, whose replies pass no front end of a node.
+#[derive(Debug)]
+pub struct NativeTally {
+    fronts: Fronts,
+    tally: Tally,
+}
+
+impl NativeTally {
+    /// It counts among the outcomes of this node's clients.
+    pub fn new(fronts: Fronts) -> NativeTally {
+        NativeTally { fronts, tally: Tally::default() }
+    }
+
+    /// Counts a batch that the store has answered. `ends` has the end of each reply.
+    pub fn count(&mut self, group: GroupId, batch: &[u8], replies: &[u8], ends: &[u32]) {
+        let outcomes = &self.fronts.statistics().outcomes;
+        let (mut reads, mut writes, mut start) = (0, 0, 0);
+        for (frame, end) in Frames::new(batch).zip(ends) {
+            let reply = &replies[std::mem::replace(&mut start, *end as usize)..*end as usize];
+            let Some(command) = frame.command().filter(|command| !command.op.is_internal()) else { continue };
+            let is_write = !unnamed(command).op.is_read();
+            match reply.strip_prefix(b"-").and_then(Reason::of) {
+                Some(reason) => outcomes.count_failure(group, reason, 1, is_write.into()),
+                None if is_write => writes += 1,
+                None => reads += 1,
+            }
+        }
+        self.tally.add(outcomes, group, reads, writes);
+    }
+
+    /// Counts a batch that a replica has not admitted to its log.
+    #[cold]
+    pub fn count_refused(&self, group: GroupId, batch: &[u8], why: Failure) {
+        let Some(reason) = Reason::of(&failure_text(why).as_bytes()[1..]) else { return };
+        let commands = Frames::new(batch).filter_map(|frame| frame.command());
+        let (mut count, mut writes) = (0, 0);
+        for command in commands.filter(|command| !command.op.is_internal()) {
+            count += 1;
+            writes += u32::from(!unnamed(command).op.is_read());
+        }
+        self.fronts.statistics().outcomes.count_failure(group, reason, count, writes);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::shared::outcomes::{Cause, Failures};
-    use quorate_core::wire::hop::Failure;
+    use quorate_resp::{Op, batch};
+
+    const REPLIES: &str = "+OK\r\n-OOM when used memory > 'maxmemory'\r\n-ERR x\r\n:1\r\n";
+    const ENDS: [u32; 4] = [5, 42, 50, 54];
+
+    #[test]
+    fn a_native_clients_commands_count_without_its_internal_ones() {
+        let (fronts, group, mut body) = (Fronts::new(1), GroupId(2), Vec::new());
+        for op in [Op::Scope, Op::Set, Op::Incr, Op::Exists] {
+            batch::write(&mut body, op, 0, [&b"key"[..]].into_iter());
+        }
+        let mut tally = NativeTally::new(fronts.clone());
+        tally.count(group, &body, REPLIES.as_bytes(), &ENDS);
+        tally.count_refused(group, &body, Failure::DiskFull);
+        let totals = &fronts.outcomes()[&group];
+        assert_eq!((totals.reads, totals.writes), (1, 1));
+        let failed = |cause| (totals.failures[&cause].commands, totals.failures[&cause].writes);
+        assert_eq!([Cause::ClassFull, Cause::DiskFull].map(failed), [(1, 1), (3, 2)]);
+    }
 
     #[test]
     fn an_error_gives_its_cause_unless_the_command_is_at_fault() {
@@ -79,15 +145,25 @@ mod tests {
             ("OOM command not allowed when used memory > 'store.ram_bytes' on", Cause::OutOfMemory, ""),
             ("QUOTA group 'a' has reached its quota connections=1", Cause::RateQuota, "group 'a'"),
             (
-                "EXECABORT Transaction discarded because of: QUOTA user 'b' would",
+                "EXECABORT Transaction discarded because of: QUOTA user 'b' would exceed its quota memory=1",
                 Cause::MemoryQuota,
                 "user 'b'",
             ),
-            ("QUOTA '", Cause::MemoryQuota, "a user"),
+            ("QUOTA ' would exceed its quota ", Cause::MemoryQuota, "a user"),
+            (&failure_text(Failure::Stale)[1..], Cause::Unavailable, "STALE"),
         ] {
             assert_eq!(Reason::of(error.as_bytes()), Some(Reason(cause, detail.into())), "{error}");
         }
-        for error in ["", "OOM", "WRONGTYPE Operation", "NOPERM OOM x", "ERR unknown command 'OOM '"] {
+        for error in [
+            "",
+            "OOM",
+            "WRONGTYPE Operation",
+            "NOPERM OOM x",
+            "ERR unknown command 'OOM '",
+            "QUOTA exceeded",
+            "OOM in my script",
+            "STALE round 1 has closed; the open round is 3, and STALENESS is 0",
+        ] {
             assert_eq!(Reason::of(error.as_bytes()), None, "{error}");
         }
     }
@@ -95,7 +171,7 @@ mod tests {
     #[test]
     fn each_command_counts_once_as_served_or_failed() {
         let (outcomes, mut tally, group) = (Outcomes::default(), Tally::default(), GroupId(2));
-        let replies = Outcome::Replies("+OK\r\n-OOM x\r\n-ERR x\r\n:1\r\n".into(), vec![5, 13, 21, 25]);
+        let replies = Outcome::Replies(REPLIES.into(), ENDS.into());
         let range = |first, count, writes| Range { batch: 1, first, count, writes, group, silent: false };
         tally.count(&outcomes, &replies, &range(0, 1, 1));
         tally.count(&outcomes, &replies, &range(1, 3, 2));

@@ -1,6 +1,7 @@
 //! [`Outcomes`]: what became of the commands of this node's clients, by group.
 //!
-//! They are counted where replies go to clients, so the node's own commands are not among them, and every protocol counts alike.
+//! They are counted where replies go to clients, so the node's own commands are not among them, and every protocol counts alike. Those of
+//! a native client count at one replica of their group.
 
 use quorate_core::base::{GroupId, SortedMap, lock};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -44,7 +45,8 @@ impl Cause {
 pub(crate) struct Reason(pub Cause, pub String);
 
 impl Reason {
-    /// `error` begins with its code.
+    /// `error` begins with its code. Scripts and models use common words such as `QUOTA` and `STALE` for errors of their own, so those
+    /// codes count only with Quorate's text.
     #[cold]
     pub fn of(error: &[u8]) -> Option<Reason> {
         let error = WRAPPERS.iter().find_map(|wrapper| error.strip_prefix(*wrapper)).unwrap_or(error);
@@ -56,12 +58,13 @@ impl Reason {
         };
         let (cause, detail) = match code {
             b"OOM" if has(b"'store.ram_bytes'") => (Cause::OutOfMemory, &b""[..]),
-            b"OOM" => (Cause::ClassFull, &b""[..]),
-            b"QUOTA" if has(b" has reached its quota ") => (Cause::RateQuota, owner()),
-            b"QUOTA" => (Cause::MemoryQuota, owner()),
+            b"OOM" if has(b" when used memory > 'maxmemory'") => (Cause::ClassFull, &b""[..]),
+            b"QUOTA" if has(b"' has reached its quota ") => (Cause::RateQuota, owner()),
+            b"QUOTA" if has(b"' would exceed its quota ") => (Cause::MemoryQuota, owner()),
             b"OVERLOADED" if has(b" the disk is full") => (Cause::DiskFull, &b""[..]),
             b"OVERLOADED" => (Cause::Overloaded, &b""[..]),
-            b"CLUSTERDOWN" | b"INDETERMINATE" | b"LOADING" | b"STALE" | b"TRYAGAIN" | b"UNVERIFIED" => {
+            b"STALE" if has(b" this node cannot confirm ") => (Cause::Unavailable, code),
+            b"CLUSTERDOWN" | b"INDETERMINATE" | b"LOADING" | b"TRYAGAIN" | b"UNVERIFIED" => {
                 (Cause::Unavailable, code)
             }
             _ => return None,

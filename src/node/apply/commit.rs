@@ -233,7 +233,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (Replies { bytes, ends, spent }, is_own) = (replies, entry.origin == shared.own);
         shared.spent.reply_bytes += spent;
         self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
-        let (sequence, replies) = (entry.sequence, bytes.into());
+        let (sequence, replies) = (entry.sequence, Bytes::from(bytes));
         if self.is_fenced() {
             if is_own {
                 shared.answer(self.id, Answer::WriteFailed { sequence, why: Failure::Indeterminate });
@@ -244,6 +244,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             let voices = self.sole_voter().or(voices);
             shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
         } else if let Some(sender) = &mut self.replies {
+            if let Some(tally) = &mut shared.native_tally
+                && sender.counts(entry.origin, sequence)
+            {
+                tally.count(self.id, entry.body.bytes(), &replies, &ends);
+            }
             sender.replied(entry.origin, sequence, entry.body.bytes(), replies);
         }
     }
@@ -298,6 +303,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if let Some(replies) = self.query(shared, batch)
             && let Some(sender) = &mut self.replies
         {
+            if let Some(tally) = &mut shared.native_tally
+                && sender.counts(origin, id)
+            {
+                tally.count(self.id, batch, &replies.bytes, &replies.ends);
+            }
             sender.answered(origin, id, replies);
         }
     }

@@ -18,6 +18,7 @@ use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Answer, Decided, Failure, PeerNumbers};
+use quorate_front::replies::NativeTally;
 use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         agent.shared.directory = Some((directory.clone(), shard));
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
+        agent.shared.native_tally = Some(NativeTally::new(directory.routes().latest().fronts.clone()));
         agent.shared.tracker = directory.tracker().get().map(|tracker| tracker.for_shard(shard));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
         let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());

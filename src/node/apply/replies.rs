@@ -231,6 +231,15 @@ impl GroupReplies {
         let position = self.members.iter().position(|member| member == self.me);
         position.is_some_and(|position| (position + count - turn) % count <= (count - 1) / 3)
     }
+    /// Whether this replica counts a batch for the verdict on health. A node counts its own clients' commands, and one replica those of
+    /// a native client: the leader, or else each member in its turn.
+    pub fn counts(&self, origin: Origin, sequence: u64) -> bool {
+        let counter = match NodeId(self.leader.get() as u8) {
+            NodeId(0) => self.members.iter().nth((sequence % self.members.len().max(1) as u64) as usize),
+            leader => Some(leader),
+        };
+        counter == Some(self.me) && is_client(sender_of(self.group, origin.node))
+    }
     /// The bytes of replies that a client can get for one batch.
     fn bytes_max(&self) -> usize {
         if self.group == GROUP_ONE || level::METERING <= self.level.get() {

@@ -79,6 +79,7 @@ pub(super) struct Shared {
     pub catalogs: Option<CatalogOffers>,
     pub forwarder: Option<Forwarder>,
     pub tracker: Option<ShardTracker>,
+    pub native_tally: Option<quorate_front::replies::NativeTally>,
     /// Set while a continuous backup runs.
     pub backup_budget: Option<crate::groups::unshipped::Budget>,
     /// At most one for each entry that the tracker knows.
@@ -125,6 +126,7 @@ impl Shared {
             catalogs: None,
             forwarder: None,
             tracker: None,
+            native_tally: None,
             backup_budget: None,
             warnings: Vec::new(),
             level_max: 0,

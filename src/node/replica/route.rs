@@ -282,14 +282,7 @@ impl Route {
             return None;
         }
         pending.sent = None;
-        let fatal = match why {
-            // A node signs all that it forwards, so nobody who is correct answers it so.
-            Refusal::NotLeader | Refusal::Draining | Refusal::Unsigned => None,
-            Refusal::Overloaded => Some(Failure::Overloaded),
-            Refusal::OutOfMemory => Some(Failure::OutOfMemory),
-            Refusal::DiskFull => Some(Failure::DiskFull),
-        };
-        match fatal {
+        match failure_of(why) {
             Some(failure) if pending.certainly_not_appended() => {
                 self.give_up(index);
                 Some((sequence, failure))
@@ -445,6 +438,17 @@ impl Route {
             self.outstanding.iter_mut().skip(index).for_each(Pending::let_go);
         }
         self.repeat_skipped();
+    }
+}
+
+/// What a refused batch fails with. `None` if another attempt follows.
+pub(super) fn failure_of(why: Refusal) -> Option<Failure> {
+    match why {
+        // A node signs all that it forwards, so nobody who is correct answers it so.
+        Refusal::NotLeader | Refusal::Draining | Refusal::Unsigned => None,
+        Refusal::Overloaded => Some(Failure::Overloaded),
+        Refusal::OutOfMemory => Some(Failure::OutOfMemory),
+        Refusal::DiskFull => Some(Failure::DiskFull),
     }
 }
 

@@ -8,6 +8,7 @@
 
 pub(super) mod contention;
 mod eras;
+mod forwarded;
 mod leadership;
 pub(super) mod markers;
 mod merging;
@@ -132,6 +133,8 @@ pub struct Shard<E> {
     answers: Vec<(GroupId, Answer)>,
     /// Refusals of batches that other nodes have forwarded.
     peer_refusals: Vec<Outgoing>,
+    /// Counts the refused batches of native clients.
+    pub(crate) count_native_refusal: Option<forwarded::CountRefusal>,
     /// Requests of native clients that go straight to the store, without being ordered.
     native_requests: Vec<Decided>,
     /// The ticket of the last record that was passed to the driver.
@@ -178,6 +181,7 @@ impl<E: Lead> Shard<E> {
             dispatches: Vec::new(),
             answers: Vec::new(),
             peer_refusals: Vec::new(),
+            count_native_refusal: None,
             native_requests: Vec::new(),
             last_ticket: Ticket::ZERO,
             messages_dropped: 0,
@@ -654,16 +658,12 @@ impl<E: Lead> Shard<E> {
                 if self.connected.is_some() && self.replicas.get(&group).is_some_and(Seat::needs_wake) {
                     self.step(now, group, |_| Input::Wake);
                 }
-                let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
                 let is_backup = |replica: &Seat<E>| replica.rebroadcasts() && !replica.engine.is_leader();
                 if self.replicas.get(&group).is_some_and(is_backup) {
                     return self.step(now, group, |_| Input::Heard { from, batch });
                 }
-                if batch.origin.node == from
-                    && let Err(why) = self.propose(now, clock, group, batch)
-                {
-                    let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
-                    self.peer_refusals.push(Outgoing { to: from, group, message });
+                if batch.origin.node == from {
+                    self.propose_forwarded(now, clock, group, batch, attempt);
                 }
             }
             forward::Message::Refused { boot, lane, sequence, attempt, why } => {

@@ -66,6 +66,26 @@ fn a_class_that_refuses_writes_for_its_quota_is_named_with_the_cure() {
 }
 
 #[test]
+fn the_refusals_of_a_native_client_are_in_the_verdict() {
+    let cluster = Cluster::init_pbft("health-native", 4, 1).serving();
+    let (native, value) = (cluster.start_client(64), "v".repeat(600_000));
+    // A Raft leader refuses before its log, and PBFT's replicas when they apply the write.
+    for protocol in ["raft", "pbft"] {
+        let name = format!("--name {protocol}");
+        cluster.ctl_ok(format!(
+            "groups create {name} --protocol {protocol} --prefix {protocol}: --maxmemory 1MiB"
+        ));
+        let mut client = native.client();
+        assert_eq!(client.served(format!("SET {protocol}:1 {value}")), Reply::ok());
+        assert!((2..9).any(|n| client.served(format!("SET {protocol}:{n} {value}")).is_error("OOM")));
+        await_verdict(&cluster, None, &["Writes fail", &format!("the class {protocol} is full")]);
+        cluster.ctl_ok(format!("groups set-quota {name} --maxmemory 64MiB"));
+    }
+    let refused = (1..=4).map(|node| cluster.metric_with(node, "class_commands_refused_total", "pbft"));
+    assert_eq!(refused.sum::<f64>(), 1.0, "one replica counts it");
+}
+
+#[test]
 fn a_users_quota_counts_as_refusals_and_names_the_user() {
     let cluster = Cluster::init("health-user", 1).serving();
     assert_eq!(cluster.served(1, "ACL SETUSER app on >password ~* +@all memory=1000"), Reply::ok());

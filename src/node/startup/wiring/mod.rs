@@ -47,6 +47,7 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
 use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerNumbers, SealLink, SealedFrame};
 use quorate_core::wire::roster::{Roll, Roster};
+use quorate_front::replies::NativeTally;
 use quorate_front::shared::caller::Caller;
 use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
 use quorate_runtime::auth::{Judge, Open, Seal};
@@ -276,6 +277,9 @@ fn make_shard(
     });
     shard.set_times(config.times.clone());
     shard.set_offload(offload);
+    let tally = NativeTally::new(directory.routes().latest().fronts.clone());
+    shard.count_native_refusal =
+        Some(Box::new(move |group, batch, why| tally.count_refused(group, batch, why)));
     shard.suspend(directory.storage().damage.suspended().into_keys());
     shard.set_store_apart(spread.placement.is_store_apart());
     let mut stores = Vec::new();
