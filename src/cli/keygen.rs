@@ -21,11 +21,11 @@ pub(super) struct KeygenArgs {
     /// Create the key in an HSM, and write only its URI to FILE: pkcs11:token=LABEL?module-path=LIBRARY&pin-source=PIN_FILE
     #[arg(long, value_name = "URI")]
     pkcs11: Option<String>,
-    /// Add an ML-DSA-65 key, for a cluster created with --post-quantum; its seed is in FILE even with --pkcs11
+    /// Add an ML-DSA-65 key, for a cluster created with --post-quantum; its seed is in FILE even with --pkcs11. With --backup, create a post-quantum key
     #[arg(long)]
     post_quantum: bool,
     /// Create a key that a continuous backup can be encrypted to, in the format of age
-    #[arg(long, conflicts_with_all = ["node", "pkcs11", "post_quantum"])]
+    #[arg(long, conflicts_with_all = ["node", "pkcs11"])]
     backup: bool,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn run(
         return Err(Failure::usage(message));
     }
     if *backup {
-        let (text, public) = quorate_node::control::backup::continuous::new_identity();
+        let (text, public) = quorate_node::control::backup::continuous::new_identity(*post_quantum);
         write_new(&path, &text, 0o600).and_then(|()| path.parent().map_or(Ok(()), sync_dir))?;
         let advice = "Keep it away from the cluster; without it no backup can be restored. Pass this to `quorate ctl backup start`:";
         output.print(

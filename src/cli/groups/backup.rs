@@ -8,7 +8,7 @@ use crate::output::Output;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use quorate_core::base::level;
-use quorate_core::catalog::sections::BACKUP_BYTES_MAX;
+use quorate_core::catalog::sections::backup_bytes_max;
 use quorate_node::control::backup::continuous::{PATH, Plan, Status};
 use quorate_node::control::backup::{Progress as _, show_time};
 use quorate_node::control::members::survey::Survey;
@@ -208,10 +208,14 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
     let plan = args.plan(running.as_ref(), stopped)?;
     let text = serde_json::to_string(&plan)
         .map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))?;
-    if BACKUP_BYTES_MAX < text.len() {
-        let bytes = text.len();
+    let (bytes, limit) = (text.len(), backup_bytes_max(survey.cluster.level));
+    if limit < bytes {
+        let cure = match bytes <= backup_bytes_max(level::ATOMICITY) {
+            true => "upgrade all nodes first, or name fewer keys and no post-quantum one",
+            false => "name fewer keys",
+        };
         return Err(Failure::usage(format!(
-            "these settings take {bytes} bytes, but the limit is {BACKUP_BYTES_MAX}; name fewer keys"
+            "these settings take {bytes} bytes, but the limit is {limit}; {cure}"
         )));
     }
     let mut warnings = check_access(&survey.addresses, &text, &args.access, &token, args.to.is_some())?;

@@ -8,7 +8,7 @@
 //! tag 4     resize
 //! tag 5     count u8 · (first group u32 · shards u8)...
 //! tag 6     policy
-//! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5
+//! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5, and 6 beyond 2 KiB
 //! tag 8     handovers                                                        Needs feature level 6
 //! tag 9     named nodes, also if there are none                              Needs feature level 6
 //! ```
@@ -21,7 +21,7 @@ use super::regions::Regions;
 use super::resize::Resize;
 use super::rotations::Rotations;
 use super::{Catalog, quotas};
-use crate::base::{GROUP_ONE, GroupId};
+use crate::base::{GROUP_ONE, GroupId, level};
 use crate::machine::quota::Quota;
 use crate::wire::members::array;
 use std::collections::BTreeMap;
@@ -36,8 +36,13 @@ const POLICY: u8 = 6;
 const BACKUP: u8 = 7;
 const HANDOVERS: u8 = 8;
 const NAMED_NODES: u8 = 9;
-/// The longest plan of a continuous backup.
-pub const BACKUP_BYTES_MAX: usize = 2048;
+/// The longest plan of a continuous backup. A post-quantum key takes 2 KiB of it.
+const BACKUP_BYTES_MAX: usize = 16 << 10;
+
+/// The longest plan of a continuous backup that all nodes at this feature level can read.
+pub fn backup_bytes_max(level: u64) -> usize {
+    if level < level::ATOMICITY { 2048 } else { BACKUP_BYTES_MAX }
+}
 
 /// The optional parts of a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -68,7 +73,7 @@ impl Catalog {
     pub fn sections(&self) -> &Sections {
         &self.regions.1
     }
-    /// The next version, unsigned, with this plan of a continuous backup. It may have `BACKUP_BYTES_MAX` bytes.
+    /// The next version, unsigned, with this plan of a continuous backup. Its length is limited by [`backup_bytes_max`].
     pub fn with_backup(&self, plan: Option<String>) -> Catalog {
         let mut next = self.successor();
         next.sections_mut().backup = plan;

@@ -282,10 +282,15 @@ pub struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 /// The text of a new private key's file, as `age-keygen` writes it, and the public key.
 #[expect(deprecated, reason = "every release and every tool of age can use an X25519 key")]
-pub fn new_identity() -> (zeroize::Zeroizing<String>, String) {
-    let identity = x25519::Identity::generate();
-    let public = identity.to_public().to_string();
-    (format!("# public key: {public}\n{}\n", identity.to_string().expose_secret()).into(), public)
+pub fn new_identity(is_post_quantum: bool) -> (zeroize::Zeroizing<String>, String) {
+    let (private, public) = if is_post_quantum {
+        let identity = pq::Identity::generate();
+        (identity.to_string(), identity.to_public().to_string())
+    } else {
+        let identity = x25519::Identity::generate();
+        (identity.to_string(), identity.to_public().to_string())
+    };
+    (format!("# public key: {public}\n{}\n", private.expose_secret()).into(), public)
 }
 
 impl Identities {
@@ -296,7 +301,7 @@ impl Identities {
             let unusable = |kind, why: &str| failure(kind, format!("{}: {why}", path.display()));
             let text = text_file::read(path, text_file::CONFIG_BYTES_MAX);
             let (text, before) = (text.map_err(|error| unusable(Kind::Io, &error.to_string()))?, all.0.len());
-            for line in text.lines().map(str::trim) {
+            for line in text.split(['\r', '\n']).map(str::trim) {
                 all.0.extend(line.parse::<x25519::Identity>().ok().map(|key| Box::new(key) as _));
                 all.0.extend(line.parse::<pq::Identity>().ok().map(|key| Box::new(key) as _));
             }
@@ -401,14 +406,11 @@ mod tests {
 
     #[test]
     fn both_kinds_of_key_open_an_object_however_their_file_was_saved() {
-        let (scratch, hybrid) = (Scratch::new("backup-keys"), pq::Identity::generate());
+        let scratch = Scratch::new("backup-keys");
         let (file, root) = (scratch.path().join("key"), scratch.path().join("b"));
         let destination = Destination::parse(root.to_str().unwrap(), None).unwrap();
         destination.claim("cluster", true).unwrap();
-        let pairs = [
-            new_identity(),
-            (format!("{}\n", hybrid.to_string().expose_secret()).into(), hybrid.to_public().to_string()),
-        ];
+        let pairs = [false, true].map(new_identity);
         for (private, public) in &pairs {
             let mut sealed = Vec::new();
             Recipients::parse(std::slice::from_ref(public)).unwrap().seal(
