@@ -49,6 +49,7 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     let mut target =
         Target::new((&args.target, deployed), &manifest, &locations, manifest.nodes().len(), lacks_users)?;
     target.warnings.extend(source.warnings.iter().cloned());
+    target.warnings.extend(contents.iter().flat_map(|it| it.gaps.warnings(&manifest)));
     let (Some(Contents { end, gaps, .. }), false) = (contents, args.without_data) else {
         let moment = MomentArgs { until: Some(reader.header.started_ms), ..args.moment };
         let layout = target.write_without_data(&Pending { cluster: manifest.cluster.clone(), moment })?;
@@ -59,7 +60,6 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
         return target.print(&layout, &done, json!({ "started": started }), output);
     };
     let mut keys = 0;
-    target.warnings.extend(gaps.warnings(&manifest));
     let layout = target.write(output, |cluster| {
         cluster.seeder().restore(
             &mut reader,

@@ -104,7 +104,9 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
     // The log will have neither this script's text nor the command's name.
     let script = "return redis.call('d' .. ARGV[1], unpack(KEYS))";
     let digest = cluster.served(1, ["SCRIPT", "LOAD", script]).text();
-    cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
+    let key = json(here, "keygen --backup --post-quantum key")["public_key"].as_str().unwrap().to_owned();
+    assert!(key.starts_with("age1pq1"), "{key}");
+    cluster.ctl_ok(format!("backup start --to {} --encrypt-to {key}", here.join("b").display()));
     await_shipped(&cluster);
     let (mut client, large, id) = (cluster.client(1), "x".repeat(2 << 20), format!("{}-find", moment()));
     let mut run = |line: &str| {
@@ -129,13 +131,26 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
             report["found"].as_array().unwrap().iter().map(|it| it["key"].as_str().unwrap().to_owned());
         Vec::from_iter(BTreeSet::from_iter(keys)).join(" ")
     };
-    let report = json(here, "inspect backup b --find DEL");
+    let report = json(here, "inspect backup b --identity key --find DEL");
     assert_eq!(
         keys(&report),
         "conditional exec once plain resized rules:plain rules:script script {a}across {a}both {a}program {a}spanning {a}staged \
          {b}across {b}both {b}chunked {b}nested"
     );
     assert!(report["warnings"].to_string().contains("an eventual class has no log"), "{report}");
-    assert_eq!(keys(&json(here, "inspect backup b --find rename")), "{a}large");
+    assert_eq!(keys(&json(here, "inspect backup b --identity key --find rename")), "{a}large");
     refused(here, "inspect backup b --find dell", 2, "the log has no command \"dell\"");
+}
+
+#[test]
+fn every_kind_of_restore_names_what_a_partial_file_lacks() {
+    let (scratch, fixture) =
+        (Scratch::new("partial-file"), concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/backup/backup-2"));
+    for command in [
+        format!("restore --from {fixture} --dir new --segment-bytes 4MiB --without-data"),
+        format!("restore-node --from {fixture} --config new/node-1.toml"),
+    ] {
+        let warnings = json(scratch.path(), &command)["warnings"].to_string();
+        assert!(warnings.contains("the backup lacks the class default"), "{command}: {warnings}");
+    }
 }

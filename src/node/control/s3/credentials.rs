@@ -177,8 +177,9 @@ impl FileRead for Files {
             return Ok(text.as_bytes().into());
         }
         // That file may also be a list of shell variables, whose names are those of a profile's keys.
-        let lines =
-            text.lines().map(|line| line.trim().trim_start_matches("export ").replace(['"', '\''], ""));
+        let lines = text
+            .split(['\r', '\n'])
+            .map(|line| line.trim().trim_start_matches("export ").replace(['"', '\''], ""));
         let lines = lines.filter(|line| line.starts_with('[') || line.contains('='));
         Ok(format!("[{}]\n{}", self.profile, Vec::from_iter(lines).join("\n")).into())
     }

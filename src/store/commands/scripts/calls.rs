@@ -253,8 +253,7 @@ impl Host<'_> {
     }
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
-        self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, args));
-        let args = args.iter().map(Vec::as_slice);
+        let (words, args) = (args, args.iter().map(Vec::as_slice));
         self.check_keys(op, args.clone()).map_err(|text| self.stop(text))?;
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
         if !op.is_read() {
@@ -293,6 +292,7 @@ impl Host<'_> {
             let writes_remain = self.run.has_written && !self.state.entry.atomic.is_active;
             return Err(self.stop(if writes_remain { LOCKED_AFTER_WRITES } else { STUCK }));
         }
+        self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, words));
         // As in a staged command, the references among the values are genuine.
         self.state.entry.staged = Some(0);
         // Each call has replies of its own.
