@@ -144,6 +144,8 @@ fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
         Cluster::init_flags("console-rules", 4, &["--tls", "--group", "chat:pbft:chat:"]).serving();
     DATA.iter().for_each(|command| assert!(!cluster.served(1, command).is_error(""), "{command}"));
     cluster.kill(4);
+    // Node 4 may have led a group, and the list of indexes fails until each has a leader.
+    assert!(!cluster.served(1, "FT._LIST").is_error(""));
     let ask = |query: Value| post_data(&cluster, &query);
     let (status, refusal) = ask(serde_json::json!({ "user": "app", "password": "wrong" }));
     assert!(status == 403 && refusal.contains("WRONGPASS"), "{refusal}");
