@@ -717,6 +717,11 @@ mod tests {
     }
 
     #[test]
+    fn a_run_without_a_success_has_no_percentiles() {
+        assert_eq!(Latency::default().cells(), ["-"; 5]);
+    }
+
+    #[test]
     fn the_table_reads_well() {
         let text = sample().to_text();
         assert!(text.contains("throughput     1,234,568/s\n"), "{text}");
