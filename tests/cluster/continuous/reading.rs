@@ -100,7 +100,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
 fn a_command_is_found_in_every_form_in_which_it_runs() {
     let scratch = Scratch::new("continuous-find");
     let classes = ["--partitions", "2", "--group", "rules:pbft:rules:", "--group", "seen:eventual:seen:"];
-    let (here, cluster) = (scratch.path(), Cluster::init_flags("continuous-find", 4, &classes).serving());
+    let (here, mut cluster) = (scratch.path(), Cluster::init_flags("continuous-find", 4, &classes).serving());
     // The log will have neither this script's text nor the command's name.
     let script = "return redis.call('d' .. ARGV[1], unpack(KEYS))";
     let digest = cluster.served(1, ["SCRIPT", "LOAD", script]).text();
@@ -140,6 +140,14 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
     assert!(report["warnings"].to_string().contains("an eventual class has no log"), "{report}");
     assert_eq!(keys(&json(here, "inspect backup b --identity key --find rename")), "{a}large");
     refused(here, "inspect backup b --find dell", 2, "the log has no command \"dell\"");
+
+    cluster.kill_all();
+    let is_eventual = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("4-");
+    files(&here.join("b/checkpoints"))
+        .into_iter()
+        .filter(is_eventual)
+        .for_each(|it| std::fs::remove_file(it).unwrap());
+    refused(here, "inspect backup b", 7, "a checkpoint of the eventual group 4 is missing");
 }
 
 #[test]

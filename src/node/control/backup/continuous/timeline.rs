@@ -153,6 +153,13 @@ impl Timeline {
         }
     }
 
+    /// The eventual groups without a checkpoint. They have no log that could stand in for one.
+    pub fn empty_eventual(&self) -> impl Iterator<Item = u32> {
+        let is_empty =
+            |group: &Group| group.is_eventual && group.dropped_ms.is_none() && group.checkpoints.is_empty();
+        self.0.iter().filter(move |(_, group)| is_empty(group)).map(|(id, _)| *id)
+    }
+
     /// Why a restore of the newest moment would lack writes that the backup shows to exist.
     pub fn shortfalls(&self) -> Vec<Shortfall> {
         let live = || self.0.iter().filter(|(_, group)| !group.is_eventual && group.dropped_ms.is_none());

@@ -124,6 +124,9 @@ impl Verified {
         for shortfall in timeline.shortfalls() {
             if shortfall.is_loss { &mut self.missing } else { &mut self.warnings }.push(shortfall.text);
         }
+        let lacks =
+            |id| format!("a checkpoint of the eventual group {id} is missing, or is not complete yet");
+        self.missing.extend(timeline.empty_eventual().map(lacks));
         if log.is_empty() {
             self.warnings.push("the backup has no log, so it ends with its checkpoints".into());
         } else if nodes.is_empty() {
