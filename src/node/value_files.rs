@@ -326,10 +326,13 @@ impl ValueFiles {
         }
         index.sync_all()?;
         holes.retain(|(hole, _)| !hole.is_empty());
-        for (hole, _) in holes.iter().filter(|(_, is_new)| *is_new) {
-            quorate_runtime::io::host::punch_hole(&file, hole.start, hole.end - hole.start)?;
+        let mut has_holes = false;
+        // The first is punched in any case, which shows whether the file system has made the old ones.
+        for (hole, _) in holes.iter().take(1).chain(holes.iter().skip(1).filter(|(_, is_new)| *is_new)) {
+            has_holes = quorate_runtime::io::host::punch_hole(&file, hole.start, hole.end - hole.start)?;
         }
-        self.values.punched(segment, holes.iter().map(|(hole, _)| hole.end - hole.start).sum());
+        let hole_bytes = holes.iter().map(|(hole, _)| hole.end - hole.start).sum();
+        self.values.punched(segment, if has_holes { hole_bytes } else { 0 });
         Ok(())
     }
 

@@ -138,19 +138,20 @@ pub fn allocate(path: &Path, bytes: u64) -> std::io::Result<()> {
     }
 }
 
-/// Frees the blocks within a range of a file, which then reads as zeros. It does nothing where the file system has no holes.
-pub fn punch_hole(file: &crate::fs::File, offset: u64, bytes: u64) -> std::io::Result<()> {
+/// Frees the blocks within a range of a file, which then reads as zeros. Returns false where the file system has no holes.
+pub fn punch_hole(file: &crate::fs::File, offset: u64, bytes: u64) -> std::io::Result<bool> {
     let Some(file) = file.in_kernel() else {
-        return std::os::unix::fs::FileExt::write_all_at(file, &vec![0; bytes as usize], offset);
+        return std::os::unix::fs::FileExt::write_all_at(file, &vec![0; bytes as usize], offset)
+            .map(|()| true);
     };
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     // SAFETY: the call takes no pointer.
     match unsafe { libc::fallocate(std::os::fd::AsRawFd::as_raw_fd(file), mode, offset as i64, bytes as i64) }
     {
-        0 => Ok(()),
+        0 => Ok(true),
         _ => Some(std::io::Error::last_os_error())
             .filter(|it| it.kind() != std::io::ErrorKind::Unsupported)
-            .map_or(Ok(()), Err),
+            .map_or(Ok(false), Err),
     }
 }
 

@@ -218,8 +218,11 @@ impl Values {
     pub fn segments_with_garbage(&self) -> Vec<u32> {
         let segments = &mut self.inner().segments;
         segments.close_segment();
-        let has_garbage = |space: Space| space.live_bytes == 0 || space.live_bytes < space.bytes;
-        segments.all.iter().filter(|(_, it)| has_garbage(it.space)).map(|(number, _)| *number).collect()
+        // Holes are not counted to the byte.
+        let has_garbage = |Segment { space, hole_bytes, .. }: &Segment| {
+            space.live_bytes == 0 || space.live_bytes < space.bytes + hole_bytes
+        };
+        segments.all.iter().filter(|(_, it)| has_garbage(it)).map(|(number, _)| *number).collect()
     }
 
     /// The segment that is worth collecting most, if any is.
