@@ -8,13 +8,15 @@ use quorate_node::status::Client;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::{ClientError, PATIENCE, in_parallel};
 use quorate_runtime::http::token::Token;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// While a member is down, a group that commits nothing for this long is given up.
+const QUORUM_WAIT: Duration = Duration::from_secs(20);
 const BACKUPS: &str = "Backups and exports still hold such data.";
 
 #[derive(Args, Debug)]
@@ -33,8 +35,34 @@ struct State {
     number: u64,
     done: bool,
     waiting: Vec<u32>,
+    /// What the first of those groups waits for.
+    awaited: Option<String>,
+    /// One of them that has committed nothing for the compaction yet.
+    silent: Option<u32>,
+    /// An error after which the node tries again.
+    failure: Option<String>,
+    /// `None` from release 0.3.0, which does not look for such files.
+    kept: Option<Vec<Kept>>,
+    #[serde(default)]
+    queue: Queue,
     /// By eventual group.
     spreads: BTreeMap<String, Spread>,
+}
+
+/// A file that may still hold deleted data.
+#[derive(Serialize, Deserialize)]
+struct Kept {
+    #[serde(skip_deserializing)]
+    node: u32,
+    file: String,
+    why: String,
+}
+
+/// The sequence of a node's next queued write, and that of its oldest without a result.
+#[derive(Deserialize, Default)]
+struct Queue {
+    next: u64,
+    oldest: u64,
 }
 
 /// How many of a replica's own writes all its peers have.
@@ -48,6 +76,8 @@ struct Run<'a> {
     token: &'a Token,
     deadline: Instant,
     output: Output,
+    /// All that any node has listed, because one may join meanwhile.
+    members: BTreeSet<u32>,
     /// The nodes that still take part, by address, each with its state when the present step began.
     nodes: BTreeMap<String, State>,
     /// Why the others do not.
@@ -55,6 +85,11 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// The members that do not take part.
+    fn absent(&self) -> Vec<u32> {
+        self.members.iter().copied().filter(|id| self.nodes.values().all(|state| state.node != *id)).collect()
+    }
+
     /// Without `query` it only reads.
     fn ask(
         &mut self,
@@ -77,40 +112,74 @@ impl Run<'_> {
                 Err(error) => self.failures.push(error.to_string()),
             }
         }
+        self.members.extend(states.values().flat_map(|state: &State| &state.members));
         Ok(states)
     }
 
-    /// Polls until no node `lacks` anything. Those that still do at the deadline leave.
-    fn wait(&mut self, lacks: impl Fn(&State, &State) -> Option<String>) -> Result<(), Failure> {
-        let (progress, mut report_at) = (self.output.progress(), Instant::now() + REPORT_EVERY);
+    /// Polls until no node `lacks` anything, and returns their last states. Those that still do at the deadline leave. With `None` the
+    /// first member has just left, and the others might wait for it forever.
+    fn wait(
+        &mut self,
+        lacks: impl Fn(&State, &State) -> Option<String>,
+    ) -> Result<Option<Vec<State>>, Failure> {
+        let (progress, began, was_complete) =
+            (self.output.progress(), Instant::now(), self.absent().is_empty());
+        let mut report_at = began + REPORT_EVERY;
         loop {
-            let (states, mut behind) =
-                (self.ask(self.nodes.keys().cloned().collect(), None)?, BTreeMap::new());
+            let (mut states, mut behind) =
+                (self.ask(self.nodes.keys().cloned().collect(), None)?, Vec::new());
+            let (is_late, needs_quorum) =
+                (self.deadline <= Instant::now(), !was_complete && QUORUM_WAIT < began.elapsed());
             self.nodes.retain(|address, first| {
                 let Some(state) = states.get(address) else { return false };
-                behind.extend(
-                    lacks(first, state).map(|what| (address.clone(), format!("node {} {what}", state.node))),
-                );
-                self.failures
-                    .extend((first.boot != state.boot).then(|| format!("node {} has restarted", state.node)));
-                first.boot == state.boot
+                let failure = match (lacks(first, state), state.silent.filter(|_| needs_quorum)) {
+                    _ if first.boot != state.boot => "has restarted".into(),
+                    (Some(_), Some(group)) => format!("reaches no quorum of group {group}"),
+                    (Some(what), None) if is_late => what,
+                    (what, _) => {
+                        behind.extend(what.map(|what| format!("node {} {what}", state.node)));
+                        return true;
+                    }
+                };
+                self.failures.push(format!("node {} {failure}", state.node));
+                false
             });
-            behind.retain(|address, _| self.nodes.contains_key(address));
-            if behind.is_empty() || self.deadline <= Instant::now() {
-                self.nodes.retain(|address, _| !behind.contains_key(address));
-                self.failures.extend(behind.into_values());
-                return Ok(());
+            if behind.is_empty() {
+                states.retain(|address, _| self.nodes.contains_key(address));
+                return Ok(Some(states.into_values().collect()));
+            }
+            if was_complete && !self.absent().is_empty() {
+                return Ok(None);
             }
             if report_at <= Instant::now() {
                 report_at = Instant::now() + REPORT_EVERY;
-                behind.values().for_each(|what| progress(what));
+                behind.iter().for_each(|what| progress(what));
             }
             std::thread::sleep(POLL_PAUSE);
         }
     }
+
+    /// Compacts the nodes that take part, and returns their last states.
+    fn compact(&mut self) -> Result<Vec<State>, Failure> {
+        if self.absent().is_empty() {
+            self.wait(unshared)?;
+        }
+        loop {
+            let query = if self.absent().is_empty() { "" } else { "?partial" };
+            self.nodes = self.ask(self.nodes.keys().cloned().collect(), Some(query))?;
+            let has_lost_one = query.is_empty() && !self.absent().is_empty();
+            if !has_lost_one && let Some(states) = self.wait(unfinished)? {
+                return Ok(states);
+            }
+        }
+    }
 }
 
+/// A deletion that has yet to reach a replica would come after its purge.
 fn unshared(first: &State, now: &State) -> Option<String> {
+    if now.queue.oldest < first.queue.next {
+        return Some("waits for the queued writes in its file deferred.log to run".into());
+    }
     let is_behind =
         |(id, spread): &(&String, &Spread)| now.spreads.get(*id).is_some_and(|it| it.copied < spread.written);
     first
@@ -121,14 +190,42 @@ fn unshared(first: &State, now: &State) -> Option<String> {
 }
 
 fn unfinished(first: &State, now: &State) -> Option<String> {
-    match &now.waiting[..] {
+    let awaited = now.awaited.as_ref().map_or(String::new(), |what| format!(" {what}"));
+    match (&now.waiting[..], &now.failure) {
         _ if now.done && first.number <= now.number => None,
-        [] => Some("is rewriting its files".into()),
-        [group] => Some(format!("waits for group {group}")),
-        [group, ..] => {
-            Some(format!("waits for {}, such as group {group}", count(now.waiting.len(), "group")))
+        ([], None) => Some("is rewriting its files".into()),
+        ([], Some(why)) => Some(format!("cannot go on: {why}")),
+        ([group], _) => Some(format!("waits for group {group}{awaited}")),
+        ([group, ..], _) => {
+            Some(format!("waits for {}, such as group {group}{awaited}", count(now.waiting.len(), "group")))
         }
     }
+}
+
+fn kept_files(state: State) -> Vec<Kept> {
+    let why = "its release does not erase all deleted data; upgrade it".into();
+    let kept = state.kept.unwrap_or_else(|| vec![Kept { node: 0, file: "its data directory".into(), why }]);
+    kept.into_iter().map(|file| Kept { node: state.node, ..file }).collect()
+}
+
+/// `absent` are the members that have not finished.
+fn failure(absent: &[u32], reasons: &[String], kept: &[Kept]) -> Failure {
+    let files = kept.iter().map(|Kept { node, file, why }| format!("\n  node {node}, {file}: {why}"));
+    let files = String::from_iter(files);
+    if absent.is_empty() {
+        let message = format!(
+            "these files may still hold deleted data; deal with them, and repeat the command:{files}"
+        );
+        return Failure::new(Exit::CheckFailed, message);
+    }
+    let nodes = Vec::from_iter(absent.iter().map(u32::to_string)).join(", ");
+    let reasons = String::from_iter(reasons.iter().map(|why| format!("{why}; ")));
+    let more = if kept.is_empty() { "" } else { ". These files may hold deleted data too:" };
+    let message = format!(
+        "node {nodes} may still hold deleted data, and all members of its eventual classes may hold deleted keys; {reasons}repeat the \
+         command when all nodes are up and named{more}{files}"
+    );
+    Failure::new(Exit::Unhealthy, message)
 }
 
 pub(crate) fn run(
@@ -138,39 +235,33 @@ pub(crate) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(args.wait.min(u32::MAX.into()));
-    let mut run = Run { token, deadline, output, nodes: BTreeMap::new(), failures: Vec::new() };
+    let mut run = Run {
+        token,
+        deadline,
+        output,
+        members: BTreeSet::new(),
+        nodes: BTreeMap::new(),
+        failures: Vec::new(),
+    };
     run.nodes = run.ask(addresses.to_vec(), None)?;
     if run.nodes.is_empty() {
         return Err(Failure::new(Exit::NoConnection, run.failures.join("; ")));
     }
-    let members = BTreeSet::from_iter(run.nodes.values().flat_map(|state| state.members.clone()));
-    let absent = |run: &Run<'_>| {
-        Vec::from_iter(members.iter().copied().filter(|id| run.nodes.values().all(|state| state.node != *id)))
-    };
-    if absent(&run).is_empty() {
-        run.wait(unshared)?;
-    }
-    let query = if absent(&run).is_empty() { "" } else { "?partial" };
-    run.nodes = run.ask(run.nodes.keys().cloned().collect(), Some(query))?;
-    run.wait(unfinished)?;
-    let (done, missing) = (BTreeSet::from_iter(run.nodes.values().map(|state| state.node)), absent(&run));
+    let kept = Vec::from_iter(run.compact()?.into_iter().flat_map(kept_files));
+    let absent = run.absent();
+    let missing = BTreeSet::from_iter(kept.iter().map(|file| file.node).chain(absent.iter().copied()));
+    let done =
+        BTreeSet::from_iter(run.nodes.values().map(|state| state.node).filter(|id| !missing.contains(id)));
     output.print(
-        || match done.len() {
-            0 => "No node has finished.".into(),
-            nodes => {
+        || match (done.len(), missing.len()) {
+            (nodes, 0) => {
                 format!("Deleted and overwritten data is erased from {}. {BACKUPS}", count(nodes, "node"))
             }
+            (nodes, others) => {
+                format!("The compaction is complete on {nodes} of {}.", count(nodes + others, "node"))
+            }
         },
-        || json!({"compacted": done, "missing": missing, "note": BACKUPS}),
+        || json!({"compacted": done, "missing": missing, "kept": kept, "note": BACKUPS}),
     );
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let nodes = Vec::from_iter(missing.iter().map(u32::to_string)).join(", ");
-    let reasons = String::from_iter(run.failures.iter().map(|why| format!("{why}; ")));
-    let message = format!(
-        "node {nodes} may still hold such data, and all members of its eventual classes may hold deleted keys; {reasons}repeat the \
-         command when all nodes are up and named"
-    );
-    Err(Failure::new(Exit::Unhealthy, message))
+    if missing.is_empty() { Ok(()) } else { Err(failure(&absent, &run.failures, &kept)) }
 }

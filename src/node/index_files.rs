@@ -19,6 +19,11 @@ fn is_saved(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "index")
 }
 
+/// Whether it has the name of a saved index, or of one that is being written.
+pub(crate) fn is_own(path: &Path) -> bool {
+    group_of(path).is_some() && (is_saved(path) || path.extension().is_some_and(|it| it == "tmp"))
+}
+
 impl IndexFiles {
     /// The directory is made when the first index is saved.
     pub fn of(data: &Path, shard: u8) -> IndexFiles {
@@ -33,6 +38,15 @@ impl IndexFiles {
         fs::list(&self.0).or_else(|error| {
             if error.kind() == io::ErrorKind::NotFound { Ok(Vec::new()) } else { Err(error) }
         })
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.0
+    }
+
+    /// The files of the groups that `is_wanted` accepts.
+    pub fn of_groups(&self, is_wanted: impl Fn(GroupId) -> bool) -> io::Result<Vec<PathBuf>> {
+        Ok(self.list()?.into_iter().filter(|path| group_of(path).is_some_and(&is_wanted)).collect())
     }
 
     /// The groups that have files.
@@ -86,9 +100,8 @@ impl IndexFiles {
     pub fn keep_only(&self, group: GroupId, ids: &[IndexId]) -> Result<(), String> {
         let kept = SortedSet::from_iter(ids.iter().map(|id| self.path(group, *id)));
         let remove = || {
-            let unused = Vec::from_iter(
-                self.list()?.into_iter().filter(|path| group_of(path) == Some(group) && !kept.contains(path)),
-            );
+            let mut unused = self.of_groups(|own| own == group)?;
+            unused.retain(|path| !kept.contains(path));
             unused.iter().try_for_each(|path| fs::remove(path))?;
             if unused.is_empty() { Ok(()) } else { fs::sync_directory(&self.0) }
         };

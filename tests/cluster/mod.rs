@@ -18,6 +18,7 @@ mod detection;
 mod disks;
 mod eclipse;
 mod engine;
+mod erasure;
 mod eventual;
 mod faults;
 mod flood;

@@ -1,9 +1,7 @@
 //! Data that is larger than the cache.
 
 use super::harness::{Client, Cluster, Reply, await_true, quorate_in};
-use quorate_node::snapshot_files::format::Reader;
 use quorate_runtime::io::scratch::Scratch;
-use std::io::Read;
 
 const CACHE_BYTES: usize = 256 << 10;
 const KEYS: usize = 600;
@@ -203,96 +201,11 @@ fn keys_that_outgrow_the_memory_are_refused_until_some_are_deleted() {
     client.ask_until("SET k v", Reply::is_ok);
 }
 
-const SECRET: &str = "5ecre7";
-
-/// The files of a node that hold the text, decoded where they are snapshots.
-fn files_with(directory: &std::path::Path, text: &str) -> Vec<std::path::PathBuf> {
-    let search = |path: std::path::PathBuf| {
-        if path.is_dir() {
-            return files_with(&path, text);
-        }
-        let mut bytes = std::fs::read(&path).unwrap_or_default();
-        if path.extension().is_some_and(|extension| extension == "qs")
-            && let Ok(mut reader) = Reader::open(&path)
-        {
-            let _replaced_meanwhile = reader.read_to_end(&mut bytes);
-        }
-        Vec::from_iter(String::from_utf8_lossy(&bytes).contains(text).then_some(path))
-    };
-    std::fs::read_dir(directory)
-        .expect("a directory")
-        .flatten()
-        .flat_map(|file| search(file.path()))
-        .collect()
-}
-
-fn write_secrets(cluster: &Cluster, prefix: &str) {
-    let (mut client, long) = (cluster.client(1), SECRET.repeat(100));
-    let created = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_millis();
-    let mut writes = vec![
-        format!("SET {prefix}{SECRET} 1"),
-        format!("SET {prefix}short {SECRET}"),
-        format!("SET {prefix}long {long}"),
-        format!("HSET {prefix}hash gone {long} kept 1"),
-        format!("SET {prefix}kept {}", "kept".repeat(100)),
-    ];
-    let mut removals = vec![
-        format!("DEL {prefix}{SECRET}"),
-        format!("SET {prefix}short 1"),
-        format!("SET {prefix}long 1"),
-        format!("HDEL {prefix}hash gone"),
-    ];
-    if prefix != "eventual:" {
-        writes.extend([
-            format!("SET {prefix}large {}", long.repeat(300)),
-            format!("SET {prefix}once {SECRET}"),
-        ]);
-        writes.extend((0..4).map(|_| format!("RPUSH {prefix}list {}", [&*long; 20].join(" "))));
-        removals.extend(["large", "list"].map(|key| format!("DEL {prefix}{key}")));
-        removals.push(format!("ONCE {created}-test 1 GETDEL {prefix}once"));
-    }
-    for command in writes.into_iter().chain(removals) {
-        assert!(!client.served(command.clone()).is_error(""), "{command:.80}");
-    }
-}
-
-fn compact(mut cluster: Cluster, prefixes: &[&str], has_node_down: bool) {
-    let last = cluster.nodes.len();
-    prefixes.iter().for_each(|prefix| write_secrets(&cluster, prefix));
-    let found = |cluster: &Cluster, node| files_with(&cluster.data_dir(node), SECRET);
-    await_true(|| (1..=last).all(|node| !found(&cluster, node).is_empty()), || "the search finds it".into());
-    if has_node_down {
-        cluster.kill(last);
-        let (code, _, said) = cluster.ctl("compact --wait 90");
-        assert!(code == Some(5) && said.contains(&format!("node {last} may still")), "{code:?}: {said}");
-        assert_eq!(found(&cluster, 1), [""; 0].map(std::path::PathBuf::from));
-        cluster.start_node(last);
-        cluster.await_all();
-    }
-    assert_eq!(cluster.ctl_ok("compact --wait 90")["compacted"].as_array().map(Vec::len), Some(last));
-    assert_eq!(
-        Vec::from_iter((1..=last).flat_map(|node| found(&cluster, node))),
-        [""; 0].map(std::path::PathBuf::from)
-    );
-    cluster.kill_all();
-    let cluster = cluster.serving();
-    for prefix in prefixes {
-        assert_eq!(cluster.served(last, format!("GET {prefix}kept")), Reply::bulk(&"kept".repeat(100)));
-    }
-}
-
-fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster, Vec<String>) {
+pub fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster, Vec<String>) {
     let classes = Vec::from_iter(protocols.iter().map(|it| format!("--group={it}:{it}:{it}:")));
     let flags = Vec::from_iter(classes.iter().map(String::as_str).chain(flags.iter().copied()));
     let cluster = Cluster::init_flags(name, 4, &flags).with("store", "cache_bytes", 0).patient().serving();
     (cluster, protocols.iter().map(|it| format!("{it}:")).chain([String::new()]).collect())
-}
-
-#[test]
-fn compaction_erases_deleted_data_under_every_protocol() {
-    let protocols = ["pbft", "paxos", "multi-paxos", "honeybadger", "eventual"];
-    let (cluster, prefixes) = with_classes("compact", &protocols, &["--shards", "2", "--partitions", "2"]);
-    compact(cluster, &Vec::from_iter(prefixes.iter().map(String::as_str)), false);
 }
 
 /// The primary gives a node that has too many batches open one slot at a time, so unpaced markers held its clients' writes for seconds.
@@ -312,15 +225,4 @@ fn a_write_waits_behind_few_markers_of_a_compaction_under_pbft() {
         }
     };
     assert!(ended.success());
-}
-
-#[test]
-fn compaction_names_a_member_that_is_down() {
-    compact(Cluster::start("compact-down", 3), &[""], true);
-}
-
-#[test]
-fn compaction_erases_a_hierarchical_class() {
-    let cluster = Cluster::init_flags("compact-regions", 4, &["--regions", "4"]).patient().serving();
-    compact(cluster, &["global:"], false);
 }

@@ -3,10 +3,23 @@
 use super::Observable;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use quorate_core::base::{Instant, Origin};
+use crate::groups::compaction::Kept;
+use quorate_core::base::{GroupId, Instant, Origin, level, lock};
 use quorate_core::machine::Applier;
 use quorate_core::wire::compaction::Marker;
 use std::borrow::BorrowMut;
+use std::path::Path;
+
+/// Each purge of a long pass asks for so many more in the next period. So few are sent in vain after a short one.
+const PURGES_GROWTH: u64 = 4;
+
+fn below_level(data: &Path, group: GroupId) -> Kept {
+    let why = format!(
+        "the group is below feature level {}, so parts of deleted data stay in its state; finish the upgrade",
+        level::ATOMICITY
+    );
+    Kept { path: data.join(format!("snapshots/snapshot-{group}-*")), why }
+}
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// A marker has been applied. Only this node's own count, because the others do not show that it has caught up.
@@ -28,6 +41,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         else {
             return;
         };
+        steps.begun.set(number);
         if marker == Marker::Snapshot {
             self.snapshots.request();
         }
@@ -35,17 +49,27 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return;
         }
         self.retire_values(false);
-        if !self.erase_indexes(number) {
-            return;
+        let has_indexes = !self.erase_indexes(number);
+        let mut awaited = has_indexes.then_some("to remove its saved indexes");
+        if let Some((files, why)) = shared.index_files.as_ref().zip(self.index_failure()) {
+            compaction.keep(number, [Kept::after_error(files.directory().into(), why)]);
+            awaited = None;
         }
         if let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() {
             self.remains.take_if(|remains| remains.0 != number);
-            let (_, remains) = &**self
+            let (_, remains) = &mut **self
                 .remains
                 .get_or_insert_with(|| Box::new((number, keyspace.remains(!compaction.is_partial()))));
-            if !keyspace.finish_purge(remains) {
-                return;
+            awaited = keyspace.finish_purge(remains).err().or(awaited);
+            let more = steps.purges_wanted.get() + PURGES_GROWTH;
+            steps.purges_wanted.set(if keyspace.needs_purges(remains) { more } else { 0 });
+            if awaited.is_none() && keyspace.has_unerasable_remains() {
+                compaction.keep(number, [below_level(&directory.config().node.dir, self.id)]);
             }
+        }
+        *lock(&steps.awaited) = awaited;
+        if awaited.is_some() {
+            return;
         }
         steps.clean_from.set(self.applier().applied().next().0);
         steps.purged.set(number);

@@ -46,6 +46,8 @@ pub(super) struct Indexing {
     /// The compaction that has asked for all files to be removed, and the last one for which they were.
     erase: u64,
     erased: u64,
+    /// Why the last removal has failed.
+    failure: Option<String>,
     /// A checkpoint has begun since it last found nothing to save.
     pub has_checkpoint: bool,
     /// Something has changed since it last found nothing to save while idle.
@@ -89,10 +91,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         indexing.start(shared.now, move || Done::Loaded(files.load(id)));
     }
 
+    /// Why the last removal of the group's files has failed, if it has.
+    pub(super) fn index_failure(&self) -> Option<&str> {
+        self.indexing.as_ref()?.failure.as_deref()
+    }
+
     /// Returns whether the group has no file of an index from before this compaction.
     pub(super) fn erase_indexes(&mut self, number: u64) -> bool {
         self.indexing.as_mut().is_none_or(|indexing| {
-            indexing.erase = number;
+            if std::mem::replace(&mut indexing.erase, number) != number {
+                (indexing.failure, indexing.files_at) = Default::default();
+            }
             indexing.erased == number
         })
     }
@@ -152,11 +161,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Done::Saved(id, outcome) => outcome.err().inspect(|_| keyspace.forget_saved_indexes(Some(id))),
             Done::Removed(number, Ok(())) => {
                 number.into_iter().for_each(|number| (indexing.erased, indexing.has_files) = (number, false));
-                indexing.may_be_unsaved = true;
+                (indexing.may_be_unsaved, indexing.failure) = (true, None);
                 None
             }
             Done::Removed(_, Err(why)) => {
-                indexing.generation = u64::MAX;
+                (indexing.generation, indexing.failure) = (u64::MAX, Some(why.clone()));
                 Some(why)
             }
         };

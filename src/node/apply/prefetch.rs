@@ -9,6 +9,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::machine::memory_alarm::{Alarm, short_of_disk};
 use quorate_core::machine::{Admission, Applier, Replies};
+use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::Keyspace;
@@ -111,6 +112,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let batch = Batch::Entry(entry.slot);
         // Planning in every turn would take longer than the eviction that the entry waits for.
         let is_planned = is_congested && self.prefetches.reads.contains_key(&batch);
+        if !is_planned
+            && Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge)
+            && let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace()
+        {
+            keyspace.prefetch_purge(self.prefetches.reads.entry(batch).or_default());
+        }
         // One whose value is damaged waits for the repair.
         if (!is_planned || canary::on(Canary::EntryPinsCache))
             && self.prefetch(shared, batch, entry.body.bytes(), runs_reads) == Readiness::Ready

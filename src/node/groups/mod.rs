@@ -13,6 +13,7 @@ mod directory;
 pub(crate) mod disk;
 pub mod group;
 mod handover;
+pub(crate) mod inventory;
 pub mod membership;
 mod nodes;
 mod per_class;

@@ -147,9 +147,23 @@ fn parse(name: &str) -> Option<(GroupId, Slot)> {
     same.then_some((group, slot))
 }
 
+/// The group of a file with all or a part of a snapshot, and the slot if its name has one.
+pub(crate) fn owner_of(path: &Path) -> Option<(GroupId, Option<Slot>)> {
+    let name = name_of(path)?;
+    let temporary = || parse(name.strip_suffix(TEMPORARY)?.rsplit_once('.')?.0);
+    match parse(name).or_else(temporary) {
+        Some((group, slot)) => Some((group, Some(slot))),
+        None => Some((parse_left(name).or_else(|| parse_extra(name, "spare"))?, None)),
+    }
+}
+
 /// The group of a name that `left_path` makes.
 fn parse_left(name: &str) -> Option<GroupId> {
-    match name.strip_prefix("snapshot-left")?.strip_suffix(TEMPORARY)? {
+    parse_extra(name, "left")
+}
+
+fn parse_extra(name: &str, what: &str) -> Option<GroupId> {
+    match name.strip_prefix("snapshot-")?.strip_prefix(what)?.strip_suffix(TEMPORARY)? {
         "" => Some(GROUP_ONE),
         group => Some(GroupId(group.strip_prefix('-')?.parse().ok()?)),
     }

@@ -1,12 +1,24 @@
 //! The snapshot manager's part in a compaction (`groups::compaction`).
 
 use super::Core;
-use crate::groups::Group;
-use crate::snapshot_files::{left_path, spare_path};
-use crate::sync::env;
-use quorate_core::base::{Slot, lock};
+use crate::groups::compaction::Kept;
+use crate::groups::{Directory, Group, inventory};
+use crate::index_files::IndexFiles;
+use crate::snapshot_files;
+use crate::sync::env::{self, fs};
+use quorate_core::base::{GroupId, Slot, lock};
 use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
+
+/// Removes files of one directory. Returns those that stay.
+fn remove_all(paths: Vec<PathBuf>) -> Vec<Kept> {
+    let remove = |path: PathBuf| {
+        let removed = fs::remove(&path).and_then(|()| fs::sync_directory(fs::parent(&path)));
+        removed.err().filter(|it| it.kind() != io::ErrorKind::NotFound).map(|it| Kept::after_error(path, it))
+    };
+    paths.into_iter().filter_map(remove).collect()
+}
 
 impl Core {
     /// The number of the compaction in progress.
@@ -23,23 +35,52 @@ impl Core {
                 let Some(number) = core.compaction().filter(|number| shared.collected.get() < *number) else {
                     continue;
                 };
-                let outcome = async {
-                    core.close_idle();
-                    let groups = directory.latest();
-                    for group in groups.hosted(core.shard) {
-                        core.review_snapshots(group, number).await?;
-                    }
-                    if lock(&shared.waiting).is_empty() && shared.dropped.get() == 0 {
-                        core.collect_all().await?;
-                        shared.collected.set(number);
-                    }
-                    Ok(())
-                };
-                if let Err(error) = outcome.await {
+                let outcome = core.continue_compaction(&directory, number).await;
+                *lock(&shared.failure) = outcome.as_ref().err().map(io::Error::to_string);
+                if let Err(error) = outcome {
                     core.pause_after("compacting", &error).await;
                 }
             }
         });
+    }
+
+    async fn continue_compaction(&self, directory: &Directory, number: u64) -> io::Result<()> {
+        let (compaction, groups) = (directory.compaction(), directory.latest());
+        let shared = compaction.shard(self.shard);
+        self.close_idle();
+        for group in groups.hosted(self.shard) {
+            self.review_snapshots(group, number).await?;
+        }
+        if shared.saved.get() != number || shared.dropped.get() != 0 {
+            return Ok(());
+        }
+        let failures = self.collect_all().await?;
+        if failures.is_empty() && self.has_values_of(|group| groups.has_left(group)).await? {
+            return Ok(());
+        }
+        compaction.keep(number, failures.into_iter().map(|(path, error)| Kept::after_error(path, error)));
+        compaction.keep(number, self.remove_old_snapshots(directory, number).await?);
+        let (own, shard) = (directory.clone(), self.shard);
+        let sweep = move || {
+            let (config, groups) = (own.config(), own.latest());
+            let indexes = IndexFiles::of(&config.node.dir, shard);
+            let mut kept = remove_all(indexes.of_groups(|group| groups.has_left(group))?);
+            kept.extend(if shard == 0 { inventory::foreign_files(config) } else { Vec::new() });
+            io::Result::Ok(kept)
+        };
+        compaction.keep(number, env::unblock_apart(sweep).await?);
+        shared.collected.set(number);
+        Ok(())
+    }
+
+    /// The store and this manager each release the values of a dropped group in their own time.
+    async fn has_values_of(&self, is_wanted: impl Fn(GroupId) -> bool) -> io::Result<bool> {
+        let Some(files) = self.segments.as_ref().map(|segments| segments.files.clone()) else {
+            return Ok(false);
+        };
+        let stored =
+            env::unblock_apart(move || files.bytes_by_group(&files.values.written_segments())).await?;
+        Ok(stored.keys().any(|group| is_wanted(*group)))
     }
 
     /// Notes when the group has only snapshots that are newer than its purge.
@@ -56,16 +97,35 @@ impl Core {
         }
         let oldest =
             self.shelves.borrow().get(&group.id).map(|shelf| shelf.oldest_file()).unwrap_or_default();
-        if oldest < from || self.export_slot(group.id).is_some_and(|export| export < from) {
-            return Ok(());
+        if from <= oldest && self.export_slot(group.id).is_none_or(|export| from <= export) {
+            steps.saved.set(number);
         }
-        let directory = self.options.directory.clone();
-        for path in [spare_path(&directory, group.id), left_path(&directory, group.id)] {
-            let failure = env::file::remove(path).await.err();
-            failure.filter(|error| error.kind() != io::ErrorKind::NotFound).map_or(Ok(()), Err)?;
-        }
-        env::file::sync_directory(&directory).await?;
-        steps.saved.set(number);
         Ok(())
+    }
+
+    /// Removes the shard's files that a newer snapshot has made needless, or whose group has left. Earlier removals may have failed.
+    async fn remove_old_snapshots(&self, directory: &Directory, number: u64) -> io::Result<Vec<Kept>> {
+        let (_turn, place) = (self.publishing.acquire_permit(1).await?, self.options.directory.clone());
+        let (paths, groups) = (env::unblock(move || fs::list(&place)).await?, directory.latest());
+        let (mut needless, mut kept) = (Vec::new(), Vec::new());
+        for path in paths {
+            let owner =
+                snapshot_files::owner_of(&path).filter(|(id, _)| directory.shard_of(*id) == self.shard);
+            let Some((id, slot)) = owner else { continue };
+            let steps = groups.all.get(&id).map(|group| &group.usage.compaction);
+            match steps.filter(|steps| steps.saved.get() == number && self.newest(id).is_some()) {
+                _ if groups.has_left(id) => needless.push(path),
+                Some(steps) if slot < Some(Slot(steps.clean_from.get())) => needless.push(path),
+                Some(_) => {}
+                None => {
+                    let why = format!(
+                        "this node has no newer snapshot of group {id}; delete it if no class needs it"
+                    );
+                    kept.push(Kept { path, why });
+                }
+            }
+        }
+        kept.extend(env::unblock(move || remove_all(needless)).await);
+        Ok(kept)
     }
 }

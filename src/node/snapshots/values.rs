@@ -14,6 +14,7 @@ use quorate_store::snapshot::inspect::Inspection;
 use quorate_store::snapshot::merge::is_checkpoint;
 use quorate_store::values::{Location, Row, Values};
 use std::io;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -151,9 +152,10 @@ impl Core {
         Ok(())
     }
 
-    /// Leaves no value on disk that nothing needs now.
-    pub(super) async fn collect_all(&self) -> io::Result<()> {
-        let Some(values) = self.values() else { return Ok(()) };
+    /// Leaves no value on disk that nothing needs now, except in the segments that it returns. After an error it is worth trying again.
+    pub(super) async fn collect_all(&self) -> io::Result<Vec<(PathBuf, io::Error)>> {
+        let Some(Segments { files, .. }) = &self.segments else { return Ok(Vec::new()) };
+        let (values, mut failures) = (&files.values, Vec::new());
         if self.has_suspended() {
             return Err(io::Error::other("a replica waits for its repair"));
         }
@@ -163,9 +165,20 @@ impl Core {
         let segments = values.segments_with_garbage();
         self.write_values(true).await?;
         for segment in segments {
-            self.collect(segment).await?;
+            match self.collect(segment).await {
+                Err(error)
+                    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+                {
+                    let path = files.path(segment);
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("cannot rewrite {}: {error}", path.display()),
+                    ));
+                }
+                outcome => failures.extend(outcome.err().map(|error| (files.path(segment), error))),
+            }
         }
-        Ok(())
+        Ok(failures)
     }
 
     /// Moves the live values of a complete segment, and deletes it.

@@ -7,10 +7,12 @@ use super::Fatal;
 use super::archive::{FILES, side};
 use super::compact::{FULL_PAUSE, lacking};
 use super::writer::{ERASE, Free, Log};
+use crate::fs;
 use crate::io::driver::ALIGN;
 use crate::io::{Driver, Op, Outcome};
 use quorate_core::base::{GroupId, Instant, Number, Slot, SortedMap, SortedSet, lock};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -24,18 +26,20 @@ pub struct Erasure {
     /// The number of the newest request, and of the newest that is done.
     asked: Number,
     done: Number,
-    /// The groups of that request, and then those whose floors it waits for.
-    groups: Mutex<Vec<GroupId>>,
+    /// The groups whose floors it waits for.
     awaited: Mutex<SortedMap<GroupId, Slot>>,
+    /// The files of the mirror that it could not empty.
+    failures: Mutex<Vec<(PathBuf, io::Error)>>,
 }
 
 impl Erasure {
-    /// Begins the erasure `number` of the entries of `groups`, unless it has begun. Numbers rise.
-    pub fn begin(&self, number: u64, groups: impl FnOnce() -> Vec<GroupId>) {
-        if self.asked.get() < number {
-            *lock(&self.groups) = groups();
-            self.asked.set(number);
-        }
+    /// Begins the erasure `number`, unless it has begun. Numbers rise.
+    pub fn begin(&self, number: u64) {
+        self.asked.set(number.max(self.asked.get()));
+    }
+    /// The files that the last erasure has left as they were, and why.
+    pub fn take_failures(&self) -> Vec<(PathBuf, io::Error)> {
+        std::mem::take(&mut lock(&self.failures))
     }
     /// Whether that erasure is complete.
     pub fn is_done(&self, number: u64) -> bool {
@@ -75,6 +79,7 @@ pub(super) struct Erasing {
     check_at: Instant,
     /// The files of segments that may hold old entries.
     dirty: SortedSet<u16>,
+    failures: Vec<(PathBuf, io::Error)>,
     wipe: Option<Wipe>,
 }
 
@@ -101,7 +106,9 @@ impl Log {
     }
     /// When `erase` has something to do again.
     pub(super) fn erase_at(&self) -> Option<Instant> {
-        self.erasing.as_ref()?.wipe.as_ref().filter(|wipe| !wipe.in_flight).map(|wipe| wipe.not_before)
+        let wipe = self.erasing.as_ref()?.wipe.as_ref().filter(|wipe| !wipe.in_flight)?;
+        // A write that lands after the mirror was emptied would bring entries back.
+        self.mirror.as_ref().is_none_or(|mirror| !mirror.is_writing(wipe.file)).then_some(wipe.not_before)
     }
 
     /// Does the next step of the erasure that `shared` asks for, if any. Returns whether it did.
@@ -114,12 +121,10 @@ impl Log {
     fn step_erasure(&mut self, shared: &Erasure, driver: &mut dyn Driver) -> bool {
         let is_outdated = |erasing: &Erasing| erasing.number < shared.asked.get() && erasing.wipe.is_none();
         if self.erasing.as_deref().is_none_or(is_outdated) {
-            let (number, groups) = (shared.asked.get(), lock(&shared.groups));
-            let floors =
-                groups.iter().filter_map(|id| Some((*id, self.index.group(*id)?.newest()))).collect();
-            let (stage, dirty, wipe) = (Stage::Floors, SortedSet::new(), None);
-            self.erasing =
-                Some(Box::new(Erasing { number, stage, floors, check_at: driver.now(), dirty, wipe }));
+            let (number, check_at) = (shared.asked.get(), driver.now());
+            let floors = self.index.groups().map(|(id, group)| (id, group.newest())).collect();
+            let (stage, dirty, failures, wipe) = (Stage::Floors, SortedSet::new(), Vec::new(), None);
+            self.erasing = Some(Box::new(Erasing { number, stage, floors, check_at, dirty, failures, wipe }));
         }
         if self.erasing_mut().wipe.is_some() {
             return self.write_zeros(driver);
@@ -136,7 +141,9 @@ impl Log {
             }
             Stage::Compaction(_) => Ok(Stage::OldArchive),
             Stage::Done => {
-                self.erasing.take().into_iter().for_each(|erasing| shared.done.set(erasing.number));
+                let Erasing { number, failures, .. } = *self.erasing.take().expect("it has a stage");
+                *lock(&shared.failures) = failures;
+                shared.done.set(number);
                 return true;
             }
         };
@@ -204,12 +211,7 @@ impl Log {
 
     fn begin_wipe(&mut self, file: u16, driver: &mut dyn Driver) -> Result<(), (u16, io::Error)> {
         let end = driver.file_len(self.handle(file)).map_err(|error| (file, error))?;
-        // Notes can hold deleted data. If this fails, the next use of the file overwrites them.
-        if let Some(mirror) = &mut self.mirror {
-            mirror.forget(file);
-            let path = super::mirror::path(&self.options.directory, file);
-            let _ = crate::fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0));
-        }
+        self.mirror.iter_mut().for_each(|mirror| mirror.forget(file));
         let end = end.next_multiple_of(ALIGN as u64).max(ALIGN as u64);
         self.erasing_mut().wipe =
             Some(Wipe { file, offset: 0, end, in_flight: false, not_before: driver.now() });
@@ -220,6 +222,9 @@ impl Log {
         if self.erase_at().is_none_or(|at| driver.now() < at) {
             return false;
         }
+        if let Some(Wipe { file, offset: 0, .. }) = self.erasing_mut().wipe {
+            self.empty_mirror(file);
+        }
         let wipe = self.erasing_mut().wipe.as_mut().expect("it is due");
         wipe.in_flight = true;
         let (file, offset, len) = (wipe.file, wipe.offset, PIECE_BYTES.min(wipe.end - wipe.offset) as usize);
@@ -229,6 +234,15 @@ impl Log {
         driver
             .submit(Op::Write { file: self.handle(file), offset, buffer, durable: true }, self.token(ERASE));
         true
+    }
+
+    /// The mirror has the short entries.
+    fn empty_mirror(&mut self, file: u16) {
+        let path = super::mirror::path(&self.options.directory, file);
+        if fs::exists(&path) {
+            let emptied = fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0));
+            self.erasing_mut().failures.extend(emptied.err().map(|error| (path, error)));
+        }
     }
 
     /// Takes the completion of a write of zeros.

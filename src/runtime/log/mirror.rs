@@ -233,6 +233,10 @@ impl Mirror {
         self.chunks.iter_mut().for_each(|chunk| chunk.due = chunk.due.min(now));
     }
 
+    pub fn is_writing(&self, file: u16) -> bool {
+        self.in_flight && self.open.is_some_and(|(open, _)| open == file)
+    }
+
     pub fn forget(&mut self, file: u16) {
         self.chunks.retain(|chunk| chunk.file != file);
     }

@@ -1,59 +1,162 @@
 //! Removes what deleted and overwritten data has left in a state, and tells when the next snapshot will hold none of it.
+//!
+//! A purge is an entry, so all replicas remove the same. Each replica follows that with [`Remains`] of its own.
 
 use super::Keyspace;
+use crate::commands::channels::waiters;
+use crate::commands::scripts;
+use crate::commands::system::deferred;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::collect;
+use crate::commands::types::collection::separators;
+use crate::commands::types::hashes::deadlines as fields;
 use crate::table::collection::pages;
-use quorate_core::base::Stamp;
+use crate::values::{Readiness, Reads};
+use quorate_core::base::{Stamp, level};
 use quorate_core::wire::crdt::VersionVector;
+use quorate_resp::coordination::Id;
 
 /// The steps of freeing pages and chunks that one purge takes.
 const STEPS_MAX: usize = 128;
 
-/// What was still to go away by itself when a compaction began.
+/// The passes over the separators that this replica has seen.
+#[derive(Default)]
+pub(super) struct Passes {
+    begun: u64,
+    /// The value of `begun` when one last ended.
+    ended: u64,
+    /// Whether the last purge has begun one.
+    is_fresh: bool,
+}
+
+/// What a compaction waits for in a replica's state.
 pub struct Remains {
-    /// Until then, readers may fetch replaced large values.
-    held_until: Stamp,
-    /// The writes of an eventual group, whose tombstones must be collected.
-    vector: Option<VersionVector>,
+    stage: Stage,
+    /// Tombstones are collected only while all members are up.
+    has_all_members: bool,
+}
+
+/// What goes in one stage may leave more for the later ones.
+enum Stage {
+    /// Keys and fields that had expired when the compaction began, and the transactions that were open.
+    Expiry(Stamp, Vec<Id>),
+    /// The tombstones among these writes of an eventual group. Peers may delete an expired key too, before they hear that this replica has.
+    /// Their tombstones have arrived when its own are stable, so there are two rounds.
+    Tombstones { writes: VersionVector, is_last: bool },
+    /// The pages of deleted collections, which may refer to large values.
+    Pages,
+    /// The pass with this number, and these chunks.
+    Parts(u64, Vec<u64>),
 }
 
 impl Keyspace {
-    fn has_unused_records(&self) -> bool {
-        self.state.table.pages().has_orphans() || self.state.table.blobs().first_unused().is_some()
-    }
-
     pub(super) fn purge_remains(&mut self) {
-        records::drop_replies(&mut self.state);
+        let (state, passes) = (&mut self.state, &mut self.passes);
+        let is_thorough = level::ATOMICITY <= state.level;
+        passes.is_fresh = !is_thorough || !separators::is_running(state);
+        passes.begun += u64::from(passes.is_fresh);
+        if is_thorough {
+            separators::step(state);
+            collect::trim(state);
+        }
+        if !is_thorough || !separators::is_running(state) {
+            records::drop_replies(state);
+            if is_thorough {
+                deferred::erase_results(state);
+                scripts::evict_unpinned(state);
+                waiters::remove_all_expired(state);
+            }
+            passes.ended = passes.begun;
+        }
         for _ in 0..STEPS_MAX {
-            pages::step(&mut self.state.table);
-            collect::step(&mut self.state);
-            if !self.has_unused_records() {
+            pages::step(&mut state.table);
+            collect::step(state);
+            if !state.table.pages().has_orphans() && state.table.blobs().first_unused().is_none() {
                 break;
             }
         }
+    }
+
+    /// The stage after this one, or what this one waits for. The last stage has no successor.
+    fn next_stage(&self, remains: &Remains) -> Result<Option<Stage>, &'static str> {
+        let (state, table) = (&self.state, &self.state.table);
+        let replica = state.crdt.as_ref().filter(|_| remains.has_all_members);
+        let tombstones = |is_last| replica.map(|it| Stage::Tombstones { writes: it.writes(), is_last });
+        let next = match &remains.stage {
+            Stage::Expiry(_, open) if self.parts.ids().any(|id| open.contains(id)) => {
+                return Err("to finish a transaction");
+            }
+            Stage::Expiry(time, _) => {
+                let of_keys = table.deadlines().first().map(|(deadline, _)| deadline);
+                let has_expired = of_keys.into_iter().chain(fields::next_purge(state)).any(|it| it <= *time);
+                if has_expired || replica.is_some_and(|it| it.has_unsettled_items(state, *time)) {
+                    return Err("to delete its expired keys");
+                }
+                tombstones(false).unwrap_or(Stage::Pages)
+            }
+            Stage::Tombstones { writes, .. } if replica.is_some_and(|it| !it.has_collected(writes)) => {
+                return Err("to hear that all its members have the deletions");
+            }
+            Stage::Tombstones { is_last, .. } => {
+                tombstones(true).filter(|_| !is_last).unwrap_or(Stage::Pages)
+            }
+            Stage::Pages if table.pages().has_orphans() => return Err("to free deleted collections"),
+            Stage::Pages => {
+                let is_erasable =
+                    |chunk: &u64| level::ATOMICITY <= state.level || table.blobs().is_retired(*chunk);
+                let chunks = table.blobs().with_dead_bytes().filter(is_erasable).collect();
+                Stage::Parts(self.passes.begun + u64::from(!self.passes.is_fresh), chunks)
+            }
+            Stage::Parts(pass, _) if self.passes.ended < *pass => {
+                return Err("to read its large collections");
+            }
+            Stage::Parts(_, chunks) if chunks.iter().any(|chunk| table.blobs().has_dead_bytes(*chunk)) => {
+                return Err("until no client reads a deleted large value");
+            }
+            Stage::Parts(..) if table.holds_removed_values() => {
+                return Err("to finish a snapshot or a backup");
+            }
+            Stage::Parts(..) => return Ok(None),
+        };
+        Ok(Some(next))
     }
 }
 
 #[doc(hidden)]
 impl Keyspace {
-    /// Tombstones are collected only while all members are up.
     pub fn remains(&self, has_all_members: bool) -> Remains {
-        let vector = self.state.crdt.as_ref().filter(|_| has_all_members).map(|replica| replica.writes());
-        Remains { held_until: self.state.table.blobs().last_hold_deadline(), vector }
+        Remains { stage: Stage::Expiry(self.state.now, self.parts.ids().copied().collect()), has_all_members }
     }
 
-    /// Whether `remains` have gone. The next checkpoint is then full.
-    pub fn finish_purge(&mut self, remains: &Remains) -> bool {
-        let (table, replica) = (&self.state.table, self.state.crdt.as_ref());
-        let has_tombstones =
-            replica.zip(remains.vector.as_ref()).is_some_and(|(it, old)| !it.has_collected(old));
-        let is_held = table.blobs().first_hold_deadline().is_some_and(|first| first <= remains.held_until);
-        let is_done =
-            !(has_tombstones || is_held || self.has_unused_records() || table.holds_removed_values());
-        if is_done {
-            self.state.table.forget_checkpoint();
+    /// Asks for the cold values that a purge will read, like `prefetch`.
+    pub fn prefetch_purge(&self, reads: &mut Reads) {
+        if level::ATOMICITY <= self.state.level && reads.readiness() == Readiness::Ready {
+            separators::prefetch(&self.state, reads);
         }
-        is_done
+    }
+
+    /// Call it right after a purge. Once `remains` have gone, the next checkpoint is full. Until then, the error completes "waits for the
+    /// group".
+    pub fn finish_purge(&mut self, remains: &mut Remains) -> Result<(), &'static str> {
+        while let Some(next) = self.next_stage(remains)? {
+            remains.stage = next;
+        }
+        self.state.table.forget_checkpoint();
+        Ok(())
+    }
+
+    /// Whether only further purges are needed, so that they may follow each other quickly.
+    pub fn needs_purges(&self, remains: &Remains) -> bool {
+        matches!(remains.stage, Stage::Parts(pass, _) if self.passes.ended < pass)
+    }
+
+    /// Whether it may hold deleted data that purges at this feature level leave.
+    pub fn has_unerasable_remains(&self) -> bool {
+        let (state, table) = (&self.state, &self.state.table);
+        state.level < level::ATOMICITY
+            && (table.pages().owners_from(0).next().is_some()
+                || table.blobs().overlong().next().is_some()
+                || deferred::has_results_with_data(state)
+                || !scripts::unpinned(state).is_empty())
     }
 }

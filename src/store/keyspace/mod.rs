@@ -73,6 +73,7 @@ pub struct Keyspace {
     purpose: storage::SnapshotPurpose,
     /// What `set_full` has said of the next entry.
     is_full: bool,
+    passes: compaction::Passes,
 }
 
 impl Keyspace {
@@ -102,6 +103,7 @@ impl Keyspace {
             notify: None,
             purpose: Default::default(),
             is_full: false,
+            passes: Default::default(),
         }
     }
     /// See [`Store::of_class`](super::Store::of_class).
@@ -340,6 +342,7 @@ impl StateMachine for Keyspace {
     }
     #[inline]
     fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+        self.state.level = level;
         let storage = &self.state.table.storage;
         if !storage.is_separated && storage.disk.is_some() && level::CAPACITY <= level {
             self.state.table.separate();

@@ -3,6 +3,7 @@
 mod all_or_nothing;
 mod blobs;
 mod collections;
+mod compaction;
 mod conversations;
 mod costs;
 mod eventual;

@@ -2,7 +2,8 @@
 
 use super::error;
 use crate::context::Context;
-use quorate_core::base::level;
+use crate::groups::compaction::Kept;
+use quorate_core::base::{GroupId, level, lock};
 use quorate_runtime::http::message::{Method, Request, Response};
 use serde_json::{Value, json};
 
@@ -35,13 +36,30 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
         Some((id.to_string(), json!({"written": replication.written, "copied": copied})))
     });
     let membership = &directory.roster().latest().membership;
+    // The list of kept files is complete only if it is read after `is_done`.
+    let (number, is_done) = (compaction.number(), compaction.is_done());
+    let (waiting, mut kept) = (compaction.waiting(), compaction.kept());
+    for group in
+        groups.all.values().filter(|it| is_done && it.is_member && it.usage.compaction.saved.get() != number)
+    {
+        let why = format!("group {} has come to this node during the compaction", group.id);
+        kept.push(Kept { path: directory.config().node.dir.clone(), why });
+    }
+    let awaited = waiting.first().and_then(|id| *lock(&groups.all.get(id)?.usage.compaction.awaited));
+    let is_silent =
+        |id: &&GroupId| groups.all.get(id).is_some_and(|it| it.usage.compaction.begun.get() != number);
     let state = json!({
         "node": directory.config().member_id().get(),
         "members": Value::from_iter(membership.nodes().iter().map(|node| membership.id_at(node).get())),
         "boot": context.status.facts().boot,
-        "number": compaction.number(),
-        "done": compaction.is_done(),
-        "waiting": Value::from_iter(compaction.waiting().iter().map(|group| group.0)),
+        "number": number,
+        "done": is_done,
+        "waiting": Value::from_iter(waiting.iter().map(|group| group.0)),
+        "awaited": awaited,
+        "silent": waiting.iter().find(is_silent).map(|group| group.0),
+        "failure": compaction.shards.iter().find_map(|shard| lock(&shard.failure).clone()),
+        "kept": Value::from_iter(kept.iter().map(|it| json!({"file": it.path.to_string_lossy(), "why": it.why}))),
+        "queue": {"next": compaction.queue.next.get(), "oldest": compaction.queue.oldest.get()},
         "spreads": Value::from_iter(spreads),
     });
     Response::json(200, &state)

@@ -13,6 +13,7 @@ use quorate_core::base::{GroupId, SortedMap};
 use quorate_front::Users;
 use quorate_front::shared::partition::Write;
 use quorate_resp::deferred::{Condition, Head, Outcome};
+use quorate_store::commands::system::deferred::without_data;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -178,6 +179,10 @@ impl Queue {
     pub fn count(&self) -> usize {
         self.pending.len()
     }
+    /// The sequences from the oldest pending write on.
+    pub(super) fn unfinished(&self) -> std::ops::Range<u64> {
+        self.pending.keys().next().copied().unwrap_or(self.next)..self.next
+    }
     /// The pending writes of a group, oldest first.
     pub fn writes_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Write)> {
         self.by_group.get(&group).into_iter().flatten().map(|sequence| (*sequence, &self.pending[sequence]))
@@ -227,16 +232,33 @@ impl Queue {
         if self.journal.length().is_some_and(|length| length <= 2 * live + SLACK_BYTES) {
             return Ok(());
         }
+        match self.rewrite() {
+            Err(error) if self.journal.length().is_none() => Err(AppendError { error, may_be_stored: false }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Leaves no finished write in the file, and no reply that may quote a key or a value.
+    pub(super) fn erase(&mut self) -> io::Result<()> {
+        for result in self.results.values_mut() {
+            if let Some(erased) = without_data(&result.1) {
+                self.result_bytes -= result_weight(result);
+                result.1 = erased;
+                self.result_bytes += result_weight(result);
+            }
+        }
+        // The file is created with the first write.
+        if self.next == 1 && self.journal.length().is_none() { Ok(()) } else { self.rewrite() }
+    }
+
+    fn rewrite(&mut self) -> io::Result<()> {
         let next = [&[NEXT][..], &self.next.to_le_bytes()].concat();
         let results = self.finished.iter().map(|sequence| {
             let (user, outcome) = &self.results[sequence];
             result_record(*sequence, user, outcome)
         });
         let writes = self.pending.iter().map(|(sequence, write)| write_record(*sequence, write));
-        match self.journal.rewrite(std::iter::once(next).chain(results).chain(writes)) {
-            Err(error) if self.journal.length().is_none() => Err(AppendError { error, may_be_stored: false }),
-            _ => Ok(()),
-        }
+        self.journal.rewrite(std::iter::once(next).chain(results).chain(writes))
     }
 }
 

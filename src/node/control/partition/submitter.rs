@@ -7,9 +7,10 @@
 //! minority's log, and they bring this node's copy of the users up to date before their rules are checked again.
 
 use super::handover::{self, DROPPED};
-use super::journal::AppendError;
+use super::journal::{AppendError, FILE_NAME};
 use super::queue::{Lookup, Queue, weight};
 use crate::events::{Event, EventSink};
+use crate::groups::compaction::Kept;
 use crate::probe::GroupAccess;
 use crossbeam::channel::{Receiver, Sender, select, unbounded};
 use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Number, SortedMap};
@@ -120,7 +121,7 @@ pub(super) fn start(
         }
         request => drop(requester.send(request)),
     });
-    let stop = stop.clone();
+    let (stop, compactions) = (stop.clone(), access.directory.compaction().queue.subscribe());
     let run = move || {
         loop {
             let pause = submitter
@@ -129,6 +130,7 @@ pub(super) fn start(
             select! {
                 recv(requests) -> first => submitter.take(first.into_iter().chain(requests.try_iter()).take(REQUESTS_MAX)),
                 recv(answered) -> answer => answer.into_iter().for_each(|(group, answer)| submitter.hear(group, answer)),
+                recv(compactions) -> _ => submitter.erase(),
                 recv(stop) -> _ => return,
                 default(pause) => {}
             }
@@ -351,6 +353,14 @@ impl Submitter {
         stored.is_ok()
     }
 
+    fn erase(&mut self) {
+        let (compaction, data) =
+            (self.access.directory.compaction(), &self.access.directory.config().node.dir);
+        let (number, failure) = (compaction.number(), self.queue.erase().err());
+        compaction.keep(number, failure.map(|error| Kept::after_error(data.join(FILE_NAME), error)));
+        compaction.queue.erased.set(number);
+    }
+
     fn note_disk(&mut self, failure: Option<&AppendError>) {
         let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
         if let Some(AppendError { error, .. }) = failure.filter(|_| !was_failing) {
@@ -365,6 +375,9 @@ impl Submitter {
         self.fronts.partition().set_queued(self.queue.count(), groups);
         self.counts.pending.set(self.queue.count() as u64);
         self.counts.bytes.set(self.queue.pending_bytes as u64);
+        let (shown, unfinished) = (&self.access.directory.compaction().queue, self.queue.unfinished());
+        shown.oldest.set(unfinished.start);
+        shown.next.set(unfinished.end);
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::ReplicaAgent;
 use crate::groups::Group;
-use quorate_core::base::{GroupId, Instant, lock};
+use crate::groups::compaction::Kept;
+use quorate_core::base::{GroupId, Instant, SortedSet, lock};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::protocol::Lead;
 use quorate_core::wire::compaction::Marker;
@@ -33,33 +34,51 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         let Some(number) = compaction.running(hosting.shard) else { return };
         let shared = compaction.shard(hosting.shard);
-        let has_state = |group: &&std::sync::Arc<Group>| {
-            self.shard.seat(group.id).is_none_or(|seat| !seat.engine.is_witness())
-        };
-        let groups = Vec::from_iter(hosting.groups.hosted(hosting.shard).filter(has_state));
+        let groups = Vec::from_iter(hosting.groups.hosted(hosting.shard));
         if std::mem::replace(&mut hosting.compaction, number) != number {
             groups.iter().for_each(|group| group.usage.compaction.first_marker.set(self.shard.next_marker()));
         }
+        // A witness has only a log.
+        let mut witnessed = SortedSet::new();
+        for group in
+            groups.iter().filter(|it| self.shard.seat(it.id).is_some_and(|it| it.engine.is_witness()))
+        {
+            let steps = &group.usage.compaction;
+            witnessed.insert(group.id);
+            [&steps.begun, &steps.purged, &steps.saved].iter().for_each(|step| step.set(number));
+        }
         let is_purged = |group: &Group| group.usage.compaction.purged.get() == number;
-        if groups.iter().all(|group| is_purged(group)) {
-            shared.log.begin(number, || groups.iter().map(|group| log_of(group)).collect());
+        // A witness needs its entries until the member that is down has them.
+        let keeps_log = compaction.is_partial() && !witnessed.is_empty();
+        if keeps_log {
+            let path = hosting.directory.config().node.dir.join("wal*");
+            let why = "a witness keeps its entries while a member is down".into();
+            compaction.keep(number, [Kept { path, why }]);
+        } else if groups.iter().all(|group| is_purged(group)) {
+            shared.log.begin(number);
         }
         let (mut waiting, mut budget) = (Vec::new(), MARKERS_MAX);
         let turn = groups.partition_point(|group| group.id <= hosting.last_marked);
         for group in groups[turn..].iter().chain(&groups[..turn]) {
-            let (steps, floor) = (&group.usage.compaction, shared.log.awaited(log_of(group)));
+            let (steps, floor) =
+                (&group.usage.compaction, shared.log.awaited(log_of(group)).filter(|_| !keeps_log));
             if is_purged(group) && steps.saved.get() == number && floor.is_none() {
                 continue;
             }
             waiting.push(group.id);
-            if 0 < budget && steps.is_saving.get() == 0 {
+            if 0 < budget && steps.is_saving.get() == 0 && !witnessed.contains(&group.id) {
+                let purges = steps.purges_wanted.get().clamp(1, GROUP_MARKERS_MAX);
                 let (marker, count) =
-                    if is_purged(group) { toward_snapshot(group) } else { (Marker::Purge, 1) };
+                    if is_purged(group) { toward_snapshot(group) } else { (Marker::Purge, purges) };
                 self.shard.send_markers(now, group.id, (marker, count), floor);
                 (hosting.last_marked, budget) = (group.id, budget.saturating_sub(count));
             }
         }
-        if waiting.is_empty() && shared.collected.get() == number && shared.log.is_done(number) {
+        shared.saved.set(if waiting.is_empty() { number } else { 0 });
+        if waiting.is_empty() && shared.collected.get() == number && (keeps_log || shared.log.is_done(number))
+        {
+            let failures = shared.log.take_failures().into_iter();
+            compaction.keep(number, failures.map(|(path, error)| Kept::after_error(path, error)));
             shared.done.set(number);
         }
         *lock(&shared.waiting) = waiting;

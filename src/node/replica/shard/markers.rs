@@ -13,6 +13,11 @@ use std::ops::Range;
 /// primary serves every node slowly while one has more than 64 batches open.
 const WINDOW: u64 = 12;
 
+/// The kind of the markers that are requested together with this one.
+fn follower_of(first: Marker) -> Marker {
+    if first == Marker::Purge { first } else { Marker::Padding }
+}
+
 /// A replica's markers, which are sent one window after another.
 #[derive(Default)]
 pub(in crate::replica) struct Markers {
@@ -48,7 +53,7 @@ impl Markers {
         let (first, Range { start, end }) = self.unsent.take()?;
         let rest = end.min(start + if self.awaited.is_none() { WINDOW } else { 1 });
         self.awaited.get_or_insert(rest - 1);
-        (self.unsent, self.is_new) = ((rest < end).then_some((Marker::Padding, rest..end)), false);
+        (self.unsent, self.is_new) = ((rest < end).then_some((follower_of(first), rest..end)), false);
         Some((first, start..rest))
     }
 }
@@ -61,7 +66,7 @@ impl<E: Lead> Seat<E> {
             self.markers = Markers::default();
             return;
         };
-        let markers = [first].into_iter().chain(std::iter::repeat(Marker::Padding)).zip(numbers);
+        let markers = [first].into_iter().chain(std::iter::repeat(follower_of(first))).zip(numbers);
         let batches = markers.map(|(marker, number)| marker.batch(self.route.origin(), number));
         dispatches.extend(batches.map(|batch| Dispatch { to, attempt: 2, batch }));
     }
@@ -84,7 +89,7 @@ impl<E: Lead> Shard<E> {
         self.send_markers(now, group, (first, count), None);
     }
 
-    /// Sends `first`, and padding up to `count` markers. The log is to lose its entries up to `floor`.
+    /// Sends `first`, and its followers up to `count` markers. The log is to lose its entries up to `floor`.
     pub(in crate::replica) fn send_markers(
         &mut self,
         now: Instant,

@@ -38,7 +38,7 @@ fn world(groups: &[GroupId]) -> (World, Erasure) {
         world.settle();
     }
     assert_eq!(0 < world.log.archive_bytes(), 1 < groups.len());
-    erasure.begin(1, || groups.to_vec());
+    erasure.begin(1);
     assert!(!world.erase(&erasure, 50) && world.has_secret());
     for group in groups {
         let floor = erasure.awaited(*group).expect("it has entries").0;

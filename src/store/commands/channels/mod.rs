@@ -2,7 +2,7 @@
 //!
 //! A message only becomes an event (`resp::events`), which the host passes to the front ends of its node.
 
-mod waiters;
+pub(crate) mod waiters;
 
 pub(crate) use quorate_resp::events::{Class, Events};
 

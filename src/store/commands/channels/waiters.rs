@@ -84,6 +84,13 @@ fn remove_expired(state: &mut State, draw: u64) {
     }
 }
 
+/// Removes the clients of dead nodes, because they name consumer groups. It needs feature level 6.
+pub(crate) fn remove_all_expired(state: &mut State) {
+    let all = fields(state).map_or(&[][..], Fields::items).iter();
+    let expired = all.filter(|field| Waiter::decode(state, field.value()).is_none());
+    Vec::from_iter(expired.map(|field| field.name().to_vec())).iter().for_each(|name| remove(state, name));
+}
+
 fn remove(state: &mut State, name: &[u8]) {
     match fields(state).map(Fields::len) {
         Some(1) => _ = state.remove(&key()),

@@ -101,6 +101,23 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     Ok(())
 }
 
+/// The digests of the scripts that only `EVAL` has loaded.
+pub(crate) fn unpinned(state: &State) -> Vec<Vec<u8>> {
+    let all = fields(state).map_or(&[][..], Fields::items);
+    all.iter().filter(|field| !is_pinned(field.value())).map(|field| field.name().to_vec()).collect()
+}
+
+/// Evicts those scripts, because their text may quote what they wrote. It needs feature level 6.
+pub(crate) fn evict_unpinned(state: &mut State) {
+    for sha in unpinned(state) {
+        before_change(state);
+        match fields(state).map(Fields::len) {
+            Some(1) => _ = state.remove(&key()),
+            _ => state.remove_object_field(&key(), &sha),
+        }
+    }
+}
+
 /// Adds a field of another group's record. The next `put` restores the limits.
 pub(crate) fn merge(state: &mut State, sha: &[u8], value: &[u8]) {
     if fields(state).and_then(|all| all.get(state.table.field_mark(sha), sha)) < Some(value) {

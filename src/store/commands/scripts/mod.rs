@@ -31,7 +31,7 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cache::{key as cache_key, merge as merge_cached};
+pub(crate) use cache::{evict_unpinned, key as cache_key, merge as merge_cached, unpinned};
 pub(crate) use calls::Share;
 pub(crate) use memory::overdrawn;
 pub(crate) use replay::Replay;

@@ -38,6 +38,43 @@ const DENIED: &str =
 const FORGOTTEN: &str =
     "EXPIRED the group no longer has the result of this write, so it may or may not have run";
 
+const ERASED_REPLY: &str = "EXECUTED the write has run, but a compaction has erased its reply";
+const ERASED_ERROR: &str = "ERR the write has failed, and a compaction has erased its error";
+
+/// What a compaction puts in the place of a result, if that may quote a key or a value.
+pub fn without_data(outcome: &deferred::Outcome) -> Option<deferred::Outcome> {
+    let text = match outcome.status {
+        Status::Applied if named::records::may_hold_data(outcome.reply(Version::Resp3)) => ERASED_REPLY,
+        Status::Failed => ERASED_ERROR,
+        Status::Applied | Status::Conflict => return None,
+    };
+    let is_own = |own: &&str| *outcome == deferred::Outcome::error(outcome.status, own);
+    (![text, DENIED, FORGOTTEN].iter().any(is_own)).then(|| deferred::Outcome::error(outcome.status, text))
+}
+
+/// The key, the field and the replacement of each stored result that may hold data.
+fn results_with_data(state: &State) -> impl Iterator<Item = [Vec<u8>; 3]> {
+    let keys = (0..=u8::MAX).flat_map(|byte| [position_key(byte), former_key(byte.into())]);
+    keys.flat_map(|key| {
+        let fields = state.look_object(&key, Kind::Audit).ok().flatten().map_or(&[][..], Fields::items);
+        fields.iter().filter(|field| field.name() != LAST).filter_map(move |field| {
+            let erased = without_data(&deferred::Outcome::decode(field.value())?)?;
+            Some([key.clone(), field.name().to_vec(), erased.encode()])
+        })
+    })
+}
+
+pub(crate) fn has_results_with_data(state: &State) -> bool {
+    results_with_data(state).next().is_some()
+}
+
+/// Keeps only the status of results that may hold data, from feature level 6 on.
+pub(crate) fn erase_results(state: &mut State) {
+    for [key, name, result] in Vec::from_iter(results_with_data(state)) {
+        state.put_object_field(&key, Kind::Audit, &name, &result);
+    }
+}
+
 /// How many of a batch's [`BATCH_WRITES_MAX`] places a write takes. One that can meet an entry's work limit goes alone.
 pub fn places(command: &[u8], is_conditional: bool) -> usize {
     match deferred::command_of(command) {

@@ -268,6 +268,10 @@ impl Parts {
         self.open.is_empty() && self.waiters.is_empty()
     }
 
+    pub fn ids(&self) -> impl Iterator<Item = &Id> {
+        self.open.keys()
+    }
+
     /// The earliest time that a running part sees. Keys that expire later must not be purged yet.
     #[inline]
     pub fn frozen_time(&self) -> Option<Stamp> {

@@ -2,9 +2,9 @@
 
 use super::outlines::Outlines;
 use super::packed::Packed;
-use super::{CHUNK, HOLD, PREFIX, UPLOAD, reference_in};
+use super::{CHUNK, HOLD, PREFIX, UPLOAD, chunk_key, reference_in};
 use crate::table::fields::Fields;
-use crate::table::record::{Kind, Record, View};
+use crate::table::record::{Kind, RECORD_OVERHEAD, Record, View};
 use quorate_core::base::Stamp;
 use quorate_resp::blob::Reference;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,10 @@ pub(crate) struct Index {
     /// The chunks without any reference, and their weight.
     unused: BTreeSet<u64>,
     unused_bytes: u64,
+    /// The references by keys and uploads, by chunk and by the length that they cover. Invariant: no count is zero.
+    lengths: BTreeMap<(u64, usize), i64>,
+    /// The chunks that are longer than all those references. A value that shared such a chunk was appended to, and is gone.
+    overlong: BTreeSet<u64>,
     /// The weight of the chunks that only holds refer to.
     held_bytes: u64,
     /// The packed bytes of those chunks.
@@ -104,15 +108,25 @@ impl Index {
     pub fn first_hold(&self) -> Option<&[u8]> {
         self.holds.first().map(|(_, key)| &**key)
     }
-    pub fn first_hold_deadline(&self) -> Option<Stamp> {
-        self.holds.first().map(|(deadline, _)| *deadline)
-    }
-    pub fn last_hold_deadline(&self) -> Stamp {
-        self.holds.last().map_or(Stamp::ZERO, |(deadline, _)| *deadline)
-    }
     /// Whether the chunk exists and neither a key nor an upload refers to it.
     pub fn is_retired(&self, chunk: u64) -> bool {
         self.chunks.get(&chunk).is_some_and(|usage| usage.owners == 0 && 0 < usage.weight)
+    }
+    /// Whether some of the chunk's bytes are part of no value.
+    pub fn has_dead_bytes(&self, chunk: u64) -> bool {
+        self.is_active && (self.is_retired(chunk) || self.overlong.contains(&chunk))
+    }
+    pub fn with_dead_bytes(&self) -> impl Iterator<Item = u64> {
+        let unowned = self.chunks.iter().filter(|(_, usage)| usage.owners == 0).map(|(chunk, _)| chunk);
+        unowned.chain(&self.overlong).copied().filter(|chunk| self.has_dead_bytes(*chunk))
+    }
+    /// The chunks with a dead end that no reader holds, each with the length that is in use.
+    pub fn overlong(&self) -> impl Iterator<Item = (u64, usize)> {
+        let is_free = |chunk: &&u64| self.is_active && self.chunks[*chunk].holds == 0;
+        self.overlong.iter().filter(is_free).filter_map(|chunk| Some((*chunk, self.used_len(*chunk)?)))
+    }
+    fn used_len(&self, chunk: u64) -> Option<usize> {
+        self.lengths.range((chunk, 0)..=(chunk, usize::MAX)).next_back().map(|((_, len), _)| *len)
     }
     /// Whether keys and uploads refer to the chunk more than once.
     pub fn is_shared(&self, chunk: u64) -> bool {
@@ -251,6 +265,10 @@ impl Index {
             // A run of zeros repeats one chunk thousands of times.
             let repeats = 1 + std::iter::from_fn(|| parts.next_if_eq(&part)).count();
             let change = change * repeats as i64;
+            if user != User::Hold {
+                let count = self.lengths.remove(&(part.chunk, part.len)).unwrap_or(0) + change;
+                self.lengths.extend((count != 0).then_some(((part.chunk, part.len), count)));
+            }
             self.change(part.chunk, |usage| {
                 *if user == User::Hold { &mut usage.holds } else { &mut usage.owners } += change;
             });
@@ -275,6 +293,9 @@ impl Index {
         if after == Usage::default() {
             self.chunks.remove(&id);
         }
+        let used_weight = self.used_len(id).map(|len| (chunk_key(id).len() + len) as u64 + RECORD_OVERHEAD);
+        let is_overlong = used_weight.is_some_and(|used| used < after.weight);
+        _ = if is_overlong { self.overlong.insert(id) } else { self.overlong.remove(&id) };
         let held = |usage: Usage| if usage.owners == 0 && usage.holds != 0 { usage.weight } else { 0 };
         let unused = |usage: Usage| if usage.owners == 0 && usage.holds == 0 { usage.weight } else { 0 };
         self.held_bytes = self.held_bytes - held(before) + held(after);

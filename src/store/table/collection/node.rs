@@ -41,6 +41,13 @@ impl<'a> Key<'a> {
     pub fn new(order: u64, name: &'a [u8]) -> Key<'a> {
         Key { order, name }
     }
+    /// The shortest key between a separator and `first`, the least key that it covers. It is never longer than the separator, and has
+    /// no byte that `first` lacks.
+    pub fn toward(self, first: Key<'a>) -> Key<'a> {
+        let common = self.name.iter().zip(first.name).take_while(|(a, b)| a == b).count();
+        let len = if self.order == first.order { self.name.len().min(common + 1) } else { 0 };
+        Key::new(first.order, &first.name[..len.min(first.name.len())])
+    }
     /// The key of a member or a field, whose order is a scan cursor. The hash has a fixed key, so that a backup can be restored into
     /// another cluster. Collisions only cost a comparison of names.
     pub fn hashed(name: &'a [u8]) -> Key<'a> {
@@ -257,6 +264,12 @@ impl Node {
             self.remove(index..index + 1);
             self.insert(index, entry);
         }
+    }
+    /// Replaces the key of a branch's entry.
+    pub(crate) fn set_key(&mut self, index: usize, key: Key<'_>) {
+        let child = self.child(index).encode();
+        self.remove(index..index + 1);
+        self.insert(index, Entry { key, value: &child });
     }
     pub(crate) fn set_count(&mut self, index: usize, count: usize) {
         let (child, value) = (self.child(index), self.value_range(self.slots[index]));

@@ -14,7 +14,7 @@ use crate::table::chunks::PREFIX;
 use crate::table::record::{RECORD_OVERHEAD, Record, View};
 use crate::table::{Place, Table};
 use bytes::Buf;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The first byte of a page's record in snapshots.
 pub(crate) const KIND: u8 = 7;
@@ -126,8 +126,8 @@ impl Address {
 pub(crate) struct Index {
     /// The collection id and the number of each page.
     pages: BTreeSet<(u64, u64)>,
-    /// The ids that the records of keys have.
-    owners: BTreeSet<u64>,
+    /// The ids that the records of keys have, with those keys.
+    owners: BTreeMap<u64, Box<[u8]>>,
     /// Invariant: the ids that pages have and no owner has.
     orphans: BTreeSet<u64>,
     /// The weight of all pages, less that of the pages that have an owner. It is negative while a snapshot is partly loaded.
@@ -142,6 +142,10 @@ impl Index {
     }
     pub fn has_orphans(&self) -> bool {
         !self.orphans.is_empty()
+    }
+    /// The collections from this id on, with their keys.
+    pub fn owners_from(&self, id: u64) -> impl Iterator<Item = (u64, &[u8])> {
+        self.owners.range(id..).map(|(id, key)| (*id, &**key))
     }
     pub fn take_created(&mut self) -> usize {
         std::mem::take(&mut self.created)
@@ -160,14 +164,16 @@ impl Index {
     #[inline]
     fn count(&mut self, record: &Record, change: i64) {
         match record.cached_view() {
-            Some(View::Collection(collection)) if collection.id != 0 => self.count_owner(collection, change),
+            Some(View::Collection(collection)) if collection.id != 0 => {
+                self.count_owner(record.key(), collection, change)
+            }
             _ if record.is_page() => self.count_page(record, change),
             _ => {}
         }
     }
-    fn count_owner(&mut self, collection: &Collection, change: i64) {
+    fn count_owner(&mut self, key: &[u8], collection: &Collection, change: i64) {
         let id = collection.id;
-        _ = if 0 < change { self.owners.insert(id) } else { self.owners.remove(&id) };
+        _ = if 0 < change { self.owners.insert(id, key.into()) } else { self.owners.remove(&id) };
         self.add_bytes(-change * collection.page_bytes as i64);
         self.classify(id);
     }
@@ -179,7 +185,7 @@ impl Index {
         self.classify(numbers.0);
     }
     fn classify(&mut self, id: u64) {
-        let is_orphan = !self.owners.contains(&id) && self.numbers(id).next().is_some();
+        let is_orphan = !self.owners.contains_key(&id) && self.numbers(id).next().is_some();
         _ = if is_orphan { self.orphans.insert(id) } else { self.orphans.remove(&id) };
     }
     /// Pages have grown by `bytes`, or an owner's pages have shrunk by them.
@@ -191,12 +197,16 @@ impl Index {
         self.pages.range((id, 0)..=(id, u64::MAX)).map(|(_, number)| *number)
     }
     fn unused_id(&self) -> u64 {
-        1 + self.pages.last().map_or(0, |(id, _)| *id).max(self.owners.last().copied().unwrap_or(0))
+        1 + self
+            .pages
+            .last()
+            .map_or(0, |(id, _)| *id)
+            .max(self.owners.last_key_value().map_or(0, |(id, _)| *id))
     }
     /// An id for a collection that is in the table and has none.
-    pub(crate) fn add_owner(&mut self) -> u64 {
+    pub(crate) fn add_owner(&mut self, key: &[u8]) -> u64 {
         let id = self.unused_id();
-        self.owners.insert(id);
+        self.owners.insert(id, key.into());
         id
     }
     pub(crate) fn unused_number(&self, id: u64) -> u64 {

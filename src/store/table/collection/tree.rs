@@ -159,6 +159,23 @@ impl<'a> Tree<'a> {
         None
     }
 
+    /// The way to the leaf that covers the key. It reads no leaf. `None` if the root is the only one.
+    pub fn path_to(self, key: Key<'_>) -> Option<Path<'a>> {
+        let (mut node, mut branches) = (self.root, Vec::new());
+        while !node.is_leaf() {
+            let index = node.child_of_key(key);
+            branches.push((node, index));
+            if node.height() == 1 {
+                return Some(Path {
+                    branches,
+                    leaf: Address::new(self.table, self.id, node.child(index).page),
+                });
+            }
+            node = self.child(node, index);
+        }
+        None
+    }
+
     /// The leaf that holds a rank, and the index in it.
     fn leaf(self, mut rank: usize) -> (&'a Node, usize) {
         let mut node = self.root;
@@ -187,6 +204,26 @@ impl<'a> Tree<'a> {
             super::pages::weight(child) + self.check_below(child)
         };
         (0..children).map(check).sum()
+    }
+}
+
+pub(crate) struct Path<'a> {
+    /// From the root down, each with the index of the child that leads to the leaf.
+    pub branches: Vec<(&'a Node, usize)>,
+    pub leaf: Address,
+}
+
+impl<'a> Path<'a> {
+    /// The separator before the leaf, and the depth of the branch that holds it.
+    pub fn lower_bound(&self) -> Option<(Key<'a>, usize)> {
+        let depth = self.branches.iter().rposition(|(_, index)| 0 < *index)?;
+        let (node, index) = self.branches[depth];
+        Some((node.entry(index).key, depth))
+    }
+    /// The separator after the leaf.
+    pub fn upper_bound(&self) -> Option<Key<'a>> {
+        let (node, index) = self.branches.iter().rfind(|(node, index)| index + 1 < node.len())?;
+        Some(node.entry(index + 1).key)
     }
 }
 

@@ -241,11 +241,18 @@ fn has_too_much(state: &State, owner: Owner, bytes_max: u64) -> bool {
     records_max / divisor < own.records as u64 || bytes_max / divisor < own.bytes
 }
 
-/// Drops every reply that may quote a key or a value. A retry is still recognised.
+/// Whether a reply may quote a key or a value. A number of several digits may be the value of a counter.
+pub(crate) fn may_hold_data(reply: &[u8]) -> bool {
+    !matches!(reply, [] | [b'_', ..] | [b':', _, b'\r', b'\n'] | b"+OK\r\n")
+}
+
+/// Drops every reply that may hold data. A retry is still recognised. Below feature level 6 all numbers stay.
 pub(crate) fn drop_replies(state: &mut State) {
+    let level = state.level;
+    let is_dropped = |reply: &[u8]| may_hold_data(reply) && (level::ATOMICITY <= level || reply[0] != b':');
     let quoting = |fields: &Fields| {
         let results = fields.items().iter().filter_map(|field| Recorded::decode(field.value()));
-        let results = results.filter(|it| !matches!(it.reply, [] | [b':' | b'_', ..] | b"+OK\r\n"));
+        let results = results.filter(|it| is_dropped(it.reply));
         Vec::from_iter(results.map(|it| Recorded {
             sequence: it.sequence,
             fingerprint: it.fingerprint,

@@ -61,7 +61,8 @@ fn collect(state: &mut State) {
     let recent = state.table.blobs_mut().take_recent();
     let mut retired = recent.released;
     retired.extend(recent.released_before);
-    retired.retain(|chunk| state.table.blobs().is_retired(*chunk));
+    let (blobs, trims) = (state.table.blobs(), level::ATOMICITY <= state.level);
+    retired.retain(|chunk| if trims { blobs.has_dead_bytes(*chunk) } else { blobs.is_retired(*chunk) });
     retired.arrange();
     retired.dedup();
     for chunks in retired.chunks(LARGE_VALUE_BYTES_MAX / CHUNK_BYTES) {
@@ -79,6 +80,14 @@ fn collect(state: &mut State) {
     recent.packed.unpack(&mut state.table);
     // Restored chunks are not new.
     state.table.blobs_mut().recent_mut().created = 0;
+}
+
+/// Cuts the dead ends off some chunks, from feature level 6 on.
+pub(crate) fn trim(state: &mut State) {
+    for (chunk, len) in Vec::from_iter(state.table.blobs().overlong().take(FREED_PER_STEP)) {
+        let (key, used) = (chunk_key(chunk), super::copy(&state.table, Part { chunk, len }));
+        state.put_string(state.table.place(&key), &key, &used, Stamp::ZERO);
+    }
 }
 
 /// HOLD reference.

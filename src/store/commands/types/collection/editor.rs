@@ -194,6 +194,30 @@ impl<'a> Editor<'a> {
         self.id = 0;
     }
 
+    /// Erases what removed entries have left in the branches above the leaf that covers `key`: the unused key of each first child and,
+    /// with `renews_bound`, the separator before the leaf. No node grows, and no entry moves.
+    pub fn renew_branches(&mut self, tree: usize, key: Key<'_>, renews_bound: bool) {
+        let Some(path) = self.read().tree(tree).path_to(key) else { return };
+        let (mut at, mut edits) = (At::Root(tree), Vec::new());
+        let bound = path.lower_bound().filter(|_| renews_bound);
+        for (depth, (node, index)) in path.branches.iter().enumerate() {
+            if node.entry(0).key != Key::default() {
+                edits.push((at, 0, 0, Vec::new()));
+            }
+            if let Some((old, _)) = bound.filter(|(_, holder)| *holder == depth) {
+                let new = old.toward(path.leaf.node(&self.state.table).entry(0).key);
+                edits.extend((new != old).then(|| (at, *index, new.order, new.name.to_vec())));
+            }
+            at = self.page(node.child(*index).page);
+        }
+        for (at, index, order, name) in edits {
+            self.write(at, |node| node.set_key(index, Key::new(order, &name)));
+        }
+        if self.page_growth != 0 {
+            self.update(|_| ());
+        }
+    }
+
     /// Applies the splice that `decide` chooses from the target's leaf and its position there. Returns whether it chose one.
     fn edit<'e>(
         &mut self,
@@ -360,7 +384,7 @@ impl<'a> Editor<'a> {
         self.state.measure(node.moving_work());
         let table = &mut self.state.table;
         if self.id == 0 {
-            self.id = table.pages_mut().add_owner();
+            self.id = table.pages_mut().add_owner(self.record.key);
         }
         let child = Child { page: table.pages().unused_number(self.id), count: node.total() };
         self.page_growth += pages::weight(&node) as i64;

@@ -11,6 +11,7 @@ pub(crate) mod args;
 pub(crate) mod editor;
 pub(crate) mod pass;
 pub(crate) mod random;
+pub(crate) mod separators;
 
 use crate::commands::reply::Reply;
 use crate::commands::state::State;

@@ -10,6 +10,7 @@ use crate::error::CommandError;
 use crate::table::Place;
 use crate::table::collection::pages;
 use crate::table::prefetch::{self, GROUP_LEN, Group, Lines};
+use quorate_core::base::Stamp;
 use quorate_core::machine::Replies;
 use quorate_core::wire::crdt::control::Control;
 use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
@@ -190,6 +191,12 @@ impl Replica {
 
     pub(crate) fn writes(&self) -> VersionVector {
         self.vector.clone()
+    }
+
+    /// Whether it still has the items of a key that had expired at `time`, or a part of a repair.
+    pub(crate) fn has_unsettled_items(&self, state: &State, time: Stamp) -> bool {
+        self.hidden.first().is_some_and(|(deadline, _)| deadline <= time)
+            || 0 < items::reader(state).tree(items::STAGED).len()
     }
 
     /// Whether the tombstones among these writes have gone, as far as they can.

@@ -24,7 +24,7 @@ use std::ops::Range;
 /// The key is the hashed member, and the value is the score.
 const MEMBERS: usize = 0;
 /// The key is the score's order and the member, and the value is empty.
-const SCORES: usize = 1;
+pub(super) const SCORES: usize = 1;
 
 /// Runs a command of this group. A blocking command does not wait here.
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
