@@ -1,6 +1,7 @@
 //! Copies and compares the fields of a hash, with their expiry times.
 
 use super::link::Reply;
+use super::replacement::Replacement;
 use super::target::{CLOCK_SKEW, Target, Tolerance, now_ms};
 use quorate_resp::rdb::{ExpiringField, Key, Piece};
 use std::cell::{OnceCell, RefCell};
@@ -8,13 +9,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Each field arrives together with its expiry time, so an interrupted import leaves none that never expires.
-pub fn copy(target: &mut Target, key: &Rc<Key>, mut fields: Vec<ExpiringField>) {
+pub fn copy(target: &mut Target, value: &mut Replacement, mut fields: Vec<ExpiringField>) {
     fields.sort_by_key(|field| field.deadline);
     for fields in fields.chunk_by(|a, b| a.deadline == b.deadline) {
         let [deadline, count] = [fields[0].deadline, fields.len() as u64].map(|number| number.to_string());
         let mut args = vec![&b"PXAT"[..], deadline.as_bytes(), b"FIELDS", count.as_bytes()];
         args.extend(fields.iter().flat_map(|field| [&field.name[..], &field.value[..]]));
-        target.write(key, "HSETEX", &args);
+        value.write(target, "HSETEX", &args);
     }
 }
 

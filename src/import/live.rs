@@ -243,7 +243,8 @@ impl Live {
             );
             return Ok(());
         }
-        pass.visit(target, key, &mut |sink| {
+        let absent = Rc::new(Key { database: key.database, name: key.name.clone(), deadline: None });
+        let exists = pass.visit(target, key, &mut |sink| {
             let Some(len) = len else { return Ok(()) };
             self.with(|link| {
                 let mut payload = link.input.by_ref().take(len as u64 + 2);
@@ -256,7 +257,11 @@ impl Live {
                 }
                 Ok(())
             })
-        })
+        })?;
+        if !exists && matches!(pass, Pass::Copy) {
+            target.write(&absent, "UNLINK", &[]);
+        }
+        target.check()
     }
 
     /// Passes on the keys that only the target has. One that the user may not ask the source about comes with the error.

@@ -11,6 +11,8 @@ const NAME_BYTES_MAX: usize = 200;
 #[derive(Default)]
 pub struct Report {
     pub keys: usize,
+    /// The source's keys that were skipped because their time has passed.
+    pub expired_keys: usize,
     pub indexes: usize,
     pub notes: Vec<String>,
     /// For each reason, a count and the first names.

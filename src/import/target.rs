@@ -23,11 +23,24 @@ pub fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
 }
 
+/// The error in a reply, or in that of a transaction.
+fn error_in(reply: &Reply) -> Option<&str> {
+    match reply {
+        Reply::Error(text) => {
+            Some(text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text))
+        }
+        _ => reply.items().iter().find(|item| matches!(item, Reply::Error(_))).and_then(error_in),
+    }
+}
+
 fn is_transient(error: &str) -> bool {
     ["CLUSTERDOWN", "OVERLOADED", "LOADING", "TRYAGAIN", "INDETERMINATE", "QUOTA"]
         .iter()
         .any(|code| error.starts_with(code))
 }
+
+/// A command's name, and its arguments after the key.
+pub(crate) type Command = (&'static str, Vec<Vec<u8>>);
 
 /// What else a check may get than the reply that it expects.
 pub enum Tolerance {
@@ -66,6 +79,10 @@ pub struct Target {
     /// The errors of writes, which explain what the comparison finds.
     refusals: BTreeMap<String, String>,
     last_reported: Option<Rc<Key>>,
+    /// How often the commands of a key have failed.
+    pub refused_keys: usize,
+    /// Whether the user may run `MULTI` and `EXEC`, once that is known.
+    has_transactions: Option<bool>,
     is_comparing: bool,
     warn: Option<fn(&str)>,
     pub report: Report,
@@ -162,6 +179,44 @@ impl Target {
         self.expect(key, command, args, |_| true);
     }
 
+    /// Like `write`, for a key that has this name for now.
+    pub fn write_as(&mut self, key: &Rc<Key>, name: &[u8], command: &str, args: &[&[u8]]) {
+        self.push(Tolerance::None, key, &[&[command.as_bytes(), name], args].concat(), Box::new(|_| true));
+        self.flush_if_full();
+    }
+
+    pub fn has_transactions(&mut self) -> Result<bool, Failure> {
+        if self.has_transactions.is_none() {
+            let works = self.ask(0, &[b"MULTI"])?.ok().is_ok() && self.ask(0, &[b"EXEC"])?.ok().is_ok();
+            self.link = self.link.take().filter(|_| works);
+            self.has_transactions = Some(works);
+        }
+        Ok(self.has_transactions == Some(true))
+    }
+
+    /// Queues a transaction that deletes the key and runs these commands on it.
+    pub(crate) fn replace(&mut self, key: &Rc<Key>, commands: &[Command]) {
+        let mut push = |words: &[&[u8]]| self.push(Tolerance::None, key, words, Box::new(|_| true));
+        push(&[b"MULTI"]);
+        push(&[b"UNLINK", &key.name]);
+        for (command, args) in commands {
+            push(&Vec::from_iter(
+                [command.as_bytes(), &key.name].into_iter().chain(args.iter().map(Vec::as_slice)),
+            ));
+        }
+        push(&[b"EXEC"]);
+        self.flush_if_full();
+    }
+
+    /// Tries once to delete a key, also after a failure.
+    pub(crate) fn discard(&mut self, database: u64, name: &[u8]) {
+        // Replies may be left unread.
+        self.link = None;
+        if self.link(database).and_then(|link| link.ask(&[b"UNLINK", name])).is_err() {
+            self.link = None;
+        }
+    }
+
     /// Queues `command key args...`. The key is reported unless `accepts` holds for the reply.
     pub fn expect(
         &mut self,
@@ -181,17 +236,26 @@ impl Target {
         args: &[&[u8]],
         accepts: impl Fn(&Reply) -> bool + 'static,
     ) {
-        if self.failure.is_some() {
-            return;
+        let words = command.split(' ').map(str::as_bytes).chain([&key.name[..]]).chain(args.iter().copied());
+        self.push(tolerance, key, &Vec::from_iter(words), Box::new(accepts));
+        self.flush_if_full();
+    }
+
+    fn push(
+        &mut self,
+        tolerance: Tolerance,
+        key: &Rc<Key>,
+        words: &[&[u8]],
+        accepts: Box<dyn Fn(&Reply) -> bool>,
+    ) {
+        if self.failure.is_none() {
+            let start = self.bytes.len();
+            encode(&mut self.bytes, words);
+            self.steps.push(Step { tolerance, key: key.clone(), bytes: start..self.bytes.len(), accepts });
         }
-        let (start, words) = (self.bytes.len(), command.split(' ').map(str::as_bytes).chain([&key.name[..]]));
-        encode(&mut self.bytes, &Vec::from_iter(words.chain(args.iter().copied())));
-        self.steps.push(Step {
-            tolerance,
-            key: key.clone(),
-            bytes: start..self.bytes.len(),
-            accepts: Box::new(accepts),
-        });
+    }
+
+    fn flush_if_full(&mut self) {
         if BATCH_COMMANDS <= self.steps.len() || BATCH_BYTES <= self.bytes.len() + self.reply_bytes {
             self.failure = self.flush().err();
         }
@@ -228,23 +292,24 @@ impl Target {
         let link = self.link(keys[0][0].key.database)?;
         link.send(&bytes)?;
         // After a protocol error the node closes the connection, and would do so again.
-        let read = |_| match link.reply()? {
-            Reply::Error(text) if ["OOM", "ERR Protocol"].iter().any(|code| text.starts_with(code)) => {
-                Err(io::Error::other(text))
+        let read = |_| {
+            let reply = link.reply()?;
+            match error_in(&reply)
+                .filter(|text| ["OOM", "ERR Protocol"].iter().any(|code| text.starts_with(code)))
+            {
+                Some(text) => Err(io::Error::other(text)),
+                None => Ok(reply),
             }
-            reply => Ok(reply),
         };
         let replies = (0..count).map(read).collect::<io::Result<Vec<_>>>()?;
         let (mut replies, mut transient) = (replies.iter(), None);
         keys.retain(|steps| {
             let (mut repeats, mut problem) = (false, None);
             for (step, reply) in steps.iter().zip(&mut replies) {
-                match reply {
-                    Reply::Error(text) if is_transient(text) => {
-                        (repeats, transient) = (true, Some(&text[..]))
-                    }
-                    Reply::Error(_) if matches!(step.tolerance, Tolerance::Refusal) => {}
-                    Reply::Error(text) => problem = problem.or(Some(&text[..])),
+                match error_in(reply) {
+                    Some(text) if is_transient(text) => (repeats, transient) = (true, Some(text)),
+                    Some(_) if matches!(step.tolerance, Tolerance::Refusal) => {}
+                    Some(text) => problem = problem.or(Some(text)),
                     _ if (step.accepts)(reply) => {}
                     _ if step.tolerance.allows_retry() => {
                         (repeats, transient) = (true, Some("TRYAGAIN fields are expiring"))
@@ -252,7 +317,10 @@ impl Target {
                     _ => problem = problem.or(Some("differs; if the source takes writes, use --follow")),
                 }
             }
-            problem.filter(|_| !repeats).into_iter().for_each(|reason| self.reject(&steps[0].key, reason));
+            if let Some(reason) = problem.filter(|_| !repeats) {
+                self.refused_keys += 1;
+                self.reject(&steps[0].key, reason);
+            }
             repeats
         });
         transient.map_or(Ok(()), |text| Err(io::Error::other(text)))

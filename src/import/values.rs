@@ -3,6 +3,7 @@
 use super::capacity;
 use super::fields::{self, Deadlines};
 use super::link::Reply;
+use super::replacement::Replacement;
 use super::report::show;
 use super::target::{Target, now_ms};
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
@@ -33,6 +34,8 @@ pub enum Pass {
 struct Position {
     is_begun: bool,
     is_string: bool,
+    /// It is a stream, and only its groups and producers can follow.
+    has_all_entries: bool,
     collection: Option<Collection>,
     elements: usize,
     deadlines: Deadlines,
@@ -43,51 +46,54 @@ struct Position {
 }
 
 impl Pass {
-    /// Handles the value that `read` passes on. It passes nothing for a key that does not exist.
+    /// Handles the value that `read` passes on. It passes nothing for a key that does not exist. Returns false for such a key,
+    /// and for one that has expired.
     pub fn visit(
         self,
         target: &mut Target,
         key: Key,
         read: &mut dyn FnMut(Sink<'_>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let (key, mut at, mut is_omitted) = (Rc::new(key), Position::default(), false);
         if matches!(self, Pass::Validate) {
-            return read(&mut drop);
+            return read(&mut drop).map(|()| true);
         }
         if database::COUNT as u64 <= key.database {
             target.reject(&key, "not supported: a database above 15");
-            return read(&mut drop);
+            return read(&mut drop).map(|()| true);
         }
+        let (mut value, mut lacks_elements) = (Replacement::new(key.clone()), false);
         let is_expired = key.deadline.is_some_and(|deadline| deadline <= now_ms());
-        read(&mut |piece| match admit(piece) {
+        let outcome = read(&mut |piece| match admit(piece) {
             _ if is_expired => {}
             Piece::Omitted(what) => {
-                is_omitted = true;
+                (is_omitted, lacks_elements) = (true, lacks_elements || !at.has_all_entries);
                 target.reject(&key, &format!("not supported: {what}"));
             }
             piece => {
                 let next = at.after(&piece);
                 match self {
-                    Pass::Copy => copy(target, &key, &at, piece),
+                    Pass::Copy => copy(target, &key, &mut value, &at, piece),
                     Pass::Compare(tolerance) => compare(target, &key, &at, piece, tolerance),
                     Pass::Validate | Pass::Measure => {}
                 }
                 at = next;
             }
-        })?;
-        match (self, key.deadline) {
-            (Pass::Copy, _) if !at.is_begun && !is_omitted => target.write(&key, "UNLINK", &[]),
-            (Pass::Copy, Some(deadline)) if at.is_begun && !at.is_string => {
-                target.write(&key, "PEXPIREAT", &[&digits(deadline)])
-            }
-            (Pass::Compare(tolerance), _) if at.is_begun => compare_whole(target, &key, &at, tolerance),
-            (Pass::Measure, _) if at.is_begun => measure(target, &key, at.bytes),
+        });
+        if let (Pass::Copy, Some(deadline)) = (self, key.deadline.filter(|_| at.is_begun && !at.is_string)) {
+            value.write(target, "PEXPIREAT", &[&digits(deadline)]);
+        }
+        let written = value.finish(target, outcome.is_ok() && !lacks_elements);
+        outcome.and(written)?;
+        match self {
+            Pass::Compare(tolerance) if at.is_begun => compare_whole(target, &key, &at, tolerance),
+            Pass::Measure if at.is_begun => measure(target, &key, at.bytes),
             _ => {}
         }
         if let Some(reason) = at.disguise.filter(|_| !matches!(self, Pass::Copy)) {
             target.problem(reason, show(&key));
         }
-        target.check()
+        target.check().map(|()| at.is_begun || is_omitted)
     }
 }
 
@@ -102,6 +108,7 @@ impl Position {
         Position {
             is_begun: true,
             is_string: matches!(piece, Piece::String(_)),
+            has_all_entries: self.has_all_entries || matches!(piece, Piece::Counters(_)),
             collection,
             elements: self.elements + added,
             deadlines: self.deadlines.after(piece),
@@ -151,8 +158,13 @@ fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
     words.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
 }
 
-/// A node would close the connection on a larger value.
+/// A node would close the connection on a larger value. The refusal of a document would not undo its transaction.
 fn admit(piece: Piece) -> Piece {
+    if let Piece::Json(text) = &piece
+        && serde_json::from_slice::<serde_json::Value>(text).is_err()
+    {
+        return Piece::Omitted("a JSON document that is invalid, or nested deeper than 127 levels".into());
+    }
     let fits = sizes(&piece).all(|len| len <= LARGE_VALUE_BYTES_MAX);
     if fits { piece } else { Piece::Omitted(format!("a value above {LARGE_VALUE_BYTES_MAX} bytes")) }
 }
@@ -169,25 +181,22 @@ pub fn slices(words: &[Vec<u8>]) -> Vec<&[u8]> {
     words.iter().map(Vec::as_slice).collect()
 }
 
-fn copy(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
-    if !at.is_begun && !matches!(piece, Piece::String(_)) {
-        target.write(key, "UNLINK", &[]);
-    }
+fn copy(target: &mut Target, key: &Rc<Key>, value: &mut Replacement, at: &Position, piece: Piece) {
     let (mut entries, mut counters, mut groups) = (Vec::new(), Counters::default(), Vec::new());
     match (piece, key.deadline) {
-        (Piece::String(value), None) => return target.write(key, "SET", &[&value]),
-        (Piece::String(value), Some(deadline)) => {
-            return target.write(key, "SET", &[&value, b"PXAT", &digits(deadline)]);
+        (Piece::String(text), None) => return target.write(key, "SET", &[&text]),
+        (Piece::String(text), Some(deadline)) => {
+            return target.write(key, "SET", &[&text, b"PXAT", &digits(deadline)]);
         }
-        (Piece::Json(text), _) => return target.write(key, "JSON.SET", &[b"$", &text]),
+        (Piece::Json(text), _) => return value.write(target, "JSON.SET", &[b"$", &text]),
         (Piece::Elements(collection, words), _) => {
             if collection == Collection::List && 0 < at.elements {
                 // Undoes an earlier attempt.
-                target.write(key, "LTRIM", &[b"0", &digits(at.elements - 1)]);
+                value.write(target, "LTRIM", &[b"0", &digits(at.elements - 1)]);
             }
-            return target.write(key, collection.command().name(), &slices(&words));
+            return value.write(target, collection.command().name(), &slices(&words));
         }
-        (Piece::ExpiringFields(expiring), _) => return fields::copy(target, key, expiring),
+        (Piece::ExpiringFields(expiring), _) => return fields::copy(target, value, expiring),
         (Piece::Entries(some), _) => {
             (counters.last, entries) = (some.last().map_or(0, |entry| entry.0), some)
         }
@@ -196,7 +205,7 @@ fn copy(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece) {
         (Piece::Omitted(_), _) => return,
     }
     let payload = write::Value::stream(&mut entries.into_iter(), counters, &groups, true).payload();
-    target.write(key, "RESTORE", &[b"0", &payload, b"APPEND"]);
+    value.write(target, "RESTORE", &[b"0", &payload, b"APPEND"]);
 }
 
 fn each<T>(reply: &Reply, expected: &[T], matches: impl Fn(&Reply, &T) -> bool) -> bool {

@@ -1,5 +1,7 @@
 //! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
 
+mod import;
+
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_some, await_true, quorate_in};
 use quorate_runtime::config::{ClientCerts, Layers};
 use quorate_runtime::io::scratch::Scratch;

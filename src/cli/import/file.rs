@@ -38,7 +38,10 @@ pub(super) fn read(
         file.input.now = Some(now_ms());
         match file.advance().map_err(damaged)? {
             Next::Key(key) => {
-                pass.visit(target, key, &mut |sink| file.value(sink).map_err(damaged)).map(|()| keys += 1)?
+                // The cluster's key of that name may be newer than the file, so it stays.
+                let has_expired = !pass.visit(target, key, &mut |sink| file.value(sink).map_err(damaged))?;
+                target.report.expired_keys += usize::from(has_expired);
+                keys += 1;
             }
             Next::Omitted(what) => target.problem("not supported", what),
             Next::Property(name, value) if name == b"aof-base" && value == b"1" => check_base(path)?,
