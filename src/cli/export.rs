@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
-use quorate_core::base::{Digest, GROUP_ONE, GroupId};
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_node::control::backup::file::Reader;
 use quorate_node::control::backup::{Manifest, Progress as _};
@@ -15,11 +15,10 @@ use quorate_node::startup::recovery::queued::QueuedWrites;
 use quorate_node::startup::recovery::survivor::describe;
 use quorate_node::startup::recovery::transactions::OpenTransactions;
 use quorate_node::value_files::ValueFiles;
-use quorate_resp::rdb::{CRC, Key, write};
+use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_store::snapshot::import::{Import, Imported, RedisPart};
-use std::collections::HashSet;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -108,48 +107,23 @@ type Words = Vec<Vec<u8>>;
 
 /// The one class that is converted.
 pub(crate) struct Selection<'a> {
-    class: &'a str,
+    pub class: &'a str,
     /// It takes the place of the class's prefix.
-    prefix: Option<&'a str>,
-    /// The hashes of its keys, if they keep their prefix.
-    keys: HashSet<[u8; 16]>,
-}
-
-impl<'a> Selection<'a> {
-    pub fn new(class: &'a str, prefix: Option<&'a str>) -> Selection<'a> {
-        Selection { class, prefix, keys: HashSet::new() }
-    }
-
-    fn hash(key: &Key) -> [u8; 16] {
-        let digest = Digest::of(&[&[key.database as u8], &key.name[..]].concat());
-        *digest.0.first_chunk().expect("it has 32 bytes")
-    }
-
-    pub fn has(&self, key: &Key) -> bool {
-        self.keys.contains(&Selection::hash(key))
-    }
-
-    fn take(&mut self, key: &mut Key, old_prefix: &str) {
-        match self.prefix {
-            Some(prefix) => drop(key.name.splice(..old_prefix.len(), prefix.bytes())),
-            None => _ = self.keys.insert(Selection::hash(key)),
-        }
-    }
+    pub prefix: &'a str,
 }
 
 /// Writes one class of a backup to a new RDB file. Returns what it has left out, and the commands that create the indexes.
 pub(crate) fn convert_class<'a>(
     reader: Reader<BufReader<File>>,
-    selection: &mut Selection<'a>,
+    selection: Selection<'a>,
     to: &'a Path,
     output: Output,
 ) -> Result<(Report, Vec<Words>), Failure> {
     let file = File::create_new(to).map_err(|error| Failure::io(to, "create it", &error))?;
     let mut converter = Converter::new(file, to)?;
-    converter.selection = Some(Selection::new(selection.class, selection.prefix));
+    converter.selection = Some(selection);
     converter.read_backup(reader, output)?;
     converter.finish()?;
-    *selection = converter.selection.take().expect("it was set");
     Ok((converter.report, converter.indexes))
 }
 
@@ -320,8 +294,8 @@ impl<'a> Converter<'a> {
             let is_served = classes.max_by_key(|class| class.prefix.len()).is_some_and(|class| {
                 Some(&class.prefix) == prefix && (group != GROUP_ONE || class.first_group == group.0)
             });
-            if let Some((selection, prefix)) = selection.as_mut().zip(prefix).filter(|_| is_served) {
-                selection.take(&mut key, prefix);
+            if let Some((selection, prefix)) = selection.as_ref().zip(prefix).filter(|_| is_served) {
+                key.name.splice(..prefix.len(), selection.prefix.bytes());
             }
             match value {
                 _ if !is_served => {}
@@ -333,7 +307,7 @@ impl<'a> Converter<'a> {
                     current = Some(key);
                 }
                 None if selection.is_some() => {
-                    _ = report.add(&format!("a {kind} returns only with `quorate restore`"), show(&key))
+                    _ = report.add(&format!("a {kind} returns only with --replace"), show(&key))
                 }
                 None => _ = report.add(&format!("Redis has no type {kind}"), show(&key)),
             }

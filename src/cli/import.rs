@@ -17,7 +17,8 @@ use quorate_import::report::{NAMES_MAX, Report};
 use quorate_import::target::Target;
 use quorate_import::values::{GEO_SET, Pass};
 use quorate_node::control::backup::Progress as _;
-use quorate_node::control::members::survey;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Connector, Trust};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -88,6 +89,9 @@ pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
         import_file(args, &mut target, output)?;
     }
     let report = &mut target.report;
+    if 0 < report.expired_keys {
+        report.notes.push(format!("Left out as expired: {}.", count(report.expired_keys, "key")));
+    }
     report_commands(statistics.filter(|it| !it.is_empty()), args.dry_run, report);
     let indexes = if report.indexes == 0 { String::new() } else { format!("; indexes: {}", report.indexes) };
     let keys = count(report.keys, "key");
@@ -171,13 +175,27 @@ impl ImportArgs {
 }
 
 impl ClusterArgs {
-    /// The catalog, as the admin endpoints in `--config` report it.
-    pub fn catalog(&self) -> Result<quorate_core::catalog::Catalog, Failure> {
-        let config =
-            crate::settings::read(self.config.as_ref().ok_or_else(|| Failure::usage("pass --config FILE"))?)?;
+    /// The configuration with its file, and the admin token. It fails if `--to` or `--user` shows that another cluster may be meant.
+    pub fn administer(&self) -> Result<(&Path, Resolved, Token), Failure> {
+        let file = self.config.as_deref().ok_or_else(|| Failure::usage("pass --config FILE"))?;
+        let config = crate::settings::read(file)?;
         self.connect.install(Some(&config), false)?;
-        let target = survey::Target { addresses: &crate::ctl::present(&config), config: Some(&config) };
-        Ok(survey::Survey::ask_before(&target, false, std::time::Duration::from_secs(60))?.catalog)
+        let token_file = self.connect.token_file.clone().unwrap_or_else(|| crate::files::token_file(&config));
+        let token = Token::read(&token_file).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        if self.to.is_some() || self.user.is_some() {
+            let servers = self.servers()?;
+            let members = self.to.as_ref().map(|_| at_members(&servers[0], &config));
+            let mut named = Target::connect(servers, |_| {})?;
+            let shard = |target: &mut Target| {
+                target.ask(0, &[b"CLUSTER", b"MYSHARDID"]).ok()?.ok().ok().map(|id| id.text().to_vec())
+            };
+            let configured = members.map(|members| shard(&mut Target::connect(members, |_| {}).ok()?));
+            if configured.is_some_and(|id| id.is_none() || id != shard(&mut named)) {
+                let why = "cannot confirm that --to belongs to the cluster in --config, which would be changed; leave out --to";
+                return Err(Failure::usage(why));
+            }
+        }
+        Ok((file, config, token))
     }
 
     pub fn servers(&self) -> Result<Vec<Server>, Failure> {
@@ -198,10 +216,14 @@ impl ClusterArgs {
             return Err(Failure::usage("a user needs a password; pass --password, or set QUORATE_PASSWORD"));
         }
         server.tls = self.connect.connector(config.as_ref(), wants_tls)?;
-        let Some(config) = config else { return Ok(vec![server]) };
-        let members = config.cluster.members.iter().chain(&config.cluster.joined);
-        Ok(members.map(|it| Server { address: it.client.clone(), ..server.clone() }).collect())
+        Ok(config.map_or_else(|| vec![server.clone()], |config| at_members(&server, &config)))
     }
+}
+
+/// The same login at each node.
+fn at_members(server: &Server, config: &Resolved) -> Vec<Server> {
+    let members = config.cluster.members.iter().chain(&config.cluster.joined);
+    members.map(|it| Server { address: it.client.clone(), ..server.clone() }).collect()
 }
 
 fn begin_comparison(target: &mut Target, start: Instant, output: Output) {
@@ -211,7 +233,17 @@ fn begin_comparison(target: &mut Target, start: Instant, output: Output) {
 
 /// Prints a report, and fails if there is a problem.
 pub(crate) fn finish(report: &Report, summary: &str, output: Output) -> Result<(), Failure> {
-    print(report, summary, json!({}), output);
+    finish_with(report, summary, json!({}), output)
+}
+
+/// The same with further `fields` in the JSON form.
+pub(crate) fn finish_with(
+    report: &Report,
+    summary: &str,
+    fields: Value,
+    output: Output,
+) -> Result<(), Failure> {
+    print(report, summary, fields, output);
     check(report, "the copy is incomplete:")
 }
 

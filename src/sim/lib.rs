@@ -7,7 +7,7 @@
 //! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
 //! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
-//! - [`full`]: whole nodes with their operator. [`operations`], [`reads`], [`regions`] and [`eventual`] are directed scenarios on them.
+//! - [`full`]: whole nodes with their operator. [`operations`], [`reads`], [`regions`], [`restores`] and [`eventual`] are directed scenarios on them.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.
@@ -45,7 +45,7 @@ pub mod world;
 
 pub use adversary::Adversary;
 pub use coverage::{Coverage, Reached};
-pub use full::directed::{eventual, operations, reads, regions};
+pub use full::directed::{eventual, operations, reads, regions, restores};
 pub use options::{Fault, Faults, Level, Options, ProtocolName};
 pub use script::Script;
 pub use seeded::{run, run_traced, uses_real_pairings};

@@ -21,7 +21,11 @@ mod transcript;
 pub mod values;
 
 #[doc(hidden)]
+pub use commands::resize::backup::{BackupSource, Contents, RestoreOrder};
+#[doc(hidden)]
 pub use commands::resize::source::{CopyOrder, CopyStep};
+#[doc(hidden)]
+pub use commands::resize::target::probe as import_probe;
 #[doc(hidden)]
 pub use commands::search::background::{GraphWork, IndexHold};
 pub use commands::search::containment::is_panic_contained;

@@ -12,7 +12,7 @@ use quorate_core::protocol::bft::Attack;
 use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate_sim::asynchronous::Strategy;
 use quorate_sim::full::Swarm;
-use quorate_sim::{operations, reads, regions};
+use quorate_sim::{operations, reads, regions, restores};
 
 /// A room test and its name.
 macro_rules! room {
@@ -179,6 +179,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ForwardedWriteTrusted, room!(operations::zero_trust)),
     (Canary::ResizeSkipsLastRound, room!(operations::resizes_during_transfers)),
     (Canary::ResizeWithoutFreeze, room!(operations::resizes_during_transfers)),
+    (Canary::RestoreSwitchesEarly, room!(restores::calm_restore)),
 ];
 
 /// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.

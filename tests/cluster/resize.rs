@@ -1,4 +1,6 @@
-//! `ctl groups resize` and `rebalance` on running clusters.
+//! `ctl groups resize` and `rebalance` on running clusters. `restore` has the resizes that take their keys from a backup.
+
+mod restore;
 
 use super::harness::{Cluster, Reply, Stop, await_true};
 use super::load::Load;

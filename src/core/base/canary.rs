@@ -379,6 +379,8 @@ canaries! {
     ResizeSkipsLastRound = "resize-skips-last-round", "Clark et al., Live Migration of Virtual Machines, NSDI 2005, 3.3";
     /// The new groups of a resize take over while the old ones still accept writes.
     ResizeWithoutFreeze = "resize-without-freeze", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 3.1";
+    /// The new groups of a restore take over before they have acknowledged the last pieces.
+    RestoreSwitchesEarly = "restore-switches-early", "Pillai et al., All File Systems Are Not Created Equal, OSDI 2014";
     /// With zero trust, a node that forwards to a group passes for a native client.
     ForwardedWriteTrusted = "forwarded-write-trusted", "Hardy, The Confused Deputy";
 

@@ -18,6 +18,7 @@ pub mod policy;
 pub mod quotas;
 pub mod regions;
 pub mod resize;
+pub mod restore;
 pub mod rotations;
 mod router;
 pub mod sections;
@@ -308,7 +309,10 @@ impl Catalog {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
         let has_client =
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
-        if !self.sections().handovers.is_empty() || self.sections().named_nodes.is_some() {
+        if !self.sections().handovers.is_empty()
+            || self.sections().named_nodes.is_some()
+            || self.restore().is_some()
+        {
             level::ATOMICITY
         } else if self.sections().backup.is_some() {
             level::CAPACITY

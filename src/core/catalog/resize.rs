@@ -2,13 +2,14 @@
 //! `docs/internals/groups.md#resizing` has the protocol.
 //!
 //! ```text
-//! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each
+//! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each · a restore, if the top bit of the phase is set
 //! ```
 //!
 //! Copying ends when a round of changes takes under 100 ms, or after 12 rounds. The pause ends when the commands in flight are answered, or
 //! after 3 s. The old groups stay for 2 s after the switch, so that replies with large values can finish.
 
 use super::change::ChangeError;
+use super::restore::Restore;
 use super::sets::{SETS_MAX, check_replicas};
 use super::{CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, Definition, GROUPS_MAX};
 use crate::base::{GROUP_ONE, GroupId, NodeSet};
@@ -16,6 +17,8 @@ use crate::crypto::sign::OPERATOR;
 use crate::wire::members::{Membership, array};
 use std::fmt;
 use std::ops::Range;
+
+const IS_RESTORE: u8 = 1 << 7;
 
 /// How far a resize has come.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,6 +44,8 @@ pub struct Resize {
     pub from: Range<u32>,
     /// The new groups.
     pub to: Range<u32>,
+    /// Present if the keys come from a backup.
+    pub restore: Option<Restore>,
 }
 
 /// The layout of a class.
@@ -53,19 +58,28 @@ pub struct Size {
 }
 
 impl Resize {
+    /// What messages call it.
+    pub fn noun(&self) -> &'static str {
+        if self.restore.is_some() { "restore" } else { "resize" }
+    }
+
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        out.push(self.phase as u8);
+        out.push(self.phase as u8 | if self.restore.is_some() { IS_RESTORE } else { 0 });
         out.extend(
             [self.from.start, self.from.end, self.to.start, self.to.end].map(u32::to_le_bytes).concat(),
         );
+        self.restore.iter().for_each(|restore| restore.put(out));
     }
 
     pub(super) fn take(bytes: &mut &[u8]) -> Option<Resize> {
         use Phase::*;
+        let [flagged] = array(bytes)?;
         let phase =
-            *[Copying, Paused, Frozen, Switched, Cancelled].get(usize::from(array::<1>(bytes)?[0]))?;
+            *[Copying, Paused, Frozen, Switched, Cancelled].get(usize::from(flagged & !IS_RESTORE))?;
         let mut id = || array(bytes).map(u32::from_le_bytes);
-        Some(Resize { phase, from: id()?..id()?, to: id()?..id()? })
+        let (from, to) = (id()?..id()?, id()?..id()?);
+        let restore = if flagged & IS_RESTORE == 0 { None } else { Some(Restore::take(bytes)?) };
+        Some(Resize { phase, from, to, restore })
     }
 
     pub(super) fn is_valid(&self, catalog: &Catalog) -> bool {
@@ -149,8 +163,30 @@ impl Catalog {
         nodes: &Membership,
         level: u64,
     ) -> Result<Catalog, String> {
+        let (name, before, partitions) = (&old.name, self.whole(old).partitions, size.partitions);
+        if old.protocol.capabilities().is_eventual() {
+            return Err(format!(
+                "the class {name:?} is eventual, so no replica can tell that it has every write; create another class, and copy the keys"
+            ));
+        } else if !(1..=SETS_MAX).contains(&partitions) || SETS_MAX < before {
+            return Err(format!(
+                "a resize from {before} to {partitions} partitions is out of range; both must be 1 to {SETS_MAX}"
+            ));
+        }
+        self.add_successor(old, size, nodes, level, None)?.check_size()
+    }
+
+    /// The next version, with the groups that are to replace those of `old`.
+    pub(super) fn add_successor(
+        &self,
+        old: &Class,
+        size: Size,
+        nodes: &Membership,
+        level: u64,
+        restore: Option<Restore>,
+    ) -> Result<Catalog, String> {
         let (Size { partitions, replicas }, mut members) = (size, self.members_of(old, nodes));
-        self.check_resize(old, partitions)?;
+        self.check_resize(partitions)?;
         if replicas.is_some() || self.is_spread(old) {
             members = Configuration {
                 members: self.candidates(old, nodes),
@@ -185,7 +221,7 @@ impl Catalog {
         };
         next.next_group.0 += partitions;
         next.sections_mut().resize =
-            Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids() });
+            Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
         // The new groups would not show that the nodes of an old class were named.
         if let Some(named) = self.named_nodes(old).filter(|_| crate::base::level::ATOMICITY <= level) {
             next.name_nodes(&old.name, named);
@@ -199,9 +235,14 @@ impl Catalog {
         next.sections_mut().quotas.extend(cache.map(|quota| (new.first_group, *quota)));
         next.classes.push(new);
         next.place_last(replicas, &Vec::from_iter(nodes.nodes().iter().map(|node| nodes.id_at(node))));
-        match next.signed_len() {
+        Ok(next)
+    }
+
+    pub(super) fn check_size(self) -> Result<Catalog, String> {
+        let switch_signature = self.restore().map_or(0, |_| self.signed_len() - self.encode().len() + 2);
+        match self.signed_len() + switch_signature {
             bytes if CATALOG_BYTES_MAX < bytes => Err(ChangeError::TooLarge(bytes).to_string()),
-            _ => Ok(next),
+            _ => Ok(self),
         }
     }
 
@@ -222,19 +263,10 @@ impl Catalog {
         all
     }
 
-    fn check_resize(&self, old: &Class, partitions: u32) -> Result<(), String> {
-        let (name, before, groups) =
-            (&old.name, self.whole(old).partitions, self.group_count().saturating_add(partitions));
+    fn check_resize(&self, partitions: u32) -> Result<(), String> {
+        let groups = self.group_count().saturating_add(partitions);
         let ids_left = super::switch::GROUP_IDS_END.saturating_sub(self.next_group.0);
-        Err(if old.protocol.capabilities().is_eventual() {
-            format!(
-                "the class {name:?} is eventual, so no replica can tell that it has every write; create another class, and copy the keys"
-            )
-        } else if !(1..=SETS_MAX).contains(&partitions) || SETS_MAX < before {
-            format!(
-                "a resize from {before} to {partitions} partitions is out of range; both must be 1 to {SETS_MAX}"
-            )
-        } else if let Some(what) = self.unfinished().first() {
+        Err(if let Some(what) = self.unfinished().first() {
             format!("{what} is unfinished; run `quorate ctl members resume` or `cancel` first")
         } else if let Some(other) = self.classes.iter().find(|class| class.state != ClassState::Active) {
             format!(
@@ -267,13 +299,15 @@ impl Catalog {
         next.placements.retain(|first, _| !gone.contains(&first.0));
         next.sections_mut().quotas.retain(|first, _| !gone.contains(&first.0));
         next.sections_mut().resize = phase.map(|phase| Resize { phase, ..resize });
+        next.set_switch_signature(None);
         next
     }
 
     pub(super) fn describe_resize(&self) -> Option<String> {
-        let (Resize { phase, from, to }, name) = (self.resize()?, &self.resizing()?.name);
+        let (Resize { phase, from, to, restore }, name) = (self.resize()?, &self.resizing()?.name);
         Some(match phase {
-            Phase::Cancelled => format!("cancelling the resize of {name}"),
+            Phase::Cancelled => format!("cancelling the {} of {name}", self.resize()?.noun()),
+            _ if restore.is_some() => format!("restoring {name} from a backup"),
             _ => format!("resizing {name} from {} to {} partitions", from.len(), to.len()),
         })
     }
@@ -281,7 +315,10 @@ impl Catalog {
     /// Refuses a change of the class with this prefix if it could touch the keys that are being copied.
     pub(super) fn check_beside_resize(&self, prefix: &str) -> Result<(), ChangeError> {
         match self.resizing().filter(|class| prefix.starts_with(&class.prefix)) {
-            Some(class) => Err(ChangeError::Overlaps { name: class.name.clone(), state: "resizing" }),
+            Some(class) => {
+                let state = if self.restore().is_some() { "restoring" } else { "resizing" };
+                Err(ChangeError::Overlaps { name: class.name.clone(), state })
+            }
             None => Ok(()),
         }
     }
@@ -306,7 +343,10 @@ mod tests {
     fn a_stored_resize_onto_replica_sets_and_added_shards_is_read() {
         let bytes = from_hex(include_str!("resize.hex").trim()).unwrap();
         let catalog = Catalog::decode(&bytes).unwrap();
-        assert_eq!(catalog.resize(), Some(&Resize { phase: Phase::Switched, from: 1..2, to: 2..4 }));
+        assert_eq!(
+            catalog.resize(),
+            Some(&Resize { phase: Phase::Switched, from: 1..2, to: 2..4, restore: None })
+        );
         assert_eq!(catalog.size_of(&catalog.classes[1]), Size { partitions: 2, replicas: Some(2) });
         assert_eq!((catalog.shards(1), catalog.encode()), (2, bytes.clone()));
         assert!((0..bytes.len()).all(|end| Catalog::decode(&bytes[..end]).is_none()));

@@ -12,7 +12,7 @@ use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
 use glommio::net::TcpListener;
 use quorate_runtime::http::message::{
-    self, HEAD_BYTES_MAX, LARGE_BODY_BYTES_MAX, Malformed, Method, Request, Response,
+    self, ANY_BODY_BYTES_MAX, HEAD_BYTES_MAX, Malformed, Method, Request, Response,
 };
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::unauthenticated::Strangers;
@@ -30,7 +30,7 @@ use std::time::Duration;
 /// The server's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Most connections at once; each may hold `HEAD_BYTES_MAX + LARGE_BODY_BYTES_MAX` bytes and one response.
+    /// Most connections at once; each may hold `HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX` bytes and one response.
     pub connections_max: usize,
     /// How long a connection may be silent between requests.
     pub idle_wait: Duration,
@@ -329,7 +329,7 @@ async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<
 /// Reads what is there, at most a chunk. `bytes` stays bounded: it grows only while a request is not whole.
 async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let mut chunk = [0; 4096];
-    let room = (HEAD_BYTES_MAX + LARGE_BODY_BYTES_MAX).saturating_sub(bytes.len());
+    let room = (HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX).saturating_sub(bytes.len());
     let want = chunk.len().min(room);
     let count = stream.read(&mut chunk[..want]).await?;
     bytes.extend_from_slice(&chunk[..count]);

@@ -9,6 +9,8 @@ use std::fmt::Write;
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Longest body of all: one queued write of the largest size must fit.
 pub const LARGE_BODY_BYTES_MAX: usize = CATALOG_BYTES_MAX + BODY_BYTES_MAX;
+/// Longest body of any request: a batch of `quorate restore-class`.
+pub const ANY_BODY_BYTES_MAX: usize = quorate_core::limits::BATCH_BYTES_MAX;
 /// Longest body of a request. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Most fields of a head.
@@ -144,6 +146,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let limit = match &path[..] {
         "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users" => CATALOG_BYTES_MAX,
         "/members/queued-writes" => LARGE_BODY_BYTES_MAX,
+        "/catalog/restore" => ANY_BODY_BYTES_MAX,
         _ => BODY_BYTES_MAX,
     };
     if limit < body_bytes {
@@ -239,7 +242,7 @@ fn length(value: &[u8]) -> Result<usize, Malformed> {
     }
     let length = std::str::from_utf8(value).ok().and_then(|text| text.parse::<usize>().ok());
     // All digits, so what cannot be read is too large for a number, and so for us.
-    length.filter(|length| *length <= LARGE_BODY_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
+    length.filter(|length| *length <= ANY_BODY_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
 }
 
 fn bearer(value: &[u8]) -> Option<String> {

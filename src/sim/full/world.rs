@@ -281,13 +281,23 @@ impl World {
 
     /// One run with a mixture of one's own.
     pub fn run_swarm(seed: u64, swarm: Swarm, events: u64) -> Outcome {
-        World::new(seed, swarm).play(events)
+        World::new(seed, swarm).play_seed(seed, events)
     }
     /// The same run; each input and each effect becomes a line.
     pub fn run_traced(seed: u64, swarm: Swarm, events: u64, line: impl FnMut(&str) + 'static) -> Outcome {
         let mut world = World::new(seed, swarm);
         world.trace = Some(Trace::new(line));
-        world.play(events)
+        world.play_seed(seed, events)
+    }
+
+    /// A restore undoes acknowledged writes, which the other checkers forbid. So it gets a cluster of its own.
+    fn play_seed(self, seed: u64, events: u64) -> Outcome {
+        let restores = self.swarm.has_operations() && seed % 4 == 3;
+        let outcome = self.play(events);
+        if restores {
+            super::directed::restores::restore_under_a_fault(seed);
+        }
+        outcome
     }
     pub(super) fn play(mut self, events: u64) -> Outcome {
         while self.events < events {
@@ -426,6 +436,11 @@ impl World {
     /// The newest catalog that any node has accepted.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
         self.groups.as_ref().map_or(&self.members.catalog, |groups| &groups.catalog).clone()
+    }
+
+    /// From now on nobody resumes or cancels what is unfinished. Call it while no operator runs a command.
+    pub(super) fn dismiss_operators(&mut self) {
+        self.queue.retain(|planned| !matches!(planned.0.event, Event::Operator { .. }));
     }
 
     /// Lets this many milliseconds pass, under the faults of the swarm.

@@ -131,6 +131,20 @@ pub(crate) enum Mode {
 }
 
 impl State {
+    pub fn new(group: GroupId, table: Table) -> State {
+        State {
+            group,
+            table,
+            routing: Routing::default(),
+            share: None,
+            now: Stamp::ZERO,
+            level: level::NEWEST,
+            crdt: None,
+            is_importing: false,
+            entry: Default::default(),
+            local: Default::default(),
+        }
+    }
     /// The number of keys that clients have stored, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
         self.table.keys()

@@ -72,7 +72,7 @@ impl Keyspace {
     /// Begins to copy the group for a resize, or with `None` ends that.
     pub fn set_copy(&mut self, order: Option<CopyOrder>) {
         match order {
-            Some(order) => source::begin(&mut self.state, order),
+            Some(order) => source::begin(&mut self.state, order, Default::default()),
             None => source::end(&mut self.state),
         }
     }

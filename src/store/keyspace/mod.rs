@@ -79,18 +79,7 @@ pub struct Keyspace {
 impl Keyspace {
     /// An empty keyspace.
     pub fn new(options: Options) -> Keyspace {
-        let state = State {
-            group: options.group,
-            table: Table::new(options.key, options.bucket_bits),
-            routing: Routing::default(),
-            share: None,
-            now: Stamp::ZERO,
-            level: level::NEWEST,
-            crdt: None,
-            is_importing: false,
-            entry: Default::default(),
-            local: Default::default(),
-        };
+        let state = State::new(options.group, Table::new(options.key, options.bucket_bits));
         Keyspace {
             options,
             state,

@@ -9,6 +9,7 @@ use super::inspect::Counter;
 use super::load::{Parser, Sink};
 use crate::Options;
 use crate::commands::dump::{Paged, Part};
+use crate::commands::resize::backup::{BackupSource, Contents, RestoreOrder};
 use crate::error::Damage;
 use crate::routing::Routing;
 use crate::table::fields::Fields;
@@ -199,6 +200,17 @@ impl Imported {
         let record = self.table.load(record);
         let value = crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX);
         (redis_key(record), record.type_name(), value.ok())
+    }
+
+    /// The batches that bring its keys into the new groups of a class. `keeps` chooses the keys, and `contents` counts them.
+    #[doc(hidden)]
+    pub fn into_source<'a>(
+        self,
+        order: RestoreOrder<'a>,
+        keeps: &mut dyn FnMut(&[u8]) -> bool,
+        contents: &mut Contents,
+    ) -> Result<BackupSource<'a>, String> {
+        BackupSource::new((self.table, self.stamp), order, keeps, contents)
     }
 
     /// The commands that create its indexes.

@@ -25,9 +25,16 @@ pub(crate) struct ReadAhead {
     pub is_waiting: bool,
     /// Why a value could not be read.
     pub failure: Option<String>,
+    /// The scan may block, so nothing is prefetched.
+    is_off: bool,
 }
 
 impl ReadAhead {
+    /// For a tool, which has no thread that reads in the background.
+    pub fn none() -> ReadAhead {
+        ReadAhead { is_off: true, ..ReadAhead::default() }
+    }
+
     /// The end of the buckets at the start of `rest` whose values have arrived. `records` has those of a bucket that the scan reads.
     pub fn ready_until<'r, I: Iterator<Item = &'r Record>>(
         &mut self,
@@ -35,6 +42,9 @@ impl ReadAhead {
         storage: &Storage,
         records: impl Fn(usize) -> I,
     ) -> usize {
+        if self.is_off {
+            return rest.end;
+        }
         if !self.window.contains(&rest.start) {
             let mut seen = 0;
             (self.reads, self.window) = (Reads::default(), rest.start..rest.start);
@@ -58,6 +68,9 @@ impl ReadAhead {
         records: impl Iterator<Item = &'r Record> + Clone,
         needed_bytes: usize,
     ) -> bool {
+        if self.is_off {
+            return true;
+        }
         let stubs = |bytes: usize| {
             let mut left = Some(bytes as u64 + records.clone().next().map_or(0, Record::weight));
             let fits = move |record: &&Record| {

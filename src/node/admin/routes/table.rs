@@ -126,6 +126,8 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/catalog/prepare", GROUPS, "fence and scan a prefix, for `quorate ctl groups`"),
     route(Signed, Post, "/catalog/move", GROUPS, "change the members of other groups, for `quorate ctl members`"),
     route(Admin, Post, "/catalog/resize", GROUPS, "fence and copy groups, for `quorate ctl groups resize`"),
+    route(Admin, Post, "/catalog/restore", GROUPS, "fill new groups from a backup, for `quorate restore-class`"),
+    route(Signed, Post, "/catalog/restore/switch", GROUPS, ""),
     route(Signed, Post, "/catalog/adopt", GROUPS, "adopt a committed catalog, for `quorate ctl groups`"),
     route(Signed, Post, "/catalog/users", call!(|c, r| users::exchange(c, r).await.unwrap_or_else(|refusal| refusal)), "read the users, or store signed ones, for `quorate ctl trust`"),
     route(Admin, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),

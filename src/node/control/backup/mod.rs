@@ -1,11 +1,12 @@
 //! Takes and restores backups. `docs/operating/backup.md` and `restore.md` describe the commands.
 //!
 //! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
-//! - [`restore`] turns old states into those of a new cluster.
+//! - [`restore`] turns old states into those of a new cluster, and [`class`] reads one class for a running cluster.
 //! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, its [`deployment`] and its [`Gaps`].
 //! - [`continuous`] ships checkpoints and the log all the time, and makes such a file from them.
 //! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
 
+pub mod class;
 pub mod continuous;
 pub mod deployment;
 pub mod file;

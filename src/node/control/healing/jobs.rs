@@ -97,7 +97,8 @@ async fn works(host: &Host, id: MemberId) -> bool {
         && client.get("/livez").await.is_ok()
 }
 
-/// Finishes a resize whose command has stopped while clients wait for it, unless changes need the operator's signature.
+/// Finishes a resize whose command has stopped while clients wait for it, unless changes need the operator's signature. A frozen restore
+/// has the signature for its switch, so every node tries that.
 pub(super) async fn finish_abandoned_resizes(host: Host) {
     let (mut seen, mut since) = (0, env::now());
     loop {
@@ -106,6 +107,10 @@ pub(super) async fn finish_abandoned_resizes(host: Host) {
         let me = host.directory().roster().latest().membership.id_at(host.config().node.id).get();
         if std::mem::replace(&mut seen, catalog.version) != catalog.version {
             since = env::now();
+        } else if ABANDONED_AFTER <= env::since(since) && catalog.switch_of_restore().is_some() {
+            if let Some(own) = MemberId::new(me).and_then(|me| member(&host, me)) {
+                let _ = host.client(&own.admin, WAIT).post("/catalog/restore/switch").await;
+            }
         } else if ABANDONED_AFTER <= env::since(since)
             && catalog.resize().is_some_and(|it| it.phase != Phase::Copying)
             && !catalog.needs_signature(&catalog)

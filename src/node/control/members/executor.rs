@@ -47,7 +47,7 @@ pub(super) struct Executor<'a> {
     force: bool,
     /// The request's new node, until its charter is handed to the caller.
     joiner: Option<&'a Joiner>,
-    is_resumed: bool,
+    request: &'a Request,
     has_begun: bool,
     pub view: View,
     /// The newest committed version that it has seen.
@@ -70,7 +70,7 @@ impl<'a> Executor<'a> {
             observed,
             force,
             joiner: request.joiner(),
-            is_resumed: matches!(request, Request::Resume),
+            request,
             has_begun: false,
             view,
             catalog,
@@ -163,12 +163,12 @@ impl<'a> Executor<'a> {
             Step::Trust(change) => change.commit(&driver, &mut self.catalog).await?,
             Step::Set(setting) => setting.commit(&driver, &mut self.catalog).await?,
             Step::AwaitQuota(name, replicas) => await_quota(&driver, &self.catalog, name, *replicas).await?,
-            Step::Resize(name, size) => {
-                let (nodes, level, answering) =
-                    (&self.view.membership, self.observed.level, driver.addresses.clone());
-                Resizer { driver: &driver, nodes, level, catalog: &mut self.catalog, answering }
-                    .run(name, *size)
-                    .await?;
+            Step::Resize(name, size) => self.resizer(&driver).run(name, *size).await?,
+            Step::Restore(_) => {
+                let Request::Restore(backup) = self.request else {
+                    unreachable!("only a restore has this step")
+                };
+                self.resizer(&driver).restore(backup, plan.up).await?
             }
             Step::SpreadLeaders => driver.progress(
                 &spread_leaders(&self.view.membership, plan.up, &|address| self.client(address)).await,
@@ -179,6 +179,12 @@ impl<'a> Executor<'a> {
             }
         }
         Ok(Ended::Complete)
+    }
+
+    fn resizer<'r>(&'r mut self, driver: &'r Driver) -> Resizer<'r> {
+        let (nodes, level, answering) =
+            (&self.view.membership, self.observed.level, driver.addresses.clone());
+        Resizer { driver, nodes, level, catalog: &mut self.catalog, answering }
     }
 
     async fn finish(&mut self, driver: &Driver, change: &NodeChange) -> Result<(), Failure> {
@@ -226,7 +232,7 @@ impl<'a> Executor<'a> {
     /// Only the original command knows the path of a new node's charter file.
     fn name_charter(&self, operation: Option<&NodeChange>) {
         if let Some(new) = operation.and_then(NodeChange::joiner)
-            && self.is_resumed
+            && matches!(self.request, Request::Resume)
             && !self.remote.rules.protocol.has_learners()
         {
             (self.control.progress)(&format!(

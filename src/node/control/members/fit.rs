@@ -2,10 +2,33 @@
 
 use super::nodes::ask;
 use super::planner::Observed;
+use crate::control::backup::class::ClassBackup;
 use quorate_core::base::level;
 use quorate_core::catalog::Class;
+use quorate_core::catalog::resize::Size;
 use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::Resolved;
+
+/// What each new partition may hold, or 0 without a quota.
+fn share_of_quota(observed: &Observed, config: &Resolved, class: &Class, size: Size) -> u64 {
+    let (catalog, nodes) = (&observed.catalog, &observed.membership);
+    let hosts = catalog.candidates(class, nodes).without(nodes.witnesses).len().max(1) as u32;
+    let replicas = size.replicas.map_or(hosts, u32::from).min(hosts);
+    let on_fullest_node = size.partitions.saturating_mul(replicas).div_ceil(hosts).max(1);
+    let quota = catalog.memory_max(class).unwrap_or(config.store.maxmemory);
+    Class { partitions: on_fullest_node, ..class.clone() }.share_of(quota)
+}
+
+/// Like `fullest_partition`, for the keys of a backup. `None` if the class has no quota.
+pub(super) fn fullest_restored(
+    observed: &Observed,
+    config: &Resolved,
+    backup: &ClassBackup,
+) -> Option<[u64; 2]> {
+    let class = observed.catalog.named(backup.name())?;
+    let share = share_of_quota(observed, config, class, observed.catalog.size_of(class));
+    (0 < share).then_some([backup.summary().contents.key_bytes.into_values().max()?, share])
+}
 
 /// The bytes of the fullest new partition, and its share of the quota. `None` if it certainly fits, or no node in `up` can tell.
 pub(super) async fn fullest_partition(
@@ -15,16 +38,13 @@ pub(super) async fn fullest_partition(
     partitions: Option<u32>,
     replicas: Option<u8>,
 ) -> Option<[u64; 2]> {
-    let (catalog, nodes) = (&observed.catalog, &observed.membership);
+    let catalog = &observed.catalog;
     let class =
         catalog.named(name).filter(|_| level::CAPACITY <= observed.level && catalog.resize().is_none())?;
-    let (before, hosts) =
-        (catalog.size_of(class), catalog.candidates(class, nodes).without(nodes.witnesses).len() as u32);
+    let before = catalog.size_of(class);
     let partitions = partitions.unwrap_or(before.partitions).max(1);
-    let replicas = replicas.or(before.replicas).filter(|it| 0 < *it).map_or(hosts, u32::from).min(hosts);
-    let on_fullest_node = partitions.saturating_mul(replicas).div_ceil(hosts.max(1)).max(1);
-    let quota = catalog.memory_max(class).unwrap_or(config.store.maxmemory);
-    let share = Class { partitions: on_fullest_node, ..class.clone() }.share_of(quota);
+    let replicas = replicas.or(before.replicas).filter(|it| 0 < *it);
+    let share = share_of_quota(observed, config, class, Size { partitions, replicas });
     let all_replicas: u64 = observed.capacity.values().map(|it| it.share(name).bytes).sum();
     if share == 0 || all_replicas <= share || catalog.eviction(class) != Eviction::Never {
         return None;

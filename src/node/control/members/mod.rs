@@ -10,6 +10,7 @@
 //! | the other groups | `stages`, `rules` | `mover`, `rounds` |
 //! | a protocol | [`switch`], [`permit`] | the nodes |
 //! | partitions | `planner` | [`resize`] |
+//! | all keys of a class | `planner` | `restore`, [`resize`] |
 //! | a quota, the operator key | [`settings`] | the nodes |
 //! | the policy of zero trust | [`Trust`] | the nodes |
 //!
@@ -36,6 +37,7 @@ pub mod rekey;
 mod remote;
 mod request;
 pub mod resize;
+mod restore;
 mod rounds;
 pub(crate) mod rules;
 pub mod settings;

@@ -94,6 +94,9 @@ impl Control<'_> {
             observed.fullest_partition =
                 fullest_partition(&observed, (&up, config), name, *partitions, *replicas).await;
         }
+        if let Request::Restore(backup) = request {
+            observed.fullest_partition = super::fit::fullest_restored(&observed, config, backup);
+        }
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
             observe_joiner(&mut observed, joiner, may_start, config).await;

@@ -1,6 +1,7 @@
 //! What a caller gives to [`Control::submit`](super::Control::submit), and what it gets back.
 
 use super::{Edit, Failure, Plan, Trust};
+use crate::control::backup::class::ClassBackup;
 use quorate_core::base::NodeId;
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::Joiner;
@@ -9,6 +10,7 @@ use quorate_core::machine::quota::Eviction;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
+use std::sync::Arc;
 
 /// A change of the cluster.
 #[derive(Clone, Debug)]
@@ -40,6 +42,8 @@ pub enum Request {
         /// With zero trust, the nodes that may copy the keys of a Byzantine-tolerant class.
         trusted: Vec<MemberId>,
     },
+    /// A class gets the keys of a backup instead of its own.
+    Restore(Arc<ClassBackup>),
     /// The policy of zero trust changes.
     Trust(Trust),
     /// Replicas and leaders spread evenly over the nodes.

@@ -2,6 +2,7 @@
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
+use super::operator::sign_catalog;
 use super::settings::active_class;
 use super::{Failure, Kind, PAUSE, patiently};
 use crate::groups::copies::{Copying, Report};
@@ -40,9 +41,10 @@ pub(super) struct Resizer<'a> {
 
 /// Refuses a change that a resize would lose or disturb.
 pub fn check_not_resizing(catalog: &Catalog) -> Result<(), Failure> {
-    let Some(class) = catalog.resizing() else { return Ok(()) };
+    let Some((class, resize)) = catalog.resizing().zip(catalog.resize()) else { return Ok(()) };
     let message = format!(
-        "the resize of {} is unfinished; wait for it, or run `quorate ctl members resume` or `cancel`",
+        "the {} of {} is unfinished; wait for it, or run `quorate ctl members resume` or `cancel`",
+        resize.noun(),
         class.name
     );
     Err(Failure::new(Kind::ServerError, message))
@@ -53,11 +55,16 @@ impl Resizer<'_> {
     pub async fn run(&mut self, name: &str, size: Option<Size>) -> Result<(), Failure> {
         let (mut failures, nodes_changed, mut paused) =
             (Vec::<String>::new(), self.catalog.nodes_changed, None);
-        let mut longest_pause = Duration::ZERO;
+        let (mut longest_pause, first) = (Duration::ZERO, active_class(self.catalog, name)?.first_group);
         for _ in 0..32 * ATTEMPTS_MAX {
             let Some(resize) = self.catalog.resize().cloned() else {
                 longest_pause = longest_pause.max(paused.take().map(env::since).unwrap_or_default());
                 let class = active_class(self.catalog, name)?;
+                if size.is_none() && class.first_group != first {
+                    let message =
+                        format!("the new groups of {name} had taken over, so nothing was taken back");
+                    return Err(Failure::new(Kind::ServerError, message));
+                }
                 let Some(size) = size.filter(|size| !self.catalog.has_size(class, *size)) else {
                     self.driver.announce(self.catalog).await;
                     return Ok(());
@@ -94,6 +101,11 @@ impl Resizer<'_> {
                 }
                 Phase::Cancelled => self.fence(resize.from.start).await.map(|()| None)?,
                 _ if size.is_none() => back,
+                Phase::Copying if resize.restore.is_some() => back,
+                Phase::Frozen if resize.restore.is_some() => {
+                    self.switch_restore().await?;
+                    continue;
+                }
                 _ => self.advance(&resize).await.map(Some).unwrap_or_else(|why| {
                     self.driver.progress(&format!("taking the resize back: {why}"));
                     failures.push(why);
@@ -112,11 +124,30 @@ impl Resizer<'_> {
     }
 
     /// Returns whether this version has won.
-    async fn publish(&mut self, next: Catalog) -> Result<bool, Failure> {
+    pub(super) async fn publish(&mut self, mut next: Catalog) -> Result<bool, Failure> {
+        if let Some(mut switch) = next.switch_of_restore().filter(|_| self.catalog.needs_signature(&next))
+            && let Some(operator) = &self.driver.operator
+        {
+            sign_catalog(&**operator, &mut switch)?;
+            next.set_switch_signature(switch.signature);
+        }
         let (committed, has_won) =
             patiently(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
         *self.catalog = committed;
         Ok(has_won)
+    }
+
+    /// The nodes may be doing the same, so a failure does not take the restore back.
+    async fn switch_restore(&mut self) -> Result<(), Failure> {
+        let (driver, version) = (self.driver, self.catalog.version);
+        let old = self.catalog.resize().map_or(0, |resize| resize.from.start);
+        match self.fence(old).await {
+            Ok(()) => self.publish(self.catalog.with_phase(Some(Phase::Switched))).await.map(drop),
+            Err(why) => {
+                *self.catalog = patiently(driver.wait, || driver.refresh(self.catalog)).await?;
+                if version < self.catalog.version { Ok(()) } else { Err(why) }
+            }
+        }
     }
 
     /// Does the work of a phase, and returns the next.
@@ -148,13 +179,13 @@ impl Resizer<'_> {
         }
     }
 
-    async fn fence(&self, class: u32) -> Result<(), Failure> {
+    pub(super) async fn fence(&self, class: u32) -> Result<(), Failure> {
         let path = &format!("/catalog/resize?fence={class}");
         patiently(self.driver.wait, || self.driver.step(path, self.catalog.encode(), &[])).await.map(drop)
     }
 
     /// The reports of all nodes, or of those that answered last, in the order of `answering`.
-    async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
+    pub(super) async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
         let addresses = if asks_all { self.driver.addresses.clone() } else { self.answering.clone() };
         let reports = env::join_all(addresses.iter().map(|address| self.post(address, String::new()))).await;
         let (answering, mut reports): (Vec<String>, Vec<Report>) =

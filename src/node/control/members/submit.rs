@@ -17,6 +17,7 @@ use crate::identity::members::plan::has_joined;
 use crate::sync::env::{self, Client};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::{Joiner, NewKeys};
+use quorate_core::catalog::resize::Phase;
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{MemberRole, Membership};
@@ -298,6 +299,15 @@ fn summary(
             Some(class) => format!("{name}: {}", catalog.size_of(class)),
             None => "the change is complete".into(),
         },
+        Request::Restore(backup) => format!("{} is restored", backup.name()),
+        Request::Resume
+            if before
+                .catalog
+                .resize()
+                .is_some_and(|it| it.restore.is_some() && it.phase == Phase::Copying) =>
+        {
+            "took back an interrupted restore; repeat `quorate restore-class`".into()
+        }
         Request::Trust(super::Trust::Enable(_)) => "zero trust is on".into(),
         Request::Rebalance => super::balance::describe(catalog, now),
         Request::Quota(name, 0, _) => format!("{name}: no memory quota"),

@@ -18,6 +18,7 @@ const UNRECORDED: &[&str] = &[
     "/catalog/adopt",
     "/catalog/move",
     "/catalog/prepare",
+    "/catalog/restore",
     "/members/leave",
     "/model-quality",
     "/suspects/scores",
@@ -116,7 +117,14 @@ fn changes(old: &Catalog, new: &Catalog) -> Vec<String> {
     }
     let sections = [
         (was.operations != is.operations, "a change of members or keys advances"),
-        (was.resize != is.resize, "a resize advances"),
+        (
+            was.resize != is.resize,
+            if old.restore().or(new.restore()).is_some() {
+                "a restore advances"
+            } else {
+                "a resize advances"
+            },
+        ),
         (was.policy != is.policy, "the zero-trust policy changes"),
         (
             was.backup != is.backup,

@@ -10,6 +10,7 @@ pub mod operations;
 mod outages;
 pub mod reads;
 pub mod regions;
+pub mod restores;
 #[cfg(test)]
 mod storage;
 #[cfg(test)]

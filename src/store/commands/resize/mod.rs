@@ -1,12 +1,14 @@
 //! Copies a group's keys to the groups that replace it, while it serves. `docs/internals/groups.md#resizing` has the protocol.
 //!
-//! One replica of each old group (`source`) sends a numbered stream of pieces through the log of each new one (`target`).
+//! One replica of each old group (`source`) sends a numbered stream of pieces through the log of each new one (`target`). In a restore,
+//! the sources are the partitions of a `backup`.
 //!
 //! ```text
-//! piece    a frame of `routing::IMPORT`: [source u32 · stream u64 · number u64] [operation...]
+//! piece    a frame of `routing::IMPORT`: [source u32 · stream u64 · number u64] [operation...], and in a restore [signature]
 //! ```
 //! An operation is a frame of `carry`, which may continue a key (`carry::SPLICE`), or one of those below.
 
+pub(crate) mod backup;
 mod outbox;
 pub(crate) mod source;
 pub(crate) mod target;

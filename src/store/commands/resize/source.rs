@@ -76,7 +76,7 @@ pub(crate) struct Source {
 
 type Entries<'i, 'a> = &'i mut dyn Iterator<Item = (usize, Key<'a>, &'a [u8])>;
 
-pub(crate) fn begin(state: &mut State, order: CopyOrder) {
+pub(crate) fn begin(state: &mut State, order: CopyOrder, read_ahead: ReadAhead) {
     let outboxes = overlapping(&order.from, state.group, &order.to)
         .map(|to| Outbox::new(to, order.piece_bytes))
         .collect();
@@ -90,7 +90,7 @@ pub(crate) fn begin(state: &mut State, order: CopyOrder) {
         is_flushing: false,
         has_ended: false,
         work: 0,
-        read_ahead: ReadAhead::default(),
+        read_ahead,
     }));
     state.table.journal = Some(Box::default());
 }
@@ -109,6 +109,11 @@ fn with_source<T>(state: &mut State, body: impl FnOnce(&mut Source, &mut Journal
         (state.local.source, state.table.journal) = (Some(source), Some(journal));
     }
     Some(result)
+}
+
+/// Fails if an index would miss documents in the new groups.
+pub(super) fn check_indexes(state: &mut State) -> Result<(), String> {
+    with_source(state, |source, _, state| source.send_indexes(state)).unwrap_or(Ok(()))
 }
 
 pub(crate) fn step(state: &mut State) -> CopyStep {

@@ -2,24 +2,30 @@
 //!
 //! ```text
 //! audit::PREFIX · m              a hash: source u32 -> nothing, or stream u64 · last number u64; `ENDED` after the last piece
+//!                                In a restore, the key that verifies the pieces follows until then
 //! blob::PREFIX · u · source u32  the staged chunks
 //! ```
 
 use super::{CHUNK, DELETE, END, INDEX, JOIN, MERGE, overlapping};
 use crate::commands::state::State;
+use crate::commands::system::acl::author;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::{self, CHUNK_BYTES, collect};
 use crate::commands::{carry, scripts, search};
 use crate::error::CommandError;
+use crate::routing::IMPORT;
+use crate::routing::procedure::batch;
 use crate::table::collection::pages;
 use crate::table::fields::Fields;
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::record::Kind;
 use crate::table::{Table, audit, chunks};
-use bytes::Buf;
-use quorate_core::base::Stamp;
+use bytes::{Buf, Bytes};
+use quorate_core::base::{Digest, GroupId, Stamp, level};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::resize::Phase;
+use quorate_core::catalog::restore::Restore;
+use quorate_core::crypto::{HybridSignature, Signature, SigningKey, VerifyingKey};
 use quorate_resp::batch::{Args, Frame, Frames};
 use quorate_resp::blob::{Part, Reference};
 
@@ -45,32 +51,78 @@ pub(crate) fn reload(state: &mut State) {
 pub(crate) fn open(state: &mut State, catalog: &Catalog) -> Option<()> {
     let resize =
         catalog.resize().filter(|it| it.phase == Phase::Copying && it.to.contains(&state.group.0))?;
-    for source in
-        overlapping(&catalog.whole_of(state.group.0)?, state.group, &catalog.whole_of(resize.from.start)?)
-    {
-        state.put_object_field(&key(), Kind::Audit, &source.0.to_le_bytes(), &[]);
+    let new = catalog.whole_of(state.group.0)?;
+    let (old, signer) = match &resize.restore {
+        Some(restore) => (Restore::source_class(restore.sources, &new), &restore.key.0[..]),
+        None => (catalog.whole_of(resize.from.start)?, &[][..]),
+    };
+    for source in overlapping(&new, state.group, &old) {
+        state.put_object_field(&key(), Kind::Audit, &source.0.to_le_bytes(), signer);
     }
     reload(state);
     Some(())
 }
 
+fn signed_bytes(group: GroupId, head: &[u8], body: &[u8]) -> Vec<u8> {
+    [&b"quorate v1 restored piece"[..], &group.0.to_le_bytes(), head, &Digest::of(body).0].concat()
+}
+
+/// Adds the signature to a piece of a restore.
+pub(super) fn sign(group: GroupId, piece: &[u8], key: &SigningKey) -> Bytes {
+    let mut args = Frames::new(piece).next().expect("a piece is a frame").args();
+    let (head, body) = args.next().zip(args.next()).expect("a piece has a head and a body");
+    batch(IMPORT, &[head, body, &key.sign(&signed_bytes(group, head, body)).0])
+}
+
+/// A piece of a restore from no source. A group replies `+OK` only once all its sources have ended.
+pub fn probe() -> Bytes {
+    batch(IMPORT, &[&[0; 20], &[], &Signature::NONE.0])
+}
+
 /// Applies a piece, unless it has. Returns false if an earlier one is missing.
 pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, CommandError> {
+    let signature = args.clone().nth(2).filter(|_| level::ATOMICITY <= state.level);
+    // Any node may pass a signed piece on, because it cannot change it.
+    if signature.is_none() {
+        author::admit_copy(state)?;
+    }
     let (head, body) =
         args.next().filter(|head| head.len() == 20).zip(args.next()).ok_or(CommandError::Syntax)?;
     let (source, position) = head.split_at(4);
-    let last = match sources(state).map(|all| all.get(state.table.field_mark(source), source)) {
+    let foreign = || CommandError::text("ERR another node has begun to copy this group");
+    let known = match sources(state).map(|all| all.get(state.table.field_mark(source), source)) {
         None if 0 < state.routing.version => return Ok(true),
         Some(Some(ENDED)) => return Ok(true),
-        Some(Some([])) => 0,
-        Some(Some(known)) if known.len() == 16 && known[..8] == position[..8] => (&known[8..]).get_u64_le(),
-        _ => return Err(CommandError::text("ERR another node has begun to copy this group")),
+        known => known.flatten().ok_or_else(foreign)?,
+    };
+    let (known, signer) = known.split_last_chunk().map_or((known, None), |(rest, key)| (rest, Some(*key)));
+    let is_signed_by = |key: [u8; 32]| {
+        let signature =
+            signature.and_then(|bytes| bytes.try_into().ok()).map(Signature).map(HybridSignature::from);
+        signature.is_some_and(|it| it.is_by(VerifyingKey(key), &signed_bytes(state.group, head, body)))
+    };
+    if !signer.map_or(signature.is_none(), is_signed_by) {
+        return Err(CommandError::text("ERR the piece is not from the command that fills this group"));
+    }
+    let last = match known {
+        [] => 0,
+        _ if known.len() == 16 && known[..8] == position[..8] => (&known[8..]).get_u64_le(),
+        _ => return Err(foreign()),
     };
     let number = (&position[8..]).get_u64_le();
     if number != last + 1 {
         return Ok(number <= last);
     }
-    state.put_object_field(&key(), Kind::Audit, source, position);
+    state.put_object_field(
+        &key(),
+        Kind::Audit,
+        source,
+        &[position, signer.as_slice().as_flattened()].concat(),
+    );
+    apply_piece(state, source, body).map(|()| true)
+}
+
+fn apply_piece(state: &mut State, source: &[u8], body: &[u8]) -> Result<(), CommandError> {
     let upload = upload_key(source);
     let mut staged =
         Vec::from_iter(state.look_string(&upload)?.and_then(Reference::parse).unwrap_or_default().parts());
@@ -105,7 +157,7 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     // Nobody reads here yet, so replaced values need no hold.
     state.table.blobs_mut().forget_released(usize::MAX);
     collect::step(state);
-    Ok(true)
+    Ok(())
 }
 
 fn upload_key(source: &[u8]) -> Vec<u8> {

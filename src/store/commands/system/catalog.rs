@@ -11,7 +11,6 @@
 //!
 //! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
 
-use super::acl::author;
 use crate::CommandError;
 use crate::commands::execute::write_error;
 use crate::commands::resize::target;
@@ -84,9 +83,7 @@ impl Internal<'_> {
             FIND => self.find(state),
             MEASURE => self.measure(state).map(|bytes| Answer::Bytes(Some(bytes))),
             _ if !self.may_write => Err(CommandError::WriteAmongReads("catalog")),
-            IMPORT => {
-                author::admit_copy(state).and_then(|()| target::import(state, self.frame.args())).map(status)
-            }
+            IMPORT => target::import(state, self.frame.args()).map(status),
             SET => self.set(state).map(status),
             _ => self.fence(state).map(status),
         };

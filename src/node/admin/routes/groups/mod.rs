@@ -5,6 +5,7 @@
 //! - `steps`: the routes under `/catalog`. Each is one step of a change that `quorate ctl groups` drives and signs.
 //! - `moves`: `POST /catalog/move`, with which `quorate ctl members` changes the members of groups other than group 1.
 //! - `resize`: `POST /catalog/resize`, which fences and copies groups.
+//! - `restore`: `POST /catalog/restore`, which passes the keys of a backup to new groups.
 //! - `drive`: sends the calls of a procedure.
 
 mod change;
@@ -12,6 +13,7 @@ mod drive;
 mod list;
 mod moves;
 mod resize;
+mod restore;
 mod sizes;
 mod steps;
 
@@ -40,6 +42,8 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         (Method::Post, "/catalog/adopt") => steps::adopt(access, request).await,
         (Method::Post, "/catalog/move") => moves::advance(context, access, &request.body).await,
         (Method::Post, "/catalog/resize") => resize::answer(access, request).await,
+        (Method::Post, "/catalog/restore") => restore::answer(access, request).await,
+        (Method::Post, "/catalog/restore/switch") => restore::switch(access).await,
         (Method::Delete, path) => change::drop(access, path.strip_prefix("/groups/").unwrap_or(path)).await,
         (_, "/catalog/switch") => list::switched(&access.directory, request),
         (_, "/catalog/sizes") => sizes::answer(access, request).await,

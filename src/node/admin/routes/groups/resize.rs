@@ -4,17 +4,19 @@
 
 use super::drive::send;
 use super::{Answer, error, steps};
-use crate::groups::Group;
 use crate::groups::captures::Marker;
 use crate::groups::copies::{Copying, Report};
+use crate::groups::{Directory, Group};
 use crate::probe::GroupAccess;
 use crate::sync::env;
 use quorate_core::base::{GroupId, lock};
+use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::Finding;
 use quorate_core::catalog::resize::{Phase, Resize};
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::{Call, Procedure};
 use quorate_store::{CopyOrder, CopyStep};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
@@ -23,7 +25,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The pieces in flight, of all copies that one request begins. Each has at least one.
 const WINDOW: usize = 8;
 const POLL_PAUSE: Duration = Duration::from_millis(2);
-const CALL_WAIT: Duration = Duration::from_secs(30);
+pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
 /// How long a new group may take no piece.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
@@ -34,10 +36,8 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     let resize = wanted.filter(|wanted| catalog.resize() == Some(wanted));
     let resize =
         resize.ok_or_else(|| error(409, "the catalog has no such resize; see `quorate ctl status`"))?;
-    if let Some(class) = request.parameter("fence").and_then(|id| catalog.whole_of(id.parse().ok()?))
-        && access.drive(Procedure::fence(class.ids(), catalog.clone())).await?.finding != Some(Finding::Clear)
-    {
-        return Err(error(409, "a group has the fences of a later catalog; see `quorate ctl status`"));
+    if let Some(class) = request.parameter("fence").and_then(|id| catalog.whole_of(id.parse().ok()?)) {
+        fence(access, class.ids(), &catalog).await?;
     }
     let (groups, copies) = (access.directory.latest(), access.directory.copies());
     lock(copies).retain(|_, copy| copy.resize == resize.to.start);
@@ -63,6 +63,22 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     let has_paused = access.directory.routes().latest().fronts.has_paused(resize.to.start);
     let (node, copies) = (access.directory.config().node.id.0, lock(copies).values().cloned().collect());
     Ok(Response::json(200, &serde_json::json!(Report { node, has_paused, copies })))
+}
+
+/// Gives these groups the fences that they have in the catalog.
+pub(super) async fn fence(
+    access: &GroupAccess,
+    ids: Range<u32>,
+    catalog: &Arc<Catalog>,
+) -> Result<(), Response> {
+    match access.drive(Procedure::fence(ids, catalog.clone())).await?.finding {
+        Some(Finding::Clear) => Ok(()),
+        _ => Err(error(409, "a group has the fences of a later catalog; see `quorate ctl status`")),
+    }
+}
+
+pub(super) fn piece_bytes(directory: &Directory) -> usize {
+    PIECE_BYTES.min(directory.sizes().body_max / 2)
 }
 
 /// Carries the pieces of one replica to the new groups.
@@ -102,7 +118,7 @@ impl Pump {
             from: (*self.group.whole).clone(),
             to: directory.latest().catalog.whole_of(self.resize.to.start).ok_or("the resize has ended")?,
             stream: u64::from_le_bytes(*marker.0.first_chunk().expect("it has 32 bytes")),
-            piece_bytes: PIECE_BYTES.min(directory.sizes().body_max / 2),
+            piece_bytes: piece_bytes(directory),
         };
         // The marker shows that the replica is past the freeze of any earlier attempt.
         let steps = self.group.store.captures.arm_copy(marker.hash(), order);

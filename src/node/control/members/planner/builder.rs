@@ -1,6 +1,7 @@
 //! [`Builder`]: a plan in the making, with the members and the catalog that its steps so far would leave.
 
 mod layout;
+mod restore;
 mod settings;
 
 use super::queue::Queue;

@@ -52,7 +52,7 @@ pub(crate) struct Observed {
     pub added_shards: SortedMap<NodeId, u8>,
     /// Of each answering node that reports it.
     pub capacity: SortedMap<NodeId, crate::groups::capacity::Capacity>,
-    /// For a resize that might not fit: the bytes of the fullest new partition, and its share of the quota.
+    /// For a resize or a restore that might not fit: the bytes of the fullest new partition, and its share of the quota.
     pub fullest_partition: Option<[u64; 2]>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
@@ -98,6 +98,8 @@ pub enum Step {
     AwaitQuota(String, usize),
     /// Gives the named class this size. Without one, takes its resize back.
     Resize(String, Option<Size>),
+    /// Fills new groups of the named class from the request's backup, and switches to them.
+    Restore(String),
     /// Hands leaderships to the nodes that have fewest.
     SpreadLeaders,
     /// Lets a node answer its last clients and run its queued writes.
@@ -211,6 +213,7 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
         Request::Resize { name, partitions, replicas, trusted } => {
             builder.resize(name, *partitions, *replicas, trusted)?
         }
+        Request::Restore(backup) => builder.restore(backup)?,
         Request::Trust(change) => builder.trust(change.clone())?,
         Request::Rebalance => builder.rebalance()?,
         Request::Edit(edit) => builder.edit_alone(edit)?,
@@ -314,8 +317,9 @@ impl fmt::Display for Step {
             Step::Set(setting) => setting.fmt(f),
             Step::Trust(change) => change.fmt(f),
             Step::AwaitQuota(name, _) => write!(f, "waiting until every group of {name} enforces its quota"),
-            Step::Resize(name, None) => write!(f, "taking back the resize of {name}"),
+            Step::Resize(name, None) => write!(f, "dropping the new groups of {name}"),
             Step::Resize(name, Some(size)) => write!(f, "copying {name} into {size}"),
+            Step::Restore(name) => write!(f, "filling new groups of {name} from the backup"),
             Step::SpreadLeaders => write!(f, "spreading the leaders"),
             Step::Release { node, .. } => write!(f, "letting node {node} finish its clients' writes"),
             Step::Finish(_) => write!(f, "recording that the change is complete"),

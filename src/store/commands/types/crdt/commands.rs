@@ -24,7 +24,7 @@ use quorate_resp::database;
 use quorate_resp::{Op, named};
 
 /// The most bytes of a key and its field or member. A repair's cursor holds such a name, beside a value of the largest size.
-pub(super) const NAME_BYTES_MAX: usize = 16 << 10;
+pub(crate) const NAME_BYTES_MAX: usize = 16 << 10;
 /// The most concurrent values that `CONFLICT.RESOLVE` leaves.
 const UNRESOLVED_MAX: usize = 16;
 /// The time of a write that loses against every concurrent one.

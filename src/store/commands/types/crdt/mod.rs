@@ -19,7 +19,7 @@ mod packets;
 mod repair;
 mod view;
 
-pub(crate) use commands::{conflicts, overwrite, refuse_named, run};
+pub(crate) use commands::{NAME_BYTES_MAX, conflicts, overwrite, refuse_named, run};
 pub(crate) use join::join;
 pub(crate) use packets::apply_internal;
 

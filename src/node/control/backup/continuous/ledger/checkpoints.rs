@@ -38,8 +38,9 @@ impl Ledger {
         let logged = known.log_bytes.saturating_sub(known.checkpoint_log_bytes);
         let is_long = CHECKPOINT_PAUSE_MS <= age && LOG_BYTES_MIN.max(state_bytes) <= logged;
         let is_old = interval_ms <= age || known.checkpoint_ms < wanted_ms;
-        // A group that a resize fills is restored from its log, until that gets old.
-        let is_worth_it = group.facts.is_owner || self.is_expiring(group.seen_ms, now);
+        // A group that a resize fills is restored from its log, until that gets old. An eventual one has no log to ship.
+        let is_worth_it =
+            group.facts.is_owner || group.facts.is_eventual || self.is_expiring(group.seen_ms, now);
         is_worth_it && self.has_changed(group) && (is_old || is_long)
     }
 

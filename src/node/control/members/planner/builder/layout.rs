@@ -40,19 +40,7 @@ impl Builder<'_> {
             return Ok(());
         }
         self.check_level("a resize")?;
-        let confined = self.nodes.clients.iter().find(|client| self.catalog.class_without(client).is_some());
-        if let Some(id) = confined.map(|client| client.id).filter(|_| class.first_group == GROUP_ONE) {
-            return Err(Failure::usage(format!(
-                "native client {id} reaches only group 1, which a resize would leave without keys; run `quorate ctl members add-client --id {id}` with its key file first"
-            )));
-        }
-        if let Some((node, count)) = self.observed.queued.iter().find(|(_, count)| 0 < **count) {
-            let message = format!(
-                "node {} holds {count} queued writes, which need the present groups; reconnect it",
-                self.nodes.id_at(*node)
-            );
-            return Err(Failure::new(Kind::Unhealthy, message));
-        }
+        self.check_may_leave_groups(class)?;
         self.check_capacity(class, [before, size])?;
         if self.catalog.is_guarded(class.first_group) {
             self.trust_copiers(class, trusted)?;
@@ -65,6 +53,24 @@ impl Builder<'_> {
         self.check_quorum(name)?;
         self.warn_of_resize(class, size);
         self.end_resize(true)
+    }
+
+    /// Refuses if a client or a queued write depends on the present groups of the class.
+    pub(super) fn check_may_leave_groups(&self, class: &Class) -> Result<(), Failure> {
+        let confined = self.nodes.clients.iter().find(|client| self.catalog.class_without(client).is_some());
+        if let Some(id) = confined.map(|client| client.id).filter(|_| class.first_group == GROUP_ONE) {
+            return Err(Failure::usage(format!(
+                "native client {id} reaches only group 1, which this change would leave without keys; run `quorate ctl members add-client --id {id}` with its key file first"
+            )));
+        }
+        if let Some((node, count)) = self.observed.queued.iter().find(|(_, count)| 0 < **count) {
+            let message = format!(
+                "node {} holds {count} queued writes, which need the present groups; reconnect it",
+                self.nodes.id_at(*node)
+            );
+            return Err(Failure::new(Kind::Unhealthy, message));
+        }
+        Ok(())
     }
 
     /// The old groups stay until the new ones have all keys.
@@ -161,7 +167,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn warn_of_resize(&mut self, class: &Class, size: Size) {
+    pub(super) fn warn_of_absent_nodes(&mut self, class: &Class) {
         let name = &class.name;
         for id in
             self.nodes.nodes().without(self.observed.answering).iter().map(|node| self.nodes.id_at(node))
@@ -175,6 +181,11 @@ impl Builder<'_> {
         {
             self.warnings.push(format!("node {id} is a learner, and gets no replica of the new groups of {name}; add it again for one"));
         }
+    }
+
+    fn warn_of_resize(&mut self, class: &Class, size: Size) {
+        let name = &class.name;
+        self.warn_of_absent_nodes(class);
         if class.protocol.capabilities().is_byzantine() && 1 < size.partitions {
             self.warnings.push(format!(
                 "{name} tolerates Byzantine nodes, so the keys of one command need the same {{hash tag}}"
@@ -190,7 +201,10 @@ impl Builder<'_> {
     /// Finishes the resize in progress, or takes it back.
     pub fn end_resize(&mut self, finishes: bool) -> Result<(), Failure> {
         let Some(class) = self.catalog.resizing() else { return Ok(()) };
-        let size = self.size_in_progress().filter(|_| finishes);
+        // Only the command that has begun a restore has the backup.
+        let lacks_keys =
+            self.catalog.resize().is_some_and(|it| it.restore.is_some() && it.phase == Phase::Copying);
+        let size = self.size_in_progress().filter(|_| finishes && !lacks_keys);
         self.steps.push(Step::Resize(class.name.clone(), size));
         if size.is_some() {
             self.publish(self.catalog.with_phase(Some(Phase::Switched)))?;
