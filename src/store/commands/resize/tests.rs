@@ -1,9 +1,10 @@
 //! A resize under random writes leaves the new groups with exactly the keys of the old ones.
 
 use super::source::{CopyOrder, CopyStep};
+use super::target;
 use crate::commands::carry;
-use crate::routing::FENCE;
 use crate::routing::procedure::batch;
+use crate::routing::{FENCE, IMPORT};
 use crate::table::hidden::is_hidden;
 use crate::tests::named::{name, wrap};
 use crate::tests::support::{OPTIONS, apply_batch, ask, call, keyspace, tick};
@@ -12,7 +13,9 @@ use crate::transcript::words;
 use crate::{Options, Store};
 use quorate_core::base::{GroupId, NodeSet, Prng, Stamp, level};
 use quorate_core::catalog::resize::{Phase, Size};
+use quorate_core::catalog::restore::Restore;
 use quorate_core::catalog::{Catalog, Class, Definition, key_slot};
+use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::ProtocolKind;
 use quorate_resp::named::{Name, Owner};
 use std::collections::{BTreeMap, BTreeSet};
@@ -256,4 +259,25 @@ fn each_user_keeps_its_records_and_its_horizon_in_a_merge() {
     assert!(rig.send(new, &once("bob", "1000-bob")).starts_with("-EXPIRED"));
     assert_eq!(rig.send(new, &once("ann", "1000-ann")), ":0\r\n");
     rig.store(new).check();
+}
+
+#[test]
+fn a_group_that_a_restore_fills_takes_only_pieces_that_the_command_has_signed_for_it() {
+    let (key, mut rig) = (SigningKey::from_entropy([1; 32]), Rig::new(1, 1));
+    let restore = Restore { sources: 1, key: key.public(), switch_signature: None };
+    rig.catalog.sections_mut().resize.as_mut().unwrap().restore = Some(restore);
+    let (group, fence) = (rig.order.to.first_group, batch(FENCE, &[&rig.catalog.encode()]));
+    assert_eq!(rig.send(group, &fence), "+OK\r\n");
+
+    let head = [&1_u32.to_le_bytes()[..], &0_u64.to_le_bytes(), &1_u64.to_le_bytes()].concat();
+    let last = batch(IMPORT, &[&head, &batch(super::END, &[])]);
+    let other_key = SigningKey::from_entropy([2; 32]);
+    for forged in
+        [last.clone(), target::sign(group, &last, &other_key), target::sign(GroupId(9), &last, &key)]
+    {
+        assert!(rig.send(group, &forged).contains("not from the command"));
+        assert!(rig.send(group, &target::probe()).starts_with('-'), "the group is not complete");
+    }
+    assert_eq!(rig.send(group, &target::sign(group, &last, &key)), "+OK\r\n");
+    assert_eq!(rig.send(group, &target::probe()), "+OK\r\n");
 }
