@@ -387,3 +387,18 @@ fn audit_events_of_a_data_node_and_a_witness_outlive_a_crash_without_a_quorum() 
         await_entry(&cluster, "command", "leader_transfer", text);
     }
 }
+
+#[test]
+fn a_request_that_a_crash_interrupts_is_in_the_audit_trail() {
+    let mut cluster = Cluster::start("audit-interrupted", 1);
+    let (operator, file) =
+        (cluster.operator(1, Duration::from_secs(90)), cluster.data_dir(1).join("audit.pending"));
+    std::thread::scope(|scope| {
+        scope.spawn(move || operator.post("/profile?ms=60000").is_err());
+        let is_stored = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("/profile"));
+        await_true(is_stored, || "the request is in audit.pending".into());
+        cluster.kill(1);
+    });
+    cluster.start_node(1);
+    await_entry(&cluster, "command", "profile", "has an unknown outcome");
+}

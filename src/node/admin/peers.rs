@@ -36,7 +36,7 @@ async fn answer(context: Rc<Context>, from: NodeId, id: calls::Id, request: Requ
         Ok(_) => Response::text(403, "only the operator may ask for this\n"),
         Err(unknown) => unknown,
     };
-    context.status.audit.record_command(&request, None, response.status).await;
+    context.status.audit.record_command(&request, None, response.status, None).await;
     calls::encode_reply(id, &response).iter().for_each(|part| requests::send(&*context.probe, from, part));
 }
 

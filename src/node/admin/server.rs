@@ -252,13 +252,18 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
         }
         let groups = context.probe.groups().map(|access| access.directory.latest());
         let catalog = groups.filter(|_| request.path == "/catalog").map(|groups| groups.catalog.clone());
-        let response = match guard.admit(context, &request) {
+        let (audit, admitted) = (&context.status.audit, guard.admit(context, &request));
+        let running = match &admitted {
+            Ok(_) if is_admin => audit.begin_command(&request, catalog.as_deref()).await,
+            _ => None,
+        };
+        let response = match admitted {
             Ok(Handler::Call(answer)) => answer(context, &request).await,
             Ok(Handler::Renewal) => guard.renew(&request).await,
             Ok(Handler::Capture) => match Captured::begin(context, &request) {
                 Ok(captured) => {
                     let streamed = captured.stream(stream).await;
-                    context.status.audit.record_command(&request, None, 200).await;
+                    audit.record_command(&request, None, 200, running).await;
                     return streamed;
                 }
                 Err(refusal) => refusal,
@@ -266,7 +271,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
             Err(refusal) => refusal,
         };
         if is_admin {
-            context.status.audit.record_command(&request, catalog.as_deref(), response.status).await;
+            audit.record_command(&request, catalog.as_deref(), response.status, running).await;
         }
         counts.requests.fetch_add(1, Ordering::Relaxed);
         let out = response.to_bytes(request.keep_alive, request.method != Method::Head);

@@ -1,6 +1,7 @@
 //! [`append_all`] appends a node's events to the audit trail, and keeps them in `audit.pending` until then.
 //!
-//! The file names the request in flight before that is sent, so the store recognises its repetition after a restart.
+//! The file names the request in flight before that is sent, so the store recognises its repetition after a restart. It also has an
+//! event for each running admin request, so that a crash before the reply does not keep the request out of the trail.
 
 use super::trail::Trail;
 use crate::events;
@@ -32,7 +33,8 @@ impl Spool {
     fn decode(bytes: &[u8]) -> Option<Spool> {
         let value: Value = serde_json::from_slice(bytes).ok()?;
         let mut events = Vec::new();
-        for event in value["events"].as_array()? {
+        let (waiting, running) = (value["events"].as_array()?, value["running"].as_array());
+        for event in waiting.iter().chain(running.into_iter().flatten()) {
             let Event { time_ms, kind, name, node, text } = event_from_json(event)?;
             events.push(Event::new(time_ms, kind, &name, node, &text));
         }
@@ -40,22 +42,25 @@ impl Spool {
         Some(Spool { session: value["session"].as_u64()?, number: value["number"].as_u64()?, sent, events })
     }
 
-    fn encode(&self) -> String {
+    fn encode(&self, running: &[Value]) -> String {
         let events = Vec::from_iter(self.events.iter().map(event_to_json));
-        json!({ "session": self.session, "number": self.number, "sent": self.sent, "events": events })
+        json!({ "session": self.session, "number": self.number, "sent": self.sent, "events": events, "running": running })
             .to_string()
     }
 
     /// Takes the queued events and writes the file. Without a request in flight, it forms one of up to `sent_max` events.
     async fn save(&mut self, audit: &Audit, path: &Path, sent_max: usize) {
         let _released_at_the_end = lock(&audit.unsaved).replace(Vec::new());
+        // A request queues its outcome before it stops running, so in this order the file has at least one of the two.
+        let running = Vec::from_iter(lock(&audit.running).values().map(event_to_json));
         self.events.extend(audit.queue.1.try_iter());
         audit.dropped.fetch_add(self.events.len().saturating_sub(QUEUED_MAX) as u64, Relaxed);
         self.events.truncate(QUEUED_MAX);
         if self.sent == 0 {
             (self.number, self.sent) = (self.number.wrapping_add(1), self.events.len().min(sent_max));
         }
-        let (to, text) = (path.to_owned(), (0 < self.sent).then(|| self.encode()));
+        let is_needed = 0 < self.sent || !running.is_empty();
+        let (to, text) = (path.to_owned(), is_needed.then(|| self.encode(&running)));
         let write = move || match text {
             Some(text) => fs::replace(&to, text, 0o600),
             None => fs::remove(&to).or(Ok(())),
@@ -80,6 +85,9 @@ pub(crate) async fn append_all(audit: &Audit, access: &GroupAccess, hand_over: i
             });
             Spool::default()
         });
+    if spool.sent < spool.events.len() {
+        audit.queued.ring();
+    }
     loop {
         while spool.sent == 0 {
             audit.queued.rung().await;
@@ -123,8 +131,16 @@ mod tests {
     #[test]
     fn the_stored_format_is_read() {
         let stored = br#"{"session":7,"number":2,"sent":1,"events":[{"time_ms":5,"kind":"command","name":"n","node":3,"text":"t"}]}"#;
-        let spool = Spool::decode(Spool::decode(stored).unwrap().encode().as_bytes()).unwrap();
+        let spool = Spool::decode(Spool::decode(stored).unwrap().encode(&[]).as_bytes()).unwrap();
         assert_eq!((spool.session, spool.number, spool.sent), (7, 2, 1));
         assert_eq!(spool.events, [Event::new(5, crate::status::audit::Kind::Command, "n", Some(3), "t")]);
+    }
+
+    #[test]
+    fn the_event_of_a_running_request_follows_the_others() {
+        let stored = br#"{"session":7,"number":2,"sent":0,"events":[],"running":[{"time_ms":5,"kind":"command","name":"n","node":null,"text":"t"}]}"#;
+        let spool = Spool::decode(stored).unwrap();
+        assert_eq!(spool.sent, 0);
+        assert_eq!(spool.events, [Event::new(5, crate::status::audit::Kind::Command, "n", None, "t")]);
     }
 }

@@ -1,6 +1,6 @@
 //! Records the requests that change something. Those without the token are left out, so that strangers cannot fill the trail.
 
-use super::{Audit, Kind};
+use super::{Audit, Kind, Running};
 use crate::sync::env;
 use quorate_core::base::{NodeSet, SortedMap, lock};
 use quorate_core::catalog::Catalog;
@@ -69,32 +69,59 @@ impl Limiter {
 }
 
 impl Audit {
-    /// Records a request that showed the token and is answered with `status`. The reply waits for the disk. `catalog` is the one
-    /// from before the request.
-    pub(crate) async fn record_command(&self, request: &Request, catalog: Option<&Catalog>, status: u16) {
-        let method = match request.method {
-            Method::Post => "POST",
-            Method::Delete => "DELETE",
-            Method::Get | Method::Head => return,
-        };
-        let is_dry_run = request.path == "/members" && request.parameter("dry_run").is_some();
-        let is_routine = status != 403 && UNRECORDED.contains(&request.path.as_str());
-        if matches!(status, 404 | 405) || is_dry_run || is_routine {
+    /// Call it before a request that showed the token runs. `catalog` is the one from before the request.
+    pub(crate) async fn begin_command(
+        &self,
+        request: &Request,
+        catalog: Option<&Catalog>,
+    ) -> Option<Running<'_>> {
+        let (name, text) = name_and_text(request, catalog).filter(|_| !is_routine(request))?;
+        let text = format!("{text} has an unknown outcome, because the node stopped");
+        Some(self.record_on_crash(Kind::Command, &name, &text).await)
+    }
+
+    /// Records a request that showed the token and is answered with `status`. The reply waits for the disk.
+    pub(crate) async fn record_command(
+        &self,
+        request: &Request,
+        catalog: Option<&Catalog>,
+        status: u16,
+        running: Option<Running<'_>>,
+    ) {
+        if matches!(status, 404 | 405) || status != 403 && is_routine(request) {
             return;
         }
-        let name = match request.path.starts_with("/groups/") {
-            true => "groups".to_string(),
-            false => request.path.trim_start_matches('/').replace(['/', '-'], "_"),
-        };
-        let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
-        let detail = describe(request, catalog).map_or(String::new(), |detail| format!(" ({detail})"));
-        let text = format!("{method} {}{query}{detail} answered {status}", request.path);
-        let admitted = lock(&self.commands).admit(env::now(), &name, text);
+        let Some((name, text)) = name_and_text(request, catalog) else { return };
+        let admitted = lock(&self.commands).admit(env::now(), &name, format!("{text} answered {status}"));
         if let Some(text) = admitted {
             self.record(Kind::Command, &name, None, text);
+            drop(running);
             self.saved().await;
         }
     }
+}
+
+fn is_routine(request: &Request) -> bool {
+    UNRECORDED.contains(&request.path.as_str())
+}
+
+/// The name of a request's event, and its text without the outcome. `None` if the request changes nothing.
+fn name_and_text(request: &Request, catalog: Option<&Catalog>) -> Option<(String, String)> {
+    let method = match request.method {
+        Method::Post => "POST",
+        Method::Delete => "DELETE",
+        Method::Get | Method::Head => return None,
+    };
+    if request.path == "/members" && request.parameter("dry_run").is_some() {
+        return None;
+    }
+    let name = match request.path.starts_with("/groups/") {
+        true => "groups".to_string(),
+        false => request.path.trim_start_matches('/').replace(['/', '-'], "_"),
+    };
+    let query = if request.query.is_empty() { String::new() } else { format!("?{}", request.query) };
+    let detail = describe(request, catalog).map_or(String::new(), |detail| format!(" ({detail})"));
+    Some((name, format!("{method} {}{query}{detail}", request.path)))
 }
 
 fn changes(old: &Catalog, new: &Catalog) -> Vec<String> {

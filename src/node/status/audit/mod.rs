@@ -33,6 +33,8 @@ pub struct Audit {
     pub(crate) queued: Bell,
     /// Who waits until the queued events are on disk. `None` while no task saves them.
     pub(crate) unsaved: Mutex<Option<Vec<Give<()>>>>,
+    /// The events of the requests that have no outcome yet, by number. A start after a crash appends them.
+    pub(crate) running: Mutex<SortedMap<u64, Event>>,
     /// Alerts for the webhook.
     pub(crate) outgoing: OnceLock<Sender<Event>>,
     pub(crate) log: OnceLock<EventSink>,
@@ -41,6 +43,19 @@ pub struct Audit {
     pub(crate) appended: AtomicU64,
     pub(crate) dropped: AtomicU64,
     pub(crate) webhook_failures: AtomicU64,
+}
+
+/// Keeps an event in [`Audit::running`].
+pub(crate) struct Running<'a> {
+    audit: &'a Audit,
+    number: u64,
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        lock(&self.audit.running).remove(&self.number);
+        self.audit.queued.ring();
+    }
 }
 
 #[derive(Default)]
@@ -55,6 +70,7 @@ impl Default for Audit {
             queue: bounded(QUEUED_MAX),
             queued: Bell::new(),
             unsaved: Mutex::default(),
+            running: Mutex::default(),
             outgoing: OnceLock::new(),
             log: OnceLock::new(),
             alerts: Mutex::default(),
@@ -100,6 +116,18 @@ impl Audit {
     /// The newest alerts of this node, oldest first.
     pub(crate) fn recent_alerts(&self) -> Vec<Value> {
         lock(&self.alerts).recent.iter().map(event_to_json).collect()
+    }
+
+    /// Stores an event that is appended only if the node stops while the result exists.
+    pub(crate) async fn record_on_crash(&self, kind: Kind, name: &str, text: &str) -> Running<'_> {
+        let running = {
+            let mut all = lock(&self.running);
+            let number = all.keys().next_back().map_or(0, |last| last + 1);
+            all.insert(number, Event::new(now_ms(), kind, name, None, text));
+            Running { audit: self, number }
+        };
+        self.saved().await;
+        running
     }
 
     /// Waits until the events so far are on disk, or that has failed.
