@@ -286,3 +286,20 @@ fn it_fails_while_a_node_is_down_or_a_file_may_hold_deleted_data() {
     std::fs::remove_dir(data.join(named[2])).expect("it is empty");
     assert_erased(&cluster);
 }
+
+#[test]
+fn a_damaged_page_of_an_only_replica_fails_the_command_and_stops_no_write() {
+    let mut cluster = Cluster::init("erase-damaged", 1).with("store", "cache_bytes", 0).patient().serving();
+    run(&cluster, "", &[format!("ZADD z 0 {}", runs("page", 2).0.join(" 0 "))]);
+    cluster.ctl_ok("compact --wait 200");
+    cluster.kill(1);
+    for (path, _) in marks(&cluster.data_dir(1).join("values")) {
+        let length = path.metadata().expect("it exists").len();
+        std::fs::write(path, vec![1; length as usize]).expect("it is ours");
+    }
+    let cluster = cluster.serving();
+    let (code, _, said) = cluster.ctl("compact --wait 200");
+    assert!(code == Some(7) && said.contains("has a damaged value"), "{code:?}: {said}");
+    assert_eq!(cluster.served(1, "DEL z"), Reply::Integer(1));
+    assert_erased(&cluster);
+}

@@ -41,7 +41,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         else {
             return;
         };
+        steps.has_pages.set(self.keyspace().is_some_and(|it| it.has_large_collections()).into());
         steps.begun.set(number);
+        if steps.damaged.get() == number && steps.purged.get() != number {
+            self.retire_values(false);
+            self.keyspace().into_iter().for_each(|keyspace| keyspace.skip_purge());
+            steps.clean_from.set(self.applier().applied().next().0);
+            steps.purged.set(number);
+        }
         if marker == Marker::Snapshot {
             self.snapshots.request();
         }

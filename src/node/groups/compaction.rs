@@ -28,6 +28,13 @@ pub(crate) struct Steps {
     pub first_marker: Number,
     /// The store has applied one of them, or the replica is a witness.
     pub begun: Number,
+    /// 1 if the store had large collections then.
+    pub has_pages: Number,
+    /// A purge waits for a damaged page, and so does every later entry. So an only replica has its values verified first, and is not
+    /// purged if one is damaged.
+    pub wants_check: Number,
+    pub checked: Number,
+    pub damaged: Number,
     /// The number of purges that are worth sending at once.
     pub purges_wanted: Number,
     /// What the store waited for after the last purge.

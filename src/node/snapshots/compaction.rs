@@ -1,11 +1,12 @@
 //! The snapshot manager's part in a compaction (`groups::compaction`).
 
 use super::Core;
+use super::values::{COLLECTED_BYTES, Segments};
 use crate::groups::compaction::Kept;
 use crate::groups::{Directory, Group, inventory};
 use crate::index_files::IndexFiles;
-use crate::snapshot_files;
 use crate::sync::env::{self, fs};
+use crate::{snapshot_files, value_files};
 use quorate_core::base::{GroupId, Slot, lock};
 use std::io;
 use std::path::PathBuf;
@@ -48,6 +49,7 @@ impl Core {
         let (compaction, groups) = (directory.compaction(), directory.latest());
         let shared = compaction.shard(self.shard);
         self.close_idle();
+        self.check_values(directory, number).await?;
         for group in groups.hosted(self.shard) {
             self.review_snapshots(group, number).await?;
         }
@@ -70,6 +72,45 @@ impl Core {
         };
         compaction.keep(number, env::unblock_apart(sweep).await?);
         shared.collected.set(number);
+        Ok(())
+    }
+
+    /// Verifies the shard's values if a replica has asked for that.
+    async fn check_values(&self, directory: &Directory, number: u64) -> io::Result<()> {
+        let groups = directory.latest();
+        let asking = Vec::from_iter(groups.hosted(self.shard).filter(|group| {
+            let steps = &group.usage.compaction;
+            steps.wants_check.get() == number && steps.checked.get().max(steps.damaged.get()) != number
+        }));
+        let mut damaged = Vec::new();
+        if let Some(Segments { files, .. }) = self.segments.as_ref().filter(|_| !asking.is_empty()) {
+            for segment in files.values.written_segments() {
+                let files = files.clone();
+                let verify = move || {
+                    let rows = files.listed_rows(segment);
+                    let runs = rows
+                        .chunk_by(|(a, _), (b, _)| a.offset / COLLECTED_BYTES == b.offset / COLLECTED_BYTES);
+                    runs.for_each(|rows| _ = files.scrub(rows));
+                    io::Result::Ok(())
+                };
+                env::unblock_apart(verify).await?;
+            }
+            damaged = files.values.damaged();
+        }
+        for group in asking {
+            let steps = &group.usage.compaction;
+            if damaged.iter().any(|row| row.group == group.id) {
+                let why = format!(
+                    "group {} has a damaged value and no other replica; delete the keys that cannot be read, or restore a backup",
+                    group.id
+                );
+                let path = value_files::directory(&directory.config().node.dir, self.shard);
+                directory.compaction().keep(number, [Kept { path, why }]);
+                steps.damaged.set(number);
+            } else {
+                steps.checked.set(number);
+            }
+        }
         Ok(())
     }
 

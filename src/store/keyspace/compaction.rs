@@ -145,6 +145,16 @@ impl Keyspace {
         Ok(())
     }
 
+    /// Whether a purge may read long values.
+    pub fn has_large_collections(&self) -> bool {
+        self.state.table.pages().owners_from(0).next().is_some()
+    }
+
+    /// Makes the next checkpoint full without a purge.
+    pub fn skip_purge(&mut self) {
+        self.state.table.forget_checkpoint();
+    }
+
     /// Whether only further purges are needed, so that they may follow each other quickly.
     pub fn needs_purges(&self, remains: &Remains) -> bool {
         matches!(remains.stage, Stage::Parts(pass, _) if self.passes.ended < pass)
@@ -154,7 +164,7 @@ impl Keyspace {
     pub fn has_unerasable_remains(&self) -> bool {
         let (state, table) = (&self.state, &self.state.table);
         state.level < level::ATOMICITY
-            && (table.pages().owners_from(0).next().is_some()
+            && (self.has_large_collections()
                 || table.blobs().overlong().next().is_some()
                 || deferred::has_results_with_data(state)
                 || !scripts::unpinned(state).is_empty())

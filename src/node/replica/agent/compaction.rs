@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use crate::groups::Group;
-use crate::groups::compaction::Kept;
+use crate::groups::compaction::{Kept, Steps};
 use quorate_core::base::{GroupId, Instant, SortedSet, lock};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::protocol::Lead;
@@ -23,6 +23,19 @@ pub(super) fn toward_snapshot(group: &Group) -> (Marker, u64) {
     let every =
         group.class.protocol.checkpoints(&group.protocol_settings()).map_or(1, |it| it.checkpoint_every);
     (Marker::Snapshot, (every - group.store.applied.get() % every).min(GROUP_MARKERS_MAX))
+}
+
+/// The markers that purge a group, or that precede the check of an only replica's values.
+fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
+    let is_begun = steps.begun.get() == number;
+    if is_alone && is_begun && steps.has_pages.get() != 0 {
+        steps.wants_check.set(number);
+    }
+    let is_unchecked = !is_begun || steps.wants_check.get() == number && steps.checked.get() != number;
+    if is_alone && is_unchecked {
+        return (Marker::Padding, 1);
+    }
+    (Marker::Purge, steps.purges_wanted.get().clamp(1, GROUP_MARKERS_MAX))
 }
 
 impl<E: Lead + Send> ReplicaAgent<E> {
@@ -67,9 +80,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             waiting.push(group.id);
             if 0 < budget && steps.is_saving.get() == 0 && !witnessed.contains(&group.id) {
-                let purges = steps.purges_wanted.get().clamp(1, GROUP_MARKERS_MAX);
-                let (marker, count) =
-                    if is_purged(group) { toward_snapshot(group) } else { (Marker::Purge, purges) };
+                let is_alone = self.shard.seat(group.id).is_some_and(|seat| seat.members().len() == 1);
+                let (marker, count) = if is_purged(group) {
+                    toward_snapshot(group)
+                } else {
+                    toward_purge(steps, number, is_alone)
+                };
                 self.shard.send_markers(now, group.id, (marker, count), floor);
                 (hosting.last_marked, budget) = (group.id, budget.saturating_sub(count));
             }
