@@ -163,6 +163,10 @@ capabilities! {
         /// The replica has lost its state, and its snapshot is an empty one. Call it before the first step.
         #[doc(hidden)]
         fn begin_rebuild(&mut self) = ();
+        /// The replica is no host any more. It closes, and offers its writes to these nodes.
+        fn hand_over(&mut self, _recipients: NodeSet) = ();
+        /// The next packet of a handover for a node without a link.
+        fn take_relayed(&mut self, _to: NodeId) -> Option<crate::wire::crdt::Packet> = None;
         /// Who answers the node's clients.
         fn service(&self) -> Service = Service::Local;
         /// What this replica waits for before the move in progress may end.

@@ -94,4 +94,6 @@ pub struct Replication {
     pub missing_from: NodeSet,
     /// Who answers the node's clients.
     pub service: Service,
+    /// It is no host any more, and a host has all its writes.
+    pub has_handed_over: bool,
 }

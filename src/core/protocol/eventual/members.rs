@@ -61,10 +61,15 @@ impl Eventual {
         self.transition.is_closing |= self.is_leaving() && !is_needed;
     }
 
+    /// From now on this replica accepts no writes.
+    pub(super) fn close(&mut self) {
+        self.transition.is_closing = true;
+    }
+
     fn is_leaving(&self) -> bool {
         !self.hosts.goal.contains(self.me)
     }
-    fn is_admitted(&self) -> bool {
+    pub(super) fn is_admitted(&self) -> bool {
         self.generation == 0 && !self.is_rebuilding
             || self.report.is_some_and(|report| report.is_admitted == Some(true))
     }

@@ -8,10 +8,12 @@
 //! - `repair`: a replica that lags fetches the difference from a peer.
 //! - `collection`: tombstones and expired keys are deleted once no host needs them.
 //! - `members`: replicas join and leave.
+//! - `former`: a replica that was removed while it was away hands over its writes.
 //! - `rebuild`: a replica that has lost its state begins anew.
 
 mod collection;
 mod delivery;
+mod former;
 mod log;
 mod members;
 mod peers;
@@ -23,10 +25,12 @@ use super::merging::{Hosts, TimeBounds};
 use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
 use crate::base::{Instant, NodeId};
 use crate::wire::crdt::control::{Control, Stage, Status, StoreReport};
+use crate::wire::crdt::former::Former;
 use crate::wire::crdt::reset::Reset;
 use crate::wire::crdt::{Message, Packet, Report};
 use collection::Collection;
 use delivery::Delivery;
+use former::{Departure, Relayed};
 use log::Log;
 use members::Transition;
 use peers::{Awaited, Peers};
@@ -44,6 +48,8 @@ pub struct Eventual {
     generation: u32,
     hosts: Hosts,
     transition: Transition,
+    departure: Option<Departure>,
+    relayed: Relayed,
     log: Log,
     time_bounds: Option<TimeBounds>,
     has_started: bool,
@@ -99,6 +105,7 @@ impl Protocol for Eventual {
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.start(out);
         self.advance_transition(out);
+        self.advance_departure();
         if let Some(store) = &self.store {
             while self.has_room
                 && self.has_state()
@@ -162,15 +169,29 @@ impl Eventual {
             Some(Message::Differences { id, nodes, are_leaves }) => {
                 return self.receive_differences(id, nodes, are_leaves);
             }
-            Some(Message::Update(_)) => Target::Others,
-            Some(Message::Hashes { id, .. }) => Target::One(id.node),
-            Some(Message::Changes(changes)) => Target::One(changes.id.node),
+            Some(Message::Update(_)) => return out.send(Target::Others, packet),
+            Some(Message::Hashes { id, .. }) => id.node,
+            Some(Message::Changes(changes)) => changes.id.node,
             _ => return,
         };
-        out.send(to, packet);
+        match self.departure {
+            Some(_) => self.send_or_relay(to, packet, out),
+            None => out.send(Target::One(to), packet),
+        }
     }
 
     fn receive(&mut self, now: Instant, from: NodeId, packet: &Packet, out: &mut Outbox) {
+        if self.departure.is_some() {
+            return self.receive_as_former(from, packet, out);
+        }
+        match Former::decode(packet.0.bytes()) {
+            Some(Former::Offer(generation, vector)) => {
+                return self.receive_offer(now, (from, generation), vector, out);
+            }
+            // It answers an earlier incarnation or replica.
+            Some(Former::Taken(_)) => return,
+            None => {}
+        }
         if let Some(reset) = Reset::decode(packet.0.bytes()) {
             return self.receive_reset(from, reset, out);
         }
@@ -186,6 +207,11 @@ impl Eventual {
                     Status { vector, acknowledged, wants_reply, ..initial },
                     self.log.stamp(),
                 );
+            }
+            Some(answer @ (Message::Hashes { .. } | Message::Changes(_)))
+                if self.is_taking_over_from(from) =>
+            {
+                self.receive_answer(now, from, answer, packet, out);
             }
             // That is no fault: one of the two nodes lacks the newest catalog.
             Some(_) if !self.peers.is_recognized(from) => {}
@@ -210,6 +236,9 @@ impl Eventual {
 
     fn on_tick(&mut self, now: Instant, out: &mut Outbox) {
         self.log.retry_fetch();
+        if self.departure.is_some() {
+            return self.send_offers(out);
+        }
         self.request_resets(out);
         let stage = self.stage();
         let Some(store) = self.store.as_ref().filter(|_| stage != Stage::Unknown) else { return };
@@ -225,7 +254,7 @@ impl Eventual {
         }
         let source = self.peers.source(now, self.delivery.vector(), self.has_state());
         match source.filter(|_| self.repair.is_none() && self.has_room && !self.log.is_congested()) {
-            Some(source) => self.begin_repair(source),
+            Some(source) => self.begin_repair(source, None),
             None => self.retry_repair(now, out),
         }
         self.collect(out);
@@ -238,6 +267,9 @@ impl Eventual {
 
     fn has_background_work(&self) -> bool {
         let Some(store) = &self.store else { return self.log.is_replaying() };
+        if self.departure.is_some() {
+            return !self.has_handed_over();
+        }
         if self.is_remembered() {
             return self.awaits_resets();
         }

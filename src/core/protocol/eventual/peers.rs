@@ -59,6 +59,8 @@ pub(super) struct Peer {
     forgotten: (u64, Slot),
     /// Its vector when it had forgotten this replica.
     pub at_reset: Option<VersionVector>,
+    /// The last own write that the former replica on its node has offered (`former`). Its new replica continues after that one.
+    pub offered: u64,
 }
 
 /// What this replica needs each peer to confirm.
@@ -159,6 +161,14 @@ impl Peers {
         if let Some(peer) = self.get(id).filter(|peer| peer.at_reset.is_none()) {
             // It may have acknowledged a status that it has forgotten since.
             (peer.acknowledged, peer.acknowledged_stage, peer.at_reset) = (0, Stage::Unknown, Some(vector));
+        }
+    }
+
+    /// The node's new replica has not started, so it has nothing that a joiner must wait for.
+    pub fn receive_offer(&mut self, from: NodeId, offered: &VersionVector) {
+        if let Some(peer) = self.get(from).filter(|peer| !peer.is_recognized) {
+            peer.offered = offered.get(from);
+            peer.first.get_or_insert_default();
         }
     }
 

@@ -8,7 +8,7 @@ use super::collection::Collection;
 use super::delivery::Delivery;
 use super::log::{Log, Replay};
 use super::peers::Peers;
-use crate::base::Slot;
+use crate::base::{NodeId, NodeSet, Slot};
 use crate::protocol::merging::{Hosts, Obstacle, Replication, Service, TimeBounds};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
@@ -54,6 +54,8 @@ impl Registered for Eventual {
             generation,
             hosts,
             transition: Default::default(),
+            departure: None,
+            relayed: Default::default(),
             log: Log::recover(&replay, snapshot, me, settings.memory_mib_max)?,
             has_started: false,
             is_rebuilding: false,
@@ -107,6 +109,12 @@ impl lead::Merging for Eventual {
     fn begin_rebuild(&mut self) {
         self.is_rebuilding = true;
     }
+    fn hand_over(&mut self, recipients: NodeSet) {
+        self.depart(recipients);
+    }
+    fn take_relayed(&mut self, to: NodeId) -> Option<Packet> {
+        self.next_relayed(to)
+    }
     fn service(&self) -> Service {
         self.current_service()
     }
@@ -126,6 +134,7 @@ impl lead::Merging for Eventual {
             unshared: store.vector.iter().map(|dot| dot.counter.saturating_sub(shared(dot))).sum(),
             missing_from: ahead.map(|peer| peer.id).collect(),
             service,
+            has_handed_over: self.has_handed_over(),
         }
     }
 }

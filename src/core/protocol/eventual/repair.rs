@@ -10,9 +10,10 @@
 //! answers as the previous one.
 
 use super::Eventual;
+use super::former::Late;
 use crate::base::{Instant, NodeId, Slot};
-use crate::protocol::{Outbox, Target};
-use crate::wire::crdt::{ChangeRequest, Message, Nodes, Packet, RequestId, Scope, VersionVector};
+use crate::protocol::Outbox;
+use crate::wire::crdt::{ChangeRequest, Changes, Message, Nodes, Packet, RequestId, Scope, VersionVector};
 use std::time::Duration;
 
 /// The wait for the first answer to a request. It doubles with each attempt.
@@ -21,6 +22,8 @@ const ATTEMPTS_MAX: u32 = 4;
 
 pub(super) struct Repair {
     source: NodeId,
+    /// Set if the source is a former host.
+    late: Option<Late>,
     step: Step,
     /// The store must apply this slot, the last answer, before the repair continues.
     logged: Slot,
@@ -60,18 +63,25 @@ enum Step {
 }
 
 impl Eventual {
-    pub(super) fn begin_repair(&mut self, source: NodeId) {
+    pub(super) fn begin_repair(&mut self, source: NodeId, late: Option<Late>) {
+        // What is offered and not accepted counts as known, so it is not sent.
+        let refused = |late: &Late| late.offered.iter().filter(|dot| !late.accepted.contains(*dot)).collect();
         self.repair = Some(Box::new(Repair {
             source,
+            covered: late.as_ref().map(refused).unwrap_or_default(),
+            late,
             step: Step::Descend(Nodes { level: 0, numbers: vec![0] }),
             logged: Slot::ZERO,
             round_start: None,
-            covered: VersionVector::default(),
             scope: None,
             has_staged: false,
             window: 1,
             position: None,
         }));
+    }
+
+    pub(super) fn is_taking_over_from(&self, node: NodeId) -> bool {
+        self.repair.as_ref().is_some_and(|repair| repair.source == node && repair.late.is_some())
     }
 
     /// Sends the next request, or ends the repair.
@@ -90,7 +100,9 @@ impl Eventual {
                 let is_stuck =
                     std::mem::replace(&mut repair.position, position) == position && position.is_some();
                 // Below feature level 4 the source may send only one answer.
-                let grows = (is_stuck || matches!(scope, Scope::Since(_))) && self.report.is_some();
+                // A former host takes no writes, and a relay holds one packet.
+                let may_grow = self.report.is_some() && repair.late.is_none();
+                let grows = (is_stuck || matches!(scope, Scope::Since(_))) && may_grow;
                 repair.window = if grows { ChangeRequest::ANSWERS_MAX.min(2 * repair.window) } else { 1 };
                 let (bytes_max, scope) =
                     ((repair.window - 1) << 32 | self.answer_bytes_max as u64, scope.clone());
@@ -104,8 +116,10 @@ impl Eventual {
             _ => return,
         };
         self.request = id.number;
-        out.send(Target::One(repair.source), request.clone());
-        repair.step = Step::AwaitSource { request, attempts: 1, until: now.after(ANSWER_WITHIN) };
+        repair.step =
+            Step::AwaitSource { request: request.clone(), attempts: 1, until: now.after(ANSWER_WITHIN) };
+        let source = repair.source;
+        self.send_or_relay(source, request, out);
     }
 
     /// Repeats a request that has no answer, or gives the repair up.
@@ -118,14 +132,16 @@ impl Eventual {
             (repair.step, repair.window) = (Step::Fetch(std::mem::take(cursor)), 1);
         }
         let Step::AwaitSource { request, attempts, until } = &mut repair.step else { return };
-        if !self.peers.is_linked(repair.source) || (*until <= now && ATTEMPTS_MAX <= *attempts) {
-            let source = repair.source;
+        let source = repair.source;
+        let is_cut_off = !self.peers.is_linked(source) && repair.late.is_none();
+        if is_cut_off || (*until <= now && ATTEMPTS_MAX <= *attempts) {
             self.peers.postpone_source(now, source);
             self.abandon_repair_from(source, out);
         } else if *until <= now {
             *until = now.after(ANSWER_WITHIN * (1 << *attempts));
             *attempts += 1;
-            out.send(Target::One(repair.source), request.clone());
+            let request = request.clone();
+            self.send_or_relay(source, request, out);
         }
     }
 
@@ -151,6 +167,15 @@ impl Eventual {
             Step::AwaitMore { id, left, .. } => (id, left - 1),
             _ => return,
         };
+        let logged = match (&answer, &repair.late) {
+            (Message::Changes(changes), Some(late)) if changes.vector == late.offered => {
+                Message::Changes(Changes { is_late: true, vector: late.accepted.clone(), ..changes.clone() })
+                    .packet()
+            }
+            // The source has restarted and taken more writes, or is a new replica.
+            (Message::Changes(_), Some(_)) => return self.abandon_repair_from(from, out),
+            _ => packet.clone(),
+        };
         repair.step = match answer {
             Message::Hashes { id, vector, .. } if id == open && repair.scope.is_none() => {
                 repair.round_start.get_or_insert(vector);
@@ -175,7 +200,7 @@ impl Eventual {
             }
             _ => return,
         };
-        repair.logged = self.log.append_packet(packet.clone(), out);
+        repair.logged = self.log.append_packet(logged, out);
     }
 
     pub(super) fn receive_differences(&mut self, id: RequestId, nodes: Nodes, are_leaves: bool) {

@@ -16,6 +16,7 @@
 //! that restore a count do not double it.
 
 pub mod control;
+pub(crate) mod former;
 pub(crate) mod reset;
 mod vector;
 
@@ -38,6 +39,7 @@ const START: u8 = 7;
 const COLLECT: u8 = 8;
 const REPORT: u8 = 9;
 const DIFFERENCES: u8 = 10;
+const LATE_CHANGES: u8 = 19;
 
 /// A longer list of tree nodes is encoded as a bitmap, which is then shorter.
 const LISTED_NODES_MAX: usize = 4096;
@@ -136,6 +138,8 @@ pub struct Changes<'a> {
     pub is_first: bool,
     /// Whether the answers so far add up to the source's state at `vector`.
     pub is_last: bool,
+    /// Whether the source is a former host. The receiving core sets it, from feature level 6 on.
+    pub is_late: bool,
     /// The source's vector when it read the changes.
     pub vector: VersionVector,
     /// Where to continue; empty at the end of the scope.
@@ -245,8 +249,11 @@ impl<'a> Message<'a> {
                 out.byte(CHANGE_REQUEST).id(*id).flag(*is_first).number(*bytes_max);
                 out.vector(known).scope(scope).bytes(cursor)
             }
-            Message::Changes(Changes { id, is_first, is_last, vector, cursor, changes }) => {
-                out.byte(CHANGES).id(*id).flag(*is_first).flag(*is_last);
+            Message::Changes(Changes { id, is_first, is_last, is_late, vector, cursor, changes }) => {
+                out.byte(if *is_late { LATE_CHANGES } else { CHANGES })
+                    .id(*id)
+                    .flag(*is_first)
+                    .flag(*is_last);
                 out.vector(vector).bytes(cursor).bytes(changes)
             }
             Message::Start { me, boot } => out.byte(START).byte(me.0).number(*boot),
@@ -290,7 +297,8 @@ impl<'a> Message<'a> {
                 scope: if from.flag()? { Scope::Since(from.number()?) } else { Scope::Leaves(from.nodes()?) },
                 cursor: from.bytes()?,
             }),
-            CHANGES => Message::Changes(Changes {
+            tag @ (CHANGES | LATE_CHANGES) => Message::Changes(Changes {
+                is_late: tag == LATE_CHANGES,
                 id: from.id()?,
                 is_first: from.flag()?,
                 is_last: from.flag()?,
@@ -421,6 +429,7 @@ mod tests {
                 id,
                 is_first: false,
                 is_last: true,
+                is_late: false,
                 vector: v(),
                 cursor: b"",
                 changes: b"c",

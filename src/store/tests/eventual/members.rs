@@ -12,10 +12,16 @@ impl Group {
         hosts.replicas.extend(joining.iter().map(|id| (NodeId(*id), hosts.epoch as u32)));
     }
 
-    /// Gives a node the newest hosts, which may delete its replica or start one.
+    /// Gives a node the newest hosts, which may delete its replica or start one. A replica is deleted only once it has handed over.
     fn tell(&mut self, id: u8) {
         let own = |hosts: &Hosts| hosts.replicas.iter().copied().find(|(position, _)| position.0 == id);
-        self.nodes.retain(|other, node| *other != id || own(&node.hosts) == own(&self.hosts));
+        if let Some(node) = self.nodes.get_mut(&id).filter(|node| own(&node.hosts) != own(&self.hosts)) {
+            node.core.hand_over(self.hosts.positions());
+            if !node.core.replication().has_handed_over {
+                return;
+            }
+            self.nodes.remove(&id);
+        }
         if let Some(node) = self.nodes.get_mut(&id) {
             node.hosts = self.hosts.clone();
             node.core.set_hosts(self.hosts.clone());
@@ -27,8 +33,22 @@ impl Group {
     fn reachable(&self) -> NodeSet {
         (1..8).filter(|id| self.sides[usize::from(*id)] == 0).map(NodeId).collect()
     }
+    /// Runs until they have all followed.
     fn tell_reachable(&mut self) {
-        self.reachable().iter().for_each(|id| self.tell(id.0));
+        let have_followed = |_| {
+            self.reachable().iter().for_each(|id| self.tell(id.0));
+            let mut nodes = self.nodes.iter().filter(|(id, _)| self.reachable().contains(NodeId(**id)));
+            let have_followed = nodes.all(|(_, node)| node.hosts == self.hosts);
+            self.run(if have_followed { 0 } else { STEP_MS });
+            have_followed
+        };
+        assert!((0..1000).any(have_followed), "a former replica does not hand over");
+    }
+
+    /// Removes a node that is cut off.
+    fn remove_absent(&mut self, id: u8) {
+        self.change(&[id], &[]);
+        self.finish_move();
     }
 
     /// Ends the move if the joiners, the reachable hosts and those in `awaited` are done.
@@ -102,11 +122,11 @@ fn a_reused_position_writes_only_after_every_member_has_reported() {
     group.sides[2..4].fill(1);
     group.call(3, "INCR count; SET shared v");
     group.call(1, "DEL gone");
-    for (leaving, joining) in [(&[3][..], &[][..]), (&[], &[3])] {
-        group.change(leaving, joining);
-        group.finish_move();
-        group.sides[3] = 0;
-    }
+    group.remove_absent(3);
+    group.nodes.remove(&3);
+    group.sides[3] = 0;
+    group.change(&[], &[3]);
+    group.finish_move();
     assert!(!group.serves(3), "node 2 has writes of the former node 3");
     group.tell(2);
     group.converge();
@@ -118,8 +138,81 @@ fn a_reused_position_writes_only_after_every_member_has_reported() {
     assert_eq!(group.agreed("MGET count shared gone"), "3 v nil");
 }
 
+#[test]
+fn a_replica_that_was_removed_while_it_was_away_hands_over_its_writes() {
+    let mut group = Group::new(3);
+    group.call(3, "MSET old 1 gone 1 kept 1; INCRBY count 10; SADD set a b");
+    group.converge();
+    group.sides[3] = 1;
+    group.call(3, "MSET new 3 old 3; INCRBY count 3; SREM set a; DEL kept");
+    group.call(1, "SET old later; DEL gone; INCRBY count 100");
+    group.remove_absent(3);
+    assert_eq!(group.statistics(1).tombstones, 0);
+    group.sides[3] = 0;
+    group.tell_reachable();
+    group.converge();
+    assert_eq!(group.ids(), [1, 2]);
+    assert_eq!(group.agreed("MGET new old gone kept count; SMEMBERS set"), "3 later nil nil 113 b");
+}
+
+/// Node 2 has collected the tombstones, and node 1 has not heard from it that it may.
+#[test]
+fn late_writes_have_one_result_although_only_some_replicas_have_collected_a_tombstone() {
+    for receivers in [&[1][..], &[2], &[1, 2]] {
+        let mut group = Group::new(3);
+        group.call(3, "SET value 1; INCRBY count 10");
+        group.converge();
+        group.sides[3] = 1;
+        group.call(3, "SET value 3; INCRBY count 3");
+        group.remove_absent(3);
+        group.call(1, "DEL value count");
+        while 0 < group.statistics(2).tombstones {
+            group.mail.retain(|(_, to, _)| *to != 1);
+            group.now = group.now.after(Duration::from_millis(STEP_MS));
+            (1..=2).for_each(|id| group.turn(id));
+        }
+        group.mail.clear();
+        assert_eq!(group.statistics(1).tombstones, 2);
+        for &receiver in receivers {
+            group.isolate_all();
+            group.start(3);
+            group.sides[3] = receiver;
+            group.node(3).core.hand_over(set(&[receiver]));
+            group.run(1000);
+            assert!(group.node(3).core.replication().has_handed_over);
+        }
+        group.nodes.remove(&3);
+        group.converge();
+        let expected = match receivers {
+            [1] => "nil 3",
+            [2] => "3 nil",
+            _ => "nil nil",
+        };
+        assert_eq!(group.agreed("MGET value count"), expected, "{receivers:?}");
+        group.call(1, "FLUSHALL");
+        group.assert_empty();
+    }
+}
+
+#[test]
+fn a_former_replica_passes_on_no_lost_write_of_a_host() {
+    let mut group = Group::new(3);
+    group.sides[2..4].fill(1);
+    group.call(2, "SET lost 2");
+    group.call(3, "SET late 3");
+    group.sides[2] = 0;
+    group.nodes.remove(&2);
+    group.start(2);
+    group.remove_absent(3);
+    group.sides[3] = 0;
+    group.tell_reachable();
+    group.call(2, "SET again 2");
+    group.converge();
+    assert_eq!(group.agreed("MGET lost late again"), "nil 3 2");
+}
+
 /// One random step of an operator. A leaver in `awaited` hands over, and any other is removed even if it is cut off.
-fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, may_lose: bool) {
+fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, is_impatient: bool) {
     let (Hosts { current, goal, .. }, all) = (group.hosts.clone(), group.hosts.positions());
     let [from, to] = [(); 2].map(|()| 1 + prng.below(5) as u8);
     if all != current.and(goal) && !prng.chance(1, 10) {
@@ -129,13 +222,13 @@ fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, may_lose: 
     let joining = Some(to).filter(|to| !all.contains(NodeId(*to)));
     let leaving =
         Some(from).filter(|from| goal.contains(NodeId(*from)) && (1 < goal.len() || joining.is_some()));
-    awaited.extend(leaving.filter(|_| !may_lose).map(NodeId));
+    awaited.extend(leaving.filter(|_| !is_impatient).map(NodeId));
     group.change(leaving.as_slice(), joining.as_slice());
 }
 
 /// Each write is the only one of its key, and is counted in the same batch.
 fn random_moves(seed: u64) {
-    let (prng, mut group, may_lose) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
+    let (prng, mut group, is_impatient) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
     let (mut awaited, mut written) = (set(&[]), 0);
     for key in 0..400 {
         let id = 1 + prng.below(5) as u8;
@@ -146,7 +239,7 @@ fn random_moves(seed: u64) {
             3 if group.nodes.contains_key(&id) => group.start(id),
             4 => group.mail.retain(|_| prng.chance(1, 2)),
             5..=9 => group.tell(id),
-            10..=12 => operate(&mut group, prng, &mut awaited, may_lose),
+            10..=12 => operate(&mut group, prng, &mut awaited, is_impatient),
             _ => {}
         }
         group.run(prng.below(120));
@@ -159,6 +252,8 @@ fn random_moves(seed: u64) {
                 ),
             );
             written += 1;
+            let contended = ["INCR c#", "SET v# @", "DEL c#", "DEL v#"][prng.below(4) as usize];
+            group.call(id, &contended.replace('#', &brief.to_string()).replace('@', &key.to_string()));
             if group.serves(id) && group.read(id, &format!("SISMEMBER live {old}")) == "1" {
                 group.call(id, &format!("SREM live {old}; SADD deleted {old}"));
             }
@@ -170,8 +265,8 @@ fn random_moves(seed: u64) {
     let [count, all, live, deleted] = ["GET count", "SCARD written", "SCARD live", "SCARD deleted"]
         .map(|read| group.agreed(read).parse().unwrap_or(0));
     assert_eq!((count, live + deleted, group.agreed("SINTER live deleted")), (all, all, String::new()));
-    assert!(may_lose || all == written, "{all} of {written} writes are left");
-    group.agreed("HMGET t 0 1 2");
+    assert_eq!(all, written);
+    group.agreed("HMGET t 0 1 2; MGET c0 c1 c2 v0 v1 v2");
     assert!(group.ids().into_iter().all(|id| group.serves(id)));
     group.call(group.ids()[0], "FLUSHALL");
     group.assert_empty();

@@ -7,13 +7,14 @@
 //! - `commands`: runs a client's write on the view, then records it in the items and in an update for the other replicas.
 //! - `packets`: merges the updates of other replicas, and collects tombstones.
 //! - `expiry`: hides expired keys, and deletes them once no replica can renew them.
-//! - `repair`, `merkle`: finds and merges what updates did not bring.
+//! - `repair`, `merkle`: finds and merges what updates did not bring. `late` adds the rules for the writes of a former host.
 
 mod commands;
 mod expiry;
 mod item;
 mod items;
 mod join;
+mod late;
 mod merkle;
 mod packets;
 mod repair;

@@ -1,9 +1,9 @@
 //! The store's part in a repair (`protocol::eventual::repair` has the steps): it answers a peer's requests, and stages and merges the
 //! answers to its own core's. Reading and merging can take long, so they are [`Job`]s, which run in steps between two entries.
 
-use super::Replica;
 use super::item::{Change, Item, put_bytes, take_bytes};
 use super::items::{self, ITEMS, STAGED};
+use super::{Replica, late};
 use crate::commands::state::State;
 use crate::table::collection::Key;
 use bytes::{Buf, BufMut};
@@ -71,6 +71,8 @@ pub(super) struct Merge {
     vector: VersionVector,
     changes: Vec<u8>,
     done: usize,
+    /// Set if the source is a former host.
+    conflicts: Option<Vec<late::Conflict>>,
 }
 
 impl Replica {
@@ -91,13 +93,14 @@ impl Replica {
             Message::ChangeRequest(request) => {
                 self.job = Some(Job::Answer(Box::new(self.begin_answer(request))))
             }
-            Message::Changes(Changes { is_first, is_last, .. }) => {
+            Message::Changes(Changes { is_first, is_last, is_late, .. }) => {
                 if is_first {
                     self.discard_staged(state);
                 }
                 let count = items::reader(state).tree(STAGED).len();
                 items::editor(state).insert_at(STAGED, count, packet);
-                self.job = is_last.then(|| Job::Merge(Merge::default()));
+                self.job = is_last
+                    .then(|| Job::Merge(Merge { conflicts: is_late.then(Vec::new), ..Merge::default() }));
             }
             _ => {}
         }
@@ -181,7 +184,7 @@ impl Replica {
     fn send_answer(&self, answer: &Answer, cursor: &[u8]) -> RequestId {
         let (id, is_first, is_last) = (answer.id, answer.is_first, answer.may_be_last && cursor.is_empty());
         let (vector, changes) = (self.vector.clone(), &answer.changes[..]);
-        let changes = Changes { id, is_first, is_last, vector, cursor, changes };
+        let changes = Changes { id, is_first, is_last, is_late: false, vector, cursor, changes };
         let next = changes.next_id();
         self.send(&Message::Changes(changes));
         next
@@ -192,6 +195,9 @@ impl Replica {
         let mut rest = &merge.changes[merge.done..];
         for _ in 0..MERGED_PER_STEP {
             let Some(change) = Change::decode(&mut rest) else { return self.take_staged(state, merge) };
+            if let Some(conflicts) = &mut merge.conflicts {
+                conflicts.extend(late::conflict(state, change.name, &change.version, &self.vector));
+            }
             self.merge(state, change, &merge.vector);
         }
         merge.done = merge.changes.len() - rest.len();
@@ -203,10 +209,11 @@ impl Replica {
         let Some(Message::Changes(Changes { vector, changes, .. })) = first else {
             self.vector.merge(&merge.vector);
             self.restore_wrongly_expired(state);
+            merge.conflicts.take().into_iter().flatten().for_each(|conflict| self.settle(state, conflict));
             self.statistics.repairs += 1;
             return false;
         };
-        *merge = Merge { vector, changes: changes.to_vec(), done: 0 };
+        (merge.vector, merge.changes, merge.done) = (vector, changes.to_vec(), 0);
         items::editor(state).remove_range(STAGED, 0..1);
         true
     }

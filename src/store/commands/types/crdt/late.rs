@@ -1,0 +1,80 @@
+//! Settles the *late* writes of a former host, for which the collection of tombstones has not waited.
+//!
+//! Some replicas may still have a tombstone that others have collected. Wherever that matters to a late write, the replica that merges it
+//! makes a write of its own, which brings the others to the same result:
+//!
+//! - A tombstone that defeats a late value, or resets a part of a late count, is written again.
+//! - A late count is overwritten if the tombstone that has reset its beginning is collected, because the rest of its total is unknown.
+
+use super::commands::WEAKEST;
+use super::item::{Content, Item, Name, Version};
+use super::{Replica, items, view};
+use crate::commands::state::State;
+use quorate_core::wire::crdt::{Dot, VersionVector};
+
+/// A late version that needs such a write.
+pub(super) struct Conflict {
+    name: Vec<u8>,
+    dot: Dot,
+    has_lost_reset: bool,
+}
+
+/// Whether `tombstone` changes what clients see of `version`.
+fn affects(tombstone: &Version, version: &Version) -> bool {
+    tombstone.shadows(version) || (tombstone.is_tombstone() && resets(tombstone, version))
+}
+
+/// Whether `write` has overwritten the beginning of the run of increments in `version`.
+fn resets(write: &Version, version: &Version) -> bool {
+    let run = version.count().map(|count| (version.dot.node, count.run));
+    write.resets.iter().any(|(dot, count)| Some((dot.node, count.run)) == run)
+}
+
+/// Call it before a late `version` is merged into a replica with the writes in `own`.
+pub(super) fn conflict(
+    state: &State,
+    name: Name<'_>,
+    version: &Version,
+    own: &VersionVector,
+) -> Option<Conflict> {
+    let old = items::get(state, name);
+    let has_lost_reset = version.count().is_some_and(|count| {
+        let is_same_run = |other: &Version| {
+            other.dot.node == version.dot.node && other.count().is_some_and(|it| it.run == count.run)
+        };
+        own.contains(Dot { counter: count.run, ..version.dot })
+            && !old.0.iter().any(|other| is_same_run(other) || resets(other, version))
+    });
+    let needs_write =
+        has_lost_reset || old.0.iter().any(|other| own.contains(other.dot) && affects(other, version));
+    (needs_write && !own.contains(version.dot)).then(|| Conflict {
+        name: name.encode().to_vec(),
+        dot: version.dot,
+        has_lost_reset,
+    })
+}
+
+impl Replica {
+    /// Call it once the vector includes the late writes.
+    pub(super) fn settle(&mut self, state: &mut State, Conflict { name, dot, has_lost_reset }: Conflict) {
+        let Some(name) = Name::decode(&name) else { return };
+        let item = items::get(state, name);
+        let Some(late) = item.0.iter().find(|version| version.dot == dot) else { return };
+        if let Some(count) = late.count().filter(|_| has_lost_reset) {
+            let reset = Version { dot, time: WEAKEST, resets: vec![(dot, count)], content: Content::Deleted };
+            return self.replace(state, name, &reset);
+        }
+        item.0
+            .iter()
+            .filter(|other| affects(other, late))
+            .for_each(|tombstone| self.replace(state, name, tombstone));
+    }
+
+    /// Writes `version` under a new dot. That supersedes the version with its old dot, and the values that it defeats.
+    fn replace(&mut self, state: &mut State, name: Name<'_>, version: &Version) {
+        let (old, again) = (items::get(state, name), Version { dot: self.next_dot(), ..version.clone() });
+        let is_kept = |other: &Version| other.dot != version.dot && !version.shadows(other);
+        let new: Item = self.write_version(state, (name, &old), again, is_kept);
+        view::update(self, state, name, &old, &new);
+    }
+}
