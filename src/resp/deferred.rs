@@ -1,7 +1,7 @@
 //! How a queued write appears in a batch, and how its result comes back.
 //!
 //! ```text
-//! DEFERRED   [queue u64 · sequence u64 · floor u64 · quota u64 · version u64 · condition u8] [the command · its user's SCOPE, if any]
+//! DEFERRED   [queue u64 · sequence u64 · floor u64 · quota u64 · version u64 · condition u8 · origin u32, if any] [the command · its user's SCOPE, if any]
 //! reply      a bulk string: status u8 · length u32 · the command's reply in RESP2 · the same in RESP3
 //! ```
 
@@ -12,6 +12,7 @@ use super::reply::{Version, Writer};
 use crate::command::keys;
 use crate::read;
 use bytes::{Buf, BufMut};
+use quorate_core::base::GroupId;
 
 /// The most queued writes in one batch. A group keeps that many results for each node.
 pub const BATCH_WRITES_MAX: usize = 64;
@@ -30,6 +31,8 @@ pub enum Condition {
     Version(u64),
     /// Its user has lost the right to it. The group still repeats the result of an earlier attempt.
     Denied,
+    /// A transaction is to run it. Unless the group has an earlier result, it records its time as the result. It needs an origin.
+    Claim,
 }
 
 /// The first argument of a `DEFERRED`.
@@ -45,6 +48,8 @@ pub struct Head {
     pub quota: u64,
     /// Whether the write runs.
     pub condition: Condition,
+    /// The group for which it was queued, if a resize has replaced that. It needs feature level 6.
+    pub origin: Option<GroupId>,
 }
 
 impl Head {
@@ -54,22 +59,31 @@ impl Head {
             Condition::Always => (0, 0),
             Condition::Version(version) => (version, 1),
             Condition::Denied => (0, 2),
+            Condition::Claim => (0, 3),
         };
         let mut head = Vec::with_capacity(HEAD_BYTES);
         [self.queue, self.sequence, self.floor, self.quota, version]
             .into_iter()
             .for_each(|n| head.put_u64_le(n));
         head.push(condition);
+        self.origin.into_iter().for_each(|origin| head.put_u32_le(origin.0));
         write(batch, Op::Deferred, 0, [&head[..], command].into_iter());
     }
 
     pub fn decode(mut bytes: &[u8]) -> Option<Head> {
-        if bytes.len() != HEAD_BYTES {
+        if ![HEAD_BYTES, HEAD_BYTES + 4].contains(&bytes.len()) {
             return None;
         }
         let [queue, sequence, floor, quota, version] = [(); 5].map(|()| bytes.get_u64_le());
-        let conditions = [Condition::Always, Condition::Version(version), Condition::Denied];
-        Some(Head { queue, sequence, floor, quota, condition: *conditions.get(usize::from(bytes.get_u8()))? })
+        let (condition, origin) = (bytes.get_u8(), bytes.try_get_u32_le().ok().map(GroupId));
+        let condition = match condition {
+            0 => Condition::Always,
+            1 => Condition::Version(version),
+            2 => Condition::Denied,
+            3 if origin.is_some() => Condition::Claim,
+            _ => return None,
+        };
+        Some(Head { queue, sequence, floor, quota, condition, origin })
     }
 }
 

@@ -89,7 +89,7 @@ mod tests {
     fn only_the_chosen_commands_are_replaced_and_wrappers_stay() {
         let incr = frame(Op::Incr, &[b"a\n"]);
         let mut batch = [incr.clone(), frame(Op::Scope, &[b"hash"]), frame(Op::Exec, &[b"", &incr])].concat();
-        Head { queue: 1, sequence: 2, floor: 0, quota: 0, condition: Condition::Always }
+        Head { queue: 1, sequence: 2, floor: 0, quota: 0, condition: Condition::Always, origin: None }
             .write(&mut batch, &incr);
         let (incr, scope) = (r#"INCR "a\n""#, "SCOPE (the rules of users)");
         let wrapped = |name, inner| format!("{name} {{ {inner} }}");

@@ -45,7 +45,7 @@ pub mod world;
 
 pub use adversary::Adversary;
 pub use coverage::{Coverage, Reached};
-pub use full::directed::{eventual, operations, reads, regions, restores};
+pub use full::directed::{absences, eventual, operations, reads, regions, restores};
 pub use options::{Fault, Faults, Level, Options, ProtocolName};
 pub use script::Script;
 pub use seeded::{run, run_traced, uses_real_pairings};

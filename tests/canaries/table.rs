@@ -12,7 +12,7 @@ use quorate_core::protocol::bft::Attack;
 use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate_sim::asynchronous::Strategy;
 use quorate_sim::full::Swarm;
-use quorate_sim::{operations, reads, regions, restores};
+use quorate_sim::{absences, operations, reads, regions, restores};
 
 /// A room test and its name.
 macro_rules! room {
@@ -173,6 +173,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::TombstoneCollectedEarly, Room("eventual::runs", quorate_sim::eventual::runs)),
     (Canary::DeliveryNotCausal, Room("eventual::runs", quorate_sim::eventual::runs)),
     (Canary::ExpiryReplicated, room!(operations::renewals_during_outages)),
+    (Canary::FormerReplicaDeleted, room!(absences::removals)),
+    (Canary::ResizeForgetsResults, room!(absences::resizes)),
     (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
     (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
     (Canary::BackupWithoutBarrier, room!(operations::backups_during_transfers)),

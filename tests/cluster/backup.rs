@@ -502,8 +502,9 @@ fn the_keys_of_a_class_without_a_quorum_and_of_a_removed_node_are_saved() {
 
     cluster.start_node(2);
     assert_eq!(cluster.served(1, "GET other"), Reply::bulk("v"));
-    let warnings = |class| cluster.ctl_ok(["groups", "drop", "--name", class])["warnings"].to_string();
-    assert_eq!(["pair", "solo"].map(|class| warnings(class).contains("include a quorum")), [false, true]);
+    cluster.ctl_ok("groups drop --name pair");
+    refused(here, "ctl groups drop --name solo --config node-1.toml", 5, "--accept-data-loss");
+    cluster.ctl_ok("groups drop --name solo --accept-data-loss");
     cluster.ctl_ok("members remove --id 3 --accept-data-loss");
     cluster.ctl_ok("groups create --name pair --protocol raft --prefix p: --partitions 2 --replicas 1");
     json(here, "import --from pair.rdb --config node-1.toml");

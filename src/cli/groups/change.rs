@@ -4,7 +4,7 @@ use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::operator_key::read_key;
 use crate::output::Output;
-use quorate_core::base::{NodeId, NodeSet};
+use quorate_core::base::NodeSet;
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
@@ -19,7 +19,7 @@ use serde_json::json;
 use std::io::IsTerminal;
 
 pub(super) fn run(
-    (request, replicas): (Request, Option<u8>),
+    (request, replicas, accepts_loss): (Request, Option<u8>, bool),
     target: &Target<'_>,
     access: &AccessArgs,
     token: Token,
@@ -51,6 +51,7 @@ pub(super) fn run(
     let mut change = change
         .map_err(Stopped::from)?
         .with_named_nodes(named_nodes)
+        .accepting_loss(accepts_loss)
         .with_replicas(replicas)
         .map_err(Failure::usage)?;
     let driver = connect(&survey, target, access, token.clone(), output)?;
@@ -128,13 +129,7 @@ fn finish(
         None => "dropped",
     };
     let missing = answers.missing(&survey.addresses);
-    let is_unaware = |node: &NodeId| answers.values.iter().all(|(_, answer)| answer["node"] != node.0);
-    let warning = match created {
-        Some(class) => catalog.redundancy_warning(class, voters),
-        None => {
-            unaware_quorum(&survey.catalog, name, survey.cluster.nodes.iter().filter(is_unaware).collect())
-        }
-    };
+    let warning = created.and_then(|class| catalog.redundancy_warning(class, voters));
     let text = || {
         let line = |(_, why): &(String, String)| format!("\nnot reached: {why}");
         let hint = if missing.is_empty() { "" } else { "\nthose nodes learn of the change from their peers" };
@@ -155,17 +150,6 @@ fn finish(
         })
     });
     Ok(())
-}
-
-/// A warning if the nodes that have missed the drop of a class can still take its writes. Nobody can tell whether they run.
-fn unaware_quorum(before: &Catalog, name: &str, unaware: NodeSet) -> Option<String> {
-    let has_quorum = |set: &Class| {
-        let placement = before.placement(set);
-        [&placement.current, placement.goal()].iter().any(|it| before.may_fail(set, it, unaware).is_some())
-    };
-    before.active().any(|set| set.name == name && has_quorum(set)).then(|| {
-        format!("the nodes that were not reached include a quorum of {name:?}; if they run, stop or reconnect them, because the writes that they accept for it are lost")
-    })
 }
 
 fn describe(class: &Class) -> String {

@@ -101,6 +101,9 @@ pub(super) struct DropArgs {
     /// Name of the class
     #[arg(long)]
     name: String,
+    /// Drop it even if a quorum of its members is unreachable; the writes that those still accept are lost
+    #[arg(long)]
+    accept_data_loss: bool,
     #[command(flatten)]
     access: AccessArgs,
 }
@@ -211,7 +214,7 @@ pub(super) fn run(
                 output,
             );
         }
-        Some(GroupsAsk::Drop(DropArgs { name, access })) => (Request::Drop(name.clone()), access),
+        Some(GroupsAsk::Drop(DropArgs { name, access, .. })) => (Request::Drop(name.clone()), access),
         Some(GroupsAsk::Create(args)) => {
             if args.prefix.contains(['*', '?']) {
                 eprintln!(
@@ -237,5 +240,6 @@ pub(super) fn run(
         }
     };
     let replicas = if let Some(GroupsAsk::Create(args)) = ask { args.replicas } else { None };
-    change::run((request, replicas), target, access, token(access.token_file.as_ref())?, output)
+    let accepts_loss = matches!(ask, Some(GroupsAsk::Drop(DropArgs { accept_data_loss: true, .. })));
+    change::run((request, replicas, accepts_loss), target, access, token(access.token_file.as_ref())?, output)
 }

@@ -313,6 +313,10 @@ canaries! {
     BackupOfOneReplica = "backup-of-one-replica", "a former bug in Quorate";
     /// A tombstone is collected before every replica has it.
     TombstoneCollectedEarly = "tombstone-collected-early", "Demers and others, PODC 1987: death certificates";
+    /// A replica that was removed while it was away is deleted with the writes that only it has.
+    FormerReplicaDeleted = "former-replica-deleted", "an earlier release of Quorate";
+    /// A resize does not pass on the results of queued writes, so one whose result was lost runs again.
+    ResizeForgetsResults = "resize-forgets-results", "Ongaro's thesis, 6.3: sessions are part of the state";
     /// An update is delivered before the updates of other replicas that it depends on.
     DeliveryNotCausal = "delivery-not-causal", "Birman, Schiper and Stephenson, TOCS 1991";
     /// A replica whose clock reaches a key's deadline deletes the key for everyone, although another may have renewed it.

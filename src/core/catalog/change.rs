@@ -21,8 +21,8 @@ use super::resize::Phase;
 use super::sets::{SETS_MAX, check_replicas};
 use super::tolerance::Tolerance;
 use super::{
-    CATALOG_BYTES_MAX, Catalog, Class, ClassState, DEFAULT_CLASS, Definition, GROUPS_MAX, NAME_BYTES_MAX,
-    SLOTS,
+    CATALOG_BYTES_MAX, Catalog, Class, ClassState, Configuration, DEFAULT_CLASS, Definition, GROUPS_MAX,
+    NAME_BYTES_MAX, SLOTS,
 };
 use crate::base::{Arrange, GroupId, NodeId, NodeSet, Stamp, level};
 use crate::crypto::VerifyingKey;
@@ -160,6 +160,12 @@ pub enum ChangeError {
     Leaving(MemberId),
     #[error("the nodes of the cluster have changed since this command began; repeat it")]
     NodesChanged,
+    #[error(
+        "the class {name:?} has a quorum among the unreachable nodes {}, which may go on acknowledging writes that are then lost; \
+         reconnect or start them, or stop them for good and pass --accept-data-loss",
+        list(*.nodes)
+    )]
+    MayServe { name: String, nodes: NodeSet },
     #[error(transparent)]
     Region(#[from] super::regions::RegionError),
 }
@@ -210,6 +216,7 @@ pub struct Change {
     replicas: Option<u8>,
     named_nodes: Option<NodeSet>,
     horizon: Stamp,
+    accepts_loss: bool,
 }
 
 impl Cluster {
@@ -472,7 +479,18 @@ impl Change {
             Request::Drop(_) => {}
         }
         let (nodes, class, example, versions, replicas, named_nodes, horizon) = Default::default();
-        Ok(Change { request, cluster, nodes, class, example, versions, replicas, named_nodes, horizon })
+        Ok(Change {
+            request,
+            cluster,
+            nodes,
+            class,
+            example,
+            versions,
+            replicas,
+            named_nodes,
+            horizon,
+            accepts_loss: false,
+        })
     }
 
     /// Creates the class on these nodes, and only if no node has joined or begun to leave since they were read.
@@ -502,6 +520,33 @@ impl Change {
     /// Confines the class to the result of [`Request::named_nodes`], also if it exists already. Below feature level 6 that is not recorded.
     pub fn with_named_nodes(self, nodes: Option<NodeSet>) -> Change {
         Change { named_nodes: nodes.filter(|_| level::ATOMICITY <= self.cluster.level), ..self }
+    }
+
+    /// Lets it drop a class whose unreachable members may go on serving.
+    pub fn accepting_loss(self, accepts_loss: bool) -> Change {
+        Change { accepts_loss, ..self }
+    }
+
+    /// Whether [`Change::check_reached`] can fail.
+    pub fn needs_members(&self) -> bool {
+        matches!(self.request, Request::Drop(_)) && !self.accepts_loss
+    }
+
+    /// Refuses a drop if a group has a quorum outside the nodes that will hear of it. `before` is the catalog with which the change began.
+    pub fn check_reached(&self, before: &Catalog, reached: NodeSet) -> Result<(), ChangeError> {
+        let name = self.request.name();
+        let unreached_quorum = |set: &Class| {
+            let placement = before.placement(set);
+            let nodes = placement.positions().without(reached);
+            let serves = |members: &&Configuration| before.may_fail(set, members, nodes).is_some();
+            [&placement.current, placement.goal()].iter().any(serves).then_some(nodes)
+        };
+        let mut sets =
+            before.classes.iter().filter(|set| set.name == name && set.state != ClassState::Creating);
+        match sets.find_map(unreached_quorum).filter(|_| self.needs_members()) {
+            Some(nodes) => Err(ChangeError::MayServe { name: name.into(), nodes }),
+            None => Ok(()),
+        }
     }
 
     /// What was asked for.

@@ -312,6 +312,11 @@ impl Catalog {
         if !self.sections().handovers.is_empty()
             || self.sections().named_nodes.is_some()
             || self.restore().is_some()
+            || self
+                .sections()
+                .backup
+                .as_ref()
+                .is_some_and(|plan| sections::backup_bytes_max(level::CAPACITY) < plan.len())
         {
             level::ATOMICITY
         } else if self.sections().backup.is_some() {

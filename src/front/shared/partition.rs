@@ -5,6 +5,7 @@ use super::routes::GroupView;
 use crate::Hub;
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number, lock};
+use quorate_core::catalog::Router;
 use quorate_resp::deferred::Outcome;
 use quorate_resp::reply::{Version, Writer};
 use std::collections::BTreeSet;
@@ -107,6 +108,10 @@ impl Partition {
     pub(crate) fn has_queued(&self, group: GroupId) -> bool {
         0 < self.queued() && lock(&self.groups).contains(&group)
     }
+    /// Whether a resize has replaced a group with queued writes, or it was dropped. They may then be for any group.
+    pub(crate) fn has_queued_for_former(&self, router: &Router) -> bool {
+        0 < self.queued() && lock(&self.groups).iter().any(|group| router.class_with(*group).is_none())
+    }
     pub(crate) fn queue(&self) -> Option<&Submit> {
         self.queue.get()
     }
@@ -158,6 +163,23 @@ pub struct Responder {
     pub(crate) version: Version,
     pub(crate) hub: Hub,
     pub(crate) shard: u8,
+}
+
+impl crate::Fronts {
+    /// Hands a write to the node's queue, as a connection does. The returned cell gets the reply in RESP2.
+    pub fn queue_write(&self, write: Write) -> Arc<OnceLock<Vec<u8>>> {
+        let response = Response::default();
+        let responder = Responder {
+            response: response.clone(),
+            version: Version::Resp2,
+            hub: self.hub().clone(),
+            shard: 0,
+        };
+        if let Some(submit) = self.partition().queue() {
+            submit(Request::Write { write, may_wait: false, responder });
+        }
+        response
+    }
 }
 
 impl Responder {

@@ -5,6 +5,7 @@ use super::listener::Listener;
 use super::server::{Counts, Limits, serve_guarded};
 use crate::context::Context;
 use crate::control::backup::continuous;
+use crate::control::partition::{former_nodes, removal};
 use crate::control::{detection, leader_regions};
 use crate::error::ServiceError;
 use crate::events::{Event, EventSink};
@@ -230,6 +231,8 @@ pub(crate) fn start_tasks(
     env::detach(super::console::serve_peers(context.clone()));
     if has_endpoint {
         env::detach(super::peers::serve(context.clone()));
+        env::detach(removal::run(context.clone(), events.clone()));
+        env::detach(former_nodes::record(context.clone()));
     }
     env::detach(leader_regions::run(context.clone()));
     env::detach(watch(context.clone(), bells, events));

@@ -9,7 +9,7 @@
 //! The queue of writes rewrites its file meanwhile. Whatever may still hold deleted data is reported as [`Kept`].
 
 use crate::sync::bell::Bell;
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crate::sync::env::{Receiver, Sender, channel};
 use quorate_core::base::{GroupId, Number, lock};
 use quorate_runtime::log::Erasure;
 use std::fmt::Display;
@@ -67,7 +67,7 @@ pub(crate) struct Shard {
 /// The part of the thread that stores queued writes.
 #[derive(Default)]
 pub(crate) struct QueuedWrites {
-    /// An embedded or simulated node has no such thread.
+    /// An embedded node has no such thread.
     requests: Mutex<Option<Sender<()>>>,
     /// The sequence of the next write, and that of the oldest without a result.
     pub next: Number,
@@ -78,7 +78,7 @@ pub(crate) struct QueuedWrites {
 impl QueuedWrites {
     /// Yields a value after each `Compaction::begin`.
     pub fn subscribe(&self) -> Receiver<()> {
-        let (sender, receiver) = bounded(1);
+        let (sender, receiver) = channel(1);
         *lock(&self.requests) = Some(sender);
         receiver
     }

@@ -1,4 +1,7 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
+//!
+//! A catalog that would delete an eventual replica is *withheld* until that replica has handed over its writes. It is not logged before,
+//! so a restart keeps the replica too.
 
 use super::Group;
 use super::compaction::Compaction;
@@ -10,14 +13,15 @@ use super::storage::Storage;
 use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
-use quorate_core::base::{GROUP_ONE, GroupId, Latest, Number, SortedMap, SortedSet, lock};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GROUP_ONE, GroupId, Latest, NodeSet, Number, SortedMap, SortedSet, level, lock};
 use quorate_core::catalog::shards::ShardMap;
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::roster::Roster;
 use quorate_front::Fronts;
-use quorate_front::shared::routes::Routes;
+use quorate_front::shared::routes::{GroupView, Routes};
 use quorate_runtime::config::Resolved;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -34,6 +38,8 @@ pub struct Groups {
     /// The groups whose replica on this node is being deleted. The node starts no new one until [`Directory::release`], so every agent
     /// sees the group without a replica in between, however fast the catalog changes.
     pub(crate) retiring: SortedSet<GroupId>,
+    /// A newer version, which waits for a handover.
+    pub(crate) withheld: Option<Arc<Catalog>>,
 }
 
 impl Groups {
@@ -44,6 +50,28 @@ impl Groups {
     /// Whether the group was dropped, or exists without a replica on this node.
     pub(crate) fn has_left(&self, id: GroupId) -> bool {
         self.all.get(&id).map_or_else(|| self.catalog.has_dropped(id), |group| !group.is_member)
+    }
+    /// Whether a newer version waits for a handover.
+    pub fn is_withholding(&self) -> bool {
+        self.withheld.is_some()
+    }
+    /// The groups with an eventual replica on this node that has not handed over its writes.
+    pub(crate) fn with_local_writes(&self) -> impl Iterator<Item = &Arc<Group>> {
+        let hosted = self.all.values().filter(|group| group.is_member && group.told.handed_over.get() == 0);
+        hosted.filter(|group| {
+            group.class.protocol.capabilities().is_eventual() && !canary::on(Canary::FormerReplicaDeleted)
+        })
+    }
+    /// Those whose replica `next` would delete although the class stays, each with the hosts that it has then.
+    pub(crate) fn departures<'a>(
+        &'a self,
+        next: &'a Catalog,
+    ) -> impl Iterator<Item = (&'a Arc<Group>, NodeSet)> {
+        self.with_local_writes().filter_map(|group| {
+            let placement = next.placement(next.active().find(|class| class.ids().contains(&group.id.0))?);
+            let stays = placement.hosts.iter().any(|host| Some(host.member) == group.replica);
+            (!stays).then(|| (group, placement.positions()))
+        })
     }
     /// The groups with an id up to this one have metrics of their own. The others count only in totals, which bounds the number of series.
     pub fn last_with_metrics(&self) -> GroupId {
@@ -95,6 +123,8 @@ struct Shared {
     recovered: AtomicU8,
     /// The most shards that any catalog has asked for.
     shards_used: AtomicU8,
+    /// The feature level in the superblock when the node started.
+    level_at_start: Number,
     flush_delay_nanos: Number,
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
@@ -134,6 +164,7 @@ impl Directory {
         let shared = Shared {
             compaction: Compaction::new(config.cluster.shards),
             shards_used: config.cluster.initial_shards().into(),
+            level_at_start: Number::default(),
             config,
             sizes,
             roster,
@@ -264,8 +295,7 @@ impl Directory {
             return if is_forked { Err(Rejection::Conflict(current.catalog.version)) } else { Ok(false) };
         }
         self.check(&current.catalog, &catalog)?;
-        self.publish(Arc::new(catalog), &current, current.retiring.clone());
-        Ok(true)
+        Ok(self.adopt(Arc::new(catalog), &current))
     }
 
     /// Adopts a catalog from the node's own log, where it was checked before, if it is newer.
@@ -273,17 +303,55 @@ impl Directory {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         if current.catalog.version < catalog.version {
-            self.publish(Arc::new(catalog), &current, current.retiring.clone());
+            self.adopt(Arc::new(catalog), &current);
         }
     }
 
-    /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
-    pub(crate) fn recover_shard(&self, stale: &SortedSet<GroupId>) -> Arc<Groups> {
+    /// Publishes a newer version, or withholds it. Returns whether it is published.
+    fn adopt(&self, next: Arc<Catalog>, current: &Groups) -> bool {
+        if current.withheld.as_ref().is_some_and(|withheld| next.version <= withheld.version) {
+            return false;
+        }
+        let is_withheld = self.must_withhold(&next, current);
+        match is_withheld {
+            true => self.publish((current.catalog.clone(), Some(next)), current, current.retiring.clone()),
+            false => self.publish((next, None), current, current.retiring.clone()),
+        }
+        !is_withheld
+    }
+
+    fn must_withhold(&self, next: &Catalog, current: &Groups) -> bool {
+        // A catalog from a log has been adopted before.
+        let is_running = self.0.recovered.load(Ordering::Acquire) == self.0.config.cluster.shards;
+        let level = self.0.level_at_start.get().max(current.first().store.level.get());
+        is_running
+            && current.departures(next).any(|(group, _)| level::ATOMICITY <= level.max(group.class.level))
+    }
+
+    /// Records that the replica of `group` can be deleted without a loss.
+    pub(crate) fn note_handover(&self, group: GroupId) {
         let _changing = lock(&self.0.changing);
+        let current = self.latest();
+        current.all.get(&group).into_iter().for_each(|group| group.told.handed_over.set(1));
+        if let Some(next) = current.withheld.clone().filter(|next| !self.must_withhold(next, &current)) {
+            self.publish((next, None), &current, current.retiring.clone());
+        }
+    }
+
+    /// Whether this node may hold the only copy of acknowledged writes.
+    pub fn has_local_writes(&self) -> bool {
+        0 < self.routes().latest().fronts.partition().queued()
+            || self.latest().with_local_writes().next().is_some()
+    }
+
+    /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
+    pub(crate) fn recover_shard(&self, stale: &SortedSet<GroupId>, level: u64) -> Arc<Groups> {
+        let _changing = lock(&self.0.changing);
+        self.0.level_at_start.set(level);
         let current = self.latest();
         if stale.iter().any(|id| current.all.contains_key(id)) {
             self.publish(
-                current.catalog.clone(),
+                (current.catalog.clone(), None),
                 &current,
                 current.retiring.iter().chain(stale).copied().collect(),
             );
@@ -297,7 +365,7 @@ impl Directory {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         self.publish(
-            current.catalog.clone(),
+            (current.catalog.clone(), current.withheld.clone()),
             &current,
             current.retiring.difference(deleted).copied().collect(),
         );
@@ -315,14 +383,33 @@ impl Directory {
         if next.continues(current) { Ok(()) } else { Err(Rejection::Conflict(current.version)) }
     }
 
-    fn publish(&self, catalog: Arc<Catalog>, current: &Groups, retiring: SortedSet<GroupId>) {
+    fn publish(
+        &self,
+        (catalog, withheld): (Arc<Catalog>, Option<Arc<Catalog>>),
+        current: &Groups,
+        retiring: SortedSet<GroupId>,
+    ) {
         let previous = (current, &*self.0.routes.latest());
         self.0.shards_used.fetch_max(catalog.shards(0), Ordering::AcqRel);
         if !previous.1.fronts.shard_map().follow(&catalog) {
             return;
         }
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
-        let (groups, routes) = build(catalog, (Some(previous), previous.1.fronts.clone()), retiring, node);
+        let (mut groups, mut routes) =
+            build(catalog, (Some(previous), previous.1.fronts.clone()), retiring, node);
+        // Listings and logins rely on group 1 for the newest classes and policy.
+        let is_outdated = |next: &Arc<Catalog>| {
+            next.classes != groups.catalog.classes || next.policy() != groups.catalog.policy()
+        };
+        if withheld.as_ref().is_some_and(is_outdated) {
+            routes.groups.insert(
+                GROUP_ONE,
+                Arc::new(GroupView { loaded: Number::default(), ..groups.first().view() }),
+            );
+        } else if current.withheld.is_some() {
+            routes.groups.insert(GROUP_ONE, Arc::new(groups.first().view()));
+        }
+        groups.withheld = withheld;
         let is_resizing = groups.catalog.resize().or(current.catalog.resize()).is_some();
         self.0.groups.put(groups);
         self.0.routes.put(routes);
@@ -393,5 +480,5 @@ fn build(
     }
     retiring.retain(|id| all.contains_key(id));
     let routes = Routes { router: Router::new(catalog.clone()), shards, fronts, groups: views };
-    (Groups { catalog, all, retiring }, routes)
+    (Groups { catalog, all, retiring, withheld: None }, routes)
 }

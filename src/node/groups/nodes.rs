@@ -2,7 +2,7 @@
 
 use super::Directory;
 use crate::identity::members::{self, approval};
-use quorate_core::base::Latest;
+use quorate_core::base::{Latest, Number};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_runtime::net::rx::Addresses;
 use std::sync::OnceLock;
@@ -13,11 +13,17 @@ pub(crate) struct Unlogged {
     pub addresses: Latest<Addresses>,
     /// A membership that shows that this node was removed.
     pub removal: OnceLock<Membership>,
+    /// 1 once a member has said that it will never take this removed node's writes.
+    pub is_refused: Number,
 }
 
 impl Default for Unlogged {
     fn default() -> Unlogged {
-        Unlogged { addresses: Latest::new(Addresses::new()), removal: OnceLock::new() }
+        Unlogged {
+            addresses: Latest::new(Addresses::new()),
+            removal: OnceLock::new(),
+            is_refused: Number::default(),
+        }
     }
 }
 

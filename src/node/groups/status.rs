@@ -44,6 +44,8 @@ pub struct Told {
     pub quiescent: Number,
     /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
     pub repairing: Number,
+    /// 1 once an eventual replica that is no host any more can be deleted without a loss.
+    pub handed_over: Number,
     /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
     pub confirmed: Number,
     /// Rises before degrading reads that have fallen back are answered.

@@ -5,6 +5,7 @@
 
 mod admin_requests;
 mod compaction;
+mod departures;
 mod detection;
 mod hosting;
 mod levels;
@@ -129,6 +130,17 @@ pub enum Question {
         to: NodeSet,
         /// The topic and its payload.
         body: Body,
+    },
+    /// Pass on a packet between an eventual replica and its peer, one of which has left the cluster.
+    Relay {
+        /// The group.
+        group: GroupId,
+        /// The other node.
+        peer: NodeId,
+        /// What that one has sent.
+        packet: Option<Packet>,
+        /// Receives the next packet for it.
+        answer: Box<dyn FnOnce(Option<Packet>) + std::marker::Send>,
     },
     /// Stop serving clients as in an orderly shutdown, and keep replicating.
     Leave,

@@ -30,8 +30,6 @@ const PEERS: &str = "peers";
 const ROLLED_BACK: &str = "rolled-back";
 /// How often the files are brought up to date.
 const PERIOD: Duration = Duration::from_millis(250);
-/// How long a removed node waits for a member to take one of its queued writes.
-const HANDOVER_PERIODS: u32 = 240;
 /// The looks at the disk in one period, while writes could use up its reserve within one.
 const LOOKS_NEAR_RESERVE: u32 = 25;
 /// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
@@ -189,8 +187,6 @@ struct MembersFile {
     /// The epoch in the file.
     epoch: u64,
     removal: Sender<()>,
-    /// After a removal: the queued writes at the last update, and the updates since their number has changed.
-    handover: (u64, u32),
 }
 
 struct PeersFile {
@@ -215,12 +211,7 @@ impl Files {
             PeersFile { path, peers, written: Vec::new() }
         };
         let shards = shards.into_iter().enumerate().map(file).collect();
-        let members = MembersFile {
-            directory: directory.clone(),
-            epoch: directory.stored_epoch(),
-            removal,
-            handover: (0, 0),
-        };
+        let members = MembersFile { directory: directory.clone(), epoch: directory.stored_epoch(), removal };
         let files = Files { data: data.to_path_buf(), superblock, shards, levels, members };
         Ok((files, removed))
     }
@@ -250,13 +241,10 @@ impl MembersFile {
         if !may_write || membership.epoch <= self.epoch {
             return Ok(());
         }
-        // With that file the node would not start again, so its queued writes leave first.
-        let queued = self.directory.routes().latest().fronts.partition().queued();
-        if is_removed && 0 < queued && level::CAPACITY <= level {
-            self.handover = (queued, if queued == self.handover.0 { self.handover.1 + 1 } else { 0 });
-            if self.handover.1 < HANDOVER_PERIODS {
-                return Ok(());
-            }
+        // With that file the node would not start again, so its writes leave first.
+        if is_removed && self.directory.has_local_writes() && self.directory.unlogged().is_refused.get() == 0
+        {
+            return Ok(());
         }
         let written = members::stored::write(&config.node.dir, membership);
         // Otherwise the node runs on, because native clients may know nobody else who can show them the new members.

@@ -1,4 +1,4 @@
-//! Assembles a node for the simulator. The snapshot managers, the admin endpoint and the safeguards become tasks of the entered
+//! Assembles a node for the simulator. The snapshot managers, the admin endpoint, the queue of writes and the safeguards become tasks of the entered
 //! [`env`](mod@env), and the simulator runs the agents.
 
 use super::probe::NodeProbe;
@@ -7,7 +7,7 @@ use super::wiring::Wired;
 use super::{STALL_AFTER, assembly, safeguards, snapshots};
 use crate::admin::server::Endpoint;
 use crate::admin::service;
-use crate::control::healing;
+use crate::control::{healing, partition};
 use crate::error::RunError;
 use crate::event_loop::REPORT_EVERY;
 use crate::event_loop::reporting::{Sights, Watch};
@@ -92,7 +92,9 @@ impl Services {
         env::detach(task);
         let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
         let keys = makers.into_iter().reduce(Maker::merge).expect("a node has a shard");
-        let context = assembly::context(directory, status.clone(), board, probe, keys, Some(token.clone()));
+        let mut context =
+            assembly::context(directory, status.clone(), board, probe, keys, Some(token.clone()));
+        env::detach(partition::connect_queue(&mut context, events)?());
         let (context, counts) = service::start_tasks(context, keepers, events.clone(), true);
         let (probe, endpoint) = (context.probe.clone(), Endpoint::new(context, counts));
         if config.healing.mode != HealingMode::Off {

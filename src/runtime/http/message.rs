@@ -9,7 +9,7 @@ use std::fmt::Write;
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Longest body of all: one queued write of the largest size must fit.
 pub const LARGE_BODY_BYTES_MAX: usize = CATALOG_BYTES_MAX + BODY_BYTES_MAX;
-/// Longest body of any request: a batch of `quorate restore-class`.
+/// Longest body of any request: a batch of `quorate restore-class`, or an eventual replica's answer in a handover.
 pub const ANY_BODY_BYTES_MAX: usize = quorate_core::limits::BATCH_BYTES_MAX;
 /// Longest body of a request. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -146,7 +146,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let limit = match &path[..] {
         "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users" => CATALOG_BYTES_MAX,
         "/members/queued-writes" => LARGE_BODY_BYTES_MAX,
-        "/catalog/restore" => ANY_BODY_BYTES_MAX,
+        "/catalog/restore" | "/members/eventual-writes" => ANY_BODY_BYTES_MAX,
         _ => BODY_BYTES_MAX,
     };
     if limit < body_bytes {

@@ -52,6 +52,8 @@ pub(super) struct Members {
     pub destroyed: NodeSet,
     /// The nodes that healing has begun to replace.
     pub evicted: NodeSet,
+    /// The nodes that cannot hand over their eventual and queued writes, because they stay down or have lost files.
+    pub stranded: NodeSet,
 }
 
 pub(super) fn member_id(node: NodeId) -> MemberId {
@@ -61,8 +63,8 @@ pub(super) fn member_id(node: NodeId) -> MemberId {
 impl Members {
     pub fn new(common: &Common) -> Members {
         let (epochs, catalog) = ([(0, common.genesis())].into(), common.config.catalog().into());
-        let [witnesses, used, spares, destroyed, evicted] = Default::default();
-        Members { epochs, catalog, witnesses, used, spares, destroyed, evicted }
+        let [witnesses, used, spares, destroyed, evicted, stranded] = Default::default();
+        Members { epochs, catalog, witnesses, used, spares, destroyed, evicted, stranded }
     }
     pub fn newest(&self) -> &Membership {
         self.epochs.values().next_back().expect("epoch 0 is there")
@@ -154,6 +156,7 @@ impl World {
     }
     pub(super) fn destroy(&mut self, node: NodeId) {
         self.members.destroyed.insert(node);
+        self.members.stranded.insert(node);
         self.take_out(node, "it is destroyed");
     }
     /// Stops each Byzantine node that ignores a change of members while it hosts a class that tolerates only crashes. As that class's
@@ -206,8 +209,8 @@ impl World {
         }
     }
 
-    /// What docs/operating/members.md leaves to the operator: it stops the nodes that have missed their removal or were refused, and gives the file
-    /// `members` to one that knows none of the others.
+    /// What docs/operating/members.md leaves to the operator: it stops the nodes that were refused, or were removed and have handed over, and
+    /// gives the file `members` to one that knows none of the others.
     pub(super) fn tend_nodes(&mut self) {
         let (now, is_idle) = (self.members.newest().clone(), !self.is_operating());
         for node in (0..self.nodes.len()).map(id) {
@@ -215,11 +218,18 @@ impl World {
             let roll = life.directory.roster().latest();
             let knows_member =
                 now.nodes().without(self.lost()).iter().any(|it| it != node && roll.is_linked(it));
-            if is_idle && plan::has_left(member_id(node), &now) {
+            let has_left = plan::has_left(member_id(node), &now);
+            let can_ask =
+                roll.membership.nodes().and(now.nodes()).without(self.lost()).iter().any(|it| it != node);
+            if has_left && can_ask && self.is_handing_over(index(node)) {
+                continue;
+            } else if is_idle && has_left {
+                self.members.stranded.extend((!can_ask).then_some(node));
                 self.take_out(node, "it was removed");
             } else if is_idle && !now.nodes().or(self.members.used).contains(node) {
                 self.take_out(node, UNUSED);
             } else if self.is_healing && roll.membership.epoch < now.epoch && !knows_member {
+                self.members.stranded.extend(has_left.then_some(node));
                 self.crash(index(node), false);
                 self.nodes[index(node)].store_members(&now);
             }

@@ -35,6 +35,7 @@ mod operator;
 mod order;
 pub mod pbft;
 mod process;
+mod queued;
 mod regions;
 mod rollback;
 mod seals;

@@ -661,7 +661,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             pipeline_max: 64,
             output_bytes_max: 64 << 10,
             subscriber_bytes_max: 64 << 10,
-            deferred_bytes_max: 0,
+            deferred_bytes_max: 64 << 10,
             notify_keyspace_events: String::new(),
             input_bytes_max: 64 << 10,
             input_bytes_total_max: 256 << 10,

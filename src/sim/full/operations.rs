@@ -25,11 +25,11 @@
 //!   has had its effect.
 //! - `backups are complete`: A backup has every write that was acknowledged before it began, apart from the gaps that it names.
 //! - `a forced cluster is complete`: It has every acknowledged write, and no part of a transaction.
+//! - `local writes are handed over`, and `queued writes run once`: also those of a node that was removed, or was away during a resize.
 //! - `large values are whole`, and `equal replicas agree`.
 //! - `renewed keys stay`: A key of the eventual class whose renewal was acknowledged outlives its earlier deadline on every replica.
 //!
-//! Eventual writes may be lost only with a node that was destroyed or evicted, or whose removal warned of a loss or was interrupted, and
-//! with a replica that had to begin anew.
+//! Eventual and queued writes may be lost only with a node that was destroyed or cannot start, and with a replica that had to begin anew.
 
 use super::counters::WRITE;
 use super::inspect::{id, index};
@@ -212,6 +212,9 @@ impl World {
             ];
             let mode = self.prng.chance(1, 2).then(|| pick(&mut self.prng, &modes));
             self.count(node, group, mode);
+            if self.prng.chance(1, 6) {
+                self.queue_write(node, class);
+            }
         }
         let newest = self.catalog();
         for class in catalog
@@ -225,7 +228,7 @@ impl World {
         self.plan_within(LOAD_US, Event::Load);
     }
 
-    /// The nodes whose eventual writes may be lost, because they were removed while nobody reached them.
+    /// The nodes whose eventual writes may be missing until they return, because they were removed while nobody reached them.
     pub(super) fn abandoned(&self) -> NodeSet {
         self.eventual.abandoned.or(self.members.destroyed).or(self.members.evicted)
     }

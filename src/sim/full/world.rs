@@ -246,6 +246,7 @@ pub struct World {
     pub(super) calls: Calls,
     pub(super) counters: Counters,
     pub(super) bank: Bank,
+    pub(super) queued: super::queued::QueuedWrites,
     pub(super) large: super::large::Large,
     pub(super) eventual: Eventual,
     pub(super) regions: Regions,
@@ -306,6 +307,8 @@ impl World {
         }
         let waiting = !self.heal();
         if !waiting && self.swarm.has_operations() {
+            self.await_handovers(120);
+            self.check_queued_writes(self.live()[0]);
             self.check_large_values(&self.live());
             self.check_groups(&self.live());
         }
@@ -349,6 +352,7 @@ impl World {
             calls: Calls::default(),
             counters: Counters::default(),
             bank: Bank::default(),
+            queued: Default::default(),
             large: Default::default(),
             eventual: Eventual::default(),
             regions: Regions::default(),
@@ -590,6 +594,7 @@ impl World {
     /// A node would not start: it must have been given reason to.
     fn refused(&mut self, node: usize) {
         self.refusals += 1;
+        self.members.stranded.insert(super::inspect::id(node));
         // What `damage_all` leaves can always be repaired.
         let may_refuse = !self.has_damaged_all;
         let has_lost = may_refuse && self.nodes[node].harms().iter().any(Harms::has_lost);

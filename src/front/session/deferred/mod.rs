@@ -282,7 +282,8 @@ fn must_queue(desk: &Desk, handle: Handle) -> bool {
     !group.view.availability.is_eventual
         && (lacks_leader
             || partition.is_cut_off(group.id.group(), &group.view)
-            || partition.has_queued(group.id.group()))
+            || partition.has_queued(group.id.group())
+            || desk.groups.routes().is_some_and(|routes| partition.has_queued_for_former(&routes.router)))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::{
 use crate::admin::console;
 use crate::context::Context;
 use crate::control::backup::continuous::agent as continuous;
-use crate::control::partition::handover;
+use crate::control::partition::{handover, replicas};
 use Right::{Admin, Anyone, Peer, Reader, Signed};
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
@@ -20,7 +20,7 @@ pub(in crate::admin) enum Right {
     Anyone,
     /// Either token, unless `admin.open_reads` is set.
     Reader,
-    /// The admin token, which nodes hold too. In a zero-trust cluster the route changes only what the operator has signed.
+    /// The admin token, which nodes hold too. In a zero-trust cluster the route changes only what the operator or a former node has signed.
     Signed,
     /// Like `Admin`, and any member over its peer link.
     Peer,
@@ -143,7 +143,8 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/catalog/sizes", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
     route(Reader, Get, "/healing/approvals", HEALING, ""),
-    route(Admin, Post, "/members/queued-writes", call!(|c, r| handover::submit(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
+    route(Signed, Post, "/members/queued-writes", call!(|c, r| handover::submit(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
+    route(Signed, Post, "/members/eventual-writes", call!(|c, r| replicas::receive(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
     route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),
     route(Peer, Post, "/audit/witness", call!(|c, r| audit::adopt(c, r).await), ""),
     route(Peer, Post, "/healing/drained", HEALING, ""),

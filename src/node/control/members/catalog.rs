@@ -5,12 +5,12 @@
 
 use super::dealer::{deal_catalog, deal_with};
 use super::operator::{Operator, missing_key, sign_catalog};
-use super::poll::{Answers, object, poll};
+use super::poll::{Answers, get, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{Failure, Kind, Progress};
 use crate::sync::env::{self, Client};
 use quorate_core::base::hex::from_hex;
-use quorate_core::base::{Arrange, NodeSet, Stamp, lock};
+use quorate_core::base::{Arrange, NodeId, NodeSet, Stamp, lock};
 use quorate_core::catalog::Catalog;
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
 use quorate_core::crypto::SigningKey;
@@ -27,6 +27,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
 /// A faulty node could report any horizon, and so refuse `ONCE` on a prefix for ever. A true one is at most a minute ahead of the cluster.
 const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
+const LINKS_WITHIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and publishes versions of the catalog through the nodes.
@@ -111,7 +112,11 @@ impl Driver {
 
     /// Publishes versions until the change is complete, and returns the last.
     pub async fn apply(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
+        let before = current.clone();
         while let Some(preparation) = change.prepare(&current)? {
+            if change.needs_members() {
+                change.check_reached(&before, self.reached(&current, preparation.fence).await)?;
+            }
             let (newest, finding) = self.prepare(change, &current, &preparation).await?;
             let Some(finding) = finding else {
                 current = newest;
@@ -127,6 +132,25 @@ impl Driver {
             current = self.commit(&current, next).await?.0;
         }
         Ok(current)
+    }
+
+    /// The nodes that will hear of a drop. Once it `is_published`, they are told before the prefix returns to the parent.
+    async fn reached(&self, current: &Catalog, is_published: bool) -> NodeSet {
+        let position =
+            |value: &Value| value["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
+        let told = match is_published {
+            true => self.distribute(current, "?durable", self.needed).await.values,
+            false => Vec::new(),
+        };
+        // This command need not reach every admin endpoint, because a linked node learns the catalog from its peers.
+        let ask = |address| get(address, "/statusz", LINKS_WITHIN);
+        let statuses = poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await.values;
+        let side = |(_, status): &(String, Value)| -> NodeSet {
+            let peers = status["peers"].as_array().into_iter().flatten().filter(|peer| peer["up"] == true);
+            peers.chain([status]).filter_map(position).collect()
+        };
+        let largest = statuses.iter().map(side).max_by_key(|side| side.len()).unwrap_or_default();
+        largest.or(told.iter().filter_map(|(_, answer)| position(answer)).collect())
     }
 
     /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
@@ -295,6 +319,7 @@ impl From<ChangeError> for Failure {
             | Contended
             | Leaving(_)
             | NodesChanged => Kind::ServerError,
+            MayServe { .. } => Kind::Unhealthy,
             _ => Kind::Usage,
         };
         Failure::new(kind, error.to_string())

@@ -5,26 +5,31 @@
 //! response   JSON: the groups' replies in hexadecimal, and where each ends
 //! ```
 
-use super::queue::{Queue, decode_write, encode, write_record};
+use super::delivery::{self, Batch};
+use super::former_nodes::{self, NEVER};
+use super::queue::{decode_write, write_record};
 use crate::context::Context;
+use crate::events::{Event, EventSink};
 use crate::groups::Directory;
-use crate::sync::bell::once;
+use crate::sync::env;
 use bytes::{Buf, BufMut};
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{GroupId, level};
-use quorate_core::wire::members::Membership;
+use quorate_core::base::level;
+use quorate_core::crypto::SigningKey;
+use quorate_core::wire::members::{Member, Membership};
 use quorate_front::shared::caller::Replies;
-use quorate_front::shared::partition::Write;
-use quorate_resp::deferred::{Condition, HANDED_OVER, Head, Outcome, Status};
+use quorate_resp::deferred::Outcome;
 use quorate_resp::reply::{Version, Writer};
-use quorate_runtime::http::client::Client;
+use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::message::{LARGE_BODY_BYTES_MAX, Request, Response};
 use quorate_runtime::http::token::Token;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const PATH: &str = "/members/queued-writes";
 const WAIT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const WARN_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
 struct Answer {
@@ -32,76 +37,114 @@ struct Answer {
     ends: Vec<u32>,
 }
 
-/// Sends as many of `sequences` as fit into a request. `attempt` chooses the member.
-pub(super) fn send(
-    queue: &Queue,
-    (group, sequences): (GroupId, &[u64]),
-    (membership, token): (&Membership, Option<Token>),
-    attempt: usize,
-) -> Result<Replies, String> {
-    let mut body = queue.id().to_le_bytes().to_vec();
-    for (sequence, write) in queue.writes_of(group).take(sequences.len()) {
-        let record = write_record(sequence, write);
-        if LARGE_BODY_BYTES_MAX < body.len() + 4 + record.len() {
-            break;
-        }
-        body.put_u32_le(record.len() as u32);
-        body.put_slice(&record);
-    }
-    let member = &membership.members[attempt % membership.members.len()];
-    let reply =
-        Client::new(&member.admin, WAIT, token).post_body(PATH, &body).map_err(|why| why.to_string())?;
-    let answer: Answer = serde_json::from_str(&reply.body).map_err(|why| why.to_string())?;
-    let bytes = from_hex(&answer.replies).ok_or("the replies are not hexadecimal")?;
-    Ok(Replies { bytes: bytes.into(), ends: answer.ends })
+/// Sends a removed node's requests to one member, and after a failure to the next.
+pub(super) struct Courier {
+    directory: Directory,
+    members: Vec<Member>,
+    failures: usize,
+    token: Option<Token>,
+    key: Option<SigningKey>,
+    events: EventSink,
+    warned_at: Option<Instant>,
 }
 
-fn decode(mut body: &[u8]) -> Option<(u64, Vec<(u64, Write)>)> {
-    let (queue, mut writes) = (body.try_get_u64_le().ok()?, Vec::<(u64, Write)>::new());
+impl Courier {
+    pub async fn new(
+        directory: &Directory,
+        membership: Membership,
+        token: Option<Token>,
+        events: EventSink,
+    ) -> Courier {
+        let (key, members) = (former_nodes::own_key(directory).await, membership.members);
+        Courier { directory: directory.clone(), members, failures: 0, token, key, events, warned_at: None }
+    }
+
+    pub fn member(&self) -> &Member {
+        &self.members[self.failures % self.members.len()]
+    }
+
+    /// The body of the response, if the member has accepted the request.
+    pub async fn post(&mut self, path: &str, body: &[u8]) -> Option<String> {
+        let path = former_nodes::signed_path(&self.directory, self.key.as_ref(), path, body);
+        match env::Client::new(&self.member().admin, WAIT, self.token.clone()).post_body(&path, body).await {
+            Ok(reply) => return Some(reply.body),
+            Err(ClientError::Refused { status: NEVER, body, .. }) => {
+                let what = format!(
+                    "the members refuse this node's writes, which stay in its directory: {}",
+                    body.trim()
+                );
+                self.events.emit(Event::Warning { what });
+                self.directory.unlogged().is_refused.set(1);
+            }
+            Err(why) => self.give_up_on_member(&why.to_string()),
+        }
+        env::sleep(RETRY_PAUSE).await;
+        None
+    }
+
+    /// A failure is logged only once every member has been tried.
+    pub fn give_up_on_member(&mut self, why: &str) {
+        if self.members.len() <= self.failures + 1
+            && self.warned_at.is_none_or(|at| WARN_EVERY <= env::since(at))
+        {
+            let node = self.member().id;
+            let what = format!(
+                "cannot hand over this node's writes to node {node}, and keeps trying: {}",
+                why.trim()
+            );
+            self.events.emit(Event::Warning { what });
+            self.warned_at = Some(env::now());
+        }
+        self.failures += 1;
+    }
+
+    /// Sends as much of the batch as fits into a request. Returns the results of its first writes.
+    pub async fn send_queued(&mut self, batch: &Batch) -> Vec<Outcome> {
+        let mut body = batch.queue.to_le_bytes().to_vec();
+        for record in batch.writes.iter().map(|(sequence, write)| write_record(*sequence, write)) {
+            if LARGE_BODY_BYTES_MAX < body.len() + 4 + record.len() {
+                break;
+            }
+            body.put_u32_le(record.len() as u32);
+            body.put_slice(&record);
+        }
+        let answer = self.post(PATH, &body).await.and_then(|text| serde_json::from_str::<Answer>(&text).ok());
+        let replies =
+            answer.and_then(|it| Some(Replies { bytes: from_hex(&it.replies)?.into(), ends: it.ends }));
+        replies.iter().flat_map(delivery::outcomes).collect()
+    }
+}
+
+fn decode(mut body: &[u8]) -> Option<Batch> {
+    let (queue, mut writes) = (body.try_get_u64_le().ok()?, Vec::new());
     while let Ok(length) = body.try_get_u32_le() {
         writes.push(decode_write(body.split_off(..length as usize)?)?);
     }
     let group = writes.first()?.1.group;
-    writes.iter().all(|(_, write)| write.group == group).then_some((queue, writes))
+    writes.iter().all(|(_, write)| write.group == group).then_some(Batch {
+        queue,
+        writes,
+        is_handed_over: true,
+    })
 }
 
 /// `POST /members/queued-writes`. The rules of the users are those that this node knows.
 pub(crate) async fn submit(context: &Context, request: &Request) -> Result<Response, Response> {
     let refuse = |status, why: &str| Response::text(status, format!("{why}\n"));
-    let (queue, writes) =
-        decode(&request.body).ok_or_else(|| refuse(400, "the body is no list of writes"))?;
+    let batch = decode(&request.body).ok_or_else(|| refuse(400, "the body is no list of writes"))?;
     let access = context.probe.groups().filter(|_| level::CAPACITY <= context.status.facts().feature_level);
     let access = access.ok_or_else(|| refuse(409, "this needs feature level 5"))?;
-    let (fronts, (floor, Write { group, .. })) =
-        (access.directory.routes().latest().fronts.clone(), &writes[0]);
-    let (mut bytes, mut ends) = (Vec::new(), Vec::new());
-    if is_gone(&access.directory, *group) {
-        for _ in &writes {
-            Writer::new(&mut bytes, Version::Resp2).bulk(&Outcome::error(Status::Failed, DROPPED).encode());
-            ends.push(bytes.len() as u32);
-        }
-        return Ok(Response::json(200, &serde_json::json!(Answer { replies: to_hex(&bytes), ends })));
-    }
-    if !fronts.users().is_confirmed() {
+    former_nodes::admit(context, &access.directory, request).await?;
+    if !delivery::confirm_users(access).await {
         return Err(refuse(503, "this node does not know the users yet"));
     }
-    let quota = access.directory.latest().all.get(group).map_or(0, |group| group.memory_max());
-    for (sequence, write) in &writes {
-        let (sequence, floor) = (*sequence, floor | HANDED_OVER);
-        let head = Head { queue, sequence, floor, quota, condition: Condition::Always };
-        encode(write, head, fronts.users(), &mut bytes);
+    let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+    for outcome in delivery::submit(access, &batch).await {
+        Writer::new(&mut bytes, Version::Resp2).bulk(&outcome.encode());
+        ends.push(bytes.len() as u32);
     }
-    let (give, take) = once();
-    access.caller.call(*group, bytes.into(), true, move |result| give.give(result));
-    let Some(Ok(replies)) = take.await else { return Err(refuse(503, "the group did not answer")) };
-    let answer = Answer { replies: to_hex(&replies.bytes), ends: replies.ends };
-    Ok(Response::json(200, &serde_json::json!(answer)))
-}
-
-pub(super) const DROPPED: &str =
-    "ERR the group of this write was dropped, with its keys, or replaced by a resize";
-
-pub(super) fn is_gone(directory: &Directory, group: GroupId) -> bool {
-    let catalog = &directory.latest().catalog;
-    catalog.has_dropped(group) || catalog.class_of(group).is_some_and(|class| !catalog.is_owner(class))
+    match ends.is_empty() {
+        true => Err(refuse(503, "the group did not answer")),
+        false => Ok(Response::json(200, &serde_json::json!(Answer { replies: to_hex(&bytes), ends }))),
+    }
 }

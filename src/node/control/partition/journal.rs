@@ -7,9 +7,8 @@
 //! ```
 //! Each append is one block and one sync, so only the last block can be torn. The first is written with the file, under another name.
 
-use quorate_runtime::fs as durable;
-use quorate_runtime::io::{Entropy, SystemEntropy};
-use std::fs::{self, File};
+use crate::sync::env;
+use quorate_runtime::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -71,7 +70,8 @@ pub(super) fn damage(what: impl std::fmt::Display) -> io::Error {
 
 impl Journal {
     pub fn open(path: &Path) -> io::Result<(Journal, Contents)> {
-        let mut journal = Journal { path: path.into(), id: SystemEntropy.seed(), file: None, length: 0 };
+        let id = u64::from_le_bytes(*env::random_bytes().first_chunk().expect("there are 32"));
+        let mut journal = Journal { path: path.into(), id, file: None, length: 0 };
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Ok((journal, Contents::default()));
@@ -107,17 +107,23 @@ impl Journal {
     /// Replaces the file by one with these records.
     pub fn rewrite(&mut self, records: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
         let bytes = [&MAGIC[..], &self.id.to_le_bytes(), &block(self.id, records)].concat();
-        let staged = durable::stage(&self.path, &bytes, 0o600)?;
+        let temporary = self.path.with_added_extension("tmp");
+        let _ = fs::remove(&temporary);
+        let file = File::create_new(&temporary, 0o600)?;
+        file.write_all_at(&bytes, 0)
+            .and_then(|()| file.sync_all())
+            .inspect_err(|_| drop(fs::remove(&temporary)))?;
         // If the next step fails, the old file may have lost its name.
         self.file = None;
-        (self.file, self.length) = (Some(durable::publish(staged, &self.path)?), bytes.len() as u64);
+        fs::rename(&temporary, &self.path)?;
+        (self.file, self.length) = (Some(file), bytes.len() as u64);
         Ok(())
     }
 
     /// Returns when the records are durable. It needs a `length`.
     pub fn append(&mut self, records: impl Iterator<Item = Vec<u8>>) -> Result<(), AppendError> {
         let (file, block) = (self.file.take().expect("the file has been rewritten"), block(self.id, records));
-        if let Err(error) = file.write_all_at(&block, self.length).and_then(|()| file.sync_data()) {
+        if let Err(error) = file.write_all_at(&block, self.length).and_then(|()| file.sync_all()) {
             let may_be_stored = file.set_len(self.length).and_then(|()| file.sync_all()).is_err();
             return Err(AppendError { error, may_be_stored });
         }

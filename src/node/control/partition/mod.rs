@@ -2,15 +2,19 @@
 //!
 //! - `gossip` learns from heartbeats who reaches whom. `monitor` is the thread that sends them, and publishes a `detect::Connectivity`.
 //! - `removal` finds out whether links are missing because this node was removed.
-//! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the thread that submits them.
-//! - `handover` takes them to a member after this node was removed.
+//! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the task that submits them.
+//! - `delivery` takes a batch of them to the groups that own their keys now.
+//! - After this node was removed, `handover` takes them to a member, and `replicas` its eventual writes. `former_nodes` admits both there.
 
+mod delivery;
+pub(crate) mod former_nodes;
 mod gossip;
 pub(crate) mod handover;
 mod journal;
 mod monitor;
 mod queue;
-mod removal;
+pub(crate) mod removal;
+pub(crate) mod replicas;
 mod submitter;
 
 pub(crate) use queue::Queue;
@@ -18,7 +22,9 @@ pub(crate) use queue::Queue;
 use crate::context::Context;
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::EventSink;
+use crate::sync::env;
 use crossbeam::channel::{Sender, bounded};
+use futures_lite::future::or;
 use quorate_runtime::config::Resolved;
 
 pub(crate) fn open_queue(config: &Resolved) -> Result<Queue, RunError> {
@@ -28,19 +34,28 @@ pub(crate) fn open_queue(config: &Resolved) -> Result<Queue, RunError> {
         .map_err(machine(format!("cannot read the queued writes in {}", path.display()), cure))
 }
 
+/// Opens the queue, and connects it to the front ends. Returns what makes its task.
+pub(crate) fn connect_queue(
+    context: &mut Context,
+    events: &EventSink,
+) -> Result<impl AsyncFnOnce() + Send + use<>, RunError> {
+    let access = context.probe.groups().expect("a node's probe reaches its groups");
+    let mut queue = open_queue(access.directory.config())?;
+    queue.skip_to(crate::status::audit::now_ms());
+    let (counts, task) = submitter::connect(queue, (access, context.token.clone()), events);
+    context.own.push(counts);
+    Ok(task)
+}
+
 /// Opens the queue and starts the threads. They end when the returned value is dropped.
 pub(crate) fn start(context: &mut Context, events: &EventSink) -> Result<Sender<()>, RunError> {
-    let (running, stop) = bounded(0);
-    let access = context.probe.groups().expect("a node's probe reaches its groups").clone();
-    let config = access.directory.config();
-    let mut queue = open_queue(config)?;
-    queue.skip_to(crate::status::audit::now_ms());
+    let ((running, stop), task) = (bounded(0), connect_queue(context, events)?);
+    let directory = context.probe.groups().expect("a node's probe reaches its groups").directory.clone();
     let cannot_start = || machine("cannot start the threads for network splits", MORE_PROCESSES);
-    removal::start(&access.directory, &context.status, events, &stop).map_err(cannot_start())?;
-    context.own.push(
-        submitter::start(queue, (&access, context.token.clone()), events, &stop).map_err(cannot_start())?,
-    );
-    let metrics = monitor::start(context, &access.directory, events, &stop).map_err(cannot_start())?;
+    removal::check_at_start(&directory, events);
+    let metrics = monitor::start(context, &directory, events, &stop).map_err(cannot_start())?;
     context.own.push(metrics);
+    let work = move || env::block_on(or(env::unblock(move || _ = stop.recv()), task()));
+    std::thread::Builder::new().name("deferred".into()).spawn(work).map_err(cannot_start())?;
     Ok(running)
 }

@@ -7,9 +7,11 @@
 //! ```
 //! A user is stored as its `Account::identity`.
 
+use super::delivery::keys;
 use super::journal::{AppendError, Journal, damage};
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::catalog::Router;
 use quorate_front::Users;
 use quorate_front::shared::partition::Write;
 use quorate_resp::deferred::{Condition, Head, Outcome};
@@ -92,8 +94,8 @@ pub(super) fn encode(write: &Write, head: Head, users: &Users, body: &mut Vec<u8
     let admitted = users.admit_queued(write);
     let condition = match write.version {
         _ if admitted.is_none() => Condition::Denied,
-        Some(version) => Condition::Version(version),
-        None => Condition::Always,
+        Some(version) if head.condition != Condition::Claim => Condition::Version(version),
+        _ => head.condition,
     };
     Head { condition, ..head }.write(body, admitted.as_deref().unwrap_or(&write.command));
 }
@@ -187,10 +189,22 @@ impl Queue {
     pub fn writes_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Write)> {
         self.by_group.get(&group).into_iter().flatten().map(|sequence| (*sequence, &self.pending[sequence]))
     }
-    /// Appends a pending write to a batch that begins with the sequence `floor`, if the present `users` allow it.
-    pub fn encode(&self, sequence: u64, floor: u64, quota: u64, users: &Users, body: &mut Vec<u8>) {
-        let head = Head { queue: self.id(), sequence, floor, quota, condition: Condition::Always };
-        encode(&self.pending[&sequence], head, users, body);
+    /// A batch for each pending write that `group` is to run, oldest first for each key. `None` for one that it cannot run alone.
+    pub fn batches_for(&self, group: GroupId, router: &Router, users: &Users) -> Vec<Option<Vec<u8>>> {
+        let batch = |(sequence, write): (&u64, &Write)| {
+            let origin = Some(write.group).filter(|origin| router.class_with(*origin).is_none());
+            let owners = Vec::from_iter(
+                keys(write).iter().map(|key| origin.map_or(write.group, |_| router.group_of(key))),
+            );
+            let (mut body, condition) = (Vec::new(), Condition::Always);
+            (owners.first() == Some(&group)).then(|| {
+                let head =
+                    Head { queue: self.id(), sequence: *sequence, floor: 0, quota: 0, condition, origin };
+                encode(write, head, users, &mut body);
+                owners.iter().all(|owner| *owner == group).then_some(body)
+            })
+        };
+        self.pending.iter().filter_map(batch).collect()
     }
 
     pub(super) fn look_up(&self, sequence: u64, user: &[u8]) -> Lookup<'_> {

@@ -1,20 +1,20 @@
 //! Tells a removal from a partition. The members refuse the links of a node that was removed while it was away, so it asks their admin
 //! endpoints: before it serves, and whenever it lacks links.
 
+use super::handover::Courier;
+use super::replicas;
+use crate::context::Context;
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::identity::members::plan::has_left;
 use crate::identity::members::stored;
-use crate::status::Status;
 use crate::sync::env;
-use crossbeam::channel::{Receiver, RecvTimeoutError};
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_core::wire::roster::Notice;
 use serde_json::Value;
-use std::io;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -22,34 +22,42 @@ const PERIOD: Duration = Duration::from_secs(2);
 const WAIT_AT_START: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(3);
 
-/// Asks once, and then starts the thread that goes on asking.
-pub(super) fn start(
-    directory: &Directory,
-    status: &Arc<Status>,
-    events: &EventSink,
-    stop: &Receiver<()>,
-) -> io::Result<()> {
+/// Asks once, before the node serves.
+pub(super) fn check_at_start(directory: &Directory, events: &EventSink) {
     if let Some(membership) = stored::read(&directory.config().node.dir) {
         follow(directory, &membership, events);
     }
-    let (directory, status, events, stop) = (directory.clone(), status.clone(), events.clone(), stop.clone());
-    let check = move |linked, wait| {
-        if directory.unlogged().removal.get().is_none()
-            && let Some(membership) = env::block_on(inquire(&directory, linked, wait))
-        {
-            follow(&directory, &membership, &events);
+    env::block_on(check(directory, NodeSet::default(), WAIT_AT_START, events));
+}
+
+/// Goes on asking. Once the node was removed, it hands over its eventual writes.
+pub(crate) async fn run(context: Rc<Context>, events: EventSink) {
+    let Some(directory) = context.probe.groups().map(|access| &access.directory) else { return };
+    let membership = loop {
+        if let Some(membership) = directory.removal() {
+            break membership;
         }
+        env::sleep(PERIOD).await;
+        let peers = context.status.facts().peers;
+        check(
+            directory,
+            peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).collect(),
+            WAIT,
+            &events,
+        )
+        .await;
     };
-    check(NodeSet::default(), WAIT_AT_START);
-    let run = move || {
-        while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
-            check(
-                status.facts().peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).collect(),
-                WAIT,
-            );
-        }
-    };
-    std::thread::Builder::new().name("removal".into()).spawn(run).map(drop)
+    follow(directory, &membership, &events);
+    let courier = Courier::new(directory, membership, context.token.clone(), events).await;
+    replicas::send(&context, directory, courier).await;
+}
+
+async fn check(directory: &Directory, linked: NodeSet, wait: Duration, events: &EventSink) {
+    if directory.unlogged().removal.get().is_none()
+        && let Some(membership) = inquire(directory, linked, wait).await
+    {
+        follow(directory, &membership, events);
+    }
 }
 
 /// Stops serving clients, if this committed membership shows that the node was removed.

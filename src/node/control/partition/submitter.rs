@@ -1,148 +1,175 @@
-//! The thread that stores queued writes, answers for them, and submits them.
+//! The task that stores queued writes, answers for them, and submits them. It blocks on the disk, so a node gives it a thread.
 //!
-//! Each group has at most one batch in flight, which begins with its oldest write. The next one leaves when the results are durable here.
-//! The group recognizes a write that is sent again (`quorate_store::resp::deferred`), so each runs once and in order.
+//! The writes that were queued for one group have at most one batch in flight, which begins with the oldest. The next one leaves when the
+//! results are durable here. The groups recognize a write that is sent again (`quorate_store::resp::deferred`), so each runs once and in order.
 //!
-//! After a failure, linearizable reads come before the next batch. They show that the group is back without leaving entries in a
-//! minority's log, and they bring this node's copy of the users up to date before their rules are checked again.
+//! After a failure, linearizable reads come before the next batch. They show that the group is back, and they bring this node's copy of
+//! the users up to date before their rules are checked again.
 
-use super::handover::{self, DROPPED};
+use super::delivery::{self, Batch};
+use super::handover::Courier;
 use super::journal::{AppendError, FILE_NAME};
 use super::queue::{Lookup, Queue, weight};
 use crate::events::{Event, EventSink};
 use crate::groups::compaction::Kept;
 use crate::probe::GroupAccess;
-use crossbeam::channel::{Receiver, Sender, select, unbounded};
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Number, SortedMap};
+use crate::sync::env::{self, Sender};
+use quorate_core::base::{GroupId, Number, SortedMap, SortedSet};
 use quorate_core::limits::CONNECTIONS_MAX;
-use quorate_core::wire::hop::Failure;
 use quorate_front::Fronts;
-use quorate_front::shared::caller::Replies;
 use quorate_front::shared::partition::{Request, Responder, Write};
 use quorate_resp::deferred::{BATCH_WRITES_MAX, Outcome, Status, WRITE_BYTES_MAX};
-use quorate_resp::{Op, batch};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::meter::{Metered, Report};
-use std::collections::{BTreeSet, VecDeque};
-use std::io;
+use quorate_store::commands::system::deferred::places;
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a client waits for the result of a write whose group may be reachable, before it gets a receipt.
 const RESULT_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long the thread sleeps when nothing is due.
-const IDLE: Duration = Duration::from_secs(3600);
-/// The most groups with a call in flight.
-const CALLS_MAX: usize = 64;
 /// The most requests that share one sync.
 const REQUESTS_MAX: usize = 1024;
-
-/// The next call for a group.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
-    /// A read in the group.
-    Probe,
-    /// A read in group 1, which holds the users. A group that is reachable without group 1 goes on after its failure, unless
-    /// this node has not known the users since it started.
-    Users,
-    Submit,
-}
-
-/// A group that has queued writes.
-struct Progress {
-    step: Step,
-    /// When to make the call. `None` while it is in flight.
-    due: Option<Instant>,
-    /// The sequences of the batch in flight.
-    sent: Vec<u64>,
-}
-
-type Answer = (GroupId, Result<Replies, Failure>);
 
 struct Submitter {
     queue: Queue,
     access: GroupAccess,
     fronts: Fronts,
     events: EventSink,
-    answers: Sender<Answer>,
-    groups: SortedMap<GroupId, Progress>,
-    /// The clients that wait for a result, by the sequence of their write, and when each gets a receipt instead.
+    token: Option<Token>,
+    /// The groups whose writes a task submits, and whether its last attempt has failed.
+    draining: SortedMap<GroupId, bool>,
+    /// The clients that wait for a result, by the sequence of their write.
     waiting: SortedMap<u64, Responder>,
-    deadlines: VecDeque<(Instant, u64)>,
     /// The last append has failed, and that was logged.
     is_failing: bool,
-    token: Option<quorate_runtime::http::token::Token>,
-    /// The handovers that have failed.
-    failed_handovers: usize,
     counts: Arc<Counts>,
 }
 
+type Shared = Rc<RefCell<Submitter>>;
+
 #[derive(Default)]
-struct Counts {
+pub(crate) struct Counts {
     pending: Number,
     bytes: Number,
     refused: Number,
     finished: [Number; Status::ALL.len()],
 }
 
-pub(super) fn start(
+/// Connects the queue to the front ends. Returns its metrics, and what makes the task on the thread that is to run it.
+pub(crate) fn connect(
     queue: Queue,
-    (access, token): (&GroupAccess, Option<quorate_runtime::http::token::Token>),
+    (access, token): (&GroupAccess, Option<Token>),
     events: &EventSink,
-    stop: &Receiver<()>,
-) -> io::Result<Arc<dyn Metered + Send + Sync>> {
-    // A connection has one request at a time, and a group one call.
-    let ((requester, requests), (answers, answered)) = (unbounded(), unbounded());
+) -> (Arc<Counts>, impl AsyncFnOnce() + Send + use<>) {
+    // A connection has one request at a time.
+    let (requester, requests) = env::channel(CONNECTIONS_MAX);
     let (fronts, counts) = (access.directory.routes().latest().fronts.clone(), Arc::<Counts>::default());
-    let probe = |group: &GroupId| {
-        (*group, Progress { step: Step::Probe, due: Some(Instant::now()), sent: Vec::new() })
-    };
-    let mut submitter = Submitter {
-        groups: queue.by_group.keys().map(probe).collect(),
+    let (access, events, (draining, waiting, is_failing)) =
+        (access.clone(), events.clone(), Default::default());
+    let submitter = Submitter {
         queue,
-        access: access.clone(),
-        fronts: fronts.clone(),
-        events: events.clone(),
-        answers,
-        waiting: SortedMap::new(),
-        deadlines: VecDeque::new(),
-        is_failing: false,
+        access,
+        fronts,
+        events,
         token,
-        failed_handovers: 0,
+        draining,
+        waiting,
+        is_failing,
         counts: counts.clone(),
     };
     submitter.publish();
-    fronts.partition().connect(move |request| match request {
-        Request::Write { responder, .. } | Request::Receipt { responder, .. }
-            if CONNECTIONS_MAX <= requester.len() =>
-        {
-            responder
-                .error("OVERLOADED too many requests wait for this node's queue of writes; try again later");
-        }
-        request => drop(requester.send(request)),
-    });
-    let (stop, compactions) = (stop.clone(), access.directory.compaction().queue.subscribe());
-    let run = move || {
-        loop {
-            let pause = submitter
-                .advance(Instant::now())
-                .map_or(IDLE, |at| at.saturating_duration_since(Instant::now()));
-            select! {
-                recv(requests) -> first => submitter.take(first.into_iter().chain(requests.try_iter()).take(REQUESTS_MAX)),
-                recv(answered) -> answer => answer.into_iter().for_each(|(group, answer)| submitter.hear(group, answer)),
-                recv(compactions) -> _ => submitter.erase(),
-                recv(stop) -> _ => return,
-                default(pause) => {}
+    submitter.fronts.partition().connect(move |request| offer(&requester, request));
+    let compactions = submitter.access.directory.compaction().queue.subscribe();
+    let run = async move || {
+        let shared = Rc::new(RefCell::new(submitter));
+        let eraser = shared.clone();
+        env::detach(async move {
+            while compactions.recv().await.is_some() {
+                eraser.borrow_mut().erase();
             }
+        });
+        start_tasks(&shared, &SortedSet::new());
+        while let Some(first) = requests.recv().await {
+            let all = std::iter::once(first).chain(std::iter::from_fn(|| requests.try_recv()));
+            let (reachable, last) = shared.borrow_mut().take(all.take(REQUESTS_MAX));
+            start_tasks(&shared, &reachable);
+            last.into_iter().for_each(|last| env::detach(give_receipts(shared.clone(), last)));
         }
     };
-    std::thread::Builder::new().name("deferred".into()).spawn(run)?;
-    Ok(counts)
+    (counts, run)
+}
+
+fn offer(requester: &Sender<Request>, request: Request) {
+    if let Err(Request::Write { responder, .. } | Request::Receipt { responder, .. }) =
+        requester.try_send(request)
+    {
+        responder.error("OVERLOADED too many requests wait for this node's queue of writes; try again later");
+    }
+}
+
+/// Answers the clients up to the sequence `last` that have no result in time.
+async fn give_receipts(shared: Shared, last: u64) {
+    env::sleep(RESULT_WAIT).await;
+    let mut submitter = shared.borrow_mut();
+    while submitter.waiting.first_key_value().is_some_and(|(sequence, _)| *sequence <= last)
+        && let Some((sequence, responder)) = submitter.waiting.pop_first()
+    {
+        responder.deferred(&submitter.receipt(sequence));
+    }
+}
+
+/// Starts a task for each group that has writes and none. Those in `reachable` need no probe.
+fn start_tasks(shared: &Shared, reachable: &SortedSet<GroupId>) {
+    let Submitter { queue, draining, .. } = &mut *shared.borrow_mut();
+    for group in
+        queue.by_group.keys().filter(|group| !draining.contains_key(group)).copied().collect::<Vec<_>>()
+    {
+        draining.insert(group, !reachable.contains(&group));
+        env::detach(drain(shared.clone(), group));
+    }
+}
+
+/// Submits the writes that were queued for `origin`, until none is left.
+async fn drain(shared: Shared, origin: GroupId) {
+    let (access, token, events) = {
+        let submitter = shared.borrow();
+        (submitter.access.clone(), submitter.token.clone(), submitter.events.clone())
+    };
+    let mut courier = None;
+    while shared.borrow().queue.by_group.contains_key(&origin) {
+        if let Some(membership) = access.directory.removal().filter(|_| courier.is_none()) {
+            courier = Some(Courier::new(&access.directory, membership, token.clone(), events.clone()).await);
+        }
+        let has_failed = shared.borrow().draining[&origin];
+        let is_back = async || {
+            let is_gone = delivery::is_gone(&access.directory, origin);
+            (is_gone || delivery::probe(&access, origin).await) && delivery::confirm_users(&access).await
+        };
+        let has_turn = shared.borrow().has_turn(origin);
+        let is_ready = has_turn && (courier.is_some() || !has_failed || is_back().await);
+        let batch = shared.borrow().next_batch(origin);
+        let outcomes = match &mut courier {
+            _ if !is_ready || access.directory.unlogged().is_refused.get() != 0 => Vec::new(),
+            Some(courier) => courier.send_queued(&batch).await,
+            None => delivery::submit(&access, &batch).await,
+        };
+        let results = Vec::from_iter(batch.writes.iter().map(|(sequence, _)| *sequence).zip(outcomes));
+        let has_succeeded = !results.is_empty() && shared.borrow_mut().finish(&results);
+        shared.borrow_mut().draining.insert(origin, !has_succeeded);
+        if !has_succeeded {
+            env::sleep(RETRY_PAUSE).await;
+        }
+    }
+    shared.borrow_mut().draining.remove(&origin);
 }
 
 /// What clients ask.
 impl Submitter {
-    fn take(&mut self, requests: impl Iterator<Item = Request>) {
+    /// Returns the groups of the writes that may well answer soon, and the last sequence whose client waits for that.
+    fn take(&mut self, requests: impl Iterator<Item = Request>) -> (SortedSet<GroupId>, Option<u64>) {
         let (mut writes, mut clients, mut bytes) = (Vec::new(), Vec::new(), self.queue.pending_bytes);
         for request in requests {
             match request {
@@ -166,9 +193,12 @@ impl Submitter {
                 }
             }
         }
+        let reachable = clients.iter().filter(|(_, may_wait, _)| *may_wait).map(|(group, ..)| *group);
+        let reachable = reachable.filter(|_| self.fronts.users().is_confirmed()).collect();
         if !writes.is_empty() {
             self.store(writes, clients);
         }
+        (reachable, self.waiting.keys().next_back().copied())
     }
 
     fn store(&mut self, writes: Vec<Write>, clients: Vec<(GroupId, bool, Responder)>) {
@@ -190,15 +220,9 @@ impl Submitter {
         };
         // Before any client goes on, or its next write could overtake this one.
         self.publish();
-        let now = Instant::now();
         for (sequence, (group, may_wait, responder)) in (first..).zip(clients) {
-            let step =
-                if may_wait && self.fronts.users().is_confirmed() { Step::Submit } else { Step::Probe };
-            let progress =
-                self.groups.entry(group).or_insert(Progress { step, due: Some(now), sent: Vec::new() });
-            if may_wait && progress.step != Step::Probe {
+            if may_wait && self.fronts.users().is_confirmed() && self.draining.get(&group) != Some(&true) {
                 self.waiting.insert(sequence, responder);
-                self.deadlines.push_back((now + RESULT_WAIT, sequence));
             } else {
                 responder.deferred(&self.receipt(sequence));
             }
@@ -234,111 +258,33 @@ impl Submitter {
     }
 }
 
-/// The calls to the groups.
+/// The batches and their results.
 impl Submitter {
-    /// Does what is due. Returns when more will be.
-    fn advance(&mut self, now: Instant) -> Option<Instant> {
-        while let Some(&(at, sequence)) = self.deadlines.front()
-            && (at <= now || !self.waiting.contains_key(&sequence))
-        {
-            self.deadlines.pop_front();
-            if let Some(responder) = self.waiting.remove(&sequence) {
-                responder.deferred(&self.receipt(sequence));
-            }
-        }
-        let mut idle: Vec<_> =
-            self.groups.iter().filter_map(|(group, progress)| Some((progress.due?, *group))).collect();
-        let free = CALLS_MAX.saturating_sub(self.groups.len() - idle.len());
-        idle.arrange();
-        idle.truncate(free);
-        let due = idle.partition_point(|(at, _)| *at <= now);
-        idle[..due].iter().for_each(|(_, group)| self.call(*group));
-        idle.get(due).map(|(at, _)| *at).into_iter().chain(self.deadlines.front().map(|(at, _)| *at)).min()
-    }
-
-    /// It blocks, but a removed node has no clients.
-    fn hand_over(&mut self, group: GroupId, membership: &quorate_core::wire::members::Membership) {
-        let (sent, attempt) = (self.fill_batch(group, &mut Vec::new()), self.failed_handovers);
-        let answer = handover::send(&self.queue, (group, &sent), (membership, self.token.clone()), attempt);
-        if let Err(why) = &answer {
-            self.failed_handovers += 1;
-            if attempt < membership.members.len() {
-                self.events
-                    .emit(Event::Warning { what: format!("cannot hand over the queued writes: {why}") });
-            }
-        }
-        self.groups.insert(group, Progress { step: Step::Submit, due: None, sent });
-        drop(self.answers.send((group, answer.map_err(|_| Failure::Indeterminate))));
-    }
-
-    fn call(&mut self, group: GroupId) {
-        if let Some(membership) = self.access.directory.removal() {
-            return self.hand_over(group, &membership);
-        }
-        let (step, mut body) = (self.groups[&group].step, Vec::new());
-        let sent = if step == Step::Submit {
-            self.fill_batch(group, &mut body)
-        } else {
-            batch::write(&mut body, Op::Dbsize, 0, std::iter::empty());
-            Vec::new()
+    /// Whether the writes of `origin` may go. A group with a lower id may have had the same keys before a resize, and then goes first.
+    fn has_turn(&self, origin: GroupId) -> bool {
+        let (directory, routes) = (&self.access.directory, self.access.directory.routes().latest());
+        let class = |group| {
+            Some(delivery::class_of(&routes.router, self.queue.writes_of(group).next()?.1).first_group)
         };
-        self.groups.insert(group, Progress { step, due: None, sent });
-        let (answers, to) = (self.answers.clone(), if step == Step::Users { GROUP_ONE } else { group });
-        self.access
-            .caller
-            .call(to, body.into(), step == Step::Submit, move |answer| drop(answers.send((group, answer))));
+        // A removed node does not know which groups are gone.
+        let is_before = |other: &GroupId| {
+            (directory.removal().is_some() || delivery::is_gone(directory, *other))
+                && class(*other) == class(origin)
+        };
+        !self.queue.by_group.range(..origin).map(|(group, _)| group).any(is_before)
     }
 
-    /// Appends the group's oldest writes to `body`, and returns their sequences.
-    fn fill_batch(&self, group: GroupId, body: &mut Vec<u8>) -> Vec<u64> {
-        let quota = self.access.directory.latest().all.get(&group).map_or(0, |group| group.memory_max());
-        let (mut sent, mut places) = (Vec::new(), 0);
-        for (sequence, write) in self.queue.writes_of(group) {
-            places +=
-                quorate_store::commands::system::deferred::places(&write.command, write.version.is_some());
-            if BATCH_WRITES_MAX < places || WRITE_BYTES_MAX < body.len() {
-                break;
-            }
-            sent.push(sequence);
-            self.queue.encode(sequence, sent[0], quota, self.fronts.users(), body);
-        }
-        sent
-    }
-
-    fn hear(&mut self, group: GroupId, answer: Result<Replies, Failure>) {
-        let Progress { step, sent, .. } =
-            self.groups.remove(&group).expect("a group with a call has a progress");
-        let is_gone = handover::is_gone(&self.access.directory, group);
-        let has_succeeded = match answer {
-            _ if is_gone && (answer.is_err() || step != Step::Submit) => {
-                let fail = |(sequence, _)| (sequence, Outcome::error(Status::Failed, DROPPED));
-                let results: Vec<_> = self.queue.writes_of(group).map(fail).collect();
-                self.finish(&results)
-            }
-            Ok(replies) if step == Step::Submit => {
-                let starts = std::iter::once(&0).chain(&replies.ends);
-                let reply = |(start, end): (&u32, &u32)| {
-                    Outcome::of_reply(replies.bytes.get(*start as usize..*end as usize)?)
-                };
-                let results: Vec<_> =
-                    sent.into_iter().zip(starts.zip(&replies.ends).map_while(reply)).collect();
-                !results.is_empty() && self.finish(&results)
-            }
-            Ok(_) if step == Step::Users || group == GROUP_ONE => {
-                self.fronts.users().confirm();
-                true
-            }
-            Ok(_) => true,
-            Err(_) => step == Step::Users && self.fronts.users().is_confirmed(),
+    fn next_batch(&self, origin: GroupId) -> Batch {
+        let (mut taken, mut bytes) = (0, 0);
+        let fits = |(_, write): &(u64, &Write)| {
+            taken += places(&write.command, write.version.is_some());
+            let fits = taken <= BATCH_WRITES_MAX && bytes <= WRITE_BYTES_MAX;
+            bytes += weight(write);
+            fits
         };
-        let (step, pause) = match step {
-            _ if !has_succeeded => (Step::Probe, RETRY_PAUSE),
-            Step::Probe if group != GROUP_ONE => (Step::Users, Duration::ZERO),
-            _ => (Step::Submit, Duration::ZERO),
-        };
-        if self.queue.by_group.contains_key(&group) {
-            self.groups.insert(group, Progress { step, due: Some(Instant::now() + pause), sent: Vec::new() });
-        }
+        let writes =
+            self.queue.writes_of(origin).take_while(fits).map(|(sequence, write)| (sequence, write.clone()));
+        Batch { queue: self.queue.id(), writes: writes.collect(), is_handed_over: false }
     }
 
     /// Stores results, and gives them to the clients that wait. Returns whether they are durable.
@@ -371,7 +317,7 @@ impl Submitter {
     }
 
     fn publish(&self) {
-        let groups: BTreeSet<GroupId> = self.queue.by_group.keys().copied().collect();
+        let groups = self.queue.by_group.keys().copied().collect();
         self.fronts.partition().set_queued(self.queue.count(), groups);
         self.counts.pending.set(self.queue.count() as u64);
         self.counts.bytes.set(self.queue.pending_bytes as u64);

@@ -40,6 +40,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 answer();
             }
             Question::Send { to, body } => self.send_admin(to, &body),
+            Question::Relay { group, peer, packet, answer } => {
+                answer(self.relay_packet(now, group, peer, packet))
+            }
             Question::Leave => self.heard.drain.set(1),
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
             Question::Move(request) => self.advance_moves(now, clock, request),

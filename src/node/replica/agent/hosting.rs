@@ -229,6 +229,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.epoch = None;
         }
         hosting.groups = groups;
+        self.follow_departures(now);
         if is_new {
             self.inform_clients();
             self.send_catalog(self.linked);
@@ -236,7 +237,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         true
     }
 
-    fn start_replica(&mut self, now: Instant, id: GroupId) {
+    pub(super) fn start_replica(&mut self, now: Instant, id: GroupId) {
         let Some(hosting) = self.hosting.as_mut() else { return };
         if hosting.starting.remove(&id) {
             let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());

@@ -182,7 +182,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         told.confirmed.set(seat.modes.stale.confirmed_at().map_or(0, |at| at.0));
         told.quiescent.set(seat.engine.is_quiescent().into());
         if let Some(shared) = &progress.replication {
-            *lock(shared) = seat.engine.replication();
+            let replication = seat.engine.replication();
+            if replication.has_handed_over && told.handed_over.get() == 0 {
+                self.hosting.iter().for_each(|hosting| hosting.directory.note_handover(group));
+            }
+            *lock(shared) = replication;
         }
         let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
         // A witness has nothing to apply.

@@ -1,11 +1,12 @@
-//! What a shard tells the core of an eventual group: its hosts, and the time.
+//! What a shard tells the core of an eventual group: its hosts, its removal, and the time.
 
 use super::Shard;
 use crate::replica::group::Seat;
-use quorate_core::base::{GroupId, Instant, Stamp};
+use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::catalog::Placement;
 use quorate_core::protocol::merging::TimeBounds;
 use quorate_core::protocol::{Input, Lead, Outbox};
+use quorate_core::wire::crdt::Packet;
 
 impl<E: Lead> Shard<E> {
     /// `placement` is that of the catalog that was logged last.
@@ -17,6 +18,19 @@ impl<E: Lead> Shard<E> {
             replica.engine.set_hosts(placement.merging_hosts());
             self.touched.push(group);
         }
+    }
+
+    /// See `Lead::hand_over`.
+    pub(crate) fn hand_over(&mut self, group: GroupId, recipients: NodeSet) {
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.engine.hand_over(recipients);
+            self.touched.push(group);
+        }
+    }
+
+    /// See `Lead::take_relayed`.
+    pub(crate) fn take_relayed(&mut self, group: GroupId, to: NodeId) -> Option<Packet> {
+        self.replicas.get_mut(&group)?.engine.take_relayed(to)
     }
 }
 

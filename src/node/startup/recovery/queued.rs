@@ -4,6 +4,7 @@ use super::survivor::{Recovered, Survivor, combine};
 use crate::control::partition::{Queue, open_queue};
 use crate::error::RunError;
 use quorate_core::base::{GROUP_ONE, NodeId, Origin, Stamp};
+use quorate_core::catalog::Router;
 use quorate_core::machine::{Applier, Context, Replies, StateMachine};
 use quorate_front::Users;
 use quorate_resp::deferred::{Outcome, Status};
@@ -15,6 +16,8 @@ pub struct QueuedWrites {
     /// With each node's id and position.
     queues: Vec<(u32, NodeId, Queue)>,
     users: Users,
+    /// Of the newest catalog that a survivor has.
+    router: Router,
 }
 
 pub(super) fn keyspace(recovered: &mut Recovered) -> &mut Keyspace {
@@ -52,7 +55,10 @@ impl QueuedWrites {
         {
             keyspace(&mut first).publish_users(users.listener());
         }
-        Ok(QueuedWrites { queues, users })
+        let catalogs = survivors.iter().map(|survivor| survivor.directory.latest().catalog.clone());
+        let router =
+            Router::new(catalogs.max_by_key(|catalog| catalog.version).expect("there is a survivor"));
+        Ok(QueuedWrites { queues, users, router })
     }
 
     /// Runs those of one group, which recognises any that it has run already. Those that fail are counted in its warnings.
@@ -61,13 +67,10 @@ impl QueuedWrites {
         let (group, now) = (store.group(), store.stamp().max(Stamp(crate::status::audit::now_ms())));
         for (id, node, queue) in &self.queues {
             let mut failed = 0;
-            for (sequence, _) in queue.writes_of(group) {
-                let mut body = Vec::new();
-                queue.encode(sequence, 0, 0, &self.users, &mut body);
-                let replies = apply(recovered, (*node, now), &body);
-                failed += usize::from(
-                    Outcome::of_reply(&replies.bytes).is_none_or(|it| it.status != Status::Applied),
-                );
+            for body in queue.batches_for(group, &self.router, &self.users) {
+                let outcome =
+                    body.and_then(|body| Outcome::of_reply(&apply(recovered, (*node, now), &body).bytes));
+                failed += usize::from(outcome.is_none_or(|it| it.status != Status::Applied));
             }
             if 0 < failed {
                 recovered.warnings.push(format!(

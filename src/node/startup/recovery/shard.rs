@@ -105,7 +105,8 @@ pub fn boot_shard(
         known.superblock.recovered(driver, &config.node.dir)?;
     }
     let stale = replay.dropped.iter().copied().map(untagged).collect();
-    let (groups, mut found) = (directory.recover_shard(&stale), files.survey_groups().map_err(unreadable)?);
+    let groups = directory.recover_shard(&stale, known.superblock.level);
+    let mut found = files.survey_groups().map_err(unreadable)?;
     let replicas = Replicas::new(config.cluster.id, known.origin, secrets);
     let mut loader = Loader::new((directory, shard), (&log, driver.now()), known, replicas, entropy, files)?;
     let (mut recovered, mut keep) = (Vec::new(), BTreeMap::new());

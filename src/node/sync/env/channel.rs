@@ -36,6 +36,13 @@ impl<T> Sender<T> {
         poll_fn(|context| self.poll_send(context, &mut value)).await
     }
 
+    /// Gives the value back if there is no room, or the receiver is gone.
+    pub fn try_send(&self, value: T) -> Result<(), T> {
+        let mut value = Some(value);
+        let _ = self.poll_send(&mut Context::from_waker(Waker::noop()), &mut value);
+        value.map_or(Ok(()), Err)
+    }
+
     /// One attempt of [`Sender::send`]. It takes the value if it succeeds.
     pub(crate) fn poll_send(&self, context: &mut Context<'_>, value: &mut Option<T>) -> Poll<bool> {
         let mut queue = lock(&self.0);

@@ -1,5 +1,6 @@
 //! Scenarios that steer a [`World`](super::World) into situations which random faults seldom reach. They share its checkers.
 
+pub mod absences;
 #[cfg(test)]
 mod cache;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use crate::full::inspect::read;
 use crate::violation::hold;
-use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap, SortedSet};
 use quorate_store::Store;
 
 /// A replica that shows a write also shows every write that this one has seen.
@@ -41,6 +41,8 @@ pub(in crate::full) struct History {
     pub prefix: String,
     /// What each operation has seen; `None` unless it was acknowledged.
     pub(super) seen: Vec<Option<Operations>>,
+    /// Those that may have arrived after their node's removal.
+    pub(super) late: Operations,
     /// The operations that each node had before any other.
     origins: SortedMap<NodeId, Operations>,
     effects: SortedMap<Target, Vec<(usize, Effect)>>,
@@ -56,7 +58,14 @@ pub(super) fn has(operations: Operations, number: usize) -> bool {
 
 impl History {
     pub(super) fn new(group: GroupId, prefix: String) -> History {
-        History { group, prefix, seen: Vec::new(), origins: SortedMap::new(), effects: SortedMap::new() }
+        History {
+            group,
+            prefix,
+            seen: Vec::new(),
+            late: 0,
+            origins: SortedMap::new(),
+            effects: SortedMap::new(),
+        }
     }
     pub(super) fn is_full(&self) -> bool {
         self.seen.len() == Operations::BITS as usize
@@ -141,10 +150,18 @@ impl History {
                 (format!("SISMEMBER {prefix}set {member}"), vec![u8::from(!live.is_empty()).to_string()])
             }
             Target::Counter(key) => {
-                let amounts =
-                    live.iter().map(|(_, effect)| if let Effect::Add(by) = effect { *by } else { 0 });
-                let sum = amounts.reduce(|sum, by| sum + by);
-                (format!("GET {prefix}c{key}"), vec![sum.map_or("nil".into(), |sum| sum.to_string())])
+                // A late increment can count as overwritten by a deletion that has not seen it.
+                let optional =
+                    if known().any(|(_, effect)| effect == Effect::Remove) { self.late } else { 0 };
+                let mut sums = SortedSet::from([None::<i64>]);
+                for (number, effect) in live {
+                    let by = if let Effect::Add(by) = effect { by } else { 0 };
+                    let added = Vec::from_iter(sums.iter().map(|sum| Some(sum.unwrap_or(0) + by)));
+                    sums.retain(|_| has(optional, number));
+                    sums.extend(added);
+                }
+                let show = |sum: Option<i64>| sum.map_or("nil".into(), |sum| sum.to_string());
+                (format!("GET {prefix}c{key}"), sums.into_iter().map(show).collect())
             }
         })
     }

@@ -47,8 +47,10 @@ pub(super) struct Eventual {
     pub expiring: SortedMap<GroupId, String>,
     /// Each with the history and the number of its renewal.
     pub renewed: Vec<(usize, usize, String)>,
-    /// The nodes whose removal may have warned of a loss.
+    /// The nodes whose removal may have warned that they have writes.
     pub abandoned: NodeSet,
+    /// The nodes with a replica that has begun anew.
+    rebuilt: NodeSet,
 }
 
 impl Eventual {
@@ -163,23 +165,25 @@ impl World {
             if self.store(node, group).is_some_and(|store| store.is_rebuilding()) {
                 eventual.updates.retain(|(own, dot), _| (*own, dot.node) != (group, id(node)));
                 eventual.abandoned.insert(id(node));
+                eventual.rebuilt.insert(id(node));
             }
         }
         // A replay must repeat each update exactly, because some replicas have the first one.
         for (group, Packet(body)) in packets {
             if let Some(Message::Update(update)) = Message::decode(body.bytes()) {
                 let first = eventual.updates.entry((*group, update.last)).or_insert(body.digest());
-                // A node that was removed while it was away, and has joined again, reuses the dots that no member took from it.
+                // A replica that has begun anew reuses the dots that no member took from it.
                 let mut others = (0..self.nodes.len()).filter(|other| *other != node);
                 let is_merged = |other| self.store(other, *group).is_some_and(|it| it.has_write(update.last));
-                if *first != body.digest() && eventual.abandoned.contains(id(node)) && !others.any(is_merged)
-                {
+                if *first != body.digest() && eventual.rebuilt.contains(id(node)) && !others.any(is_merged) {
                     *first = body.digest();
                 }
                 hold!(MERGE, *first == body.digest(), "two different updates end at {:?}", update.last);
             }
         }
+        let late = eventual.abandoned.or(self.members.evicted);
         for (number, history) in eventual.histories.iter_mut().enumerate() {
+            history.late = history.written_at(late);
             let (applied, shown) = eventual.checked.entry((node, number)).or_default();
             if let Some(store) = self.store(node, history.group).filter(|it| it.applied().0 != *applied) {
                 (*applied, *shown) =
@@ -202,14 +206,15 @@ impl World {
                 Err(_) => (),
             }
         }
-        let (abandoned, eventual) = (self.abandoned(), std::mem::take(&mut self.eventual));
+        let eventual = std::mem::take(&mut self.eventual);
+        let stranded = self.members.stranded.or(eventual.rebuilt).or(self.liars);
         for &node in nodes {
             let (store, name) =
                 (self.store(node, group).expect("it was compared"), format!("node {}", node + 1));
             store.check();
             for (at, history) in eventual.histories.iter().enumerate().filter(|(_, it)| it.group == group) {
                 let shown = history.check(&name, store, 0);
-                let lost = history.acknowledged() & !shown & !history.written_at(abandoned);
+                let lost = history.acknowledged() & !shown & !history.written_at(stranded);
                 hold!(
                     CONVERGENCE,
                     lost == 0,

@@ -119,11 +119,13 @@ impl Command {
                     ..Options::default()
                 };
                 let warnings = control.submit(request, &options).await?.plan.warnings;
-                if warnings.iter().any(|warning| warning.ends_with("are lost")) {
+                if warnings.iter().any(|warning| warning.ends_with("if it returns")) {
                     return Ok(Done::Warned);
                 }
             }
-            Command::Groups(request) => change_groups(&control, request).await.map_err(interrupted)?,
+            Command::Groups(request) => {
+                change_groups(&control, request, terminal.accepts_loss).await.map_err(interrupted)?
+            }
             &Command::Backup { allows_missing } => {
                 let request =
                     take::Request { addresses, config: Some(config), token: &control.token, allows_missing };
@@ -159,7 +161,11 @@ impl Command {
     }
 }
 
-async fn change_groups(control: &Control<'_>, request: &change::Request) -> Result<(), Failure> {
+async fn change_groups(
+    control: &Control<'_>,
+    request: &change::Request,
+    accepts_loss: bool,
+) -> Result<(), Failure> {
     let adds_byzantine =
         matches!(request, change::Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let target = Target { addresses: control.endpoints, config: control.config };
@@ -168,7 +174,8 @@ async fn change_groups(control: &Control<'_>, request: &change::Request) -> Resu
     let placed = request.clone().placed(&survey.catalog, &survey.nodes)?;
     let mut change = Change::new(placed, survey.cluster.clone())?
         .among(survey.nodes.clone())?
-        .with_named_nodes(named_nodes);
+        .with_named_nodes(named_nodes)
+        .accepting_loss(accepts_loss);
     let driver = control.catalog_driver(&survey).await?;
     match driver.apply(&mut change, driver.believe(survey.catalog)?).await {
         // An earlier attempt has dropped it without saying so, or it was never created.

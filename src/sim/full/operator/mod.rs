@@ -43,10 +43,10 @@ const POLL_US: u64 = 40_000;
 pub(super) struct Operator {
     pub operations: &'static [Operation],
     /// What it repeats until that succeeds or is refused.
-    command: Option<Command>,
+    pub command: Option<Command>,
     attempt: Option<Attempt>,
     /// Why the last attempt has failed.
-    failure: String,
+    pub failure: String,
     /// A step of an interrupted command may yet take effect.
     has_stray_steps: bool,
     /// The class that it has asked for, until it drops that, and when clients begin to use the prefix.
@@ -169,7 +169,11 @@ impl World {
             command = Command::Submit(if self.prng.chance(1, 2) { Request::Resume } else { Request::Cancel });
         }
         self.say_of_network(format_args!("operator {index} runs {command:?}"));
-        let accepts_loss = leaver(&command).is_some_and(|old| self.members.destroyed.contains(old));
+        let accepts_loss = match &command {
+            // The members that never return may be a quorum of the class.
+            Command::Groups(_) => !self.lost().is_empty() || !self.liars.is_empty(),
+            _ => leaver(&command).is_some_and(|old| self.members.destroyed.contains(old)),
+        };
         let (terminal, config) = (
             Rc::new(Terminal {
                 accepts_loss,

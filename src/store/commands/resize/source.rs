@@ -6,6 +6,7 @@ use crate::commands::carry::{self, SPLICE, STAGED};
 use crate::commands::scripts::{self, Share};
 use crate::commands::search;
 use crate::commands::state::State;
+use crate::commands::system::deferred::inherited;
 use crate::commands::types::blob::Value;
 use crate::table::collection::{Key, Reader};
 use crate::table::hidden::{is_hidden, is_named};
@@ -194,6 +195,11 @@ impl Source {
         {
             // Scripts go last, so that `SCRIPT FLUSH` needs no operation.
             find(state, &scripts::cache_key()).into_iter().for_each(|scripts| self.send_to_all(scripts));
+            for [key, name, value] in inherited::legacy(state) {
+                self.outboxes
+                    .iter_mut()
+                    .for_each(|outbox| outbox.push((MERGE, 0), &[&key, &[0; 8], &name, &value]));
+            }
             self.outboxes.iter_mut().for_each(|outbox| outbox.push((END, 0), &[]));
             self.has_ended = true;
         }

@@ -9,6 +9,7 @@
 use super::{CHUNK, DELETE, END, INDEX, JOIN, MERGE, overlapping};
 use crate::commands::state::State;
 use crate::commands::system::acl::author;
+use crate::commands::system::deferred::inherited;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::{self, CHUNK_BYTES, collect};
 use crate::commands::{carry, scripts, search};
@@ -195,6 +196,7 @@ fn apply(state: &mut State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Op
                 (Stamp(args.next()?.try_get_u64_le().ok()?), args.next()?, args.next()?);
             match is_named(first) {
                 true => records::merge(state, (first, deadline), name, value),
+                false if inherited::merge(state, first, name, value) => {}
                 false => scripts::merge_cached(state, name, value),
             }
         }

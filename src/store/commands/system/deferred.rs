@@ -10,6 +10,8 @@
 //! ```
 //! Changing a limit of this module, or the hash of a version, needs a new feature level.
 
+pub(crate) mod inherited;
+
 use super::{acl, named};
 use crate::commands::execute::{execute, write_error};
 use crate::commands::reply::Reply;
@@ -20,7 +22,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Reader};
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, View};
-use quorate_core::base::{Arrange, level};
+use quorate_core::base::{Arrange, Stamp, level};
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
@@ -45,21 +47,21 @@ const ERASED_ERROR: &str = "ERR the write has failed, and a compaction has erase
 pub fn without_data(outcome: &deferred::Outcome) -> Option<deferred::Outcome> {
     let text = match outcome.status {
         Status::Applied if named::records::may_hold_data(outcome.reply(Version::Resp3)) => ERASED_REPLY,
-        Status::Failed => ERASED_ERROR,
-        Status::Applied | Status::Conflict => return None,
+        Status::Failed if claimed_at(outcome).is_none() => ERASED_ERROR,
+        _ => return None,
     };
     let is_own = |own: &&str| *outcome == deferred::Outcome::error(outcome.status, own);
-    (![text, DENIED, FORGOTTEN].iter().any(is_own)).then(|| deferred::Outcome::error(outcome.status, text))
+    (![text, DENIED, DROPPED, FORGOTTEN].iter().any(is_own))
+        .then(|| deferred::Outcome::error(outcome.status, text))
 }
 
 /// The key, the field and the replacement of each stored result that may hold data.
 fn results_with_data(state: &State) -> impl Iterator<Item = [Vec<u8>; 3]> {
-    let keys = (0..=u8::MAX).flat_map(|byte| [position_key(byte), former_key(byte.into())]);
-    keys.flat_map(|key| {
-        let fields = state.look_object(&key, Kind::Audit).ok().flatten().map_or(&[][..], Fields::items);
-        fields.iter().filter(|field| field.name() != LAST).filter_map(move |field| {
+    b"Qfq".iter().flat_map(|kind| inherited::keys(state, *kind)).flat_map(|key| {
+        let fields = state.look_object(key, Kind::Audit).ok().flatten().map_or(&[][..], Fields::items);
+        fields.iter().filter(|field| field.name().len() == size_of::<u64>()).filter_map(move |field| {
             let erased = without_data(&deferred::Outcome::decode(field.value())?)?;
-            Some([key.clone(), field.name().to_vec(), erased.encode()])
+            Some([key.to_vec(), field.name().to_vec(), erased.encode()])
         })
     })
 }
@@ -73,6 +75,17 @@ pub(crate) fn erase_results(state: &mut State) {
     for [key, name, result] in Vec::from_iter(results_with_data(state)) {
         state.put_object_field(&key, Kind::Audit, &name, &result);
     }
+}
+
+/// The error of a write whose keys are gone.
+pub const DROPPED: &str =
+    "ERR the class of this write was dropped or restored since, or resized below feature level 6";
+const CLAIMED: &str = "CLAIMED ";
+
+/// The time in the result of a `Condition::Claim`. `None` for the result of a write.
+pub fn claimed_at(outcome: &deferred::Outcome) -> Option<Stamp> {
+    let text = outcome.reply(Version::Resp2).strip_prefix(b"-")?.strip_prefix(CLAIMED.as_bytes())?;
+    quorate_resp::named::decimal(text.trim_ascii_end()).map(Stamp)
 }
 
 /// How many of a batch's [`BATCH_WRITES_MAX`] places a write takes. One that can meet an entry's work limit goes alone.
@@ -97,6 +110,7 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
     // Older replicas cannot read a command of a later level. Released entries were not checked, and keep their results.
     let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::METERING);
+    let head = head.filter(|head| head.origin.is_none() || level::ATOMICITY <= state.level);
     let write = head.zip(deferred::command_of(commands).filter(is_known));
     let result = write.map(|(head, inner)| match acl::author::admit(state, command) {
         Ok(()) => run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope),
@@ -111,6 +125,9 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
 
 /// The encoded result of the first attempt.
 fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
+    if let Some(origin) = head.origin {
+        return inherited::run_once(state, origin, head, command, scope);
+    }
     let is_handed_over = level::CAPACITY <= state.level && head.floor & HANDED_OVER != 0;
     let (node, name) = (sender_of(state.group, state.entry.origin.node), head.sequence.to_be_bytes());
     let key = if is_handed_over { former_key(head.queue) } else { position_key(node.0) };
@@ -167,6 +184,7 @@ fn attempt(
     let refusal = match head.condition {
         Condition::Always => None,
         Condition::Denied => Some((Status::Failed, DENIED.to_string())),
+        Condition::Claim => Some((Status::Failed, format!("{CLAIMED}{}", state.now.0))),
         Condition::Version(expected) => {
             let key = command.keys().next().unwrap_or_default();
             match named::records::admit(state, command).and_then(|()| charged_version(state, key)) {
@@ -293,10 +311,10 @@ mod tests {
     use super::*;
     use crate::Store;
     use crate::tests::support::{OPTIONS, call, command, entry_after};
-    use quorate_core::base::Stamp;
     use quorate_core::base::hex::to_hex;
 
-    const HEAD: Head = Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always };
+    const HEAD: Head =
+        Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always, origin: None };
 
     fn words(line: &str) -> Vec<Vec<u8>> {
         line.split(' ').map(|word| word.as_bytes().to_vec()).collect()

@@ -1,13 +1,15 @@
 //! `POST /groups` and `DELETE /groups/NAME`.
 
 use super::{Answer, error, refusal};
+use crate::context::Context;
 use crate::probe::GroupAccess;
+use quorate_core::base::NodeId;
 use quorate_core::catalog::Definition;
 use quorate_core::catalog::change::{Change, Request};
 use quorate_core::catalog::regions::{Locality, region_name};
 use quorate_runtime::config::error::Invalid;
 use quorate_runtime::config::{groups, units};
-use quorate_runtime::http::message::Response;
+use quorate_runtime::http::message::{Request as HttpRequest, Response};
 use quorate_store::routing::{Outcome, Procedure, ProcedureError};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -56,7 +58,17 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
 }
 
 /// Drops a class with its keys.
-pub(super) async fn drop(access: &GroupAccess, name: &str) -> Answer {
+pub(super) async fn drop(context: &Context, access: &GroupAccess, request: &HttpRequest) -> Answer {
+    let (name, facts) =
+        (request.path.strip_prefix("/groups/").unwrap_or(&request.path), context.status.facts());
+    let reached =
+        facts.peers.iter().filter(|peer| peer.up).map(|peer| peer.node).chain([facts.node]).map(NodeId);
+    if request.parameter("accept-data-loss").is_none() {
+        let change = Change::new(Request::Drop(name.to_string()), access.cluster());
+        let checked =
+            change.and_then(|it| it.check_reached(&access.directory.latest().catalog, reached.collect()));
+        checked.map_err(|why| refusal(&why.into()))?;
+    }
     let outcome = carry_out(access, Request::Drop(name.to_string()), None).await?;
     Ok(Response::json(
         200,

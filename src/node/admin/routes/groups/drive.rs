@@ -59,6 +59,15 @@ impl GroupAccess {
             self.run(Procedure::read(self.genesis())).await?;
         }
         let catalog = self.directory.latest().catalog.clone();
+        if self
+            .directory
+            .latest()
+            .withheld
+            .as_ref()
+            .is_some_and(|next| catalog.version < version && version <= next.version)
+        {
+            return Err(error(503, "this node is handing over the writes of an eventual class"));
+        }
         if catalog.version < version {
             return Err(error(
                 409,

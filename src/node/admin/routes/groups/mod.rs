@@ -44,7 +44,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
         (Method::Post, "/catalog/resize") => resize::answer(access, request).await,
         (Method::Post, "/catalog/restore") => restore::answer(access, request).await,
         (Method::Post, "/catalog/restore/switch") => restore::switch(access).await,
-        (Method::Delete, path) => change::drop(access, path.strip_prefix("/groups/").unwrap_or(path)).await,
+        (Method::Delete, _) => change::drop(context, access, request).await,
         (_, "/catalog/switch") => list::switched(&access.directory, request),
         (_, "/catalog/sizes") => sizes::answer(access, request).await,
         (_, "/catalog") => steps::read(access).await,

@@ -3,7 +3,7 @@
 use super::Observed;
 use crate::control::members::{Failure, Kind, rules};
 use crate::identity::members::plan::is_member;
-use quorate_core::base::NodeSet;
+use quorate_core::base::{NodeSet, level};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::members::{MemberId, Membership};
 
@@ -51,13 +51,19 @@ pub(super) fn losses(
         );
         return Err(Failure::new(Kind::Unhealthy, message));
     }
+    let fate = match observed.level < level::ATOMICITY
+        && catalog.active().any(|class| cannot_hand_over(&class))
+    {
+        true => "eventual writes are lost below feature level 6, and it hands over queued ones if it returns",
+        false => "it hands them over if it returns",
+    };
     let unknown = (!unknown.is_empty()).then(|| {
         format!(
-            "node {id} does not answer, so it is unknown whether it holds {}; any that it holds are lost",
+            "node {id} does not answer, so it is unknown whether it holds {}; {fate}",
             unknown.join(" or ")
         )
     });
-    Ok(known.iter().map(|what| format!("node {id} {what}; they are lost")).chain(unknown).collect())
+    Ok(known.iter().map(|what| format!("node {id} {what}; {fate}")).chain(unknown).collect())
 }
 
 /// Refuses to take the links from a node that an interrupted move may still need. Its groups have the old members or the new ones.

@@ -7,7 +7,7 @@ use crate::control::members::settings::{Setting, active_class};
 use crate::control::members::{ClassChange, Failure, Kind, Step, Trust, stages};
 use crate::groups::capacity::Share;
 use crate::identity::members::plan::position_of;
-use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, SortedMap};
+use quorate_core::base::{GROUP_ONE, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::resize::{Phase, Size};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::members::{MemberId, Membership};
@@ -41,6 +41,9 @@ impl Builder<'_> {
         }
         self.check_level("a resize")?;
         self.check_may_leave_groups(class)?;
+        if self.observed.level < level::ATOMICITY {
+            self.check_queues(class)?;
+        }
         self.check_capacity(class, [before, size])?;
         if self.catalog.is_guarded(class.first_group) {
             self.trust_copiers(class, trusted)?;
@@ -55,7 +58,7 @@ impl Builder<'_> {
         self.end_resize(true)
     }
 
-    /// Refuses if a client or a queued write depends on the present groups of the class.
+    /// Refuses if a client depends on the present groups of the class.
     pub(super) fn check_may_leave_groups(&self, class: &Class) -> Result<(), Failure> {
         let confined = self.nodes.clients.iter().find(|client| self.catalog.class_without(client).is_some());
         if let Some(id) = confined.map(|client| client.id).filter(|_| class.first_group == GROUP_ONE) {
@@ -63,12 +66,23 @@ impl Builder<'_> {
                 "native client {id} reaches only group 1, which this change would leave without keys; run `quorate ctl members add-client --id {id}` with its key file first"
             )));
         }
+        Ok(())
+    }
+
+    /// For a change that queued writes cannot follow: refuses if there are any, and warns of the nodes that may have some.
+    pub(super) fn check_queues(&mut self, class: &Class) -> Result<(), Failure> {
         if let Some((node, count)) = self.observed.queued.iter().find(|(_, count)| 0 < **count) {
             let message = format!(
                 "node {} holds {count} queued writes, which need the present groups; reconnect it",
                 self.nodes.id_at(*node)
             );
             return Err(Failure::new(Kind::Unhealthy, message));
+        }
+        for node in self.nodes.nodes().without(self.observed.answering).iter() {
+            let (id, name) = (self.nodes.id_at(node), &class.name);
+            self.warnings.push(format!(
+                "node {id} does not answer; any writes that it has queued for {name} will fail"
+            ));
         }
         Ok(())
     }
@@ -167,15 +181,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    pub(super) fn warn_of_absent_nodes(&mut self, class: &Class) {
+    pub(super) fn warn_of_learners(&mut self, class: &Class) {
         let name = &class.name;
-        for id in
-            self.nodes.nodes().without(self.observed.answering).iter().map(|node| self.nodes.id_at(node))
-        {
-            self.warnings.push(format!(
-                "node {id} does not answer; any writes that it has queued for {name} will fail"
-            ));
-        }
         for id in
             self.catalog.members_of(class, &self.nodes).learners.iter().map(|node| self.nodes.id_at(node))
         {
@@ -185,7 +192,7 @@ impl Builder<'_> {
 
     fn warn_of_resize(&mut self, class: &Class, size: Size) {
         let name = &class.name;
-        self.warn_of_absent_nodes(class);
+        self.warn_of_learners(class);
         if class.protocol.capabilities().is_byzantine() && 1 < size.partitions {
             self.warnings.push(format!(
                 "{name} tolerates Byzantine nodes, so the keys of one command need the same {{hash tag}}"

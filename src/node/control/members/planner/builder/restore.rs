@@ -22,12 +22,13 @@ impl Builder<'_> {
         check_not_resizing(&self.catalog)?;
         let class = &checked_class(&self.catalog, backup)?.clone();
         self.check_may_leave_groups(class)?;
+        self.check_queues(class)?;
         let restore =
             Restore { sources: backup.partitions(), key: Default::default(), switch_signature: None };
         let next = self.catalog.begin_restore(class, restore, (&self.nodes, self.up()), self.observed.level);
         self.publish(next.map_err(Failure::usage)?)?;
         self.check_quorum(name)?;
-        self.warn_of_absent_nodes(class);
+        self.warn_of_learners(class);
         self.publish(self.catalog.with_phase(Some(Phase::Switched)))?;
         self.publish(self.catalog.with_phase(None))?;
         self.check_quota(name)?;
