@@ -11,7 +11,7 @@ use quorate_core::base::canary::Canary;
 use quorate_core::protocol::bft::Attack;
 use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate_sim::asynchronous::Strategy;
-use quorate_sim::full::Swarm;
+use quorate_sim::full::{Swarm, World};
 use quorate_sim::{absences, operations, reads, regions, restores};
 
 /// A room test and its name.
@@ -178,6 +178,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
     (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
     (Canary::BackupWithoutBarrier, room!(operations::backups_during_transfers)),
+    (Canary::BackupTrustsSilence, room!(World::backup_from_an_isolated_node)),
     (Canary::ForwardedWriteTrusted, room!(operations::zero_trust)),
     (Canary::ResizeSkipsLastRound, room!(operations::resizes_during_transfers)),
     (Canary::ResizeWithoutFreeze, room!(operations::resizes_during_transfers)),

@@ -482,7 +482,7 @@ mod tests {
 
     #[test]
     fn a_repeated_start_changes_only_what_it_is_given() {
-        let key = quorate_node::control::backup::continuous::new_identity().1;
+        let key = quorate_node::control::backup::continuous::new_identity(false).1;
         let all = format!(
             "--to /b --encrypt-to {key} --credentials-file /c --retention 2160h --checkpoint-every 1h --buffer 2MiB"
         );

@@ -379,6 +379,8 @@ canaries! {
     StopKeepsOtherWrites = "stop-keeps-other-writes", "Haerder and Reuter, Principles of Transaction-Oriented Database Recovery";
     /// A backup captures each partition at a moment of its own.
     BackupWithoutBarrier = "backup-without-barrier", "Chandy and Lamport, Distributed Snapshots";
+    /// The continuous backup takes a replica that gets no entries for proof that its group is idle.
+    BackupTrustsSilence = "backup-trusts-silence", "Raft thesis 6.4: a deposed leader must not serve reads";
     /// A resize leaves out the keys that have changed just before the old groups froze.
     ResizeSkipsLastRound = "resize-skips-last-round", "Clark et al., Live Migration of Virtual Machines, NSDI 2005, 3.3";
     /// The new groups of a resize take over while the old ones still accept writes.

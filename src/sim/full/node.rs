@@ -13,6 +13,7 @@ use quorate_core::wire::members::Membership;
 use quorate_front::shared::caller::Caller;
 use quorate_node::agent::NodeAgent;
 use quorate_node::byzantine::Gang;
+use quorate_node::control::backup::continuous;
 use quorate_node::error::RunError;
 use quorate_node::events::EventSink;
 use quorate_node::groups::Directory;
@@ -26,6 +27,7 @@ use quorate_node::startup::placement::Placement;
 use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
 use quorate_node::startup::simulated::Services;
 use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_placed, wire_shard};
+use quorate_node::sync::env;
 use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
 use quorate_runtime::http::token::{self, Token};
@@ -145,6 +147,7 @@ pub struct Common {
     regions: Vec<Option<String>>,
     pub(super) keeper_delay: Duration,
     repairs: bool,
+    has_continuous_backup: bool,
 }
 
 impl Common {
@@ -203,6 +206,7 @@ impl Common {
             regions: (0..swarm.nodes).map(|node| swarm.region_name(node)).collect(),
             keeper_delay: swarm.keeper_delay,
             repairs: swarm.repairs,
+            has_continuous_backup: swarm.has_continuous_backup,
         }
     }
     pub(super) fn of(&self, index: usize) -> Resolved {
@@ -441,6 +445,9 @@ impl Node {
             wired
         })?;
         let first = first.expect("a node has a shard");
+        if common.has_continuous_backup {
+            env::detach(continuous::run_with(services.status.clone(), services.probe.clone()));
+        }
         Ok(Parts { directory, services, agents, peers, first, incarnation: origin.boot })
     }
 

@@ -115,6 +115,8 @@ pub struct Swarm {
     pub(super) short: u64,
     /// Whether a class gets large values, and evicts them.
     pub(super) has_large_values: bool,
+    /// The nodes run its agent. In any other run, the timer of that would only use up events.
+    pub(super) has_continuous_backup: bool,
     /// A new cluster is forced from copies of all data directories.
     pub(super) force: u64,
     /// Which messages bypass the connections; `None` if the world does not look into the nodes.
@@ -485,6 +487,7 @@ impl Swarm {
             damage: 0,
             short: 0,
             has_large_values: false,
+            has_continuous_backup: false,
             force: 0,
             carried: None,
             unreliable_per_mille: 0,

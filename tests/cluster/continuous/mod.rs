@@ -1,5 +1,8 @@
-//! The continuous backup: shipping under faults, and the three kinds of restore. `s3` has the tests with a bucket.
+//! The continuous backup: shipping under faults, and the three kinds of restore. `s3` has the tests with a bucket, `ends` those
+//! of stops, and `losses` those with a destination that loses objects.
 
+mod ends;
+mod losses;
 mod reading;
 mod s3;
 

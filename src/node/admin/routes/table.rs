@@ -134,7 +134,7 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
     route(Reader, Get, "/backup/continuous", call!(|c, _| continuous::show(c)), "the continuous backup's plan, age and gaps"),
     route(Admin, Post, "/backup/continuous/check", call!(|c, r| continuous::check(c, r).await), "try a destination, for `quorate ctl backup start`"),
-    route(Admin, Post, "/backup/continuous/checkpoint", call!(|c, _| continuous::want_checkpoints(c)), "ship checkpoints of this node's groups now"),
+    route(Admin, Post, "/backup/continuous/checkpoint", call!(|c, r| continuous::want_checkpoints(c, r)), "ship checkpoints of this node's groups now (?flush: only the last writes)"),
     route(Reader, Get, "/", call!(|_, _| Response::text(200, index())), ""),
     route(Reader, Get, "/ui/NAME", call!(|_, r| console::asset(r)), ""),
     route(Reader, Get, "/compaction", COMPACTION, ""),

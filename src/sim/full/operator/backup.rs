@@ -1,5 +1,7 @@
 //! Checks each backup by loading it, and the last one of a run also by starting a new cluster from it.
 
+mod continuous;
+
 use crate::full::driver::SimDriver;
 use crate::full::eventual::{History, Operations};
 use crate::full::inspect::{index, read};

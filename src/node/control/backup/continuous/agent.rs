@@ -11,7 +11,7 @@ use crate::groups::backup_plan::Stopped;
 use crate::groups::captures::Marker;
 use crate::groups::{Directory, Group};
 use crate::observations::wrap_backup_report;
-use crate::probe::GroupAccess;
+use crate::probe::{GroupAccess, Probe};
 use crate::replica::agent::Question;
 use crate::status::audit::now_ms;
 use crate::sync::env;
@@ -85,17 +85,30 @@ fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
         });
         let is_owner = group.id == GROUP_ONE || groups.catalog.is_owner(&group.class);
         let is_eventual = group.class.protocol.capabilities().is_eventual();
-        Active { members, witnesses, is_eventual, is_owner, replica }
+        let is_moving = group.placement.target.is_some() || group.class.is_switching();
+        Active { members, witnesses, is_moving, is_eventual, is_owner, replica }
     };
     ledger.observe(now, groups.all.values().map(|group| (group.id.0, facts(group))).collect(), catalog_slot);
 }
 
+/// What the agent needs of its node.
+struct Node {
+    status: Arc<crate::status::Status>,
+    probe: Arc<dyn Probe>,
+}
+
 pub(crate) async fn run(context: Rc<Context>) {
-    let Some(access) = context.probe.groups() else { return };
+    run_with(context.status.clone(), context.probe.clone()).await;
+}
+
+/// Runs until the node stops.
+pub async fn run_with(status: Arc<crate::status::Status>, probe: Arc<dyn Probe>) {
+    let node = Node { status, probe };
+    let Some(access) = node.probe.groups() else { return };
     let (directory, mut running) = (&access.directory, None::<Running>);
     let path = directory.config().node.dir.join(STOPPED_FILE);
     let saved = env::unblock(move || fs::read(&path)).await.unwrap_or_default();
-    remember_stop(&context, serde_json::from_slice(&saved).ok());
+    remember_stop(&node, serde_json::from_slice(&saved).ok());
     loop {
         let plan = Plan::of(&directory.latest().catalog);
         let is_replaced = |it: &Running| {
@@ -104,12 +117,12 @@ pub(crate) async fn run(context: Rc<Context>) {
         if let Some(mut ended) =
             running.take_if(|it| is_replaced(it) || it.shipping.signals.stops.is_pending())
         {
-            ended.close(&context).await;
+            ended.close(&node).await;
             if plan.is_none() {
                 let last = ended.shipping.status();
                 let retention_ms = last.plan.as_ref().map_or(0, |plan| plan.retention_ms);
                 let stopped = Stopped { at_ms: now_ms(), restorable_ms: last.restorable_ms, retention_ms };
-                record_stop(&context, directory, Some(StopRecord { stopped, plan: last.plan })).await;
+                record_stop(&node, directory, Some(StopRecord { stopped, plan: last.plan })).await;
                 directory.latest().all.values().for_each(|group| group.usage.unshipped.trim(u64::MAX));
             }
             if ended.shipping.signals.stops.is_pending() {
@@ -120,16 +133,16 @@ pub(crate) async fn run(context: Rc<Context>) {
         match (plan, &mut running) {
             (Some(plan), Some(running)) => {
                 lock(&running.shipping.ledger).plan = plan;
-                running.tick(&context).await;
+                running.tick(&node).await;
                 running.pause().await;
             }
             (Some(plan), None) => match Running::start(access, plan).await {
                 Ok(started) => {
                     running = Some(started);
-                    record_stop(&context, directory, None).await;
+                    record_stop(&node, directory, None).await;
                 }
                 Err(error) => {
-                    warn(&context, format!("cannot start the continuous backup: {error}"));
+                    warn(&node, format!("cannot start the continuous backup: {error}"));
                     env::sleep(TICK).await;
                 }
             },
@@ -162,26 +175,26 @@ async fn wait_until(is_done: impl Fn() -> bool, within: Duration) {
     }
 }
 
-fn warn(context: &Context, what: String) {
-    context.status.audit.log(Event::Warning { what });
+fn warn(node: &Node, what: String) {
+    node.status.audit.log(Event::Warning { what });
 }
 
 /// Returns whether that is a change.
-fn remember_stop(context: &Context, record: Option<StopRecord>) -> bool {
-    let (memory, stopped) = (&mut *context.status.health.lock(), record.as_ref().map(|it| it.stopped));
+fn remember_stop(node: &Node, record: Option<StopRecord>) -> bool {
+    let (memory, stopped) = (&mut *node.status.health.lock(), record.as_ref().map(|it| it.stopped));
     memory.stopped_backup_plan = record.and_then(|it| it.plan);
     std::mem::replace(&mut memory.stopped_backup, stopped) != stopped
 }
 
-async fn record_stop(context: &Context, directory: &Directory, record: Option<StopRecord>) {
+async fn record_stop(node: &Node, directory: &Directory, record: Option<StopRecord>) {
     let text = record.as_ref().map(|record| serde_json::json!(record).to_string());
-    if !remember_stop(context, record) {
+    if !remember_stop(node, record) {
         return;
     }
     let path = directory.config().node.dir.join(STOPPED_FILE);
     let store = move || text.map_or_else(|| fs::remove(&path), |text| fs::replace(&path, text, 0o600));
     if let Err(error) = env::unblock(store).await {
-        warn(context, format!("cannot update {STOPPED_FILE}: {error}"));
+        warn(node, format!("cannot update {STOPPED_FILE}: {error}"));
     }
 }
 
@@ -224,7 +237,7 @@ impl Running {
     }
 
     /// Takes the reports that have arrived, and sends this node's.
-    fn exchange(&self, context: &Context) {
+    fn exchange(&self, node: &Node) {
         let (shipping, now) = (&self.shipping, now_ms());
         let GroupAccess { directory, caller } = &shipping.access;
         let (me, nodes) = (directory.config().node.id, directory.roster().latest().membership.nodes());
@@ -239,7 +252,7 @@ impl Running {
         drop(ledger);
         let (to, groups) = (nodes.without([me].into_iter().collect()), directory.latest());
         for report in reports {
-            context.probe.question(0, Question::Send { to, body: wrap_backup_report(&report) });
+            node.probe.question(0, Question::Send { to, body: wrap_backup_report(&report) });
         }
         for (id, confirmed_ms) in barriers {
             let Some(group) = groups.all.get(&GroupId(id)) else { continue };
@@ -252,21 +265,22 @@ impl Running {
         }
     }
 
-    async fn tick(&mut self, context: &Context) {
-        let (shipping, audit) = (&self.shipping, &context.status.audit);
+    async fn tick(&mut self, node: &Node) {
+        let (shipping, audit) = (&self.shipping, &node.status.audit);
         lock(&shipping.capture).take_if(|_| shipping.is_stalled(Job::State, now_ms()));
-        self.exchange(context);
+        self.exchange(node);
         let gaps = std::mem::take(&mut lock(&shipping.ledger).new_gaps);
         for [from, to] in gaps.iter().map(|gap| gap.map(show_time)) {
             audit.alert("backup_gap", None, format!("the continuous backup lacks the writes from {from} to {to}, so no restore can end in that time"));
         }
         let status = shipping.status();
-        let warning = status.warning();
+        // A node that has just started knows nothing yet.
+        let warning = status.warning().filter(|_| lock(&shipping.ledger).has_listened(status.now_ms));
         if !std::mem::replace(&mut self.is_old, warning.is_some()) && lock(&shipping.ledger).is_first() {
             warning.into_iter().for_each(|text| audit.alert("backup_old", None, text));
         }
         if let (None, Some(why)) = (std::mem::replace(&mut self.error, status.error), &self.error) {
-            warn(context, format!("continuous backup: {why}"));
+            warn(node, format!("continuous backup: {why}"));
         }
         if SAVE_PERIOD <= env::since(self.saved) {
             self.save().await;
@@ -281,14 +295,14 @@ impl Running {
     }
 
     /// Ships the end of the log, and tells the other nodes to take over.
-    async fn close(&mut self, context: &Context) {
+    async fn close(&mut self, node: &Node) {
         let (shipping, began) = (self.shipping.clone(), env::now());
         let within = LAST_REPORTS_WITHIN + shipping.access.directory.config().times.drain_within;
         // The reports that wait are from before.
-        self.exchange(context);
+        self.exchange(node);
         let leaving_ms = *lock(&shipping.ledger).leaving_ms.insert(now_ms() + 1);
         loop {
-            self.exchange(context);
+            self.exchange(node);
             if lock(&shipping.ledger).has_heard_all_since(leaving_ms)
                 || LAST_REPORTS_WITHIN <= env::since(began)
             {
@@ -301,7 +315,7 @@ impl Running {
         while env::since(began) < within {
             rounds.add();
             wait_until(|| !rounds.is_pending(), within.saturating_sub(env::since(began))).await;
-            self.exchange(context);
+            self.exchange(node);
             if !lock(&shipping.ledger).has_more_to_close(now_ms())
                 || shipping.error(Job::Log, now_ms()).is_some()
             {
@@ -311,7 +325,7 @@ impl Running {
         let late = rounds.is_pending().then(|| "it takes longer than times.drain_within".into());
         if let Some(why) = shipping.error(Job::Log, now_ms()).or(late) {
             warn(
-                context,
+                node,
                 format!("this node has not shipped the end of its log to the continuous backup: {why}"),
             );
         }

@@ -57,10 +57,11 @@ impl StateWorker {
             let outcome = self.comparer.run(&mut self.link).await;
             (due, is_waiting) = self.due(shipping);
             // The error of a checkpoint stays until that is tried again.
-            if (outcome.is_err() || !is_waiting) && self.link.note(outcome).is_none() {
-                return;
+            if outcome.is_err() || !is_waiting {
+                self.link.note(outcome);
             }
-        } else if due.is_empty() || self.comparer.has_failed() {
+        }
+        if !self.comparer.knows_checkpoints() {
             return;
         }
         for group in due {

@@ -33,6 +33,8 @@ pub(super) struct Comparer {
     /// When the last comparison has ended, and whether it has failed.
     ended_ms: u64,
     has_failed: bool,
+    /// It has listed the checkpoints, which a node does only while it ships a group.
+    has_listed: bool,
     log_due_ms: u64,
     /// When this node has last written the marker.
     marked_ms: u64,
@@ -45,8 +47,8 @@ pub(super) struct Comparer {
 }
 
 impl Comparer {
-    pub fn has_failed(&self) -> bool {
-        self.has_failed
+    pub fn knows_checkpoints(&self) -> bool {
+        self.has_listed && !self.has_failed
     }
 
     pub fn is_due(&self, shipping: &Shipping, precedes_checkpoints: bool) -> bool {
@@ -58,7 +60,7 @@ impl Comparer {
             false => {
                 due_ms <= now
                     || shipping.is_comparison_wanted()
-                    || precedes_checkpoints && FRESH_MS <= waited_ms
+                    || precedes_checkpoints && (!self.has_listed || FRESH_MS <= waited_ms)
             }
         }
     }
@@ -82,8 +84,10 @@ impl Comparer {
         let (intact, now) = (self.intact.entry(checkpoint.group).or_default(), now_ms());
         intact.push(checkpoint);
         self.known.insert(key_of(&checkpoint));
+        // Otherwise the listing may lack a checkpoint that another node has just taken.
+        let is_repair = ledger.record(checkpoint.group).is_some_and(|record| record.has_lost_objects());
         ledger.checkpointed(now, &checkpoint);
-        if let Some(record) = ledger.record(checkpoint.group) {
+        if let Some(record) = ledger.record(checkpoint.group).filter(|_| is_repair) {
             ledger.compare_checkpoints(now, checkpoint.group, &record, intact);
         }
     }
@@ -96,11 +100,22 @@ impl Comparer {
         };
         let is_log_due = shipping.is_comparison_wanted() || self.log_due_ms <= now_ms();
         let with_log = is_log_due && records.get(&GROUP_ONE.0).is_some_and(|(_, is_own)| *is_own);
-        let (inventory, log) = list(link, records.values().any(|(_, is_own)| *is_own), with_log).await?;
-        let severed = self.take_stock(&inventory);
+        self.has_listed = records.values().any(|(_, is_own)| *is_own);
+        let (inventory, log) = list(link, self.has_listed, with_log).await?;
+        let (earlier, severed) = (std::mem::take(&mut self.intact), self.take_stock(&inventory));
         let now = now_ms();
         for (id, (record, _)) in records.iter().filter(|(_, (_, is_own))| *is_own) {
-            lock(&shipping.ledger).compare_checkpoints(now, *id, record, self.intact_of(*id));
+            let (mut ledger, intact) = (lock(&shipping.ledger), self.intact_of(*id));
+            ledger.compare_checkpoints(now, *id, record, intact);
+            // Retention deletes only the oldest.
+            let is_lost =
+                |it: &&Checkpoint| intact.first().is_some_and(|first| first < *it) && !intact.contains(it);
+            earlier
+                .get(id)
+                .into_iter()
+                .flatten()
+                .filter(is_lost)
+                .for_each(|it| ledger.lost_checkpoint(now, it, intact));
         }
         // A restore could not tell from their names that they are useless. A locked bucket may refuse.
         for delta in severed.iter().filter(|it| records.get(&it.group).is_some_and(|(_, is_own)| *is_own)) {

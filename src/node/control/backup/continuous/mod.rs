@@ -23,7 +23,7 @@ mod upload;
 pub(crate) mod verify;
 
 pub use crate::groups::backup_plan::{EventualClass, NamedGroup, Plan, Status};
-pub use agent::{after_drain, before_drain};
+pub use agent::{after_drain, before_drain, run_with};
 pub use destination::{Destination, SimulatedStore, simulate};
 pub use objects::{Identities, new_identity};
 pub use routes::status;

@@ -37,8 +37,8 @@ pub(crate) fn show(context: &Context) -> Response {
     Response::json(200, &serde_json::json!(status))
 }
 
-/// `POST /backup/continuous/checkpoint`.
-pub(crate) fn want_checkpoints(context: &Context) -> Response {
+/// `POST /backup/continuous/checkpoint`. With `?flush`, it asks only for what the backup needs to have every write so far.
+pub(crate) fn want_checkpoints(context: &Context, request: &Request) -> Response {
     let directory = context.probe.groups().map(|access| &access.directory);
     let Some(directory) = directory.filter(|it| Plan::of(&it.latest().catalog).is_some()) else {
         return Response::text(409, "no continuous backup runs; begin one with `quorate ctl backup start`\n");
@@ -48,7 +48,9 @@ pub(crate) fn want_checkpoints(context: &Context) -> Response {
     if let Some(shipping) = Shipping::of(directory) {
         let ledger = &mut *lock(&shipping.ledger);
         (ledger.flush_ms, ledger.states_wanted_ms) = (now, now);
-        ledger.wanted_ms = now;
+        if request.parameter("flush").is_none() {
+            ledger.wanted_ms = now;
+        }
         shipping.signals.comparisons.add();
         shipping.signals.news.ring();
     }

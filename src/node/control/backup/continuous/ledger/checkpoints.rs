@@ -125,11 +125,11 @@ impl Ledger {
         }
         // A restore needs the oldest checkpoint, and the first after a hole in the log. Any other is only a shortcut.
         let hole = record.hole.max(record.lost_slot);
-        let resuming = intact.iter().find(|it| hole <= it.slot && hole <= record.covered_slot);
+        let oldest = intact.iter().min_by_key(|it| it.stamp_ms);
+        let resuming =
+            intact.iter().filter(|it| hole <= it.slot.min(record.covered_slot)).min_by_key(|it| it.stamp_ms);
         let mut gaps = Vec::new();
-        for (known_ms, found) in
-            [(&mut progress.oldest_ms, intact.first()), (&mut progress.start_ms, resuming)]
-        {
+        for (known_ms, found) in [(&mut progress.oldest_ms, oldest), (&mut progress.start_ms, resuming)] {
             let Some(found) = found.filter(|it| *known_ms < it.stamp_ms) else { continue };
             gaps.extend((0 < *known_ms).then_some([*known_ms, found.stamp_ms]));
             *known_ms = found.stamp_ms;
@@ -137,11 +137,20 @@ impl Ledger {
         gaps.into_iter().for_each(|gap| self.found_gap(now, gap));
     }
 
+    /// A gap that has ended with a checkpoint which is `lost` now ends with the next.
+    pub fn lost_checkpoint(&mut self, now: u64, lost: &Checkpoint, intact: &[Checkpoint]) {
+        let has_ended_gap = self.gaps.iter().any(|[from, to]| (*from..=*to).contains(&lost.stamp_ms));
+        if let Some(next) = intact.iter().find(|it| has_ended_gap && lost.taken_ms < it.taken_ms) {
+            self.found_gap(now, [lost.stamp_ms, next.stamp_ms]);
+        }
+    }
+
     /// Takes a hole that a missing object has left in a group's log, from `from_ms` up to the slot `last`. `intact` is as above.
     pub fn lost_entries(&mut self, now: u64, id: u32, (from_ms, last): (u64, u64), intact: &[Checkpoint]) {
         let resumed_ms = intact.iter().find(|it| last <= it.slot).map(|it| it.stamp_ms);
-        if let Some(group) = self.groups.get_mut(&id).filter(|_| resumed_ms.is_none()) {
-            group.progress.lost_slot = group.progress.lost_slot.max(last);
+        if let Some(Group { progress, .. }) = self.groups.get_mut(&id) {
+            progress.lost_slot = progress.lost_slot.max(last);
+            progress.start_ms = progress.start_ms.max(resumed_ms.unwrap_or(0));
         }
         self.found_gap(now, [from_ms, resumed_ms.unwrap_or(now)]);
     }

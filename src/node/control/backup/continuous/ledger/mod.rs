@@ -49,6 +49,7 @@ pub(super) struct Active {
     /// During a move, the old ones and the new ones.
     pub members: NodeSet,
     pub witnesses: NodeSet,
+    pub is_moving: bool,
     pub is_eventual: bool,
     /// It serves keys. Otherwise a resize is filling it, or has replaced it.
     pub is_owner: bool,
@@ -126,7 +127,7 @@ impl Group {
         self.behind =
             ahead.filter(|_| !self.facts.is_eventual).and_then(|slot| earlier.or(Some((slot, now))));
         self.lacking_ms = (!self.can_continue(replica)).then(|| self.lacking_ms.unwrap_or(now));
-        lingers || replica.is_sound && self.progress.through_ms < FOREVER_MS
+        lingers || replica.is_sound && self.left_ms.is_none() && self.progress.through_ms < FOREVER_MS
     }
 
     /// The newest time that can be restored; 0 for none.
@@ -242,8 +243,9 @@ impl Ledger {
     /// Among equals, the node of the last checkpoint stays, because only that can make the next a delta.
     fn is_best(&self, id: u32, group: &Group, now: u64) -> bool {
         let members = group.facts.members;
-        let has_reported = |node: NodeId| node == self.me || self.heard.contains_key(&node);
-        let has_listened = members.iter().all(has_reported) || group.seen_ms + PATIENCE_MS <= now;
+        let has_reported = |node: NodeId| node == self.me || group.peers.contains_key(&node);
+        let has_listened = members.without(group.facts.witnesses).iter().all(has_reported)
+            || group.seen_ms + PATIENCE_MS <= now;
         let order = |node: NodeId, rank: u8| {
             let turn = members.iter().position(|it| it == node).map(|at| (at + id as usize) % members.len());
             (rank, u64::from(node.0) == group.progress.checkpoint_node, turn)
@@ -328,15 +330,19 @@ impl Ledger {
 
     /// The newest time that can be restored.
     pub fn restorable_ms(&self) -> Option<u64> {
+        self.restorable_until(self.catalog_ms)
+    }
+
+    fn restorable_until(&self, limit_ms: u64) -> Option<u64> {
         if self.damaged_group().is_some() {
             return None;
         }
-        let newest = self.groups.values().map(Group::covered_ms).fold(self.catalog_ms, u64::min);
+        let newest = self.groups.values().map(Group::covered_ms).fold(limit_ms, u64::min);
         let start_ms = self.groups.values().map(|group| group.progress.start_ms).fold(1, u64::max);
         let is_outside_gaps = |time: &u64| self.gaps.iter().all(|[from, to]| time <= from || to <= time);
         // A group that has just got a checkpoint covers nothing before it.
         Some(newest)
             .filter(|time| start_ms <= *time && is_outside_gaps(time))
-            .or(self.claimed_ms.filter(is_outside_gaps))
+            .max(self.claimed_ms.filter(is_outside_gaps))
     }
 }

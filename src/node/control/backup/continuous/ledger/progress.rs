@@ -63,7 +63,7 @@ impl Progress {
         self.hole.max(self.lost_slot) <= self.checkpoint_slot
     }
 
-    pub(super) fn has_lost_objects(&self) -> bool {
+    pub fn has_lost_objects(&self) -> bool {
         self.checkpoint_ms < self.lost_ms || self.checkpoint_slot < self.lost_slot
     }
 

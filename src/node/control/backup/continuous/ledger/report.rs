@@ -120,6 +120,10 @@ impl Ledger {
             fill([&mut stretch.first_ms, &mut stretch.last_ms, &mut stretch.count], bytes)?;
             self.stretches.merge(stretch);
         }
+        // What it has claimed before its restart holds while it replays its log.
+        if from == self.me {
+            self.claimed_ms = self.restorable_until(now);
+        }
         Some(())
     }
 }

@@ -7,6 +7,7 @@
 use super::{FOREVER_MS, Group, Ledger, PATIENCE_MS, Progress, Replica};
 use crate::control::backup::continuous::objects::Row;
 use crate::groups::unshipped::Run;
+use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Arrange, NodeId, Number};
 use std::sync::Arc;
 
@@ -51,9 +52,16 @@ impl Ledger {
 
     /// The time up to which the group has no entry after `last`, which is the last of this node's replica.
     fn idle_through(&self, group: &Group, last: u64, now: u64) -> u64 {
+        if canary::on(Canary::BackupTrustsSilence) {
+            return now;
+        }
         let is_ahead = group.peers.values().all(|peer| peer.applied <= last);
         let left_ms = self.leaving_ms.filter(|time| is_ahead && self.has_last_reports(group, *time));
-        let confirmed_ms = group.confirmed_ms.get().max(self.reported_ms(group, last, now));
+        // A replica that joins or leaves may pass its barrier on to others, so their reports must agree.
+        let agreed = group.peers.values().filter(|_| group.facts.is_moving);
+        let agreed = agreed.map(|peer| if peer.applied <= last { peer.sent_ms } else { 0 });
+        let confirmed_ms =
+            agreed.fold(group.confirmed_ms.get(), u64::min).max(self.reported_ms(group, last, now));
         // An entry may still follow in the same millisecond.
         confirmed_ms.saturating_sub(1).max(left_ms.unwrap_or(0))
     }

@@ -157,3 +157,27 @@ fn no_report_causes_a_panic() {
     }
     assert!(world.nodes[0].as_ref().unwrap().ledger.gaps.len() <= GAPS_MAX);
 }
+
+#[test]
+fn saved_progress_keeps_its_format_with_and_without_its_second_part() {
+    let file =
+        std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/backup/continuous-2/backup.progress"));
+    let file = file.unwrap();
+    let report = &file[..file.len() - 32];
+    let since_ms = u64::from_le_bytes(*report.first_chunk().unwrap());
+    let load = |report: &[u8]| {
+        let plan = Plan { since_ms, retention_ms: u64::MAX, ..Plan::default() };
+        let mut ledger = Ledger::new(NodeId(1), plan, since_ms);
+        let observe = |ledger: &mut Ledger| {
+            ledger.observe(since_ms, [1, 2].map(|id| (id, Active::default())).into(), u64::MAX)
+        };
+        observe(&mut ledger);
+        assert_eq!(ledger.hear(since_ms, NodeId(1), report), Some(()));
+        observe(&mut ledger);
+        (ledger.restorable_ms(), ledger.stretches.all().len())
+    };
+    let (restorable_ms, stretches) = load(report);
+    assert!(Some(since_ms) < restorable_ms && 0 < stretches);
+    let end = report.windows(13).position(|bytes| bytes == [0xff; 13]).unwrap();
+    assert_eq!(load(&report[..end]), (restorable_ms, 0));
+}

@@ -1,0 +1,257 @@
+//! Runs the production code of the continuous backup against a [`Bucket`], and restores the times that the nodes' statuses claim.
+
+mod bucket;
+mod scenarios;
+
+use super::{Acknowledged, Source};
+use crate::full::node::{admin_token, operator_key};
+use crate::full::world::MS;
+use crate::full::{Swarm, World};
+use crate::violation::{fail, hold};
+use bucket::{ADDRESS, Bucket};
+use quorate_core::base::{NodeSet, Prng};
+use quorate_node::control::backup::continuous::{self, Identities, PATH, Plan, Status};
+use quorate_node::control::backup::file::Reader;
+use quorate_node::control::members::nodes::admins;
+use quorate_node::control::members::survey::{Survey, Target};
+use quorate_node::control::members::{Control, Failure, Signer};
+use quorate_node::startup::recovery::continuous::{Extraction, extract_from};
+use quorate_node::sync::env;
+use quorate_runtime::config::Resolved;
+use quorate_runtime::io::scratch::Scratch;
+use std::io::Cursor;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Whenever a status claims a time, a restore to it has every write that a consensus class had acknowledged before. So has a restore to
+/// any earlier time outside the gaps. An eventual class has the writes up to its own time.
+const RESTORABLE: &str = "claimed times are restorable";
+/// Once the cluster and the destination work, the backup reaches the present.
+const CATCHES_UP: &str = "the backup catches up";
+
+const STEP_MS: u64 = 100;
+const CATCH_UP_MS: u64 = 40_000;
+/// While the cluster is whole, an eventual write reaches all replicas within this time.
+const SPREAD_MS: u64 = 2000;
+const WAIT: Duration = Duration::from_secs(10);
+
+/// A world with a continuous backup. All times are milliseconds of the world, unless they are called claims.
+struct Run {
+    world: World,
+    bucket: Bucket,
+    prng: Prng,
+    plan: Plan,
+    /// What had been acknowledged after each step.
+    history: Vec<(u64, Acknowledged)>,
+    /// The first claim of any node, and the newest that was restored.
+    first_claim: Option<u64>,
+    checked_claim: u64,
+    /// The pause between two restores, and when the next is due.
+    check_every_ms: u64,
+    check_at: u64,
+    /// Since when no node was cut off or down. `None` under random faults.
+    whole_since: Option<u64>,
+    /// The claims of the eventual classes, each with when it was made.
+    class_claims: Vec<(u64, u64)>,
+    /// A lifecycle rule deletes older objects.
+    lifetime_ms: u64,
+    restores: u64,
+}
+
+/// `quorate ctl backup start`.
+async fn start(config: &Resolved, addresses: &[String], plan: &str) -> Result<(), Failure> {
+    let signer = Signer::Key(Arc::new(operator_key()));
+    let control = Control { endpoints: addresses, signer, ..Control::new(config, admin_token(), WAIT) };
+    let client = env::Client::new(&addresses[0], WAIT, Some(admin_token()));
+    client.post_body(&format!("{PATH}/check?create"), plan.as_bytes()).await?;
+    let survey = Survey::take(&Target { addresses, config: Some(config) }, false, WAIT).await?;
+    let (driver, mut catalog) = (control.catalog_driver(&survey).await?, survey.catalog);
+    while catalog.sections().backup.is_none() {
+        catalog = driver.commit(&catalog, catalog.with_backup(Some(plan.into()))).await?.0;
+    }
+    driver.distribute(&catalog, "?durable", driver.needed).await;
+    Ok(())
+}
+
+impl Run {
+    /// Returns once the first time can be restored. The operator does nothing yet.
+    fn begin(seed: u64, mut swarm: Swarm, retention_ms: u64) -> Run {
+        swarm.groups.iter_mut().for_each(|mix| (mix.shards, mix.operators) = (1, 0));
+        (swarm.clients, swarm.force, swarm.has_large_values, swarm.has_continuous_backup) =
+            (0, 0, false, true);
+        let (bucket, mut world) = (Bucket::new(seed), World::new(seed, swarm));
+        world.operators[0].operations = &[];
+        world.run_for(1200);
+        let mut plan = Plan::default();
+        (plan.to, plan.since_ms, plan.buffer_bytes) =
+            (ADDRESS.into(), world.nodes[0].clock(world.now).0, 64 << 20);
+        (plan.retention_ms, plan.checkpoint_ms, plan.alert_ms) = (retention_ms, 10_000, 60_000);
+        let text = serde_json::to_string(&plan).expect("plain data");
+        let (config, addresses) =
+            (world.common.config.clone(), Vec::from_iter(admins(world.members.newest())));
+        world.spawn_process(async move {
+            while start(&config, &addresses, &text).await.is_err() {
+                env::sleep(WAIT / 10).await;
+            }
+        });
+        let mut run = Run {
+            prng: Prng::from_seed(world.prng.next_u64()),
+            world,
+            bucket,
+            plan,
+            history: Vec::new(),
+            first_claim: None,
+            checked_claim: 0,
+            check_every_ms: 3000,
+            check_at: 0,
+            whole_since: Some(0),
+            class_claims: Vec::new(),
+            lifetime_ms: 2 * retention_ms,
+            restores: 0,
+        };
+        run.catch_up();
+        run
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.world.now / MS
+    }
+
+    /// The time at which the fastest clock showed `claim`.
+    fn time_of(&self, claim: u64) -> u64 {
+        claim.saturating_sub(self.world.nodes.iter().map(|node| node.wall).max().unwrap_or(0))
+    }
+
+    /// Those of the nodes that are up.
+    fn statuses(&mut self) -> Vec<Status> {
+        let now = self.world.now;
+        let of = |node: &mut crate::full::node::Node| {
+            let (local, wall, life) = (node.local(now), node.clock(now), node.life.as_ref()?);
+            let _entered = life.keeper.process.enter(local.max(life.driver.now), wall, &mut node.shelf);
+            Some(continuous::status(&life.directory))
+        };
+        self.world.nodes.iter_mut().filter_map(of).collect()
+    }
+
+    /// That of the node which claims the most.
+    fn status(&mut self) -> Status {
+        self.statuses().into_iter().max_by_key(|it| it.restorable_ms).unwrap_or_default()
+    }
+
+    fn step(&mut self) {
+        self.world.run_for(STEP_MS);
+        let (now, status) = (self.now_ms(), self.status());
+        self.history.push((now, self.world.acknowledged()));
+        let mut bucket = self.bucket.state();
+        bucket.now_ms = now;
+        bucket.objects.retain(|_, (_, written_ms)| now <= *written_ms + self.lifetime_ms);
+        drop(bucket);
+        let Some(claim) = status.restorable_ms.filter(|_| self.check_at <= now) else { return };
+        let first = *self.first_claim.get_or_insert(claim);
+        let class_claim = status.class_times.iter().map(|it| it.restorable_ms).min().flatten();
+        let has_spread =
+            |claim: &u64| self.whole_since.is_some_and(|since| since + 2 * SPREAD_MS < self.time_of(*claim));
+        self.class_claims.extend(class_claim.filter(has_spread).map(|claim| (now, claim)));
+        if claim <= self.checked_claim {
+            return;
+        }
+        (self.checked_claim, self.check_at) = (claim, now + self.check_every_ms);
+        self.restore(claim, true);
+        // The clocks of the node that deletes and of the one that claims may differ.
+        let oldest = first.max((status.now_ms + 1000).saturating_sub(self.plan.retention_ms));
+        let earlier = oldest + self.prng.below(claim.saturating_sub(oldest) + 1);
+        if earlier < claim && !status.gaps.iter().any(|[from, to]| (*from..=*to).contains(&earlier)) {
+            self.restore(earlier, false);
+        }
+    }
+
+    fn run_for(&mut self, millis: u64) {
+        (0..millis / STEP_MS).for_each(|_| self.step());
+    }
+
+    /// Waits until the backup has all writes so far, and every node has heard of its gaps.
+    fn catch_up(&mut self) -> Status {
+        let wanted = self.now_ms();
+        let is_there = (0..CATCH_UP_MS / STEP_MS).any(|_| {
+            self.step();
+            self.status().restorable_ms.is_some_and(|claim| wanted <= self.time_of(claim))
+        });
+        hold!(CATCHES_UP, is_there, "{:#?}", self.statuses());
+        self.status()
+    }
+
+    fn acknowledged_before(&self, time: u64) -> Option<&Acknowledged> {
+        self.history[..self.history.partition_point(|(at, _)| *at < time)].last().map(|(_, it)| it)
+    }
+
+    /// What a restore to `claim` must have.
+    fn expected(&self, claim: u64, with_eventual: bool) -> Acknowledged {
+        let time = self.time_of(claim);
+        let counters = self.acknowledged_before(time).map_or_default(|it| it.counters.clone());
+        let class_claim = self.class_claims.iter().rfind(|(made, _)| *made < time && with_eventual);
+        let spread =
+            class_claim.and_then(|(_, claim)| self.acknowledged_before(self.time_of(*claim) - SPREAD_MS));
+        let violate: fn(String) -> ! = |what| fail(RESTORABLE, format_args!("{what}"));
+        Acknowledged { violate, counters, histories: spread.map_or_default(|it| it.histories.clone()) }
+    }
+
+    fn restore(&mut self, claim: u64, with_eventual: bool) {
+        let (scratch, mut file) = (Scratch::new("simulated-restore"), Cursor::new(Vec::new()));
+        let wanted = Extraction {
+            destination: &self.bucket.reader(),
+            identities: &Identities::default(),
+            until_ms: Some(claim),
+            accepts_gaps: false,
+            is_wanted: &|_, _| true,
+            scratch: scratch.path(),
+            cache_bytes: 1 << 30,
+        };
+        let genesis = (&self.world.common.config, &self.world.common.sizes);
+        let extracted = extract_from(&wanted, Some(genesis), &mut file, &mut ()).map(drop);
+        hold!(
+            RESTORABLE,
+            extracted.is_ok(),
+            "{claim} at {} ms: {extracted:?}\n{:?}",
+            self.now_ms(),
+            self.statuses()
+        );
+        let (file, expected) = (file.into_inner(), self.expected(claim, with_eventual));
+        let manifest =
+            Reader::new(&file[..], "backup".as_ref()).expect("it was just written").header.manifest;
+        self.world.check_source((&manifest, Source::File(file)), (NodeSet::default(), &[]), expected);
+        self.restores += 1;
+    }
+
+    /// Stops nodes as a signal does, and waits until all are up again.
+    #[cfg(test)]
+    fn restart_in_order(&mut self, nodes: &[usize]) {
+        self.whole_since = self.whole_since.map(|_| u64::MAX / 2);
+        let mut stopping = Vec::new();
+        for node in nodes {
+            let Some(life) = &self.world.nodes[*node].life else { continue };
+            let (directory, ending, has_stopped) =
+                (life.directory.clone(), life.ending.clone(), std::rc::Rc::new(std::cell::Cell::new(false)));
+            stopping.push((*node, has_stopped.clone()));
+            life.keeper.process.spawn(async move {
+                continuous::before_drain(&directory).await;
+                ending.drain.set(1);
+                let began = env::now();
+                while ending.replica.get() == 0 && env::since(began) < directory.config().times.drain_within {
+                    env::sleep(Duration::from_millis(1)).await;
+                }
+                continuous::after_drain(&directory).await;
+                has_stopped.set(true);
+            });
+        }
+        while !stopping.is_empty() {
+            self.step();
+            for (node, _) in stopping.extract_if(.., |(_, has_stopped)| has_stopped.get()) {
+                self.world.crash(node, false);
+                self.world.outside[node].is_stopped = true;
+            }
+        }
+        self.world.end_outages();
+        self.run_for(1000);
+        self.whole_since = self.whole_since.map(|_| self.now_ms());
+    }
+}

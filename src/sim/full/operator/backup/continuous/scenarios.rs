@@ -1,0 +1,217 @@
+//! What happens to a cluster with a continuous backup: its own operations, random faults, and the loss of objects.
+
+use super::Run;
+use crate::full::{GroupMix, Swarm, World};
+use crate::options::{Faults, Options, ProtocolName};
+use quorate_core::catalog::Definition;
+use quorate_core::protocol::ProtocolKind;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn begin_with(protocol: ProtocolKind, retention_ms: u64) -> Run {
+    let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(0) };
+    let mut swarm = Swarm::of(0, &options.with_operations());
+    swarm.groups =
+        Some(GroupMix { switches: true, ..GroupMix::of(vec![Definition::new("a", protocol, "a:")]) });
+    (swarm.protocol, swarm.pbft, swarm.regions, swarm.skew_ms) = (ProtocolName::Raft, None, 0, 1);
+    Run::begin(0, swarm, retention_ms)
+}
+
+impl World {
+    /// One node after another is cut off from its peers, but not from the destination. Its groups only seem idle.
+    pub fn backup_from_an_isolated_node() {
+        let mut run = begin_with(ProtocolKind::Raft, HOUR_MS);
+        (run.check_every_ms, run.whole_since) = (0, None);
+        for node in 0..3 {
+            run.world.network.split(1 << node);
+            run.run_for(7000);
+            run.world.end_outages();
+            run.catch_up();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::full::operator::Operation::{self, *};
+    use crate::options::Fault;
+    use crate::violation::violates;
+    use quorate_core::crypto::threshold::with_stand_in;
+
+    /// The nodes compare their records with the bucket eight times within it.
+    const SHORT_RETENTION_MS: u64 = 24_000;
+    /// By then the nodes have found a loss.
+    const DETECTION_MS: u64 = 5000;
+
+    impl Run {
+        /// Deletes the objects that `choose` keeps among those with this prefix, which are in the order in which they were written.
+        fn lose(&mut self, prefix: &str, choose: fn(&[String]) -> &[String]) {
+            let mut bucket = self.bucket.state();
+            let mut found =
+                Vec::from_iter(bucket.objects.iter().filter(|(name, _)| name.starts_with(prefix)));
+            found.sort_by_key(|(_, (_, written_ms))| *written_ms);
+            let names = Vec::from_iter(found.into_iter().map(|(name, _)| name.clone()));
+            choose(&names).iter().for_each(|name| _ = bucket.objects.remove(name).expect("it was listed"));
+            drop(bucket);
+            self.check_at = self.now_ms() + DETECTION_MS;
+            self.class_claims.clear();
+            self.run_for(DETECTION_MS);
+            self.catch_up();
+        }
+    }
+
+    fn seeds(count: u64) -> std::ops::Range<u64> {
+        let range =
+            |text: String| text.split_once("..").map(|(from, to)| from.parse().unwrap()..to.parse().unwrap());
+        std::env::var("QUORATE_BACKUP_SEEDS").ok().and_then(range).unwrap_or(0..count)
+    }
+
+    /// The first swarm from `seed` on that is wanted.
+    fn begin(seed: u64, faults: Faults, is_wanted: fn(&Swarm) -> bool) -> Run {
+        println!("seed {seed}");
+        let options = Options { faults, ..Options::of(0).with_operations() };
+        let swarm = (1000 * seed..).map(|seed| Swarm::of(seed, &options)).find(is_wanted).unwrap();
+        Run::begin(seed, swarm, HOUR_MS)
+    }
+
+    fn operate(run: &mut Run, operations: &'static [Operation], name: &str) {
+        run.whole_since = Some(u64::MAX / 2);
+        println!("{name} at {} ms", run.now_ms());
+        run.world.operators[0].operations = operations;
+        run.world.operators[0].completed.clear();
+        let has_succeeded = (0..900).any(|_| {
+            run.step();
+            run.world.operators[0].completed.contains(name)
+        });
+        assert!(has_succeeded, "{name}: {}", run.world.operators[0].failure);
+        run.world.operators[0].operations = &[];
+        while run.world.is_operating() {
+            run.step();
+        }
+    }
+
+    #[test]
+    fn operations_and_orderly_restarts_leave_no_gap_beside_all_seven_kinds_of_class() {
+        let has_all =
+            |it: &Swarm| it.initial() == 5 && it.groups.as_ref().is_some_and(|mix| mix.classes.len() == 7);
+        let steps: [(&[Operation], _); 5] = [
+            (&[Rotate], "rotate"),
+            (&[Replace], "replace"),
+            (&[Switch], "switch"),
+            (&[Resize], "resize"),
+            (&[Move], "move"),
+        ];
+        for seed in seeds(1) {
+            with_stand_in(|| {
+                let mut run = begin(seed, Faults::NONE, has_all);
+                run.check_every_ms = 5000;
+                for (operations, name) in steps {
+                    operate(&mut run, operations, name);
+                    assert_eq!(run.status().gaps, [[0; 2]; 0], "after {name}");
+                }
+                run.restart_in_order(&[1]);
+                run.restart_in_order(&Vec::from_iter(0..run.world.nodes.len()));
+                assert_eq!(run.catch_up().gaps, [[0; 2]; 0]);
+                assert!(5 < run.restores);
+            });
+        }
+    }
+
+    #[test]
+    fn claims_hold_under_crashes_and_partitions_with_a_destination_that_fails_and_lags() {
+        let faults =
+            Faults::NONE.with(Fault::Crash).with(Fault::Blackout).with(Fault::Partition).with(Fault::Pause);
+        for seed in seeds(1) {
+            with_stand_in(|| {
+                let is_small = |it: &Swarm| {
+                    it.initial() == 3 && it.groups.as_ref().is_some_and(|mix| mix.classes.len() <= 3)
+                };
+                let mut run = begin(seed, faults, is_small);
+                run.world.operators[0].operations = &[Switch, Resize, Move, Rotate];
+                (run.whole_since, run.check_every_ms) = (None, 2500);
+                for _ in 0..4 {
+                    let [failing, latency] =
+                        [[0, 50, 300, 1000], [40, 40, 1000, 4000]].map(|all| all[run.prng.below(4) as usize]);
+                    (run.bucket.state().failing_per_mille, run.bucket.state().latency_ms_max) =
+                        (failing, latency);
+
+                    run.run_for(8000);
+                }
+                (run.bucket.state().failing_per_mille, run.bucket.state().latency_ms_max) = (0, 40);
+                run.world.operators[0].operations = &[];
+                run.world.swarm.heal();
+                run.world.end_outages();
+                run.catch_up();
+                run.run_for(4000);
+            });
+        }
+    }
+
+    #[cfg(feature = "canaries")]
+    #[test]
+    fn a_claim_of_an_isolated_node_is_a_violation() {
+        use quorate_core::base::canary::{self, Canary};
+        violates("claimed times are restorable", || {
+            canary::with(Canary::BackupTrustsSilence, World::backup_from_an_isolated_node)
+        });
+    }
+
+    #[test]
+    fn one_resize_switch_and_move_after_another_leaves_no_gap() {
+        for seed in seeds(1) {
+            with_stand_in(|| {
+                let is_small = |it: &Swarm| {
+                    it.initial() == 4
+                        && it.pbft.is_none()
+                        && it.groups.as_ref().is_some_and(|mix| mix.classes.len() == 2)
+                };
+                let mut run = begin(seed, Faults::NONE, is_small);
+                (run.world.operators[0].operations, run.whole_since) =
+                    (&[Resize, Resize, Switch, Move], None);
+                run.run_for(15_000);
+                run.world.operators[0].operations = &[];
+                assert_eq!(run.catch_up().gaps, [[0; 2]; 0]);
+                assert!(20 < run.world.catalog().version, "{:?}", run.world.catalog());
+            });
+        }
+    }
+
+    #[test]
+    fn lost_objects_are_replaced_or_named_as_gaps() {
+        let mut run = begin_with(ProtocolKind::Eventual, SHORT_RETENTION_MS);
+        run.check_every_ms = 1000;
+        run.run_for(5000);
+        run.lose("log/", |all| &all[all.len() - 3..]);
+        let gaps = run.status().gaps;
+        assert!(!gaps.is_empty(), "the lost entries are no gap");
+        for prefix in ["parts/1-", "checkpoints/1-", "checkpoints/2-"] {
+            run.lose(prefix, |all| &all[all.len() - 1..]);
+        }
+        run.lose("parts/", |all| &all[..2]);
+        for prefix in ["quorate-backup.json", "nodes/", ""] {
+            run.lose(prefix, |all| all);
+        }
+        assert!(run.status().gaps.last() > gaps.last(), "the lost past is no gap");
+    }
+
+    #[test]
+    fn a_lifecycle_rule_of_twice_the_retention_costs_nothing() {
+        let mut run = begin_with(ProtocolKind::Eventual, SHORT_RETENTION_MS);
+        // Without load, no group needs a checkpoint for its changes.
+        run.world.is_healing = true;
+        run.run_for(3 * SHORT_RETENTION_MS);
+        let status = run.catch_up();
+        assert!(status.gaps.is_empty() && status.failures == 0, "{status:?}");
+    }
+
+    #[test]
+    fn a_backup_that_stands_still_is_a_violation() {
+        violates("the backup catches up", || {
+            let mut run = begin_with(ProtocolKind::Raft, HOUR_MS);
+            (run.bucket.state().failing_per_mille, run.world.is_healing) = (1000, true);
+            run.run_for(1000);
+            run.catch_up();
+        });
+    }
+}

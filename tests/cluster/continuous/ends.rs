@@ -1,0 +1,57 @@
+//! Stopping the backup or the nodes leaves no write unshipped.
+
+use super::super::harness::{Cluster, Reply};
+use super::{PROBE, await_shipped, json, moment};
+use quorate_node::control::backup::show_time;
+use quorate_runtime::io::scratch::Scratch;
+
+#[test]
+fn a_stop_of_the_backup_or_of_all_nodes_ships_the_last_writes_of_every_class() {
+    let scratch = Scratch::new("continuous-ends");
+    let classes = ["--group", "c:raft:c:", "--group", "seen:eventual:seen:"];
+    // Snapshots soon cover the entries that are only in memory.
+    let cluster = Cluster::init_flags("continuous-ends", 3, &classes).with("raft", "snapshot_threshold", 5);
+    let (here, mut cluster) = (scratch.path(), cluster.with("raft", "snapshot_keep", 0).serving());
+    let write = |cluster: &Cluster, round: usize| {
+        let keys = (0..10).flat_map(|key| ["", "c:"].map(|prefix| format!("{prefix}{round}-{key}")));
+        keys.for_each(|key| assert_eq!(cluster.served(1, ["SET", &key, "1"]), Reply::ok()));
+    };
+    let keys =
+        |dir: &str, flags: &str| json(here, &format!("restore --from b --dir {dir}{flags}"))["keys"].clone();
+    cluster.ctl_ok(format!("backup start --to {} --retention 2160h", here.join("b").display()));
+    await_shipped(&cluster);
+
+    cluster.ctl_ok("groups set-protocol --name c --to multi-paxos");
+    write(&cluster, 0);
+    let switched = moment();
+    write(&cluster, 1);
+    (1..=3).for_each(|node| cluster.signal(node, libc::SIGTERM));
+    (1..=3).for_each(|node| assert_eq!(cluster.await_exit(node), Some(0)));
+    assert_eq!(keys("after-signal", ""), 40 + PROBE);
+    assert_eq!(keys("after-switch", &format!(" --until {}", show_time(switched))), 20 + PROBE);
+
+    let cluster = cluster.serving();
+    assert_eq!(await_shipped(&cluster)["gaps"], serde_json::json!([]));
+    assert_eq!(cluster.served(1, "SET seen:last 1"), Reply::ok());
+    (2..=3).for_each(|node| _ = cluster.ask_until(node, "GET seen:last", |reply| *reply == Reply::bulk("1")));
+    write(&cluster, 2);
+    let stopped = cluster.ctl_ok("backup stop");
+    assert_eq!(keys("after-stop", ""), 61 + PROBE);
+    let (code, status, _) = cluster.ctl("backup status");
+    assert!(code == Some(5) && status["age_ms"].is_u64(), "{status}");
+    assert!(
+        stopped["restorable_ms"].is_u64() && status["restorable_ms"] == stopped["restorable_ms"],
+        "{status}"
+    );
+    let resumed = cluster.ctl_ok("backup start --alert-after 5m");
+    assert_eq!(resumed["plan"]["retention_ms"], 2160 * 3_600_000_u64);
+}
+
+/// One key was written before its only checkpoint, one before the switch, and one after.
+#[test]
+fn the_fixture_is_restored_across_a_switch_of_protocol() {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/backup/continuous-2");
+    let restored =
+        json(Scratch::new("continuous-era").path(), &format!("restore --from {fixture} --dir new"));
+    assert_eq!(restored["keys"], 3);
+}
