@@ -90,7 +90,13 @@ impl Driver {
                 );
                 return Err(Failure::new(Kind::ServerError, message));
             }
-            sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
+            let operator = self.operator.as_deref().ok_or_else(missing_key)?;
+            // Every version while a restore is frozen, so that the nodes can finish it after any of them.
+            if let Some(mut switch) = next.switch_of_restore() {
+                sign_catalog(operator, &mut switch)?;
+                next.set_switch_signature(switch.signature);
+            }
+            sign_catalog(operator, &mut next)?;
         }
         let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"]).await?)?;
         let has_won = committed == next;

@@ -2,7 +2,6 @@
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
-use super::operator::sign_catalog;
 use super::settings::active_class;
 use super::{Failure, Kind, PAUSE, patiently};
 use crate::groups::copies::{Copying, Report};
@@ -124,13 +123,7 @@ impl Resizer<'_> {
     }
 
     /// Returns whether this version has won.
-    pub(super) async fn publish(&mut self, mut next: Catalog) -> Result<bool, Failure> {
-        if let Some(mut switch) = next.switch_of_restore().filter(|_| self.catalog.needs_signature(&next))
-            && let Some(operator) = &self.driver.operator
-        {
-            sign_catalog(&**operator, &mut switch)?;
-            next.set_switch_signature(switch.signature);
-        }
+    pub(super) async fn publish(&mut self, next: Catalog) -> Result<bool, Failure> {
         let (committed, has_won) =
             patiently(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
         *self.catalog = committed;
