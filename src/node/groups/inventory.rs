@@ -54,8 +54,11 @@ fn is_numbered(name: &str, prefix: &str, suffix: &str) -> bool {
     number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// Whether a compaction erases this file of one of the node's directories, or it holds no data. `None` for any other directory.
-fn rule_of(directory: &Path, config: &Resolved) -> Option<Box<dyn Fn(&Path) -> bool>> {
+/// Whether a compaction erases a file, or it holds no data.
+type Rule = Box<dyn Fn(&Path) -> bool>;
+
+/// `None` unless the directory is one of the node's own.
+fn rule_of(directory: &Path, config: &Resolved) -> Option<Rule> {
     let data = &config.node.dir;
     if name_of(directory) == "snapshots" {
         let is_mark = |name: &str| [".fence", ".copy", ".discard"].iter().any(|it| is_numbered(name, "", it));
@@ -63,7 +66,7 @@ fn rule_of(directory: &Path, config: &Resolved) -> Option<Box<dyn Fn(&Path) -> b
             snapshot_files::owner_of(path).is_some() || is_mark(name_of(path))
         }));
     }
-    (0..config.cluster.shards).find_map(|shard| -> Option<Box<dyn Fn(&Path) -> bool>> {
+    (0..config.cluster.shards).find_map(|shard| -> Option<Rule> {
         let (wal, indexes) = (log::directory(data, shard.into()), IndexFiles::of(data, shard));
         let is_archive = |name: &str| ["archive-1", "archive-2"].contains(&name);
         if directory == wal {

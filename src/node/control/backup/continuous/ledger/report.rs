@@ -51,7 +51,7 @@ fn take_rows(bytes: &mut &[u8]) -> Option<Vec<Row>> {
 impl Ledger {
     /// At most `count` reports, which continue with the groups after those of the last.
     pub fn reports(&mut self, now: u64, count: usize) -> Vec<Vec<u8>> {
-        let stretches = self.stretches.to_report(self.me, STRETCHES_PER_REPORT);
+        let stretches = self.stretches.next_reported(self.me, STRETCHES_PER_REPORT);
         let hosted = self.in_turn(self.report_turn).filter(|(_, group)| group.facts.replica.is_some());
         let hosted = Vec::from_iter(hosted.take(count * ROWS_PER_REPORT));
         let mut reports =

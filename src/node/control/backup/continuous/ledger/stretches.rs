@@ -43,7 +43,7 @@ impl Stretches {
     }
 
     /// The newest of this node, and as many in turn, from which a new node learns the past.
-    pub(super) fn to_report(&mut self, me: NodeId, count: usize) -> Vec<Stretch> {
+    pub(super) fn next_reported(&mut self, me: NodeId, count: usize) -> Vec<Stretch> {
         let later = self.by_time.range(self.turn..).map(|(_, it)| *it);
         let mut some = Vec::from_iter(later.take(count + 1));
         self.turn = some.get(count).map_or((0, 0), |next| (next.first_ms, next.node));

@@ -20,6 +20,8 @@ const UPLOAD_IDLE_MS_MAX: u64 = 30_000;
 
 /// An entry's time, group and slot.
 pub(crate) type Place = (u64, u32, u64);
+/// The time of the last chunk, and the chunks.
+type Upload = (u64, Vec<Vec<u8>>);
 
 #[derive(Debug)]
 pub(crate) struct Search {
@@ -28,8 +30,8 @@ pub(crate) struct Search {
     hits: BTreeMap<(Place, bool, usize), Option<String>>,
     /// By group, the first and last slots with a script in each row, and the time of the last.
     pub scripts: BTreeMap<u32, BTreeMap<u64, (u64, u64)>>,
-    /// By group and id, the time of the last chunk, and the chunks.
-    uploads: BTreeMap<(u32, Vec<u8>), (u64, Vec<Vec<u8>>)>,
+    /// By group and id.
+    uploads: BTreeMap<(u32, Vec<u8>), Upload>,
     eventual: BTreeSet<u32>,
 }
 
