@@ -119,4 +119,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Hashes of transcripts, as they were recorded.
-const RECORDED: [(u64, u64); 2] = [(1, 10756172886775252932), (2, 13744778690787034604)];
+const RECORDED: [(u64, u64); 2] = [(1, 16949341985282477084), (2, 13466245303516115698)];

@@ -97,7 +97,8 @@ fn a_class_without_quorum_is_dropped_and_its_child_stays() {
 
     cluster.kill(3);
     cluster.await_leader();
-    let dropped = ctl_json(&cluster, "groups drop --name a");
+    refused(&cluster, "groups drop --name a", "--accept-data-loss");
+    let dropped = ctl_json(&cluster, "groups drop --name a --accept-data-loss");
     assert_eq!(dropped["unreached"][0]["admin"], cluster.admins[2].as_str());
     assert_eq!(names(&cluster), ["default", "ab", "ab"]);
     refused(&cluster, "groups drop --name a", "there is no class named \"a\"");
