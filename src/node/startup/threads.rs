@@ -148,7 +148,14 @@ impl Threads {
             threads.remarks.push(what);
         }
         threads.doorbells = found.into_iter().map(|awake| awake.doorbell).collect();
-        if threads.doorbells.len() < count { Err(threads.first_error()) } else { Ok(threads) }
+        if threads.doorbells.len() < count {
+            // A thread that fails drops its sender of doorbells before it says why.
+            return Err(match threads.words.iter().find(|word| matches!(word, Word::Ended(_))) {
+                Some(Word::Ended(Err(error))) => error,
+                _ => threads.first_error(),
+            });
+        }
+        Ok(threads)
     }
 
     /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
