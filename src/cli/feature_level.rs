@@ -8,7 +8,7 @@ use quorate_node::status::{Client, Facts};
 use quorate_runtime::http::client::{ClientError, PATIENCE};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -37,13 +37,14 @@ pub(super) fn run(
     if !args.excuse.is_empty() && survey.level() < survey.newest() {
         let (token, level) = (token()?, survey.level());
         let ids: Vec<String> = args.excuse.iter().map(u8::to_string).collect();
-        // Every live member must agree, so that in a PBFT group no Byzantine member can excuse another.
-        for (address, _) in &survey.nodes {
-            let client = Client::new(address, PATIENCE, Some(token.clone()));
-            client.post(&format!("/feature-level?excuse={}", ids.join(",")))?;
-        }
-        let begun = Instant::now();
-        while survey.level() == level {
+        let (begun, mut told) = (Instant::now(), BTreeSet::new());
+        // A node that is starting may answer late, and its level also rises while it replays its log.
+        while survey.level() < survey.common(&args.excuse).max(level + 1) {
+            // Every live member must agree, so that in a PBFT group no Byzantine member can excuse another.
+            for (address, _) in survey.nodes.iter().filter(|(address, _)| told.insert(address.clone())) {
+                let client = Client::new(address, PATIENCE, Some(token.clone()));
+                client.post(&format!("/feature-level?excuse={}", ids.join(",")))?;
+            }
             if RISE_WAIT < begun.elapsed() {
                 let cure =
                     "Every member that is not excused must be running, upgraded and among the endpoints";
@@ -85,6 +86,12 @@ impl Survey {
     }
     fn newest(&self) -> u64 {
         self.supported().into_values().flatten().fold(1, u64::max)
+    }
+
+    /// The highest level that all members but the `excused` support, as far as they are reached.
+    fn common(&self, excused: &[u8]) -> u64 {
+        let others = self.supported().into_iter().filter(|(node, _)| !excused.contains(node));
+        others.filter_map(|(_, level)| level).min().unwrap_or(1)
     }
 
     /// The highest level that each member supports; `None` for one that nobody reaches.
