@@ -68,7 +68,20 @@ fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
 
 #[test]
 fn whole_nodes_keep_every_promise_under_random_faults() {
-    keeps_every_promise(ProtocolName::Raft, &[]);
+    // The mirror repairs most damage, so the next test makes more of it.
+    keeps_every_promise(ProtocolName::Raft, &[Reached::Refused]);
+}
+
+#[test]
+fn a_node_that_may_not_repair_its_damage_refuses_to_start() {
+    let run = |seed| {
+        let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
+        (swarm.flip, swarm.wear, swarm.crash) = (1000, 200, 200);
+        World::run_swarm(seed, swarm, 6_000)
+    };
+    let (outcomes, found) = sweep(1..41, run);
+    assert!(found.is_empty(), "{}", describe(&found));
+    assert!(outcomes.iter().any(|(_, outcome)| 0 < outcome.coverage.count(Reached::Refused)));
 }
 
 #[test]

@@ -174,7 +174,6 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::DeliveryNotCausal, Room("eventual::runs", quorate_sim::eventual::runs)),
     (Canary::ExpiryReplicated, room!(operations::renewals_during_outages)),
     (Canary::FormerReplicaDeleted, room!(absences::removals)),
-    (Canary::ResizeForgetsResults, room!(absences::resizes)),
     (Canary::BackupOfOneReplica, room!(operations::backups_during_a_partition)),
     (Canary::ChangeBeforeCheck, room!(operations::unfit_removals)),
     (Canary::BackupWithoutBarrier, room!(operations::backups_during_transfers)),
@@ -232,6 +231,7 @@ pub const FOUND_AT_HOME: &[Canary] = &[
     Canary::BatchOvertakesLocked,
     Canary::PreparedAfterAbort,
     Canary::AbortOnTimeout,
+    Canary::ResizeForgetsResults,
     Canary::GrantWithoutRehearsal,
     Canary::StopKeepsOtherWrites,
 ];

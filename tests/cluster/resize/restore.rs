@@ -188,6 +188,9 @@ fn a_continuous_backup_has_the_moments_before_and_after_a_switch() {
     run(&cluster, &["SET k first", "SET e:k first", "FT.CREATE first PREFIX 1 doc: SCHEMA t TEXT"]);
     back_up(&cluster);
     cluster.ctl_ok(format!("backup start --to {}", cluster.dir.join("continuous").display()));
+    let status = || cluster.ctl("backup status").1;
+    // The backup begins with its first checkpoints.
+    await_true(|| status()["restorable_ms"].is_u64(), || status().to_string());
     run(&cluster, &["SET k second", "SET e:k second"]);
     let moment = || {
         let pause = || std::thread::sleep(Duration::from_millis(20));
@@ -197,7 +200,6 @@ fn a_continuous_backup_has_the_moments_before_and_after_a_switch() {
     ["default", "e"].into_iter().for_each(|class| _ = restore(&cluster, class));
     let after = moment();
     run(&cluster, &["SET k third", "SET e:k third"]);
-    let status = || cluster.ctl("backup status").1;
     await_true(|| Some(after) < status()["restorable_ms"].as_u64(), || status().to_string());
     assert_eq!(status()["gaps"], serde_json::json!([]));
 

@@ -2,7 +2,7 @@
 
 use super::operations::world_with;
 use crate::full::World;
-use crate::full::inspect::{id, read};
+use crate::full::inspect::id;
 use crate::full::members::member_id;
 use crate::full::operator::Command;
 use quorate_core::base::GroupId;
@@ -51,8 +51,9 @@ pub fn removals() {
     }
 }
 
-/// The class is split and merged again. The node has not heard the result of its first write.
-pub fn resizes() {
+#[test]
+fn queued_writes_follow_a_class_that_is_split_and_merged_again() {
+    use crate::full::inspect::read;
     let resize = |partitions| {
         Command::Submit(Request::Resize { name: "a".into(), partitions, replicas: None, trusted: Vec::new() })
     };

@@ -281,3 +281,30 @@ fn a_group_that_a_restore_fills_takes_only_pieces_that_the_command_has_signed_fo
     assert_eq!(rig.send(group, &target::sign(group, &last, &key)), "+OK\r\n");
     assert_eq!(rig.send(group, &target::probe()), "+OK\r\n");
 }
+
+/// The value after a queued `INCR` has run before a resize, and was submitted again after it.
+fn queued_twice() -> String {
+    use quorate_resp::deferred::{Condition, Head};
+    let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
+    let queued = |origin| {
+        let head = Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always, origin };
+        let mut batch = Vec::new();
+        head.write(&mut batch, &batch_of(&["INCR a"]));
+        batch
+    };
+    rig.send(old, &queued(None));
+    rig.begin();
+    rig.finish();
+    rig.send(new, &queued(Some(old)));
+    ask(rig.store(new), "GET a")
+}
+
+#[test]
+fn a_queued_write_whose_result_was_lost_does_not_run_again() {
+    assert_eq!(queued_twice(), "$1\r\n1\r\n");
+    #[cfg(feature = "canaries")]
+    {
+        use quorate_core::base::canary::{self, Canary};
+        assert_eq!(canary::with(Canary::ResizeForgetsResults, queued_twice), "$1\r\n2\r\n");
+    }
+}

@@ -24,7 +24,8 @@ impl World {
         (run.check_every_ms, run.whole_since) = (0, None);
         for node in 0..3 {
             run.world.network.split(1 << node);
-            run.run_for(7000);
+            // The node first waits for its peers, and a false claim shows only if a write follows their last round.
+            run.run_for(15_000);
             run.world.end_outages();
             run.catch_up();
         }
