@@ -301,10 +301,10 @@ fn queued_twice() -> String {
 
 #[test]
 fn a_queued_write_whose_result_was_lost_does_not_run_again() {
-    assert_eq!(queued_twice(), "$1\r\n1\r\n");
+    assert_eq!(queued_twice(), "\"1\"");
     #[cfg(feature = "canaries")]
     {
         use quorate_core::base::canary::{self, Canary};
-        assert_eq!(canary::with(Canary::ResizeForgetsResults, queued_twice), "$1\r\n2\r\n");
+        assert_eq!(canary::with(Canary::ResizeForgetsResults, queued_twice), "\"2\"");
     }
 }
