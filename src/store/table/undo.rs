@@ -62,6 +62,8 @@ pub(crate) struct Savepoint {
     flushes: usize,
     watches: usize,
     released: usize,
+    /// The number of chunks that were released and not yet collected.
+    uncollected: usize,
 }
 
 impl Undo {
@@ -172,6 +174,7 @@ impl Table {
             entries: undo.entries.len(),
             flushes: undo.flushes.len(),
             released: undo.released.len(),
+            uncollected: self.blobs.recent_mut().released.len(),
             watches: self.watches.record(),
         }
     }
@@ -241,7 +244,11 @@ impl Table {
             self.insert(place, record);
         }
         self.watches.undo(to.watches);
-        self.blobs.recent_mut().released.extend(&self.undo.released[to.released..]);
+        // An undone release must not give a hold to a chunk that only has a dead end.
+        let released = [&self.undo.released[to.released..], &self.blobs.recent_mut().released[..]].concat();
+        let remains = |(at, chunk): &(usize, u64)| *at < to.uncollected || self.blobs.is_retired(*chunk);
+        self.blobs.recent_mut().released =
+            released.into_iter().enumerate().filter(remains).map(|(_, chunk)| chunk).collect();
         // Without chunks, no collection at the end of the entry would forget the undone ones.
         if !self.blobs.is_active() {
             self.blobs.take_recent();
