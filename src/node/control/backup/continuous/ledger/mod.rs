@@ -306,6 +306,10 @@ impl Ledger {
             // The comparison has opened the last gap.
             end_ms = self.gaps.last().map_or(end_ms, |[_, to]| end_ms.min(*to));
         }
+        if end_ms == 0 && before.checkpoint_ms == 0 {
+            // All nodes may have crashed before they saved the record. The comparison has then found where the backup starts.
+            end_ms = before.start_ms;
+        }
         let was_broken = had_lost_entries || progress.covered_slot < progress.hole;
         if was_broken {
             progress.start_ms = progress.start_ms.max(progress.checkpoint_stamp_ms);
