@@ -148,14 +148,7 @@ impl Threads {
             threads.remarks.push(what);
         }
         threads.doorbells = found.into_iter().map(|awake| awake.doorbell).collect();
-        if threads.doorbells.len() < count {
-            // A thread that fails drops its sender of doorbells before it says why.
-            return Err(match threads.words.iter().find(|word| matches!(word, Word::Ended(_))) {
-                Some(Word::Ended(Err(error))) => error,
-                _ => threads.first_error(),
-            });
-        }
-        Ok(threads)
+        if threads.doorbells.len() < count { Err(threads.await_error()) } else { Ok(threads) }
     }
 
     /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
@@ -300,6 +293,14 @@ impl Threads {
             Word::Ended(Err(error)) => Some(error),
             _ => None,
         })
+    }
+
+    /// A thread that cannot start drops its sender of doorbells before it says why.
+    fn await_error(&self) -> RunError {
+        match self.words.iter().find(|word| matches!(word, Word::Ended(_))) {
+            Some(Word::Ended(Err(error))) => error,
+            _ => self.first_error(),
+        }
     }
 
     /// Why a thread ended, if one has said so.
