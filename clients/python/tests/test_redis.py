@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import subprocess
 import threading
 import time
 import uuid
@@ -12,7 +13,7 @@ from typing import Any
 
 import pytest
 import redis
-from binary import needs_binary, processes
+from binary import BINARY, needs_binary, processes
 from local_cluster import free_ports
 
 from quorate.redis import _TRANSACTION, _UNNAMED, IndeterminateCommandError, Redis
@@ -138,6 +139,18 @@ def test_a_client_with_an_expired_id_takes_a_new_one(nodes: list[str]) -> None:
         client.set("expired", 1)
         client._identities[0].id = "1-forgotten"
         assert client.incr("expired") == 2
+
+
+def test_a_client_takes_the_time_that_a_new_class_asks_for(tmp_path: Path) -> None:
+    with processes(tmp_path) as running, Redis(nodes=list(running), retry_timeout=10) as client:
+        client.set("level", 1)
+        ahead = f"{int(time.time() * 1000) + 50_000}-ahead"
+        with redis.Redis.from_url(f"redis://{next(iter(running))}") as plain:
+            assert plain.execute_command("ONCE", ahead, 1, "INCR", "n") == 1
+        create = ["ctl", "groups", "create", "--name", "new", "--protocol", "raft", "--prefix", "new:"]
+        subprocess.run([BINARY, *create, "--config", next(tmp_path.rglob("node-1.toml"))], check=True)
+        assert client.incr("new:n") == 1
+        assert client._identities[-1].id > ahead
 
 
 def test_replies_and_errors_are_those_of_redis_py(nodes: list[str]) -> None:

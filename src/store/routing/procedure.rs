@@ -1,6 +1,7 @@
 //! [`Procedure`]: carries out a change of the catalog, or one step of it, as calls to groups. It does no I/O and has no clock.
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
+use crate::commands::system::named::records::AHEAD_MS_MAX;
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, Stamp};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
@@ -100,22 +101,28 @@ struct Inquiry {
     question: &'static [u8],
     /// A class without a quorum can be dropped all the same.
     may_fail: bool,
+    /// What is added to each answer.
+    lead_ms: u64,
 }
 
 impl Inquiry {
+    /// Stands in for groups that cannot be asked, whose clients' clocks may be `lead_ms` ahead.
+    fn of_time(lead_ms: u64) -> Inquiry {
+        Inquiry { groups: GROUP_ONE.0..GROUP_ONE.0 + 1, question: PEEK_TIME, may_fail: false, lead_ms }
+    }
+
     fn after(Preparation { prefix, fence, .. }: &Preparation, catalog: &Catalog) -> Option<Inquiry> {
         let class = catalog.owners().find(|class| class.prefix == *prefix)?;
         let newest = |former: &Class, may_fail| {
             let (groups, question) = (catalog.whole(former).ids(), PEEK_NEWEST_CLIENT);
-            (!former.protocol.capabilities().is_eventual()).then_some(Inquiry { groups, question, may_fail })
+            let inquiry = Inquiry { groups, question, may_fail, lead_ms: 0 };
+            (!former.protocol.capabilities().is_eventual()).then_some(inquiry)
         };
         match (class.state, fence) {
             (ClassState::Creating, true) => newest(catalog.parent(prefix), false),
             (ClassState::Active, false) => newest(catalog.named(&class.name)?, true),
             // The dropped groups have run commands since they were asked.
-            (ClassState::Dropping, true) if catalog.has_open_handover(prefix) => {
-                Some(Inquiry { groups: GROUP_ONE.0..GROUP_ONE.0 + 1, question: PEEK_TIME, may_fail: false })
-            }
+            (ClassState::Dropping, true) if catalog.has_open_handover(prefix) => Some(Inquiry::of_time(0)),
             _ => None,
         }
     }
@@ -150,6 +157,7 @@ struct Visit {
     scan: Option<String>,
     finding: Finding,
     may_fail: bool,
+    lead_ms: u64,
 }
 
 impl Procedure {
@@ -264,8 +272,9 @@ impl Procedure {
             (Phase::Visiting(_), FIND, Reply::Bucket(next)) => self.find(group, next),
             (Phase::Visiting(visit), FIND, Reply::Bulk(key)) => visit.finding = Finding::Key(key.to_vec()),
             (Phase::Visiting(_), PEEK, Reply::Bucket(0)) => {}
-            (Phase::Visiting(_), PEEK, Reply::Bulk(time)) => {
-                self.horizon = self.horizon.max(Stamp(u64::from_le_bytes(time.try_into().ok()?)))
+            (Phase::Visiting(visit), PEEK, Reply::Bulk(time)) => {
+                let time = u64::from_le_bytes(time.try_into().ok()?);
+                self.horizon = self.horizon.max(Stamp(time.saturating_add(visit.lead_ms)))
             }
             _ => return None,
         }
@@ -274,12 +283,14 @@ impl Procedure {
 
     fn end_phase(&mut self) -> Result<(), ProcedureError> {
         let may_fail = matches!(self.phase, Phase::Visiting(Visit { may_fail: true, .. }));
-        let error = self.error.take().filter(|_| !may_fail);
+        if may_fail && self.error.take().is_some() {
+            self.inquiry = Some(Inquiry::of_time(AHEAD_MS_MAX));
+        }
         let finding = match &self.phase {
             Phase::Visiting(visit) => Some(visit.finding.clone()),
             _ => None,
         };
-        match (finding, error) {
+        match (finding, self.error.take()) {
             // One key decides, whatever the other partitions hold.
             (Some(key @ Finding::Key(_)), _) => self.prepared(key),
             (_, Some(error)) => Err(error),
@@ -328,10 +339,11 @@ impl Procedure {
 
     fn prepared(&mut self, finding: Finding) -> Result<(), ProcedureError> {
         if finding == Finding::Clear
-            && let Some(Inquiry { groups, question, may_fail }) = self.inquiry.take()
+            && let Some(Inquiry { groups, question, may_fail, lead_ms }) = self.inquiry.take()
         {
             let first = (PEEK, batch(PEEK, &[question, &[]]));
-            self.phase = Phase::Visiting(Visit { left: groups, first, scan: None, finding, may_fail });
+            self.phase =
+                Phase::Visiting(Visit { left: groups, first, scan: None, finding, may_fail, lead_ms });
             self.visit_more();
             return Ok(());
         }
@@ -369,7 +381,14 @@ impl Procedure {
     }
 
     fn begin_visit(&mut self, left: Range<u32>, first: (u8, Bytes), scan: Option<String>) {
-        self.phase = Phase::Visiting(Visit { left, first, scan, finding: Finding::Clear, may_fail: false });
+        self.phase = Phase::Visiting(Visit {
+            left,
+            first,
+            scan,
+            finding: Finding::Clear,
+            may_fail: false,
+            lead_ms: 0,
+        });
         self.visit_more();
     }
 

@@ -215,7 +215,7 @@ fn a_handover_covers_every_client_of_the_former_groups() {
     assert_eq!(world.catalog().handover_of(b"a:n"), closed(30_000));
     world.down = Some(GroupId(3));
     world.run(&drop_of("b")).unwrap();
-    assert_eq!(world.catalog().handover_of(b"b:n"), closed(1), "the time of the log");
+    assert_eq!(world.catalog().handover_of(b"b:n"), closed(60_001), "any id that it would have accepted");
 }
 
 #[test]

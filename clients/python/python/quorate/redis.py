@@ -5,6 +5,7 @@ import contextlib
 import functools
 import itertools
 import os
+import re
 import secrets
 import threading
 import time
@@ -294,13 +295,13 @@ class Redis(_Modules, redis.Redis):
     def _retry[T](self, run: Callable[[_Attempt], T], connect: _Connect, *, named: bool, repeatable: bool = True) -> T:
         deadline, pause = 0.0, 0.005
         identity: _Identity | None = None
-        may_have_run = False
+        may_have_run, earliest_ms = False, 0
         while True:
             node, is_sent = self._current, False
             try:
                 with connect(self._pools[node]) as attempt:
                     if named:
-                        identity = identity or self._next_name(attempt)
+                        identity = identity or self._next_name(attempt, earliest_ms)
                         attempt.name = ("ONCE", identity.id, identity.sequence)
                     is_sent = True
                     result = run(attempt)
@@ -310,6 +311,8 @@ class Redis(_Modules, redis.Redis):
                 is_transient = code in _UNKNOWN or code in _TRANSIENT
                 if code == "EXPIRED" and named and not may_have_run:
                     identity, is_transient = None, True
+                    if named_time := re.search(r"with the time (\d+) or later", str(error)):
+                        earliest_ms = int(named_time[1])
                 if code == "WITNESS" and len(self._pools) == 1:
                     is_transient = False
                 if is_transient and time.monotonic() + pause < deadline and (repeatable or not may_have_run):
@@ -339,16 +342,16 @@ class Redis(_Modules, redis.Redis):
                     single.pool.release(single.connection)
                 raise
 
-    def _next_name(self, attempt: _Attempt) -> _Identity:
+    def _next_name(self, attempt: _Attempt, earliest_ms: int) -> _Identity:
         with contextlib.suppress(IndexError):
-            while True:
+            while not earliest_ms:
                 identity = self._identities.pop()
                 if identity.process == os.getpid() and time.monotonic() < identity.expires:
                     identity.sequence += 1
                     return identity
         attempt.send([("TIME",)])
         seconds, microseconds = attempt.connection.read_response()
-        client_id = f"{int(seconds) * 1000 + int(microseconds) // 1000}-{secrets.token_hex(12)}"
+        client_id = f"{max(earliest_ms, int(seconds) * 1000 + int(microseconds) // 1000)}-{secrets.token_hex(12)}"
         return _Identity(client_id, os.getpid(), time.monotonic() + _ID_SECONDS)
 
     def _release(self, identity: _Identity | None) -> None:

@@ -32,7 +32,7 @@ pub(crate) const WINDOW: u64 = 128;
 /// A record expires this long after the last command of its client.
 pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1000;
 /// How far the time in a client id may be ahead of the log. Its eviction would raise the horizon above the ids of new clients.
-const AHEAD_MS_MAX: u64 = 60 * 1000;
+pub(crate) const AHEAD_MS_MAX: u64 = 60 * 1000;
 /// The records of one owner in a group. Beyond either limit its least recently used one is evicted.
 const RECORDS_MAX: usize = 65_536;
 const BYTES_MAX: u64 = 64 << 20;
