@@ -18,8 +18,10 @@ use std::sync::{Arc, Mutex};
 
 /// Entries are dropped in runs of about this size.
 const RUN_BYTES: usize = 256 << 10;
-/// A run grows by chunks of one size, so nothing is moved, and the allocator reuses those of earlier runs.
+/// A run grows by chunks of one size, so nothing is moved.
 const CHUNK_BYTES: usize = 32 << 10;
+/// A spare chunk is freed once it was not needed for this long.
+const SPARE_MS: u64 = 10_000;
 const HEAD_BYTES: usize = 6 * 8 + 2 * 4 + 3;
 const ERA_ORIGIN: Origin = Origin { node: OPERATOR, lane: era::LANE, boot: 0 };
 
@@ -40,15 +42,41 @@ pub(crate) struct Run {
     pub chunks: Vec<Vec<u8>>,
 }
 
+/// The chunks of dropped runs. The allocator would return them to the kernel, and their page faults cost more than the copying.
+#[derive(Debug, Default)]
+struct Spares {
+    chunks: Vec<Vec<u8>>,
+    /// The fewest that there were since `since_ms`.
+    unneeded: usize,
+    since_ms: u64,
+}
+
+impl Spares {
+    fn take(&mut self) -> Option<Vec<u8>> {
+        let chunk = self.chunks.pop();
+        self.unneeded = self.unneeded.min(self.chunks.len());
+        chunk
+    }
+
+    fn keep(&mut self, run: Run) {
+        for mut chunk in run.chunks.into_iter().filter(|chunk| CHUNK_BYTES <= chunk.capacity()) {
+            chunk.clear();
+            self.chunks.push(chunk);
+        }
+    }
+}
+
 impl Run {
-    fn append(&mut self, mut bytes: &[u8]) {
+    fn append(&mut self, mut bytes: &[u8], spares: &mut Spares) {
         self.bytes += bytes.len();
         while !bytes.is_empty() {
             let chunk = match self.chunks.last_mut() {
                 Some(chunk) if chunk.len() < CHUNK_BYTES => chunk,
                 // The first starts small, because most groups are quiet.
-                None => self.chunks.push_mut(Vec::new()),
-                Some(_) => self.chunks.push_mut(Vec::with_capacity(CHUNK_BYTES)),
+                None => self.chunks.push_mut(spares.take().unwrap_or_default()),
+                Some(_) => {
+                    self.chunks.push_mut(spares.take().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES)))
+                }
             };
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - chunk.len()));
             chunk.extend_from_slice(now);
@@ -64,6 +92,7 @@ struct Queue {
     /// The slot and the time of the newest entry, also after it was dropped.
     newest: (u64, u64),
     used: Number,
+    spares: Spares,
 }
 
 /// All clones are the same queue.
@@ -78,9 +107,11 @@ impl Queue {
     fn drop_while(&mut self, is_unwanted: impl Fn(&Run) -> bool) {
         while let Some(run) = self.closed.pop_front_if(|run| is_unwanted(run)) {
             self.used.add((run.bytes as u64).wrapping_neg());
+            Arc::into_inner(run).into_iter().for_each(|run| self.spares.keep(run));
         }
         if let Some(run) = self.open.take_if(|run| self.closed.is_empty() && is_unwanted(run)) {
             self.used.add((run.bytes as u64).wrapping_neg());
+            self.spares.keep(run);
         }
     }
 }
@@ -108,8 +139,8 @@ impl Unshipped {
             queue.used = budget.used.clone();
             Run { first, ..Run::default() }
         });
-        run.append(&encode_head(entry));
-        run.append(entry.body.bytes());
+        run.append(&encode_head(entry), &mut queue.spares);
+        run.append(entry.body.bytes(), &mut queue.spares);
         (run.last, run.last_stamp) = (entry.slot.0, run.last_stamp.max(entry.stamp.0));
         queue.newest = (run.last, run.last_stamp);
         let bytes = (HEAD_BYTES + entry.body.len()) as u64;
@@ -121,6 +152,22 @@ impl Unshipped {
     /// Drops the runs that end at this slot or before.
     pub fn trim(&self, shipped: u64) {
         lock(&self.0).drop_while(|run| run.last <= shipped);
+    }
+
+    /// Call it regularly.
+    pub fn free_spares(&self, now_ms: u64) {
+        let spares = &mut lock(&self.0).spares;
+        if SPARE_MS <= now_ms.abs_diff(spares.since_ms) {
+            spares.chunks.drain(..spares.unneeded);
+            (spares.unneeded, spares.since_ms) = (spares.chunks.len(), now_ms);
+        }
+    }
+
+    /// Frees all memory.
+    pub fn clear(&self) {
+        let queue = &mut *lock(&self.0);
+        queue.drop_while(|_| true);
+        queue.spares = Spares::default();
     }
 
     /// The slot and the time of the last entry that was recorded. An entry is recorded before it is acknowledged.
@@ -205,6 +252,11 @@ mod tests {
         );
         queue.trim(20);
         assert_eq!(queue.after(20, 1)[0].first, 30);
+        let spares = || lock(&queue.0).spares.chunks.len();
+        queue.free_spares(SPARE_MS);
+        assert!(0 < spares());
+        queue.free_spares(2 * SPARE_MS);
+        assert_eq!(spares(), 0);
         drop(queue);
         assert_eq!(budget.used.get(), 0);
     }

@@ -123,7 +123,7 @@ pub async fn run_with(status: Arc<crate::status::Status>, probe: Arc<dyn Probe>)
                 let retention_ms = last.plan.as_ref().map_or(0, |plan| plan.retention_ms);
                 let stopped = Stopped { at_ms: now_ms(), restorable_ms: last.restorable_ms, retention_ms };
                 record_stop(&node, directory, Some(StopRecord { stopped, plan: last.plan })).await;
-                directory.latest().all.values().for_each(|group| group.usage.unshipped.trim(u64::MAX));
+                directory.latest().all.values().for_each(|group| group.usage.unshipped.clear());
             }
             if ended.shipping.signals.stops.is_pending() {
                 return;

@@ -95,6 +95,8 @@ struct Group {
     confirmed_ms: Number,
     /// A checkpoint's time with that of its full base.
     root: (u64, u64),
+    /// The newest checkpoint of this plan that the destination had while the record named none; 0 for none.
+    unrecorded_ms: u64,
     /// When a checkpoint may be tried again.
     retry_ms: u64,
 }
@@ -122,6 +124,7 @@ impl Group {
         let Some(replica) = &self.facts.replica else { return lingers };
         let applied = replica.applied.get();
         replica.entries.trim(self.progress.slot);
+        replica.entries.free_spares(now);
         let ahead = self.peers.values().map(|peer| peer.applied).max().filter(|slot| applied < *slot);
         let earlier = self.behind.filter(|(slot, _)| applied < *slot);
         self.behind =
@@ -307,8 +310,8 @@ impl Ledger {
             end_ms = self.gaps.last().map_or(end_ms, |[_, to]| end_ms.min(*to));
         }
         if end_ms == 0 && before.checkpoint_ms == 0 {
-            // All nodes may have crashed before they saved the record. The comparison has then found where the backup starts.
-            end_ms = before.start_ms;
+            // All nodes may have crashed before they saved the record.
+            end_ms = group.unrecorded_ms;
         }
         let was_broken = had_lost_entries || progress.covered_slot < progress.hole;
         if was_broken {

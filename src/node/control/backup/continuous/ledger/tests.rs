@@ -144,6 +144,30 @@ fn every_gap_of_a_long_outage_is_named_and_ends() {
 }
 
 #[test]
+fn nodes_without_a_record_name_the_gap_after_a_checkpoint_of_their_plan() {
+    let checkpoint = |slot, taken_ms| Checkpoint {
+        group: GROUP,
+        slot,
+        taken_ms,
+        stamp_ms: taken_ms,
+        ..Checkpoint::default()
+    };
+    for (since_ms, gaps) in [(1000, vec![[2000, 9000]]), (3000, vec![])] {
+        for is_log_first in [false, true] {
+            let plan = Plan { since_ms, retention_ms: u64::MAX, ..Plan::default() };
+            let mut ledger = Ledger::new(NodeId(1), plan, 8000);
+            ledger.observe(8000, [(GROUP, Active::default())].into(), u64::MAX);
+            let rows = [Row { group: GROUP, first: 51, last: 60, through_ms: 8500, ..Row::default() }];
+            ledger.shipped(8500, if is_log_first { &rows } else { &[] });
+            ledger.compare_checkpoints(8600, GROUP, &ledger.record(GROUP).unwrap(), &[checkpoint(10, 2000)]);
+            ledger.shipped(8700, &rows);
+            ledger.checkpointed(9000, &checkpoint(60, 9000));
+            assert_eq!(ledger.gaps, gaps, "{since_ms}, {is_log_first}");
+        }
+    }
+}
+
+#[test]
 fn no_report_causes_a_panic() {
     let (mut prng, mut world) = (Prng::from_seed(1), World { now: START_MS, ..World::default() });
     (0..3).for_each(|at| world.start(at));
