@@ -92,7 +92,7 @@ pub struct HowArgs {
     /// Print the steps, and what each group tolerates before and after; change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Remove a node even if it alone holds queued writes, or writes of an eventual class
+    /// Remove a node, or reuse its position, even if it alone holds queued writes, or writes of an eventual class
     #[arg(long)]
     accept_data_loss: bool,
     /// How long to wait for each step of the change: seconds, or a duration like 2m

@@ -55,6 +55,30 @@ fn a_removed_node_hands_over_when_it_returns_also_with_zero_trust() {
 }
 
 #[test]
+fn a_removed_node_keeps_its_position_and_hands_over_to_members_that_it_never_knew() {
+    let flags = ["--zero-trust", "--group", "rules:pbft:rules:"];
+    let mut cluster = Cluster::init_flags("absent-long", 5, &flags).with_group(CART).serving();
+    write_alone(&mut cluster, &["INCRBY cart:count 3", "INCR queued"]);
+    cluster.await_ctl("members remove --id 5");
+    let file = cluster.join(68);
+    for role in ["voter", "spare"] {
+        let (code, _, said) = cluster.ctl(format!("members add --role {role} --member {file}"));
+        assert!(code == Some(2) && said.contains("the removed node 5") && said.contains("--id 6"), "{said}");
+    }
+    for (old, new) in [(4, 6), (3, 7), (2, 8), (1, 9)] {
+        let file = cluster.start_new(new);
+        cluster.await_ctl(format!("members replace --id {old} --member {file}"));
+    }
+    cluster.edit(5, "cluster", |table| {
+        (0..2).for_each(|at| table["members"][at]["admin"] = cluster.member(8 + at, "admin").into());
+    });
+    cluster.start_node(5);
+    assert_eq!(cluster.await_exit(5), Some(0), "{}", cluster.stderr(5));
+    await_reply(&cluster, 6, "GET cart:count", &Reply::bulk("3"));
+    assert_eq!(cluster.served(6, "GET queued"), Reply::bulk("1"));
+}
+
+#[test]
 fn the_writes_of_an_expelled_node_are_refused() {
     let mut cluster = Cluster::init("absent-expelled", 3).with_group(CART).serving();
     write_alone(&mut cluster, &["SET cart:forged 1", "SET forged 1"]);

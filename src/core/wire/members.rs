@@ -196,12 +196,14 @@ impl Membership {
         let position = id.position();
         !self.nodes().contains(position) && (!self.retired.contains(position) || self.id_at(position) < id)
     }
-    /// The lowest free id above all that were used; `None` if every position is taken.
+    /// The lowest free id above all that were used; `None` if every position is taken. It prefers a position that nobody has had, because a
+    /// removed node can hand over its eventual writes only until another node takes its position.
     pub fn next_id(&self) -> Option<MemberId> {
         let used =
             self.nodes().iter().chain(self.retired.iter()).map(|position| self.id_at(position).get()).max();
         let above = |step| MemberId::new(used.unwrap_or(0).checked_add(step)?);
-        (1..u32::from(IDS)).filter_map(above).find(|id| self.is_free(*id))
+        let free = (1..u32::from(IDS)).filter_map(above).filter(|id| self.is_free(*id));
+        free.min_by_key(|id| self.retired.contains(id.position()))
     }
     /// Adds a member under a free id.
     pub fn admit(&mut self, id: MemberId, member: Member) {

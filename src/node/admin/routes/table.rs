@@ -7,7 +7,7 @@ use super::{
 use crate::admin::console;
 use crate::context::Context;
 use crate::control::backup::continuous::agent as continuous;
-use crate::control::partition::{handover, replicas};
+use crate::control::partition::{former_nodes, handover, replicas};
 use Right::{Admin, Anyone, Peer, Reader, Signed};
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
@@ -143,6 +143,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/catalog/sizes", GROUPS, ""),
     route(Admin, Post, "/healing/spares/remove", HEALING, ""),
     route(Reader, Get, "/healing/approvals", HEALING, ""),
+    route(Reader, Get, "/members/former", call!(|c, _r| former_nodes::show(c).await), ""),
     route(Signed, Post, "/members/queued-writes", call!(|c, r| handover::submit(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
     route(Signed, Post, "/members/eventual-writes", call!(|c, r| replicas::receive(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
     route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),

@@ -5,7 +5,7 @@ use super::policy::presigned::{Presigned, Replacement};
 use super::signers::Recorder;
 use crate::control::members::nodes::{admins, ask_all};
 use crate::control::members::survey::{Survey, Target};
-use crate::control::members::{Control, Edit, Failure, Joiner, Kind, Pending, rehearse};
+use crate::control::members::{Control, Edit, Failure, Joiner, Kind, Pending, rehearse, rules};
 use crate::identity::members::{has_learners, plan};
 use crate::sync::env::{self, Client};
 use quorate_core::base::{NodeId, NodeSet, SortedMap, level};
@@ -38,6 +38,11 @@ pub fn add<'a>(control: &'a Control<'_>, new: &'a Joiner) -> Pending<'a, Result<
 async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Failure> {
     let (config, now) = (control.config()?, control.members().await?);
     let addresses = control.addresses().await?;
+    if now.retired.contains(new.id.position()) {
+        let target = Target { addresses: &addresses, config: Some(config) };
+        let catalog = Survey::take(&target, false, control.wait).await?.catalog;
+        rules::check_position(new.id, &now, &catalog).map_err(|why| Failure::new(Kind::Usage, why))?;
+    }
     let answers = ask_all(&addresses, "/members", config).await;
     let is_signed = !has_learners(config) || answers.iter().any(|(_, it)| it["needs_signature"] == true);
     let mut notes = Vec::new();

@@ -4,12 +4,31 @@ use super::stages::Stage;
 use super::{Failure, Kind};
 use quorate_core::base::{NodeSet, level};
 use quorate_core::catalog::{Catalog, Class, Configuration, Placement};
+use quorate_core::wire::members::{MemberId, Membership};
 
 /// The classes to which `next` gives other members, keys or a new era.
 pub(super) fn changed<'a>(before: &'a Catalog, next: &'a Catalog) -> impl Iterator<Item = &'a Class> {
     next.active().filter(|class| {
         before.class_of(class.first_group).is_some_and(|old| before.placement(old) != next.placement(class))
     })
+}
+
+/// Refuses an id that would needlessly keep a removed node from handing over its eventual writes, which bear its position.
+pub(crate) fn check_position(id: MemberId, nodes: &Membership, catalog: &Catalog) -> Result<(), String> {
+    let (position, is_used) = (id.position(), |id: MemberId| nodes.retired.contains(id.position()));
+    let had_replica = |class: &&Class| {
+        class.protocol.capabilities().is_eventual()
+            && catalog.placement(class).goal().retired.contains(position)
+    };
+    match (catalog.active().find(had_replica), nodes.next_id()) {
+        (Some(class), Some(free)) if nodes.is_free(id) && is_used(id) && !is_used(free) => Err(format!(
+            "node {id} would take the position of the removed node {}, which could then not hand over its writes to the class {:?} if it \
+             returns; run `quorate init --join` with --id {free}",
+            nodes.id_at(position),
+            class.name
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a version that the nodes of an older release could not follow.

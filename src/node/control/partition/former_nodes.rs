@@ -2,19 +2,22 @@
 //!
 //! The membership forgets such a node, so each node records the last one at each position in the file `former-nodes`: its signing key, and
 //! whether there was proof that it is Byzantine. The admin token is enough for a handover, except in a zero-trust cluster. There an expelled
-//! node has that token too, so the request must bear the signature of a recorded node.
+//! node has that token too, so the request must bear the signature of a recorded node. A node that joins later copies the others' records.
 
 use crate::context::Context;
+use crate::control::members::nodes::{admins, ask_all};
 use crate::groups::Directory;
 use crate::identity::keys::Secrets;
 use crate::identity::members::plan::has_left;
 use crate::sync::env::{self, fs};
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{Digest, NodeId, NodeSet};
+use quorate_core::base::{Arrange, Digest, NodeId, NodeSet, level};
 use quorate_core::crypto::{Keyring, Signature, SigningKey, VerifyingKey};
-use quorate_core::wire::members::MemberId;
+use quorate_core::wire::members::{MemberId, Membership};
 use quorate_runtime::http::message::{Request, Response};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The status of a refusal that no repetition changes.
 pub(super) const NEVER: u16 = 410;
 
-#[derive(Serialize, Deserialize, PartialEq, Debug)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 struct FormerNode {
     id: u32,
     signing_key: String,
@@ -41,36 +44,65 @@ fn convicted(context: &Context) -> NodeSet {
     context.status.proofs().iter().map(|(convicted, _)| NodeId(convicted.node)).collect()
 }
 
+/// Adds to the file, which keeps the last node at each position. Returns false if that fails; a full disk is reported elsewhere.
+async fn add(directory: &Directory, new: Vec<FormerNode>) -> bool {
+    if new.is_empty() {
+        return true;
+    }
+    let mut all = [read(directory).await, new].concat();
+    let position = |node: &FormerNode| MemberId::new(node.id).map(MemberId::position);
+    all.arrange_by_key(|node| (position(node), Reverse((node.id, node.is_byzantine))));
+    all.dedup_by_key(|node| position(node));
+    let (path, text) = (directory.config().node.dir.join(FILE_NAME), json!(all).to_string());
+    env::unblock(move || fs::replace(&path, text, 0o600)).await.is_ok()
+}
+
+/// `GET /members/former`.
+pub(crate) async fn show(context: &Context) -> Response {
+    let Some(directory) = context.probe.groups().map(|access| &access.directory) else {
+        return Response::text(503, "this node is starting\n");
+    };
+    let cluster = directory.config().cluster.id.to_string();
+    Response::json(200, &json!({"cluster": cluster, "former_nodes": read(directory).await}))
+}
+
+/// The records that more members have than may be Byzantine. `None` unless a majority answers.
+async fn inherited(directory: &Directory, membership: &Membership) -> Option<Vec<FormerNode>> {
+    let answers = ask_all(&Vec::from_iter(admins(membership)), "/members/former", directory.config()).await;
+    let list = |(_, answer): &(String, Value)| Vec::<FormerNode>::deserialize(&answer["former_nodes"]).ok();
+    let lists = Vec::from_iter(answers.iter().filter_map(list));
+    let faulty = if directory.needs_signed_nodes() { (membership.members.len() - 1) / 3 } else { 0 };
+    let is_attested = |node: &&FormerNode| faulty < lists.iter().filter(|it| it.contains(node)).count();
+    let attested = lists.iter().flatten().filter(is_attested).cloned().collect();
+    (membership.members.len() / 2 < lists.len()).then_some(attested)
+}
+
 /// Keeps the file up to date.
 pub(crate) async fn record(context: Rc<Context>) {
     let Some(directory) = context.probe.groups().map(|access| &access.directory) else { return };
     let mut before = context.roster.latest();
+    let mut must_inherit = directory.config().cluster.joined.is_some();
     loop {
         let convicted_before = convicted(&context);
         env::sleep(PERIOD).await;
         let (now, convicted) = (context.roster.latest(), convicted(&context).or(convicted_before));
         let id_of = |position| before.membership.id_at(position);
-        let left = Vec::from_iter(
-            before.membership.members.iter().filter(|it| has_left(id_of(it.id), &now.membership)),
-        );
-        if !left.is_empty() {
-            let mut all = read(directory).await;
-            all.retain(|old| {
-                left.iter().all(|new| MemberId::new(old.id).map(MemberId::position) != Some(new.id))
-            });
-            all.extend(left.iter().map(|member| FormerNode {
-                id: id_of(member.id).get(),
-                signing_key: member.signing_key.to_string(),
-                is_byzantine: convicted.contains(member.id),
-            }));
-            let (path, text) =
-                (directory.config().node.dir.join(FILE_NAME), serde_json::json!(all).to_string());
-            // A full disk is reported elsewhere, and the next round tries again.
-            if env::unblock(move || fs::replace(&path, text, 0o600)).await.is_err() {
-                continue;
-            }
+        let left = before.membership.members.iter().filter(|it| has_left(id_of(it.id), &now.membership));
+        let left = left.map(|member| FormerNode {
+            id: id_of(member.id).get(),
+            signing_key: member.signing_key.to_string(),
+            is_byzantine: convicted.contains(member.id),
+        });
+        if add(directory, left.collect()).await {
+            before = now;
         }
-        before = now;
+        if must_inherit
+            && !before.membership.retired.is_empty()
+            && level::ATOMICITY <= context.status.facts().feature_level
+            && let Some(records) = inherited(directory, &before.membership).await
+        {
+            must_inherit = !add(directory, records).await;
+        }
     }
 }
 

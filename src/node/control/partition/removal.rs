@@ -4,10 +4,11 @@
 use super::handover::Courier;
 use super::replicas;
 use crate::context::Context;
+use crate::control::members::nodes::admins;
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::identity::members::plan::has_left;
-use crate::identity::members::stored;
+use crate::identity::members::{genesis, stored};
 use crate::sync::env;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet};
@@ -74,23 +75,40 @@ pub(super) fn follow(directory: &Directory, membership: &Membership, events: &Ev
     }
 }
 
+/// Asks the members that this node knows. If all were replaced, the operator can name current ones in its configuration.
 async fn inquire(directory: &Directory, linked: NodeSet, wait: Duration) -> Option<Membership> {
     let (config, roll) = (directory.config(), directory.roster().latest());
-    let others = || roll.membership.members.iter().filter(|member| member.id != config.node.id);
+    let known = poll(directory, &roll.membership, linked, wait).await?;
+    let (configured, is_unknown) = (genesis(config), known.denials == 0 && linked.is_empty());
+    match known.removal() {
+        None if is_unknown && wait == WAIT && !admins(&configured).eq(admins(&roll.membership)) => {
+            poll(directory, &configured, linked, wait).await?.removal()
+        }
+        removal => removal,
+    }
+}
+
+async fn poll(
+    directory: &Directory,
+    membership: &Membership,
+    linked: NodeSet,
+    wait: Duration,
+) -> Option<Tally> {
+    let config = directory.config();
+    let others = || membership.members.iter().filter(|member| member.id != config.node.id);
     let is_byzantine = directory.needs_signed_nodes() || config.group.protocol.capabilities().is_byzantine();
     let mut tally = Tally::new(config.member_id(), others().count(), is_byzantine);
-    let (sender, answers) = env::channel(roll.membership.members.len());
+    let (sender, answers) = env::channel(membership.members.len());
     let mut pending = 0;
     for member in others().filter(|member| !linked.contains(member.id) && !member.admin.is_empty()) {
         let (client, sender) = (env::Client::new(&member.admin, wait, None), sender.clone());
-        let (cluster, position) = (config.cluster.id.to_string(), member.id.0);
+        let (cluster, own) = (config.cluster.id.to_string(), config.node.id.0);
         pending += 1;
         env::detach(async move {
             let reply = env::timeout(wait, client.get("/members")).await.and_then(Result::ok);
             let answer = reply.and_then(|reply| serde_json::from_str::<Value>(&reply.body).ok());
-            sender
-                .send(answer.filter(|answer| answer["cluster"] == cluster && answer["node"] == position))
-                .await;
+            // A later node may have the member's address.
+            sender.send(answer.filter(|answer| answer["cluster"] == cluster && answer["node"] != own)).await;
         });
     }
     // A start does not wait for every silent member. Later rounds do, because those that answer may be out of date too.
@@ -98,7 +116,7 @@ async fn inquire(directory: &Directory, linked: NodeSet, wait: Duration) -> Opti
         pending -= 1;
         answers.recv().await?.iter().for_each(|answer| tally.add(answer));
     }
-    tally.removal()
+    Some(tally)
 }
 
 /// The answers of distinct members.
@@ -108,14 +126,20 @@ struct Tally {
     is_byzantine: bool,
     removals: Vec<Membership>,
     denials: usize,
+    /// The positions that the answers have named. Two addresses may lead to one node.
+    heard: Vec<u64>,
 }
 
 impl Tally {
     fn new(me: MemberId, others: usize, is_byzantine: bool) -> Tally {
-        Tally { me, others, is_byzantine, removals: Vec::new(), denials: 0 }
+        Tally { me, others, is_byzantine, removals: Vec::new(), denials: 0, heard: Vec::new() }
     }
 
     fn add(&mut self, answer: &Value) {
+        if answer["node"].as_u64().is_some_and(|node| self.heard.contains(&node)) {
+            return;
+        }
+        self.heard.extend(answer["node"].as_u64());
         // The first Byzantine-tolerant class may be newer than this node's catalog.
         self.is_byzantine |= answer["needs_signature"] == true;
         let notice =

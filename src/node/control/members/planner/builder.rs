@@ -142,6 +142,10 @@ impl<'a> Builder<'a> {
         if let Some(old) = change.leaver() {
             self.warnings.extend(warnings::losses(self.observed, old, None, *accepts_loss)?);
         }
+        if let Some(new) = change.joiner().filter(|_| !accepts_loss) {
+            rules::check_position(new.id, &self.nodes, &self.catalog)
+                .map_err(|why| Failure::usage(why + ", or pass --accept-data-loss"))?;
+        }
         match (change, goal(change)) {
             (NodeChange::Rekey(keys), _) => {
                 self.check(&Edit::Rekey(*keys));
