@@ -259,7 +259,7 @@ def run(setup: Setup, _flags: str) -> Report:
         progress("soak: reading everything back from each node")
         report["nodes"] = soak.inspect_nodes()
         soak.operator.finish_shipping()
-        report["backup_gaps"] = soak.operator.unexpected_gaps()
+        report["backup_gaps"] = soak.operator.backup_gaps()
         for node in cluster.nodes:
             node.child.stop()
         progress("soak: restoring the last backup, and the continuous one")

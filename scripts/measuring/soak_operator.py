@@ -6,12 +6,10 @@ A command that has met a fault may fail. It is then repeated once, when all node
 import itertools
 import json
 import random
-import re
 import shutil
 import time
 from collections.abc import Callable
 from contextlib import closing
-from datetime import datetime
 
 from local_cluster import Child, Node, wait_for
 
@@ -24,7 +22,6 @@ Fault = Callable[[list[Node]], None]
 # An eventual class cannot be resized. The default class has the transactions and the libraries, so it gets more turns.
 RESIZED = ("default", "pbft", "global", "multi-paxos", "default", "honeybadger", "paxos")
 COMMAND_SECONDS_MAX = 300
-GAP = re.compile(r"name=backup_gap .* from (\S+Z) to (\S+Z)")
 
 
 class Operator:
@@ -39,8 +36,6 @@ class Operator:
         # How long each took without a fault, so that faults can fall anywhere in it.
         self._seconds = dict.fromkeys(operations, 0.3)
         self._name = ""
-        # When members or keys were changing, in seconds since the epoch.
-        self._changes: list[tuple[float, float]] = []
 
     def start_shipping(self) -> list[object]:
         """Starts a continuous backup, and returns the flags that restore it."""
@@ -57,20 +52,16 @@ class Operator:
         self.cluster.ctl("backup", "checkpoint")
         wait_for("the continuous backup", lambda: now_ms < (self.cluster.ctl("backup", "status")["restorable_ms"] or 0) or None)
 
-    def unexpected_gaps(self) -> int:
-        """The hierarchical class starts a new log with each change of members or keys. Nothing else may cause a gap in the backup."""
-        found = (GAP.findall(log.read_text(errors="replace")) for log in self.cluster.box.dir.glob("node-*.log"))
-        gaps = [[datetime.fromisoformat(end).timestamp() for end in gap] for gaps in found for gap in gaps]
-        return sum(not any(first <= ended and began <= last for began, ended in self._changes) for first, last in gaps)
+    def backup_gaps(self) -> int:
+        logs = self.cluster.box.dir.glob("node-*.log")
+        return sum(log.read_text(errors="replace").count("name=backup_gap ") for log in logs)
 
     def has_done_everything(self) -> bool:
         return all(counts["done"] for counts in self.counts.values())
 
     def take_turn(self, fault: Fault | None) -> None:
-        (self._name, operation), began = next(self._turns), time.time()
+        self._name, operation = next(self._turns)
         operation(fault)
-        if self._name in ("replace", "rotate keys"):
-            self._changes.append((began, time.time()))
         self.counts[self._name]["done"] += 1
 
     def _start(self, words: list[object]) -> Child:

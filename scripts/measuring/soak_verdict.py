@@ -47,7 +47,7 @@ def violations(report: Report) -> list[str]:
     for key, name in BACKUPS.items():
         found += _of_replicas(report[key]["nodes"], f"{name}'s restored node")
     if report["backup_gaps"]:
-        found.append(f"the continuous backup has {report['backup_gaps']} gaps outside changes of members and keys")
+        found.append(f"the continuous backup has {report['backup_gaps']} gaps")
     for node in report["nodes"]:
         found += [f"the {name} of node {node['id']} keeps growing" for name in ("memory", "disk") if keeps_growing(node[name]["late_medians"])]
     for name, client in (report["ledgers"] | report["libraries"]).items():
