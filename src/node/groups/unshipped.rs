@@ -13,6 +13,7 @@ use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::era;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::{Entry, EntryKind};
+use quorate_runtime::io::streaming;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
@@ -79,7 +80,7 @@ impl Run {
                 }
             };
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - chunk.len()));
-            chunk.extend_from_slice(now);
+            streaming::append(chunk, now);
             bytes = later;
         }
     }

@@ -30,6 +30,7 @@ pub mod progress;
 #[doc(hidden)]
 pub mod restart;
 pub mod scratch;
+pub mod streaming;
 pub mod unauthenticated;
 pub(crate) mod uncached;
 pub mod uring;
