@@ -3,14 +3,10 @@
 //! - [`engine`] runs a node inside your program, and replicates your own state machine.
 //! - [`client`] is the native client, which believes a Byzantine-tolerant group only when enough of its members agree.
 //! - [`types`] has what their signatures name.
+//! - [`learn::aggregate`] combines vectors from workers of which some may be Byzantine.
 //!
 //! To use a cluster as a store, any Redis client will do.
 
-#[rustfmt::skip]
-mod compat;
-
-#[doc(hidden)]
-pub use compat::*;
 #[doc(inline)]
 pub use quorate_node::engine;
 
@@ -20,6 +16,14 @@ pub mod client {
     pub use quorate_front::native::{
         Auth, ClientAgent, Core, Ports, Settings, WINDOW, reply_ends, shorten_replies,
     };
+}
+
+/// Learning with Byzantine workers.
+pub mod learn {
+    /// Robust aggregation of vectors.
+    pub mod aggregate {
+        pub use quorate_learn::aggregate::{Error, Method, Outcome, Rule, aggregate};
+    }
 }
 
 /// The types that a state machine or a native client is given and returns.

@@ -145,7 +145,7 @@ class Suites(unittest.TestCase):
 
     def test_the_planners_error_is_relative_to_the_median_run(self) -> None:
         runs = {"--nodes 3": [{"plan": {"predicted_per_s": 150, "band": {"per_s": [90, 250]}}, "achieved_per_s": rate} for rate in (100, 200, 900)]}
-        self.assertRegex(self.replay("plan-accuracy", runs, "plan-accuracy", "--runs", "3").stdout, r"(?s)\| -25 % \|.* 25 % at worst.*2 of 3")
+        self.assertRegex(self.replay("plan-accuracy", runs, "plan-accuracy", "--rounds", "3").stdout, r"(?s)\| -25 % \|.* 25 % at worst.*2 of 3")
 
     def test_a_protocol_stalls_if_nothing_succeeds_after_the_first_second(self) -> None:
         for last_ms, cell in ((900, "stalls"), (1000, "50, 2 ms")):

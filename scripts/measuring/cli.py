@@ -73,11 +73,11 @@ def _add_common_arguments(parser: argparse.ArgumentParser) -> None:
     add("--program", type=Path, default=binary, metavar="FILE", help="the binary to measure (default: $QUORATE, or the release build)")
     add("--save", type=Path, metavar="FILE", help="store the raw results as JSON; other sections in FILE stay")
     add("--load", type=Path, metavar="FILE", help="take the results from such a file instead of measuring")
-    add("--rounds", "--runs", type=int, help="runs per row (default: 3, unless a suite sets its own)")
+    add("--rounds", type=int, help="runs per row (default: 3, unless a suite sets its own)")
     add("--smoke", action="store_true", help="short runs that test this script; their figures mean nothing")
     add("--dir", type=Path, help="where servers store their data (default: the temporary directory, or /var/tmp if that is in memory)")
     add = parser.add_argument_group("optional programs").add_argument
-    add("--previous-binary", "--old-binary", type=Path, metavar="FILE", help="an earlier release")
+    add("--previous-binary", type=Path, metavar="FILE", help="an earlier release")
     add("--byzantine-binary", type=Path, metavar="FILE", help="a build with the feature `byzantine`, if the measured one lacks it")
     add(
         "--redis-server",

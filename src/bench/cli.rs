@@ -225,7 +225,6 @@ const FIXED_BY_CHECK: [&str; 25] = [
 ];
 
 /// `eventual` and `hierarchical` are accepted only to explain why the default class cannot have them.
-#[doc(hidden)]
 pub fn default_class_protocols() -> PossibleValuesParser {
     let is_refused = |name| {
         ProtocolKind::named(name)
@@ -390,7 +389,7 @@ impl BenchArgs {
         (1 < count).then(|| named.into_iter().enumerate().map(one).collect())
     }
     /// The bench that these arguments mean.
-    pub fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         let is_partition = |fault: &Fault| fault.action == Action::Partition;
         let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_partition);
         let target = if self.endpoints.is_empty() {
@@ -489,8 +488,7 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    let mut outcome =
-        run::run_scenario(&args.options(), &args.scenario()?, &mut progress, witness, as_native)?;
+    let mut outcome = run::run(&args.options(), &args.scenario()?, &mut progress, witness, as_native)?;
     if let Some(objective) = &args.slo {
         let missed =
             objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);

@@ -51,7 +51,8 @@ impl Place {
     }
 
     /// Leaves it where it is, for a look at what went wrong.
-    pub fn keep(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn keep(&mut self) {
         self.keep = true;
     }
 }

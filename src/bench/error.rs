@@ -76,7 +76,7 @@ impl LoadError {
     }
 
     /// A file system error at `path`.
-    pub fn file(path: &Path, what: &'static str, source: std::io::Error) -> LoadError {
+    pub(crate) fn file(path: &Path, what: &'static str, source: std::io::Error) -> LoadError {
         LoadError::File { path: path.to_path_buf(), what, source }
     }
 }

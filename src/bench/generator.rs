@@ -43,7 +43,7 @@ const SENDING: u64 = 1 << 32;
 
 /// Where a load stands; an observer hears of each once, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// All connections are established, and the load is not measured yet.
     WarmUp,
     /// What is sent from now on counts.
@@ -55,7 +55,7 @@ pub enum Phase {
 }
 
 /// Hears how a load goes on; on the generator's thread, so it must be quick.
-pub trait Observer {
+pub(crate) trait Observer {
     /// A phase begins.
     fn phase(&mut self, phase: Phase);
     /// Part of the measured time is over, in thousandths, and this many commands a second were answered in the last tick.
@@ -69,7 +69,7 @@ pub trait Observer {
 }
 
 /// When the leader was killed (nanoseconds of the monotonic clock); zero while it lives.
-pub type KilledAt = Arc<AtomicU64>;
+pub(crate) type KilledAt = Arc<AtomicU64>;
 
 /// What a load has found.
 #[derive(Default)]
@@ -187,7 +187,8 @@ impl Setup<'_> {
 
 /// Runs `plan` against `endpoints`, on the calling thread. The driver is this load's own: closed connections leave completions in it.
 /// A witness hears of every command, also of those that are not measured.
-pub fn generate(
+#[cfg(test)]
+pub(crate) fn generate(
     driver: &mut dyn Driver,
     plan: &Plan,
     endpoints: &[String],

@@ -127,7 +127,7 @@ impl Process {
     }
 
     /// Kills the process if it still runs, and starts its command again without waiting.
-    pub fn restart(&mut self) -> Result<(), LoadError> {
+    pub(crate) fn restart(&mut self) -> Result<(), LoadError> {
         // Until it has ended, it holds the lock of its data directory.
         let _ = self.kill_and_wait();
         self.child = self.command.spawn().map_err(|source| cannot_run(&self.command, source))?;

@@ -10,35 +10,33 @@ pub mod cli;
 pub mod data_dir;
 mod dispatch;
 pub mod history;
-pub mod host_stalls;
-pub mod node_info;
+mod host_stalls;
+mod node_info;
 pub mod run;
 pub mod units;
 
-pub mod etcd;
+mod etcd;
 pub mod generator;
-pub mod plan;
-pub mod reply;
-pub mod workload;
+mod plan;
+mod reply;
+mod workload;
 
-pub mod readback;
+mod readback;
 
-pub mod attack;
-pub mod interleave;
-#[doc(hidden)]
+mod attack;
 pub mod launch;
-pub mod limit;
+mod limit;
 pub mod local;
 
 pub mod proxy;
 pub mod wan;
 
-pub mod machine;
+mod machine;
 pub mod page;
-pub mod record;
+mod record;
 pub mod report;
 
-pub mod error;
+mod error;
 
 mod arrivals;
 mod chart;
@@ -66,7 +64,7 @@ mod topology;
 pub use error::LoadError;
 pub use history::Witness;
 pub use objective::Objective;
-pub use plan::{Distribution, Plan};
+pub use plan::Distribution;
 pub use report::Report;
-pub use run::{Options, Outcome, Target, run};
+pub use run::Outcome;
 pub use workload::mix::Mix;

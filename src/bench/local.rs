@@ -35,7 +35,7 @@ const PORT_TRIES: usize = 50;
 
 /// The settings of a local cluster.
 #[derive(Clone, Debug)]
-pub struct ClusterOptions {
+pub(crate) struct ClusterOptions {
     /// Which program; ours, unless another build is compared.
     pub program: PathBuf,
     /// The directory that holds the nodes' files.
@@ -59,7 +59,7 @@ pub struct ClusterOptions {
 }
 
 /// A running cluster.
-pub struct Cluster {
+pub(crate) struct Cluster {
     native: Option<NativeClient>,
     nodes: Vec<Node>,
     /// Ends behind the nodes.
@@ -115,6 +115,7 @@ struct NodeLayout {
 
 impl Cluster {
     /// Makes a cluster and waits until it serves.
+    #[cfg(test)]
     pub fn start(options: &ClusterOptions) -> Result<Cluster, LoadError> {
         Cluster::start_with(options, Topology::SINGLE)
     }
@@ -381,7 +382,7 @@ fn native_client(options: &ClusterOptions, client: &ClientLayout, node: &NodeLay
 }
 
 /// The program that is running.
-pub fn own_program() -> Result<PathBuf, LoadError> {
+pub(crate) fn own_program() -> Result<PathBuf, LoadError> {
     std::env::current_exe().map_err(|source| LoadError::file(Path::new("/proc/self/exe"), "find it", source))
 }
 

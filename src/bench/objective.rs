@@ -59,7 +59,7 @@ impl Objective {
     }
 
     /// Why a run misses the objective, if it does.
-    pub fn missed(&self, report: &Report, seconds: f64, succeeded: u64) -> Option<String> {
+    pub(crate) fn missed(&self, report: &Report, seconds: f64, succeeded: u64) -> Option<String> {
         let behind = || {
             let (due, achieved) = (succeeded as f64 / seconds, report.achieved_per_s);
             let is_behind = report.offered_per_s.is_some() && achieved < KEPT_UP_SHARE * due;

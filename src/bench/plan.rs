@@ -25,7 +25,7 @@ pub(super) enum Preload {
 
 /// The load. What is not said here is measured elsewhere.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// Connections, spread over the endpoints in turn.
     pub connections: usize,
     /// Commands that a connection sends before it waits for replies.

@@ -24,16 +24,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Reads `keys` through each of the endpoints in turn, passing over those that nobody serves, and tells the witness. Keys whose read
 /// gets no answer in time are an error: nothing would be known of them.
-pub fn read_back(
-    plan: &Plan,
-    endpoints: &[String],
-    keys: &[u64],
-    witness: &mut dyn Witness,
-) -> Result<(), LoadError> {
-    read_back_with(Setup::PLAIN, plan, endpoints, keys, witness)
-}
-
-pub(super) fn read_back_with(
+pub(super) fn read_back(
     setup: Setup<'_>,
     plan: &Plan,
     endpoints: &[String],

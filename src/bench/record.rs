@@ -21,7 +21,7 @@ const TICKS_PER_HALF: u32 = 5;
 
 /// A point of the timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Tick {
+pub(crate) struct Tick {
     /// Since the start of the measured time.
     pub at: Duration,
     /// Commands that were answered without an error.
@@ -79,7 +79,7 @@ impl Default for Recorder {
 
 impl Recorder {
     /// `count` commands took `nanos` each.
-    pub fn latency(&mut self, nanos: u64, count: u64) {
+    pub(crate) fn latency(&mut self, nanos: u64, count: u64) {
         self.tick.saturating_record_n(nanos.max(1), count);
     }
 
@@ -129,13 +129,13 @@ impl Recorder {
     }
 
     /// Counts answers, for the timeline.
-    pub fn answered(&mut self, ok: u64, bad: u64) {
+    pub(crate) fn answered(&mut self, ok: u64, bad: u64) {
         self.ok += ok;
         self.bad += bad;
     }
 
     /// Ends a point of the timeline.
-    pub fn end_tick(&mut self) {
+    pub(crate) fn end_tick(&mut self) {
         let at = TICK * self.ticks.len() as u32;
         let quantile = |q| if self.tick.is_empty() { 0 } else { self.tick.value_at_quantile(q) };
         let (p50, p99, max) = (quantile(0.5), quantile(0.99), self.tick.max());
@@ -149,7 +149,7 @@ impl Recorder {
     }
 
     /// Ends the measurement, with whatever came after the last whole tick.
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.interval.add(&self.tick).expect("equal bounds");
         self.tick.reset();
         if !self.interval.is_empty() {
@@ -171,17 +171,17 @@ impl Recorder {
     }
 
     /// Returns the histogram of all recorded latencies.
-    pub fn total(&self) -> &Histogram<u64> {
+    pub(crate) fn total(&self) -> &Histogram<u64> {
         &self.total
     }
 
     /// Returns the timeline, oldest point first.
-    pub fn ticks(&self) -> &[Tick] {
+    pub(crate) fn ticks(&self) -> &[Tick] {
         &self.ticks
     }
 
     /// Writes the interval log that HdrHistogram tools read (V2, compressed; values in nanoseconds, the maximum column in milliseconds).
-    pub fn write_hlog(&self, start: SystemTime, to: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write_hlog(&self, start: SystemTime, to: &mut impl Write) -> io::Result<()> {
         let length = TICK * TICKS_AN_INTERVAL as u32;
         write_log(start, self.intervals.iter().map(|(at, nanos)| (*at, length, None, nanos)), to)
     }
@@ -194,7 +194,7 @@ impl Recorder {
     }
 
     /// Writes the percentile table that HdrHistogram's plotter reads, in milliseconds.
-    pub fn write_hgrm(&self, to: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write_hgrm(&self, to: &mut impl Write) -> io::Result<()> {
         let millis = |nanos: f64| nanos / 1e6;
         writeln!(
             to,
@@ -221,7 +221,7 @@ impl Recorder {
     }
 
     /// Points of the percentile curve: the share of commands that took longer, and how long, in nanoseconds.
-    pub fn curve(&self) -> Vec<(f64, u64)> {
+    pub(crate) fn curve(&self) -> Vec<(f64, u64)> {
         let points = self.total.iter_quantiles(TICKS_PER_HALF);
         points.map(|step| (1.0 - step.quantile_iterated_to(), step.value_iterated_to())).collect()
     }

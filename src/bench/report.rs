@@ -341,7 +341,7 @@ pub struct Moment {
 
 impl Moment {
     /// Of a point of the recorder's timeline.
-    pub fn of(tick: &Tick) -> Moment {
+    pub(crate) fn of(tick: &Tick) -> Moment {
         let us = |nanos: u64| nanos as f64 / 1e3;
         let (p50_us, p99_us, max_us) = (us(tick.p50), us(tick.p99), us(tick.max));
         Moment { at_ms: tick.at.as_millis() as u64, ok: tick.ok, bad: tick.bad, p50_us, p99_us, max_us }
@@ -383,7 +383,7 @@ pub struct RoundTrip {
 
 impl Latency {
     /// Of a histogram of nanoseconds.
-    pub fn of(nanos: &Histogram<u64>) -> Latency {
+    pub(crate) fn of(nanos: &Histogram<u64>) -> Latency {
         if nanos.is_empty() {
             return Latency::default();
         }
@@ -400,12 +400,12 @@ impl Latency {
 
 impl Report {
     /// As `report.json` and `-o json`.
-    pub fn to_json(&self) -> serde_json::Value {
+    pub(crate) fn to_json(&self) -> serde_json::Value {
         serde_json::to_value(self).expect("names are strings and numbers are finite")
     }
 
     /// The table for people.
-    pub fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         table(&self.rows(true))
     }
 
@@ -614,7 +614,7 @@ impl Latency {
 }
 
 /// The mean of the timeline's rates, leaving out ticks in which nothing could be answered; for tests and pages.
-pub fn per_second(tick: &Tick) -> f64 {
+pub(crate) fn per_second(tick: &Tick) -> f64 {
     tick.ok as f64 / super::record::TICK.as_secs_f64()
 }
 

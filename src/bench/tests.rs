@@ -281,7 +281,14 @@ fn after_a_load_every_key_is_read_back_through_whoever_answers() {
     });
     let mut heard = Heard::default();
     let endpoints = ["/nonexistent/socket".to_string(), responder(answer)];
-    super::readback::read_back(&plan(), &endpoints, &[3, 5, 7, 9], &mut heard).unwrap();
+    super::readback::read_back(
+        super::generator::Setup::PLAIN,
+        &plan(),
+        &endpoints,
+        &[3, 5, 7, 9],
+        &mut heard,
+    )
+    .unwrap();
     assert_eq!(heard.ended, HashMap::from([(Ended::Done, 4)]));
 }
 

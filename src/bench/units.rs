@@ -1,7 +1,7 @@
 //! Numbers as people read them.
 
 /// Microseconds in the unit that fits.
-pub fn duration(us: f64) -> String {
+pub(crate) fn duration(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} us"),
         us if us < 1_000_000.0 => format!("{:.2} ms", us / 1e3),
@@ -23,6 +23,6 @@ pub fn grouped(number: f64) -> String {
 }
 
 /// By how many percent `value` is above `base`; 0 if there is no base.
-pub fn percent_change(value: f64, base: f64) -> f64 {
+pub(crate) fn percent_change(value: f64, base: f64) -> f64 {
     if 0.0 < base { (value / base - 1.0) * 100.0 } else { 0.0 }
 }

@@ -26,7 +26,7 @@ pub struct Site {
 
 /// A running proxy between all nodes of a cluster. It ends with its owner.
 pub struct Wan {
-    child: Process,
+    _child: Process,
     control: String,
 }
 
@@ -81,17 +81,12 @@ impl Wan {
             };
             redirect(&site.config, via)?;
         }
-        Ok(Wan { child, control: ready.control })
+        Ok(Wan { _child: child, control: ready.control })
     }
 
     /// Returns the address of the proxy's control port.
     pub fn control(&self) -> &str {
         &self.control
-    }
-
-    /// The proxy's process.
-    pub fn process(&self) -> u32 {
-        self.child.id()
     }
 }
 
@@ -110,7 +105,7 @@ pub fn settings(shape: &Shape) -> Vec<(&'static str, String)> {
 }
 
 /// Lets a node dial other members where `via` says, instead of at their own addresses.
-pub fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Result<(), LoadError> {
+pub(crate) fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Result<(), LoadError> {
     let file = |source| LoadError::file(config, "rewrite it", source);
     let text = std::fs::read_to_string(config).map_err(file)?;
     let mut table: toml::Table = text.parse().map_err(|error| file(std::io::Error::other(error)))?;

@@ -52,9 +52,6 @@ pub struct HistoryArgs {
 /// Characters of an operation that are shown.
 const SHOWN_MAX: usize = 200;
 
-/// The default of `--max-size`.
-const FILE_BYTES_MAX: u64 = 2 << 30;
-
 /// Parses a timeout between 1 s and 7 days, and returns it in seconds.
 fn parse_timeout(text: &str) -> Result<u64, String> {
     let seconds = units::seconds(text).map_err(|why| why.to_string())?;
@@ -108,11 +105,6 @@ fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
             ))
         }
     }
-}
-
-/// Reads the history of a file; how it is written is guessed unless it is told.
-pub fn read_history(path: &Path, format: Option<Format>) -> Result<(History, Format), Failure> {
-    read_at_most(path, format, FILE_BYTES_MAX)
 }
 
 /// [`read_history`] with another limit on the file's size.

@@ -67,7 +67,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let (listen, life) = (args.listen.clone(), next_life(&args.key_file));
     let read = || args.settings.layers().map_err(|failure| failure.message);
     let client = Outside { config, secret, lineage, listen, life };
-    client.run_reloading(Some(Source { layers, read: &read }), announce).map_err(|error| match error {
+    client.run(Some(Source { layers, read: &read }), announce).map_err(|error| match error {
         // It has no data that could be damaged, so its supervisor may start it again.
         RunError::Core(CoreError::Failed { why, .. }) => Failure::new(Exit::Error, why),
         error => error.into(),

@@ -12,15 +12,6 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a child said or did. Unused, but part of the released API.
-#[derive(Debug)]
-pub enum Event {
-    /// It has printed its one line: it serves.
-    Ready(NodeId),
-    /// Its standard output has closed: it has ended or soon will.
-    Closed(NodeId),
-}
-
 /// The node processes that this command started.
 pub struct Children {
     nodes: Vec<(NodeId, Process)>,

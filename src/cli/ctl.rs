@@ -183,7 +183,7 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let token = || nodes.token(args.connect.token_file.as_ref());
     match &args.what {
         Ask::Evidence(what) => {
-            evidence::run_for(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
+            evidence::run(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
         }
         Ask::Profile(what) => crate::diagnostics::profile(what, &nodes.addresses, token()?, output),
         Ask::DebugBundle(what) => crate::diagnostics::collect(what, &nodes.addresses, token().ok(), output),

@@ -50,18 +50,8 @@ struct Exhibit {
     verdict: Option<Verdict>,
 }
 
-/// Runs the command. `nodes` are service planes to ask.
-pub fn run(
-    args: &EvidenceArgs,
-    nodes: &[String],
-    config: Option<&Resolved>,
-    output: Output,
-) -> Result<(), Failure> {
-    run_for(args, nodes, config, None, output)
-}
-
 /// The same, for the chosen groups only.
-pub(super) fn run_for(
+pub(super) fn run(
     args: &EvidenceArgs,
     nodes: &[String],
     config: Option<&Resolved>,

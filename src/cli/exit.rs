@@ -31,7 +31,7 @@ pub enum Exit {
 
 impl Exit {
     /// All of them, with what they mean to whoever writes a script.
-    pub const ALL: &'static [(Exit, &'static str)] = &[
+    pub(crate) const ALL: &'static [(Exit, &'static str)] = &[
         (Exit::Ok, "success"),
         (Exit::Error, "other error"),
         (Exit::Usage, "invalid command line or configuration"),
@@ -72,7 +72,7 @@ pub struct Failure {
 
 impl Failure {
     /// A failure with that code.
-    pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
+    pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure { exit, message: message.into() }
     }
     /// The command line or the configuration is invalid.
@@ -80,7 +80,7 @@ impl Failure {
         Failure::new(Exit::Usage, message)
     }
     /// The file system refused something at `path`.
-    pub fn io(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
+    pub(crate) fn io(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
         Failure::new(
             Exit::Io,
             format!("{}: cannot {what} ({error}); check the path, its owner and free space", path.display()),

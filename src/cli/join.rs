@@ -26,15 +26,11 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// A program must fill in all of [`InitArgs`], so most fields say nothing about what it wants.
+#[cfg(test)]
 const GIVEN_BY_PROGRAMS: &[&str] = &["base_port"];
 
-/// Makes a newcomer's files. Fails before the first write when anything is in the way.
-pub fn run(args: &InitArgs, of: &Path, output: Output) -> Result<(), Failure> {
-    run_in(None, GIVEN_BY_PROGRAMS, args, of, output)
-}
-
 /// `typed` names the arguments that do not just have their default values.
-pub(super) fn run_in(
+pub(super) fn run(
     region: Option<&str>,
     typed: &[&str],
     args: &InitArgs,
@@ -70,6 +66,7 @@ pub(super) fn run_in(
 }
 
 /// As `run`, without a word.
+#[cfg(test)]
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     create_in(None, GIVEN_BY_PROGRAMS, args, of)
 }

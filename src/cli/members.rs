@@ -7,7 +7,7 @@ mod readdress;
 pub(crate) mod report;
 pub(crate) mod spare;
 
-pub use keys::{KeysAsk, OperatorArgs, RotateArgs, change_keys};
+pub use keys::{KeysAsk, change_keys};
 
 pub(crate) use quorate_node::control::members::nodes;
 

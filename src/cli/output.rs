@@ -7,7 +7,7 @@ use std::io::Write;
 
 /// How results are printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     /// Human-readable text.
     #[default]
     Text,

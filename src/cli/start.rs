@@ -10,7 +10,7 @@ use quorate_core::protocol::Capabilities;
 use quorate_core::protocol::attacks::{all_attacks, attack_named};
 use quorate_node::byzantine::{Attack, Lies};
 use quorate_node::error::RunError;
-use quorate_node::startup::{Ready, run_reloading};
+use quorate_node::startup::{self, Ready};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process, restart};
 
@@ -115,7 +115,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     let read = || args.settings.layers().map_err(|failure| failure.message);
     restart::allow();
     let source = quorate_node::startup::reload::Source { layers, read: &read };
-    let ended = run_reloading(config.clone(), Some(source), lies, |ready| announce(ready, scheme, output));
+    let ended = startup::run(config.clone(), Some(source), lies, |ready| announce(ready, scheme, output));
     // A directory that looks new is known to be behind only once the peers have seen it.
     if may_rejoin && rejoin::prepare(&config, file, output)? {
         return Err(Failure::new(

@@ -42,9 +42,9 @@ pub const BATCH_BYTES_MAX: usize =
 /// create must be valid in longer commands too.
 pub const ARGUMENT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// Bytes of a message's or record's flat heads, without the entries it lists.
-pub const HEAD_BYTES_MAX: usize = 128;
+pub(crate) const HEAD_BYTES_MAX: usize = 128;
 /// Bytes that an entry adds to a frame besides its body: a flat head and a line of the table of bodies.
-pub const ENTRY_BYTES_MAX: usize = 144;
+pub(crate) const ENTRY_BYTES_MAX: usize = 144;
 /// Bytes of a piece of a snapshot.
 pub const PIECE_BYTES_MAX: usize = 256 * KIB;
 /// Ranges of a snapshot in one question for them.
@@ -84,7 +84,7 @@ const LARGEST_APPEND_BYTES: usize =
 /// What direct I/O asks of offsets and lengths, in bytes (`io::driver::ALIGN`).
 pub const BLOCK_BYTES: usize = 4096;
 /// Bytes of one record on disk.
-pub const RECORD_BYTES_MAX: usize =
+pub(crate) const RECORD_BYTES_MAX: usize =
     // its local head and the entry's head
     2 * HEAD_BYTES_MAX
     // its body
@@ -119,14 +119,14 @@ pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
 /// Bytes of replies in one message between nodes. Below feature level 4, a non-member gets no more for a batch.
 pub const FORWARDED_REPLIES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
 /// Largest frame to a native client: the replies to one batch are one message.
-pub const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;
+pub(crate) const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;
 /// Arguments of a command that is not staged: counted in 16 bits in a batch.
 pub const ARGUMENTS_MAX: usize = 65_535;
 
 // ---- registered memory --------------------------------------------------------------------------------------
 
 /// Registered (locked) memory of a node on one core: 20 nodes must fit the 8 MiB that an unprivileged user may lock.
-pub const REGISTERED_BYTES_MAX: usize = 384 * KIB;
+pub(crate) const REGISTERED_BYTES_MAX: usize = 384 * KIB;
 
 // Relations. Each is a fact that some code relies on.
 const _: () = assert!(NODES_MAX < 64, "a set of nodes is one word");

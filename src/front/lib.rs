@@ -64,14 +64,12 @@ pub use agents::reply::Reply;
 pub use agents::take::{Take, TakePorts};
 pub use batching::gather::{Batcher, Lingering};
 pub use batching::reply_size::Extent;
-#[doc(hidden)]
 pub use coordinator::offline::{Settlement, settle_offline};
 pub use options::{Options, Passwordless};
 pub use session::acl::commands::acl_change;
 pub use session::local::cluster::show_single_master;
 pub use shared::fronts::Fronts;
 pub use shared::hub::{Hub, Source};
-#[doc(hidden)]
 pub use shared::storage::{StorageFigures, StorageSource};
 pub use shared::users::{UserSource, Users};
 pub use shared::view::{Facts, Member, View};

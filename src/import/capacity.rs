@@ -52,14 +52,14 @@ impl Capacity {
     }
 
     /// Counts a key whose pieces have this `size`. Returns its partition, if the cluster can tell the size of the key that it replaces.
-    pub fn add(&self, key: &Key, size: usize) -> Option<Rc<Partition>> {
+    pub(crate) fn add(&self, key: &Key, size: usize) -> Option<Rc<Partition>> {
         let partition = self.partition(&key.name)?;
         partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
         self.can_measure.then(|| partition.clone())
     }
 }
 
-pub fn size(piece: &Piece) -> usize {
+pub(crate) fn size(piece: &Piece) -> usize {
     let bytes = |words: &[Vec<u8>]| words.iter().map(Vec::len).sum::<usize>();
     match piece {
         Piece::String(value) => value.len(),

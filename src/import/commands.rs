@@ -15,7 +15,7 @@ const ADMINISTRATIVE: &str = "acl asking bgrewriteaof bgsave client cluster comm
 pub struct Statistics(BTreeMap<String, u64>);
 
 impl Statistics {
-    pub fn of(info: &Info) -> Statistics {
+    pub(crate) fn of(info: &Info) -> Statistics {
         let calls = info.0.iter().filter_map(|(name, value)| {
             let calls = value.strip_prefix("calls=")?.split(',').next()?.parse().ok()?;
             Some((name.strip_prefix("cmdstat_")?.to_ascii_lowercase(), calls))
@@ -42,7 +42,7 @@ impl Statistics {
     }
 
     /// The calls that may have written. A replica runs a deletion for everything that expires on its master, so those do not count.
-    pub fn writes(&self, is_replica: bool) -> u64 {
+    pub(crate) fn writes(&self, is_replica: bool) -> u64 {
         let may_write = |name: &str| match name {
             "del" | "unlink" | "hdel" => !is_replica,
             _ => flags(name).map_or(!is_administrative(name), |flags| flags.has(Flags::WRITE)),

@@ -72,11 +72,11 @@ impl Live {
     }
 
     /// In database 0.
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
         self.ask_in(0, words)
     }
 
-    pub fn ask_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub(crate) fn ask_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
         self.with(|link| link.select(database).and_then(|()| link.ask(words)))
     }
 
@@ -85,7 +85,7 @@ impl Live {
         self.with(|link| link.call(&words)).map(|reply| Info::parse(&reply))
     }
 
-    pub fn is_chosen(&self, database: u64) -> bool {
+    pub(crate) fn is_chosen(&self, database: u64) -> bool {
         self.server.database.is_none_or(|chosen| chosen == database)
     }
 
@@ -95,7 +95,7 @@ impl Live {
 
     /// The databases to read, with their numbers of keys. `INFO` alone is not enough: a proxy may list none, and a node of Quorate
     /// counts only its own replicas.
-    pub fn sizes(&mut self) -> Result<BTreeMap<u64, usize>, Failure> {
+    pub(crate) fn sizes(&mut self) -> Result<BTreeMap<u64, usize>, Failure> {
         let parse = |(name, value): (String, String)| {
             Some((name.strip_prefix("db")?.parse().ok()?, value.split(['=', ',']).nth(1)?.parse().ok()?))
         };
@@ -180,7 +180,7 @@ impl Live {
         target.flush()
     }
 
-    pub fn visit(
+    pub(crate) fn visit(
         &mut self,
         pass: Pass,
         target: &mut Target,

@@ -29,7 +29,7 @@ impl Writes {
 }
 
 impl Live {
-    pub fn unfit(&self, why: &str) -> Failure {
+    pub(crate) fn unfit(&self, why: &str) -> Failure {
         Failure {
             kind: Kind::CheckFailed,
             message: format!("it is not safe to cut over from {}: {why}", self.server.address),

@@ -17,7 +17,7 @@ const BATCH_BYTES: usize = 4 << 20;
 const REFUSALS_MAX: usize = 10_000;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How far the clocks of the source, the cluster and this host may differ, in milliseconds.
-pub const CLOCK_SKEW: u64 = 1000;
+pub(crate) const CLOCK_SKEW: u64 = 1000;
 
 pub fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
@@ -43,7 +43,7 @@ fn is_transient(error: &str) -> bool {
 pub(crate) type Command = (&'static str, Vec<Vec<u8>>);
 
 /// What else a check may get than the reply that it expects.
-pub enum Tolerance {
+pub(crate) enum Tolerance {
     None,
     /// An error, because the cluster's feature level or the user's rules may not allow the command.
     Refusal,
@@ -180,12 +180,12 @@ impl Target {
     }
 
     /// Like `write`, for a key that has this name for now.
-    pub fn write_as(&mut self, key: &Rc<Key>, name: &[u8], command: &str, args: &[&[u8]]) {
+    pub(crate) fn write_as(&mut self, key: &Rc<Key>, name: &[u8], command: &str, args: &[&[u8]]) {
         self.push(Tolerance::None, key, &[&[command.as_bytes(), name], args].concat(), Box::new(|_| true));
         self.flush_if_full();
     }
 
-    pub fn has_transactions(&mut self) -> Result<bool, Failure> {
+    pub(crate) fn has_transactions(&mut self) -> Result<bool, Failure> {
         if self.has_transactions.is_none() {
             let works = self.ask(0, &[b"MULTI"])?.ok().is_ok() && self.ask(0, &[b"EXEC"])?.ok().is_ok();
             self.link = self.link.take().filter(|_| works);
@@ -218,7 +218,7 @@ impl Target {
     }
 
     /// Queues `command key args...`. The key is reported unless `accepts` holds for the reply.
-    pub fn expect(
+    pub(crate) fn expect(
         &mut self,
         key: &Rc<Key>,
         command: &str,
@@ -228,7 +228,7 @@ impl Target {
         self.expect_with(Tolerance::None, key, command, args, accepts);
     }
 
-    pub fn expect_with(
+    pub(crate) fn expect_with(
         &mut self,
         tolerance: Tolerance,
         key: &Rc<Key>,
@@ -261,7 +261,7 @@ impl Target {
         }
     }
 
-    pub fn check(&mut self) -> Result<(), Failure> {
+    pub(crate) fn check(&mut self) -> Result<(), Failure> {
         self.failure.take().map_or(Ok(()), Err)
     }
 

@@ -177,7 +177,7 @@ fn id(id: u128) -> Vec<u8> {
     format!("{}-{}", id >> 64, id as u64).into()
 }
 
-pub fn slices(words: &[Vec<u8>]) -> Vec<&[u8]> {
+pub(crate) fn slices(words: &[Vec<u8>]) -> Vec<&[u8]> {
     words.iter().map(Vec::as_slice).collect()
 }
 

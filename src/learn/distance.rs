@@ -55,102 +55,14 @@ impl Kernel {
             Metric::Cosine => (1.0 - total).clamp(0.0, 2.0),
         }
     }
-
-    /// The squared Euclidean distance between two unit vectors, from the first halves of what [`split`] has made of them.
-    ///
-    /// Integers need so few instructions that the processor reaches the caller's next vector while it still waits for this one.
-    #[inline]
-    pub fn coarse_distance(self, a: &[f32], b: &[f32]) -> f32 {
-        let total = match self.instructions {
-            InstructionSet::Portable => squared_differences(a, b),
-            #[cfg(target_arch = "x86_64")]
-            InstructionSet::Avx2(simd) => squared_differences_avx2(simd, a, b),
-            #[cfg(target_arch = "x86_64")]
-            InstructionSet::Avx512(simd) => squared_differences_avx512(simd, a, b),
-        };
-        total as f32 * (COARSE_STEP * COARSE_STEP)
-    }
-}
-
-/// Each word holds two 16-bit integers.
-#[inline(always)]
-fn squared_differences(a: &[f32], b: &[f32]) -> i32 {
-    let square = |a: u32, b: u32| i32::from(a.wrapping_sub(b) as i16).wrapping_pow(2);
-    let words = a.iter().zip(b).map(|(a, b)| (a.to_bits(), b.to_bits()));
-    words.fold(0, |sum, (a, b)| sum.wrapping_add(square(a, b)).wrapping_add(square(a >> 16, b >> 16)))
-}
-
-/// The compiler would use only half of each register.
-#[cfg(target_arch = "x86_64")]
-fn squared_differences_avx2(simd: pulp::x86::V3, a: &[f32], b: &[f32]) -> i32 {
-    simd.vectorize(
-        #[inline(always)]
-        move || {
-            let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
-            let mut sums = simd.avx._mm256_setzero_si256();
-            for at in 0..a.len().min(b.len()) {
-                let differences = simd.avx2._mm256_sub_epi16(pulp::cast(a[at]), pulp::cast(b[at]));
-                sums =
-                    simd.avx2._mm256_add_epi32(sums, simd.avx2._mm256_madd_epi16(differences, differences));
-            }
-            let rest = if a_rest.is_empty() { 0 } else { squared_differences(a_rest, b_rest) };
-            pulp::cast::<_, [i32; 8]>(sums).iter().fold(rest, |total, sum| total.wrapping_add(*sum))
-        },
-    )
-}
-
-/// With half the loads of AVX2, the processor requests more cache lines at once.
-#[cfg(target_arch = "x86_64")]
-fn squared_differences_avx512(simd: pulp::x86::V4, a: &[f32], b: &[f32]) -> i32 {
-    simd.vectorize(
-        #[inline(always)]
-        move || {
-            let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<16>(), b.as_chunks::<16>());
-            let mut sums = simd.avx512f._mm512_setzero_si512();
-            for at in 0..a.len().min(b.len()) {
-                let differences = simd.avx512bw._mm512_sub_epi16(pulp::cast(a[at]), pulp::cast(b[at]));
-                let squares = simd.avx512bw._mm512_madd_epi16(differences, differences);
-                sums = simd.avx512f._mm512_add_epi32(sums, squares);
-            }
-            let total = simd.avx512f._mm512_reduce_add_epi32(sums);
-            if a_rest.is_empty() { total } else { total.wrapping_add(squared_differences(a_rest, b_rest)) }
-        },
-    )
 }
 
 /// The resolution of a unit vector in 32-bit fixed point. It is far finer than that of a cosine distance.
 const STEP: f32 = 1.0 / (1 << 30) as f32;
-/// The resolution of the upper 16 bits.
-const COARSE_STEP: f32 = STEP * (1 << 16) as f32;
 
-/// The most by which the square root of a coarse distance is off.
-pub fn coarse_error(dimensions: usize) -> f32 {
-    (dimensions as f32).sqrt() * COARSE_STEP
-}
-
-/// Drops the bits of a unit vector's small values that [`split`] would lose.
+/// Rounds a unit vector's values towards zero, to multiples of `STEP`.
 pub fn truncate(vector: &mut [f32]) {
     vector.iter_mut().for_each(|value| *value = (*value / STEP) as i32 as f32 * STEP);
-}
-
-/// Converts a unit vector of even length to fixed point, with the upper 16 bits of all values in its first half.
-pub fn split(vector: &mut [f32]) {
-    exchange_halves(vector, |value| (value / STEP) as i32 as u32, f32::from_bits);
-}
-
-/// Reverses [`split`].
-pub fn join(vector: &mut [f32]) {
-    exchange_halves(vector, f32::to_bits, |word| word as i32 as f32 * STEP);
-}
-
-#[inline(always)]
-fn exchange_halves(vector: &mut [f32], read: impl Fn(f32) -> u32, write: impl Fn(u32) -> f32) {
-    const UPPER: u32 = 0xffff_0000;
-    let (first, second) = vector.split_at_mut(vector.len() / 2);
-    for (a, b) in first.iter_mut().zip(second) {
-        let (x, y) = (read(*a), read(*b));
-        (*a, *b) = (write(x & UPPER | y >> 16), write(x << 16 | y & !UPPER));
-    }
 }
 
 #[inline(always)]
@@ -185,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_split_vector_gives_nearly_the_same_distance_and_is_restored_exactly() {
+    fn a_truncated_vector_gives_nearly_the_same_distance() {
         let axis = |value: f32| [vec![value], vec![-1e-20; 199]].concat();
         for mut pair in [
             [vector(200, 1), vector(200, 2)],
@@ -194,39 +106,9 @@ mod tests {
             [axis(-1.0), axis(1.0)],
         ] {
             pair.iter_mut().for_each(|vector| normalize(vector));
-            let (len, exact) = (pair[0].len(), Kernel::new(Metric::L2).distance(&pair[0], &pair[1]));
+            let exact = Kernel::new(Metric::L2).distance(&pair[0], &pair[1]);
             pair.iter_mut().for_each(|vector| truncate(vector));
             assert!((Kernel::new(Metric::L2).distance(&pair[0], &pair[1]) / exact - 1.0).abs() < 1e-6);
-            let before = pair.clone();
-            pair.iter_mut().for_each(|vector| split(vector));
-            for instructions in InstructionSet::available() {
-                let kernel = Kernel { metric: Metric::Cosine, instructions };
-                let coarse = kernel.coarse_distance(&pair[0][..len / 2], &pair[1][..len / 2]);
-                assert!((coarse.sqrt() - exact.sqrt()).abs() <= coarse_error(len), "{coarse} {exact}");
-            }
-            pair.iter_mut().for_each(|vector| join(vector));
-            assert_eq!(pair, before);
-        }
-    }
-
-    #[test]
-    fn every_instruction_set_gives_the_same_coarse_distance() {
-        for len in (2..100).step_by(2).chain([384, 1536]) {
-            let [a, b] = [1, 2].map(|seed| {
-                let mut vector = vector(len, seed);
-                normalize(&mut vector);
-                split(&mut vector);
-                vector[..len / 2].to_vec()
-            });
-            let distance =
-                |instructions| Kernel { metric: Metric::Cosine, instructions }.coarse_distance(&a, &b);
-            for instructions in InstructionSet::available() {
-                assert_eq!(
-                    distance(instructions),
-                    distance(InstructionSet::Portable),
-                    "{instructions:?} of {len}"
-                );
-            }
         }
     }
 

@@ -6,7 +6,6 @@ pub mod descent;
 pub mod detect;
 pub mod distance;
 pub mod encoding;
-#[doc(hidden)]
 pub mod nearest;
 
 const _: () =

@@ -45,7 +45,7 @@ pub struct Lies {
 
 impl Lies {
     /// Each attack as one node plays it.
-    pub fn liars(&self, config: &Resolved, secret: &SecretKey) -> Vec<Gang> {
+    pub(crate) fn liars(&self, config: &Resolved, secret: &SecretKey) -> Vec<Gang> {
         let alone = [(config.node.id, secret)];
         self.attacks
             .iter()
@@ -55,7 +55,7 @@ impl Lies {
 }
 
 /// What these nodes say when they play these attacks together, with their own keys and nobody else's.
-pub fn liars(
+pub(crate) fn liars(
     config: &Resolved,
     sizes: &Sizes,
     secrets: &[(NodeId, &SecretKey)],
@@ -166,7 +166,7 @@ impl Faulty {
 
 impl Gang {
     /// Those nodes whose keys `liars` have.
-    pub fn new(liars: Liars) -> Gang {
+    pub(crate) fn new(liars: Liars) -> Gang {
         Gang::of(Faulty::Pbft(Box::new(liars)))
     }
     /// These nodes play these attacks together, whichever Byzantine protocol a group runs.
@@ -243,7 +243,7 @@ impl Mind {
 
 /// Lets a process say when this node lies: from each SIGUSR1 on it plays the next attack, from SIGUSR2 on none. The number is 0 while it
 /// is honest, else the place of the attack, counted from 1.
-pub fn watch(lies: &Lies) -> std::io::Result<Number> {
+pub(crate) fn watch(lies: &Lies) -> std::io::Result<Number> {
     let (turn, last) = (Number::default(), lies.attacks.len() as u64);
     let mut begun = u64::from(!lies.waits);
     turn.set(begun);
@@ -288,7 +288,7 @@ impl Way {
 }
 
 /// What stands between a node's replica and store, and the rings that connect them with its peers.
-pub struct Mouth {
+pub(crate) struct Mouth {
     gangs: Vec<Gang>,
     /// Which of them it is in; see [`watch`].
     turn: Number,
@@ -454,7 +454,7 @@ struct Liar<R> {
 }
 
 /// The replica, behind the mouth if there is one.
-pub fn behind<R: NodeAgent + 'static>(mouth: Option<Mouth>, replica: R) -> Box<dyn NodeAgent> {
+pub(crate) fn behind<R: NodeAgent + 'static>(mouth: Option<Mouth>, replica: R) -> Box<dyn NodeAgent> {
     match mouth {
         None => Box::new(replica),
         Some(mouth) => Box::new(Liar { replica, mouth }),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// What the routes need. One a node.
-pub struct Context {
+pub(crate) struct Context {
     /// What the node says of itself.
     pub status: Arc<Status>,
     /// The metrics that the cores publish.

@@ -7,7 +7,7 @@
 pub mod admin;
 pub mod apply;
 pub mod byzantine;
-pub mod context;
+mod context;
 pub mod control;
 pub mod engine;
 pub mod error;
@@ -25,7 +25,6 @@ pub mod snapshots;
 pub mod startup;
 pub mod status;
 pub mod sync;
-#[doc(hidden)]
 pub mod value_files;
 
 pub mod agent;

@@ -148,7 +148,7 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 }
 
 /// The directory of a shard's values.
-pub fn directory(data: &Path, shard: u8) -> PathBuf {
+pub(crate) fn directory(data: &Path, shard: u8) -> PathBuf {
     data.join(if shard == 0 { "values".into() } else { format!("values-{shard}") })
 }
 
@@ -201,12 +201,12 @@ impl ValueFiles {
     }
 
     /// The file with a segment's values.
-    pub fn path(&self, segment: u32) -> PathBuf {
+    pub(crate) fn path(&self, segment: u32) -> PathBuf {
         self.folder.path(segment, "values")
     }
 
     /// The values of a segment, by rising offset.
-    pub fn rows(&self, segment: u32) -> io::Result<Vec<(Location, Row)>> {
+    pub(crate) fn rows(&self, segment: u32) -> io::Result<Vec<(Location, Row)>> {
         let size = unless_missing(fs::size(&self.path(segment)))?;
         let index = unless_missing(fs::read(&self.folder.path(segment, "index")))?;
         let rows = decode_rows(segment, &index).flatten();

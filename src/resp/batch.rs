@@ -12,10 +12,9 @@ use quorate_core::base::level;
 pub const FLAG_RESP3: u8 = 1;
 
 /// The command has more arguments than its count can say. It is ignored below feature level 3.
-pub const FLAG_WIDE: u8 = 2;
+pub(crate) const FLAG_WIDE: u8 = 2;
 
 /// The connection of this read has no unanswered read in an earlier batch, so it may overtake those.
-#[doc(hidden)]
 pub const FLAG_OVERTAKES: u8 = 8;
 
 /// These bits hold the selected database, from feature level 4 on.
@@ -215,7 +214,8 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes }
     }
     /// Whether everything so far could be read.
-    pub fn is_clean(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_clean(&self) -> bool {
         self.rest.is_empty()
     }
 }
@@ -272,7 +272,6 @@ impl<'a> Frames<'a> {
         self.rest
     }
     /// For reading only the heads of a batch that has left the cache. Neighbouring commands mostly have the same length.
-    #[doc(hidden)]
     #[inline]
     pub fn prefetching(mut self) -> impl Iterator<Item = Frame<'a>> {
         const COMMANDS_AHEAD: usize = 12;

@@ -27,7 +27,6 @@ pub mod parse;
 pub mod rdb;
 pub mod read;
 pub mod reply;
-#[doc(hidden)]
 pub mod skip;
 pub mod statistics;
 pub mod support;

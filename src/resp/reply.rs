@@ -54,10 +54,6 @@ impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Vec<u8>, version: Version) -> Writer<'a> {
         Writer { out, version }
     }
-    /// The version that is written.
-    pub fn version(&self) -> Version {
-        self.version
-    }
     /// Whether RESP3 is written.
     pub fn is_resp3(&self) -> bool {
         self.version == Version::Resp3

@@ -3,11 +3,6 @@
 use super::command::Command;
 pub use crate::command::rows::COMMANDS;
 
-/// Whether Redis knows a command of this name that this server does not carry out. Searches; for errors.
-pub fn is_unsupported(name: &[u8]) -> bool {
-    unsupported(name).is_some()
-}
-
 /// The error for such a command.
 pub fn unsupported(name: &[u8]) -> Option<String> {
     crate::support::refusal(name, quorate_core::base::level::NEWEST).filter(|_| find(name).is_none())
@@ -127,9 +122,9 @@ mod tests {
             for name in [command.name.as_bytes(), command.name.to_ascii_uppercase().as_bytes(), &mixed] {
                 assert_eq!(find(name).map(|c| c.name), Some(command.name));
             }
-            assert!(!is_unsupported(command.name.as_bytes()));
+            assert!(unsupported(command.name.as_bytes()).is_none());
         }
-        assert!(is_unsupported(b"GEOADD"));
+        assert!(unsupported(b"GEOADD").is_some());
     }
 
     #[test]

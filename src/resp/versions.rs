@@ -8,7 +8,7 @@ pub const WRITERS_MAX: usize = 256;
 pub const DATA_BYTES_MAX: usize = 64 << 10;
 pub const LISTED_MAX: usize = 1000;
 /// What a version stores besides its arguments: its vector, the parents of a merge, and the fields of a new history.
-pub const GROWTH_MAX: u64 = 3 << 10;
+pub(crate) const GROWTH_MAX: u64 = 3 << 10;
 
 /// An upper bound of the reply to a `VERSION.*` command, in bytes.
 pub fn reply_bytes_max(op: Op) -> u64 {

@@ -98,11 +98,6 @@ pub fn remove(path: &Path) -> io::Result<()> {
     mounted().map_or_else(|| fs::remove_file(path), |files| files.remove(path))
 }
 
-/// Removes a directory with its content.
-pub fn remove_directory(path: &Path) -> io::Result<()> {
-    mounted().map_or_else(|| fs::remove_dir_all(path), |files| files.remove(path))
-}
-
 /// The content of a file.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();

@@ -44,7 +44,7 @@ pub trait Adversary {
 
 /// Goes after leaders: as soon as one has something to replicate, all but a few nodes hear it late, so that its entries reach a
 /// minority and another leader comes (thesis, figure 3.7 is such a story).
-pub struct Hunter {
+pub(crate) struct Hunter {
     prng: Prng,
     nodes: u64,
     /// The newest term that it has seen anyone lead in.

@@ -13,13 +13,13 @@ use quorate_core::wire::Message;
 ///
 /// # Panics
 /// When more are corrupted than the group endures, or none.
-pub fn among(prng: Prng, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> Liars {
+pub(crate) fn among(prng: Prng, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> Liars {
     let keys = corrupted.iter().map(|node| (node, keys(node, common.nodes))).collect();
     Liars::new(prng, common.nodes, common.pbft.clone(), keys, attacks)
 }
 
 /// Those that a seed stands for, if any.
-pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Liars> {
+pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Liars> {
     let f = common.pbft.faulty_max.unwrap_or((common.nodes.max(1) - 1) / 3);
     let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
     if !is_drawn || f == 0 || common.protocol != ProtocolName::Pbft {

@@ -171,7 +171,7 @@ reached! {
 
 impl Reached {
     /// What a sweep of this level should meet with.
-    pub fn of(level: Level) -> &'static [Reached] {
+    pub(crate) fn of(level: Level) -> &'static [Reached] {
         let first_of_two = Reached::WriteFailed as usize;
         match level {
             Level::One => &Reached::ALL[..first_of_two],
@@ -317,11 +317,11 @@ impl Coverage {
     }
     /// Counts one occurrence of `what`.
     #[inline]
-    pub fn saw(&mut self, what: Reached) {
+    pub(crate) fn saw(&mut self, what: Reached) {
         self.0[what as usize] += 1;
     }
     /// This has happened so often.
-    pub fn saw_times(&mut self, what: Reached, times: u64) {
+    pub(crate) fn saw_times(&mut self, what: Reached, times: u64) {
         self.0[what as usize] += times;
     }
     /// How often it has happened.

@@ -32,7 +32,7 @@ const MEMBERS: u64 = u64::MAX;
 
 impl Machine {
     /// Applies the next entry. Tells what became of its batch, if it carries one.
-    pub fn apply(&mut self, entry: &Entry) -> Option<Verdict> {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Verdict> {
         assert_eq!(entry.slot, self.applied.next(), "entries are applied one by one");
         assert!(self.stamp <= entry.stamp, "stamps never fall");
         (self.applied, self.term, self.stamp) = (entry.slot, entry.term, entry.stamp);
@@ -70,7 +70,7 @@ impl Machine {
     }
 
     /// What a core must know of it.
-    pub fn head(&self) -> StateHead {
+    pub(crate) fn head(&self) -> StateHead {
         let settled = |(&(node, lane), &(boot, last)): (&(u8, u8), &(u64, u64))| {
             (Origin { node: NodeId(node), lane, boot }, last)
         };
@@ -79,12 +79,12 @@ impl Machine {
     }
 
     /// Names a snapshot of it.
-    pub fn id(&self, group: GroupId) -> SnapshotId {
+    pub(crate) fn id(&self, group: GroupId) -> SnapshotId {
         SnapshotId { group, slot: self.applied, term: self.term, stamp: self.stamp }
     }
 
     /// Stands for the whole state.
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         let head = [self.applied.0, self.term.0, self.stamp.0, self.chain].into_iter().fold(0, mix);
         let sessions =
             self.sessions.iter().flat_map(|(k, v)| [u64::from(k.0) << 8 | u64::from(k.1), v.0, v.1]);
@@ -94,7 +94,7 @@ impl Machine {
     }
 
     /// The whole state as bytes.
-    pub fn save(&self) -> Bytes {
+    pub(crate) fn save(&self) -> Bytes {
         let head = [self.applied.0, self.term.0, self.stamp.0, self.chain, self.sessions.len() as u64];
         let sessions = self.sessions.iter().flat_map(|(k, v)| [u64::from(k.0), u64::from(k.1), v.0, v.1]);
         let keys = self.keys.iter().flat_map(|(k, v)| [u64::from(*k), *v]);
@@ -107,7 +107,7 @@ impl Machine {
     }
 
     /// The state that was saved; panics when the bytes are others, for the simulated network changes none.
-    pub fn load(bytes: &[u8]) -> Machine {
+    pub(crate) fn load(bytes: &[u8]) -> Machine {
         assert_eq!(bytes.len() % 8, 0);
         let mut words = bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
         let mut word = || words.next().expect("a snapshot is whole");

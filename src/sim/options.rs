@@ -108,7 +108,7 @@ impl Faults {
     pub const ALL: Faults = Faults(u64::MAX >> (64 - Fault::ALL.len()));
 
     /// Whether this may go wrong.
-    pub fn has(self, fault: Fault) -> bool {
+    pub(crate) fn has(self, fault: Fault) -> bool {
         self.0 >> fault as u32 & 1 == 1
     }
     /// Returns the set with `fault` added.
@@ -123,7 +123,7 @@ impl Faults {
     }
     /// Those of them that happen at `level`.
     #[must_use]
-    pub fn at(self, level: Level) -> Faults {
+    pub(crate) fn at(self, level: Level) -> Faults {
         self.iter().filter(|fault| !fault.happens_at(level)).fold(self, Faults::without)
     }
     /// Those in the set, in the order of the list.

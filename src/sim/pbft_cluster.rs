@@ -322,7 +322,7 @@ pub struct Table {
 
 impl Table {
     /// One replica for each of these ids, of a group of `nodes`.
-    pub fn new(ids: &[NodeId], nodes: usize, options: &Options) -> Table {
+    pub(crate) fn new(ids: &[NodeId], nodes: usize, options: &Options) -> Table {
         let now = Instant(1_000_000);
         let seats = ids.iter().map(|id| Seat::new(setup(*id, nodes, 1, options), now)).collect();
         Table { seats, now, post: VecDeque::new() }

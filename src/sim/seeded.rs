@@ -20,7 +20,7 @@ pub fn run(seed: u64, options: &Options) -> Result<Outcome, Violation> {
 }
 
 /// Whether a seed runs the real threshold arithmetic, which is too slow for every seed.
-pub fn uses_real_pairings(seed: u64) -> bool {
+pub(crate) fn uses_real_pairings(seed: u64) -> bool {
     seed % 500 == 499
 }
 

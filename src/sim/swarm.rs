@@ -255,7 +255,7 @@ impl Swarm {
     }
 
     /// From now on nothing goes wrong, and nothing is slow by far. Limits stay as tiny as they are.
-    pub fn calm(&mut self) {
+    pub(crate) fn calm(&mut self) {
         (self.drop_per_mille, self.repeat_per_mille, self.late_per_mille) = (0, 0, 0);
         (self.crash, self.storm_of_ten, self.blackout, self.pause) = (0, 0, 0, 0);
         (self.split, self.flap_of_ten, self.relink, self.drain, self.jump) = (0, 0, 0, 0, 0);

@@ -24,7 +24,8 @@ use std::time::Duration;
 pub const NODES: usize = 4;
 /// There are 41 ways of parting the seats of four replicas, one of them twinned, into at most three parts. So many numbers in a row hold
 /// each beginning of two rounds once: whoever may be twinned with the first parting, and whoever leads with the second.
-pub const BEGINNINGS: u64 = (NODES as u64 * 41).pow(2);
+#[cfg(test)]
+pub(crate) const BEGINNINGS: u64 = (NODES as u64 * 41).pow(2);
 
 const LIVENESS: &str = "twins-liveness";
 const ACCOUNTABLE: &str = "twins-no-correct-replica-is-convicted";

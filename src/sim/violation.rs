@@ -25,7 +25,7 @@ pub(crate) use hold;
 /// Panics with a violation of `property`.
 #[track_caller]
 #[cold]
-pub fn fail(property: &str, what: fmt::Arguments<'_>) -> ! {
+pub(crate) fn fail(property: &str, what: fmt::Arguments<'_>) -> ! {
     panic!("{LEAD}{property}: {what}")
 }
 
@@ -58,7 +58,7 @@ pub fn last_words(words: LastWords) {
 
 /// How far the run of this thread has come, for whoever asks after a violation.
 #[inline]
-pub fn at(events: u64) {
+pub(crate) fn at(events: u64) {
     EVENTS.set(events);
 }
 
@@ -76,7 +76,7 @@ pub fn catch<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
 /// Panics unless `body` finds that `property` does not hold.
 #[cfg(test)]
 #[track_caller]
-pub fn violates(property: &str, body: impl FnOnce()) {
+pub(crate) fn violates(property: &str, body: impl FnOnce()) {
     let found = catch(body).expect_err("the property does not hold, and its checker says nothing");
     assert_eq!(found.property, property, "{found}");
 }

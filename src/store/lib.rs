@@ -16,28 +16,20 @@ mod table;
 mod tests;
 #[cfg(test)]
 mod transcript;
-#[doc(hidden)]
 #[allow(missing_docs)]
 pub mod values;
 
-#[doc(hidden)]
 pub use commands::resize::backup::{BackupSource, Contents, RestoreOrder};
-#[doc(hidden)]
 pub use commands::resize::source::{CopyOrder, CopyStep};
-#[doc(hidden)]
 pub use commands::resize::target::probe as import_probe;
-#[doc(hidden)]
 pub use commands::search::background::{GraphWork, IndexHold};
 pub use commands::search::containment::is_panic_contained;
-#[doc(hidden)]
 pub use commands::search::saved::{IndexId, IndexImage, SavedIndex};
 pub use commands::search::{BatchKind, Prepared, scatter};
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;
-#[doc(hidden)]
 pub use keyspace::compaction::Remains;
-#[doc(hidden)]
 pub use keyspace::storage::SnapshotPurpose;
 pub use options::Options;
 pub use quorate_core::machine::{Admission, Replies, Sessions};
@@ -48,14 +40,12 @@ pub use table::extents::Extent;
 pub use table::format::{Header, bucket_bits_of, id_of};
 
 /// Whether a batch is a piece of the keys that a resize copies.
-#[doc(hidden)]
 pub fn is_import(batch: &[u8]) -> bool {
     batch.first() == Some(&routing::IMPORT)
 }
 
 /// The read that adds up the keys from `bucket` on, for each of so many partitions. It stops after a while. Its reply is a bulk string with
 /// the next bucket, or 0 at the end, and then the bytes of each partition, all as u64.
-#[doc(hidden)]
 pub fn measure_batch(partitions: u32, bucket: u32) -> bytes::Bytes {
     routing::procedure::batch(routing::MEASURE, &[&partitions.to_le_bytes(), &bucket.to_le_bytes()])
 }

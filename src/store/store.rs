@@ -4,13 +4,15 @@ use super::keyspace::Keyspace;
 use crate::commands::types::crdt::{self, Replica};
 use crate::error::Damage;
 use crate::options::Options;
+#[cfg(test)]
 use crate::table::extents::Extent;
 use bytes::Bytes;
+#[cfg(test)]
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
 use quorate_core::catalog::policy::Writers;
 use quorate_core::catalog::{Catalog, Class};
-use quorate_core::machine::{Admission, Applier, Digestible, Replies, Restoring, Sessions, StateMachine};
+use quorate_core::machine::{Admission, Applier, Replies, Restoring, Sessions, StateMachine};
 use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
 use std::borrow::{Borrow, BorrowMut};
@@ -48,7 +50,6 @@ impl Store {
     }
     /// The empty store of a group that is created in a zero-trust cluster. Its replicas may start from different versions of the catalog,
     /// so it takes no writes until it has one in its log.
-    #[doc(hidden)]
     #[must_use]
     pub fn closed(mut self) -> Store {
         self.0
@@ -68,7 +69,6 @@ impl Store {
         self
     }
     /// See [`Keyspace::use_values`].
-    #[doc(hidden)]
     pub fn use_values(&mut self, values: &Arc<crate::values::Values>) {
         let level = self.level();
         self.0.machine_mut().use_values(values, level);
@@ -106,19 +106,23 @@ impl Store {
         self.0.machine().size_bytes()
     }
     /// The number of keys that expire. Keys with the same deadline and the same hash count once.
-    pub fn expiring(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn expiring(&self) -> usize {
         self.0.machine().expiring()
     }
     /// The sizes of the largest key, string and record, which bound the length of replies.
-    pub fn extent(&self) -> Extent {
+    #[cfg(test)]
+    pub(crate) fn extent(&self) -> Extent {
         self.0.machine().extent()
     }
     /// Publishes the size bounds of each bucket in `to` from now on (`Options::bounds`).
-    pub fn publish(&mut self, to: Bounds) {
+    #[cfg(test)]
+    pub(crate) fn publish(&mut self, to: Bounds) {
         self.0.machine_mut().publish_bounds(to);
     }
     /// When the next key expires. That takes an entry with this timestamp or a later one.
-    pub fn next_deadline(&self) -> Option<Stamp> {
+    #[cfg(test)]
+    pub(crate) fn next_deadline(&self) -> Option<Stamp> {
         self.0.machine().next_deadline()
     }
     /// The session table, the reply cache and the membership.
@@ -149,10 +153,6 @@ impl Store {
     pub fn digesting(&self) -> Option<Slot> {
         self.0.digesting()
     }
-    /// The nodes of the Merkle tree that this digest still has to hash.
-    pub fn digest_lacking(&self) -> usize {
-        self.0.machine().digest_remaining()
-    }
     /// Hashes about `budget` more bytes. Returns the digest and its slot once it is complete.
     pub fn digest_step(&mut self, budget: usize) -> Option<(Slot, Digest)> {
         self.0.digest_step(budget)
@@ -170,10 +170,6 @@ impl Store {
     pub fn begin_snapshot(&mut self) -> SnapshotId {
         self.0.begin_snapshot()
     }
-    /// The logical bytes of the snapshot in progress that have not been taken.
-    pub fn snapshot_lacking(&self) -> u64 {
-        self.0.machine().snapshot_remaining()
-    }
     /// Serializes about `budget` more bytes. Returns true once the rest of the snapshot is ready in chunks.
     pub fn snapshot_step(&mut self, budget: usize) -> bool {
         self.0.snapshot_step(budget)
@@ -183,7 +179,8 @@ impl Store {
         self.0.snapshot_chunk()
     }
     /// The bytes of chunks that are ready and not yet taken. Writes add to them.
-    pub fn snapshot_ready_bytes(&mut self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn snapshot_ready_bytes(&mut self) -> usize {
         self.0.machine().snapshot_ready_bytes()
     }
     /// Ends the snapshot, complete or not.
@@ -208,18 +205,15 @@ impl Store {
         self.drop_step(usize::MAX);
     }
     /// Makes the empty store of an eventual group that of a replica which has lost its state, and whose log continues after `slot`.
-    #[doc(hidden)]
     pub fn begin_rebuild(&mut self, slot: Slot) {
         self.0.skip_to(slot, quorate_core::base::Term(1));
         crdt::begin_rebuild(&mut self.0.machine_mut().state);
     }
     /// Whether it has not been admitted since [`Store::begin_rebuild`].
-    #[doc(hidden)]
     pub fn is_rebuilding(&self) -> bool {
         self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.is_rebuilding)
     }
     /// Whether an eventual replica has merged this write.
-    #[doc(hidden)]
     pub fn has_write(&self, dot: quorate_core::wire::crdt::Dot) -> bool {
         self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.writes().contains(dot))
     }

@@ -21,13 +21,13 @@ pub(super) struct Remote {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "nodes", "durability", "spin", "set", "kill_leader_at"])]
     config: Option<PathBuf>,
     /// Log in as this user, with --password
-    #[arg(long, alias = "username", requires = "remote", value_name = "NAME")]
+    #[arg(long, requires = "remote", value_name = "NAME")]
     pub user: Option<String>,
     /// Use only keys that begin with this and then `bench:`. The prefix of a class loads that class [default with --config or --clean: none before `bench:`]
-    #[arg(long, alias = "key-prefix", requires = "remote", value_name = "TEXT", value_parser = quorate_runtime::config::groups::prefix)]
+    #[arg(long, requires = "remote", value_name = "TEXT", value_parser = quorate_runtime::config::groups::prefix)]
     prefix: Option<String>,
     /// Afterwards, also after Ctrl-C, delete all keys and indexes under that prefix
-    #[arg(long, alias = "cleanup", requires = "remote")]
+    #[arg(long, requires = "remote")]
     clean: bool,
     /// Generator threads, here or on each agent. They share --connections and --rate
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=THREADS_MAX as i64), conflicts_with_all = ALONE)]
@@ -86,8 +86,8 @@ impl Remote {
     }
 }
 
-#[doc(hidden)]
 impl BenchArgs {
+    /// The path in `--config`.
     pub fn config(&self) -> Option<&Path> {
         self.remote.config.as_deref()
     }

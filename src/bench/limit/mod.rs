@@ -8,13 +8,13 @@
 
 mod clients;
 mod log;
-pub mod node;
+pub(crate) mod node;
 pub(super) mod pbft;
 mod raft;
 
 use super::error::LoadError;
 use super::launch::Process;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// The hidden subcommand that such a process runs.
@@ -98,13 +98,5 @@ impl Drop for Bare {
     /// Nothing of it need survive. Who was started last ends first: it would complain about those that it has connected to.
     fn drop(&mut self) {
         self.children.drain(..).rev().for_each(drop);
-    }
-}
-
-/// Removes what a bare machine has written.
-pub fn clean(dir: &Path, nodes: usize) {
-    for index in 0..nodes {
-        // The directory goes as a whole when this fails.
-        let _ = std::fs::remove_file(dir.join(format!("bare-{index}.log")));
     }
 }

@@ -16,7 +16,7 @@ pub const LINE_MAX: usize = 4096;
 
 /// A request on the proxy's control port.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
+pub(crate) enum Request {
     /// These links behave so from now on.
     Set(Pattern, Shape),
     /// How do all of them behave?
@@ -41,7 +41,7 @@ impl Request {
 
 /// How a directed link does.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LinkState {
+pub(crate) struct LinkState {
     /// The name of the sending node.
     pub from: String,
     /// The name of the receiving node.
@@ -55,7 +55,7 @@ pub struct LinkState {
 }
 
 /// The answer to `show`.
-pub fn shown(links: &[LinkState]) -> Value {
+pub(crate) fn shown(links: &[LinkState]) -> Value {
     let link = |link: &LinkState| {
         let name = format!("{}>{}", link.from, link.to);
         json!({"link": name, "shape": link.shape.show(), "connections": link.connections, "bytes": link.bytes})

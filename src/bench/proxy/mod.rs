@@ -7,9 +7,9 @@
 
 pub mod control;
 pub mod profile;
-pub mod relay;
-pub mod shape;
-pub mod transit;
+pub(crate) mod relay;
+pub(crate) mod shape;
+pub(crate) mod transit;
 
 #[cfg(test)]
 mod tests;

@@ -5,41 +5,25 @@ use quorate_runtime::config::units;
 use std::time::Duration;
 
 /// A named network: every link one way.
-pub struct Profile {
+pub(crate) struct Profile {
     /// The profile's name.
     pub name: &'static str,
     latency_us: u64,
     jitter_us: u64,
     /// Megabits a second, as lines are sold.
     megabits: u64,
-    /// The kind of network that it models.
-    pub about: &'static str,
 }
 
 /// The built-in network profiles.
-pub const PROFILES: &[Profile] = &[
-    Profile { name: "rack", latency_us: 100, jitter_us: 50, megabits: 10_000, about: "machines in one rack" },
-    Profile {
-        name: "region",
-        latency_us: 500,
-        jitter_us: 200,
-        megabits: 5_000,
-        about: "data centres in one city",
-    },
-    Profile {
-        name: "continent",
-        latency_us: 15_000,
-        jitter_us: 3_000,
-        megabits: 1_000,
-        about: "Frankfurt to Madrid",
-    },
-    Profile {
-        name: "world",
-        latency_us: 75_000,
-        jitter_us: 10_000,
-        megabits: 300,
-        about: "Frankfurt to Tokyo",
-    },
+pub(crate) const PROFILES: &[Profile] = &[
+    // Machines in one rack.
+    Profile { name: "rack", latency_us: 100, jitter_us: 50, megabits: 10_000 },
+    // Data centres in one city.
+    Profile { name: "region", latency_us: 500, jitter_us: 200, megabits: 5_000 },
+    // Frankfurt to Madrid.
+    Profile { name: "continent", latency_us: 15_000, jitter_us: 3_000, megabits: 1_000 },
+    // Frankfurt to Tokyo.
+    Profile { name: "world", latency_us: 75_000, jitter_us: 10_000, megabits: 300 },
 ];
 
 /// The shape of every link: of a profile, or of a time such as `50ms`, which means 50 ms more or less by up to 50 ms.

@@ -14,7 +14,7 @@ use super::local::{self, Cluster, ClusterOptions, NativeClient};
 use super::machine::{self, Host};
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
-use super::readback::read_back_with;
+use super::readback::read_back;
 use super::report::{Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin};
 use super::topology::Topology;
 use super::workload::{FRESH_BYTES, Workload};
@@ -47,7 +47,7 @@ const KEY_BYTES: u64 = 100;
 
 /// What is to be loaded.
 #[derive(Clone, Debug)]
-pub enum Target {
+pub(crate) enum Target {
     /// Servers that run already, ours or not.
     Endpoints {
         /// The servers' addresses.
@@ -80,7 +80,7 @@ pub enum Target {
 
 /// The settings of one benchmark run.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The load to generate.
     pub plan: Plan,
     /// The servers to put under load.
@@ -139,17 +139,7 @@ struct Under {
     place: Option<Place>,
 }
 
-/// Runs a bench. The witness, if any, hears of every operation.
-pub fn run(
-    options: &Options,
-    observer: &mut dyn Observer,
-    witness: Option<&mut dyn Witness>,
-    as_native: AsNative,
-) -> Result<Outcome, LoadError> {
-    run_scenario(options, &Scenario::default(), observer, witness, as_native)
-}
-
-pub(super) fn run_scenario(
+pub(super) fn run(
     options: &Options,
     scenario: &Scenario,
     observer: &mut dyn Observer,
@@ -290,7 +280,7 @@ impl Testbed {
         let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
         under.complete(&mut measured.recorder.details, watch.nodes.take(), scenario, plan)?;
         if let Some(witness) = witness {
-            read_back_with(setup, plan, &under.all, &measured.touched, witness)?;
+            read_back(setup, plan, &under.all, &measured.touched, witness)?;
         }
         let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
         // A native client ends before the nodes do.

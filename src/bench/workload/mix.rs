@@ -115,7 +115,7 @@ impl Mix {
     }
 
     /// The percentage of operations that read one key.
-    pub fn read_percent(self) -> u8 {
+    pub(crate) fn read_percent(self) -> u8 {
         match self {
             Mix::YcsbA | Mix::YcsbF => 50,
             Mix::YcsbB | Mix::YcsbD => 95,
@@ -125,7 +125,7 @@ impl Mix {
     }
 
     /// Whether key names contain a region.
-    pub fn has_regions(self) -> bool {
+    pub(crate) fn has_regions(self) -> bool {
         matches!(self, Mix::Context | Mix::UniformTwin)
     }
 

@@ -5,15 +5,15 @@
 //! - `class` and `node`: `restore-class` and `restore-node`. `source` opens the backup for all three kinds of restore.
 
 mod deployed;
-pub mod force;
+pub(crate) mod force;
 pub(crate) mod node;
 pub(crate) mod progress;
 mod protections;
-pub mod restore;
+pub(crate) mod restore;
 pub(crate) mod source;
-pub mod take;
+pub(crate) mod take;
 mod target;
-pub mod verify;
+pub(crate) mod verify;
 
 use crate::output::columns;
 use signal_hook::consts::{SIGINT, SIGTERM};

@@ -1,6 +1,6 @@
 //! The command line as a whole: parses it, and runs the subcommand.
 
-pub mod completions;
+pub(crate) mod completions;
 mod help;
 pub(crate) mod man;
 
@@ -230,15 +230,16 @@ impl Cli {
                 let topology = &init::topology::Topology { has_same_ports: *same_ports, ..topology.clone() };
                 let (args, topology) = &init::with_trust(args, topology, *zero_trust);
                 match (&args.join, &topology.regions) {
-                    (Some(of), _) => join::run_in(region.as_deref(), &self.typed, args, of, self.output),
+                    (Some(of), _) => join::run(region.as_deref(), &self.typed, args, of, self.output),
                     (None, Some(regions)) => {
                         let args = regions
                             .with_all_nodes(args, self.typed.contains(&"nodes").then_some(args.nodes))?;
-                        init::run_with(&args, topology, self.output)
+                        init::run(&args, topology, self.output)
                     }
-                    _ if self.typed.contains(&"nodes") => init::hosts::check_count(args)
-                        .and_then(|()| init::run_with(args, topology, self.output)),
-                    _ => init::run_with(args, topology, self.output),
+                    _ if self.typed.contains(&"nodes") => {
+                        init::hosts::check_count(args).and_then(|()| init::run(args, topology, self.output))
+                    }
+                    _ => init::run(args, topology, self.output),
                 }
             }
             Command::Install(args) => crate::install::run(args, self.output),

@@ -177,7 +177,7 @@ impl Target<'_> {
     /// What a change starts from. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
     fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
         let target = survey::Target { addresses: self.addresses, config: self.config };
-        Ok(Survey::ask_before(&target, adds_byzantine, access.wait())?)
+        Ok(Survey::ask(&target, adds_byzantine, access.wait())?)
     }
 }
 

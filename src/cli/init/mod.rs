@@ -103,12 +103,7 @@ pub struct ClientLayout {
     pub key_file: PathBuf,
 }
 
-/// Runs the command.
-pub fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
-    run_with(args, &Topology::default(), output)
-}
-
-pub(super) fn run_with(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
+pub(super) fn run(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
     let maxmemory = topology.maxmemory.map_or_else(|| maxmemory_for_disk(args), Ok)?;
     let layout = create_with(args, &Topology { maxmemory: Some(maxmemory), ..topology.clone() })?;
     let first = layout.first_config()?;
@@ -180,6 +175,7 @@ pub(super) fn with_trust(args: &InitArgs, topology: &Topology, zero_trust: bool)
 }
 
 /// Writes a whole cluster. Fails before the first write when anything is in the way.
+#[cfg(test)]
 pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
     create_with(args, &Topology::default())
 }

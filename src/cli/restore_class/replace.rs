@@ -67,7 +67,7 @@ pub(super) fn run(args: &ClassArgs, output: Output) -> Result<(), Failure> {
         ..Control::new(&config, token, Duration::from_secs(args.wait.clamp(1, u32::MAX.into())))
     };
     let target = Target { addresses: &addresses, config: Some(&config) };
-    let catalog = Survey::ask_before(&target, false, control.wait)?.catalog;
+    let catalog = Survey::ask(&target, false, control.wait)?.catalog;
     let now = block_on(control.check_may_restore(&catalog))?;
 
     let (source, scratch) = args.open(output)?;

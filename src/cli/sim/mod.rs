@@ -121,7 +121,7 @@ impl SimArgs {
 }
 
 /// Runs the command.
-pub fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.list_canaries {
         list(output);
         return Ok(());

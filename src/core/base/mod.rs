@@ -3,27 +3,27 @@
 //!
 //! It never calls the kernel: time is passed in, randomness is seeded, and bytes are in memory.
 
-pub mod body;
+pub(crate) mod body;
 pub mod bounds;
 pub mod canary;
 pub mod hex;
 pub mod incarnation;
-pub mod latency;
-pub mod latest;
+pub(crate) mod latency;
+pub(crate) mod latest;
 pub mod level;
 pub mod log_clock;
-pub mod mailbox;
-pub mod number;
+pub(crate) mod mailbox;
+pub(crate) mod number;
 pub mod place;
 pub mod prefetch;
-pub mod prng;
-pub mod read_mode;
+pub(crate) mod prng;
+pub(crate) mod read_mode;
 pub mod ring;
-pub mod set;
+pub(crate) mod set;
 #[allow(missing_docs, reason = "its methods are those of the standard library")]
 mod sorted;
-pub mod time;
-pub mod tuning;
+pub(crate) mod time;
+pub(crate) mod tuning;
 
 pub use body::{Body, Digest};
 pub use latency::Latency;
@@ -46,7 +46,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Data that two threads change in short steps, none of which waits for anything else.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Locked<T>(Mutex<T>);
 
@@ -127,7 +126,7 @@ impl Term {
     pub const ZERO: Term = Term(0);
     /// The term after this one.
     #[inline]
-    pub fn next(self) -> Term {
+    pub(crate) fn next(self) -> Term {
         Term(self.0 + 1)
     }
 }

@@ -24,7 +24,7 @@ impl ReadMode {
     /// The names of the modes, in the order of [`ReadMode::index`].
     pub const NAMES: [&'static str; 5] = ["linearizable", "lease", "bounded", "local", "degrade"];
     /// The largest staleness bound that can be parsed, in milliseconds: one day.
-    pub const BOUND_MS_MAX: u64 = 86_400_000;
+    pub(crate) const BOUND_MS_MAX: u64 = 86_400_000;
 
     /// The mode's position in [`ReadMode::NAMES`].
     #[inline]

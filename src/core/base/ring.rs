@@ -137,7 +137,6 @@ impl<T> Consumer<T> {
 
 impl<T: Send + 'static> Consumer<T> {
     /// Lets any thread read how many values have entered the ring so far.
-    #[doc(hidden)]
     pub fn arrivals(&self) -> Arrivals {
         Arrivals(self.shared.clone())
     }
@@ -145,7 +144,6 @@ impl<T: Send + 'static> Consumer<T> {
 
 impl<T: Send + 'static> Producer<T> {
     /// Like [`Consumer::arrivals`].
-    #[doc(hidden)]
     pub fn arrivals(&self) -> Arrivals {
         Arrivals(self.shared.clone())
     }

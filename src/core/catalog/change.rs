@@ -307,7 +307,11 @@ impl Catalog {
 }
 
 /// Checks that `definition` can be added to `catalog`. The feature level is not checked.
-pub fn check(catalog: &Catalog, definition: &Definition, cluster: &Cluster) -> Result<(), ChangeError> {
+pub(crate) fn check(
+    catalog: &Catalog,
+    definition: &Definition,
+    cluster: &Cluster,
+) -> Result<(), ChangeError> {
     check_settings(definition, cluster)?;
     let Definition { name, prefix, partitions, .. } = definition;
     if catalog.named(name).is_some() {

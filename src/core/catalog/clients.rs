@@ -45,7 +45,6 @@ pub fn with_client_keys(
 
 impl Catalog {
     /// The name of a Byzantine-tolerant class that does not list the key of this native client.
-    #[doc(hidden)]
     pub fn class_without(&self, client: &NativeClient) -> Option<&str> {
         let mut signed =
             self.active().filter(|class| !class.keys.is_empty() && !class.placed_ids().is_empty());

@@ -6,12 +6,11 @@
 pub mod change;
 pub mod clients;
 mod codec;
-#[doc(hidden)]
 pub mod database;
 mod dealings;
 pub mod handovers;
 pub mod moves;
-pub mod named_nodes;
+pub(crate) mod named_nodes;
 pub mod operation;
 mod placement;
 pub mod policy;
@@ -51,7 +50,7 @@ pub const CATALOG_BYTES_MAX: usize = 256 << 10;
 /// The number of groups that exist at one time.
 pub const GROUPS_MAX: u32 = 65_536;
 /// The length of a class's name, and of its prefix, in bytes.
-pub const NAME_BYTES_MAX: usize = 255;
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 
 /// What an operator asks for, in the configuration or at run time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -389,6 +388,6 @@ pub fn shard_of(group: GroupId, shards: u8) -> u8 {
 }
 
 /// The inverse of `client_position`.
-pub fn node_at(client: NodeId) -> NodeId {
+pub(crate) fn node_at(client: NodeId) -> NodeId {
     NodeId(client.0 - NODES_MAX as u8)
 }

@@ -75,7 +75,6 @@ impl Catalog {
     }
 }
 
-#[doc(hidden)]
 impl Regions {
     /// Whether the configuration says which of its classes have named nodes, as that of a restored cluster does.
     pub fn lists_named_nodes(&self) -> bool {

@@ -144,7 +144,7 @@ impl Configuration {
         })
     }
     /// The id in the class of a position's holder. Panics unless the position is from 1 to 63.
-    pub fn id_at(&self, position: NodeId) -> MemberId {
+    pub(crate) fn id_at(&self, position: NodeId) -> MemberId {
         let wide = self.wide_ids.iter().copied().find(|id| id.position() == position);
         wide.or(MemberId::at(position, 0)).expect("it is a position")
     }
@@ -154,7 +154,7 @@ impl Configuration {
     }
 
     /// The signing keys of all nodes, without the fingerprints of a post-quantum cluster.
-    pub fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
+    pub(crate) fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
         self.keys
             .iter()
             .copied()

@@ -100,7 +100,6 @@ impl Writers {
     }
 }
 
-#[doc(hidden)]
 impl Catalog {
     /// `Some` in a zero-trust cluster.
     pub fn policy(&self) -> Option<&Policy> {
@@ -122,11 +121,12 @@ impl Catalog {
 }
 
 /// A configuration keeps `cluster.zero_trust` here, like its initial number of shards.
-#[doc(hidden)]
 impl Regions {
+    /// The key that verifies admin tokens, if the cluster begins with zero trust.
     pub fn token_key(&self) -> Option<VerifyingKey> {
         self.1.policy.as_ref().map(|policy| policy.token_key)
     }
+    /// With a key, the cluster begins with zero trust.
     pub fn with_token_key(mut self, key: Option<VerifyingKey>) -> Regions {
         self.1.policy = key.map(|key| Box::new(Policy::new(GROUP_ONE, key)));
         self

@@ -33,7 +33,7 @@ impl Catalog {
     }
 
     /// The quota of each group of a class, if it has changed.
-    pub fn group_quota(&self, class: &Class) -> Option<Quota> {
+    pub(crate) fn group_quota(&self, class: &Class) -> Option<Quota> {
         let whole = self.sections().quotas.get(&self.sets_of(class)[0].first_group)?;
         Some(Quota { bytes: self.whole(class).share_of(whole.bytes), ..*whole })
     }

@@ -9,7 +9,7 @@ use bytes::BufMut;
 use std::collections::BTreeSet;
 
 /// The length of a region's name.
-pub const REGION_BYTES_MAX: usize = 32;
+pub(crate) const REGION_BYTES_MAX: usize = 32;
 
 /// The region of each node, by position. Empty in a cluster without regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -194,7 +194,7 @@ impl Locality {
         *self != Locality::default()
     }
     /// The regions in which a member with this role may be; empty for any.
-    pub fn allowed(&self, role: MemberRole) -> Vec<&str> {
+    pub(crate) fn allowed(&self, role: MemberRole) -> Vec<&str> {
         match &self.witness_region {
             Some(region) if role == MemberRole::Witness => vec![region],
             // A witness holds no data.

@@ -86,7 +86,6 @@ impl Catalog {
 }
 
 /// A configuration keeps `cluster.policies` here: the sections that a restored cluster begins with.
-#[doc(hidden)]
 impl Regions {
     /// The eviction policies, the named nodes, and what zero trust has beside its key. `None` if there is nothing of these.
     pub fn policies(&self) -> Option<Vec<u8>> {
@@ -112,6 +111,7 @@ impl Regions {
         (self.policies()? == bytes).then_some(self)
     }
 
+    /// No regions, and these sections of the catalog.
     pub fn of_sections(sections: Sections) -> Regions {
         let mut regions = Regions::default();
         regions.1 = sections;

@@ -8,7 +8,7 @@ use crate::wire::members::MemberId;
 use std::sync::Arc;
 
 /// The partitions of a class with a number of replicas. It is also the limit of transactions and indexes.
-pub const SETS_MAX: u32 = 256;
+pub(crate) const SETS_MAX: u32 = 256;
 
 fn join(sets: &[Class]) -> Class {
     Class { partitions: sets.iter().map(|set| set.partitions).sum(), ..sets[0].clone() }
@@ -74,7 +74,7 @@ impl Catalog {
     }
 
     /// Whether new nodes join this replica set.
-    pub fn is_on_every_node(&self, set: &Class) -> bool {
+    pub(crate) fn is_on_every_node(&self, set: &Class) -> bool {
         set.prefix.is_empty() && !self.is_spread(set)
     }
 

@@ -48,7 +48,7 @@ impl Catalog {
     }
 
     /// Whether shards were added after this group was created.
-    pub fn has_newer_shards(&self, group: GroupId) -> bool {
+    pub(crate) fn has_newer_shards(&self, group: GroupId) -> bool {
         self.sections().shards.last().is_some_and(|(first, _)| group < *first)
     }
 
@@ -62,11 +62,12 @@ impl Catalog {
 
 /// Programs may construct a configuration, which therefore cannot get a new field. So its regions keep the initial number of shards,
 /// if the node runs more.
-#[doc(hidden)]
 impl Regions {
+    /// The number of shards with which the cluster began, if the catalog records it.
     pub fn initial_shards(&self) -> Option<u8> {
         self.1.shards.first().map(|(_, count)| *count)
     }
+    /// Records the number of shards with which the cluster began.
     pub fn with_initial_shards(mut self, count: Option<u8>) -> Regions {
         self.1.shards = count.map(|count| (GROUP_ONE, count)).into_iter().collect();
         self

@@ -5,13 +5,13 @@
 //! derived key serves two purposes.
 
 pub mod aead;
-pub mod check;
-pub mod exchange;
+pub(crate) mod check;
+pub(crate) mod exchange;
 pub mod hybrid;
-pub mod identity;
-pub mod keys;
-pub mod noise;
-pub mod pair;
+pub(crate) mod identity;
+pub(crate) mod keys;
+pub(crate) mod noise;
+pub(crate) mod pair;
 pub mod sign;
 pub mod signer;
 pub mod tag;
@@ -19,7 +19,8 @@ pub mod threshold;
 
 pub use check::Check;
 pub use exchange::Exchange;
-pub use hybrid::{COSIGNATURE_BYTES, Cosignature, HybridSignature};
+pub(crate) use hybrid::COSIGNATURE_BYTES;
+pub use hybrid::{Cosignature, HybridSignature};
 pub use identity::{ClusterId, Fingerprint};
 pub use keys::{PublicKey, SecretKey};
 pub use noise::{Noise, NoiseError, Side};

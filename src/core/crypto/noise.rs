@@ -57,7 +57,8 @@ impl Noise {
         Noise { state: state.expect("every part of the pattern is built in"), side, messages: 0 }
     }
     /// The next message, when it is this side's turn.
-    pub fn write(&mut self) -> Vec<u8> {
+    #[cfg(test)]
+    pub(crate) fn write(&mut self) -> Vec<u8> {
         self.write_with(&[])
     }
     /// The next message with a payload. Messages 2 and 3 encrypt and authenticate it.
@@ -71,7 +72,8 @@ impl Noise {
         message
     }
     /// Takes the peer's next message.
-    pub fn read(&mut self, message: &[u8]) -> Result<(), NoiseError> {
+    #[cfg(test)]
+    pub(crate) fn read(&mut self, message: &[u8]) -> Result<(), NoiseError> {
         self.read_payload(message).map(drop)
     }
     /// Takes the peer's next message and returns its payload.

@@ -42,7 +42,7 @@ pub struct Authenticator(Option<Arc<[(NodeId, Mac)]>>);
 
 impl Authenticator {
     /// Returns the nodes for which it holds a MAC.
-    pub fn nodes(&self) -> NodeSet {
+    pub(crate) fn nodes(&self) -> NodeSet {
         self.macs().iter().map(|(node, _)| *node).collect()
     }
     /// What is in it for this node.

@@ -310,14 +310,14 @@ impl Keyring {
         Some(Zeroizing::new(*hasher.finalize().as_bytes()))
     }
     /// The public key by which `node` is believed.
-    pub fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
+    pub(crate) fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
         match &self.0 {
             Keys::Real { others, .. } => others.get(&node).map(|key| VerifyingKey((*key).into())),
             Keys::Modelled { members, .. } => members.get(&node).copied(),
         }
     }
     /// Whether anything that `node` signs could be believed.
-    pub fn knows(&self, node: NodeId) -> bool {
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
         match &self.0 {
             Keys::Real { others, .. } => others.contains_key(&node),
             Keys::Modelled { members, .. } => members.contains_key(&node),

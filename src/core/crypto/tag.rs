@@ -7,7 +7,7 @@ use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, Nonce};
 use zeroize::{Zeroize, Zeroizing};
 
 /// Bytes that encryption adds to what it hides.
-pub const CIPHER_OVERHEAD: usize = 16;
+pub(crate) const CIPHER_OVERHEAD: usize = 16;
 
 /// Keys of one direction of one link, until they are renewed.
 pub struct DirectionKeys {
@@ -160,7 +160,8 @@ impl DirectionKeys {
         Tagger(blake3::Hasher::new_keyed(&self.tag))
     }
     /// Hides `plain` into `out`, which is `CIPHER_OVERHEAD` longer. `nonce` must never be used twice. Panics without a cipher.
-    pub fn encrypt(&self, nonce: u64, bound: &[u8], plain: &[u8], out: &mut [u8]) {
+    #[cfg(test)]
+    pub(crate) fn encrypt(&self, nonce: u64, bound: &[u8], plain: &[u8], out: &mut [u8]) {
         assert_eq!(out.len(), plain.len() + CIPHER_OVERHEAD);
         out[..plain.len()].copy_from_slice(plain);
         self.encrypt_in_place(nonce, bound, out);
@@ -173,7 +174,8 @@ impl DirectionKeys {
         tag.copy_from_slice(sealed.expect("a frame is far below the cipher's limit").as_ref());
     }
     /// Uncovers `hidden` into `out`, which is `CIPHER_OVERHEAD` shorter; false if it is not authentic. Panics without a cipher.
-    pub fn decrypt(&self, nonce: u64, bound: &[u8], hidden: &[u8], out: &mut [u8]) -> bool {
+    #[cfg(test)]
+    pub(crate) fn decrypt(&self, nonce: u64, bound: &[u8], hidden: &[u8], out: &mut [u8]) -> bool {
         assert_eq!(out.len() + CIPHER_OVERHEAD, hidden.len());
         let mut bytes = hidden.to_vec();
         self.decrypt_in_place(nonce, bound, &mut bytes).map(|plain| out.copy_from_slice(plain)).is_some()
@@ -213,7 +215,7 @@ impl Tagger {
         *self.0.finalize().as_bytes()
     }
     /// Whether `tag` is the tag of all bytes, in constant time.
-    pub fn matches(&self, tag: &[u8; 32]) -> bool {
+    pub(crate) fn matches(&self, tag: &[u8; 32]) -> bool {
         self.0.finalize() == *tag
     }
 }

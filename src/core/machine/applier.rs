@@ -40,7 +40,6 @@ pub struct Applier<M> {
 }
 
 /// See [`Applier::position`].
-#[doc(hidden)]
 pub struct Position {
     applied: Slot,
     term: Term,
@@ -96,7 +95,6 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// Makes the initial state that of `slot`.
-    #[doc(hidden)]
     pub fn skip_to(&mut self, slot: Slot, term: Term) {
         assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
         (self.applied, self.term) = (slot, term);
@@ -161,7 +159,6 @@ impl<M: StateMachine> Applier<M> {
         self.quota
     }
     /// Whether writes are refused because members are out of memory. `None` if none has ever been.
-    #[doc(hidden)]
     #[inline]
     pub fn is_full(&self) -> Option<bool> {
         self.full_until.map(|until| self.now < until)
@@ -218,7 +215,6 @@ impl<M: StateMachine> Applier<M> {
     }
 
     /// What `apply` changes for an entry of this origin before the machine has finished with it.
-    #[doc(hidden)]
     pub fn position(&self, origin: Origin) -> Position {
         Position {
             applied: self.applied,
@@ -229,7 +225,6 @@ impl<M: StateMachine> Applier<M> {
         }
     }
     /// The machine has unwound out of `apply`, and undoes its own part.
-    #[doc(hidden)]
     pub fn rewind(&mut self, to: Position) {
         (self.applied, self.term, self.now) = (to.applied, to.term, to.now);
         self.sessions.restore_lane(to.origin, to.lane);

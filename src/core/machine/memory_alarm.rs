@@ -11,7 +11,7 @@ use crate::base::{Arrange, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::Batch;
 
 /// The lane of the votes. The incarnation field holds the log time of a vote, and the sequence number says what the member lacks.
-pub const LANE: u8 = 249;
+pub(crate) const LANE: u8 = 249;
 /// How long an alarm lasts, in milliseconds of log time.
 const LASTS_MS: u64 = 600_000;
 

@@ -13,7 +13,6 @@
 mod applier;
 pub mod era;
 mod level;
-#[doc(hidden)]
 pub mod memory_alarm;
 pub mod quota;
 pub mod reply_cache;
@@ -25,7 +24,9 @@ pub mod transfer;
 
 pub use applier::{Applier, Position, Restoring};
 pub use sessions::{Admission, Sessions};
-pub use simple::{Buffered, RestoreError, SimpleMachine};
+#[cfg(test)]
+pub(crate) use simple::RestoreError;
+pub use simple::{Buffered, SimpleMachine};
 
 use crate::base::{Digest, Origin, Slot, Stamp};
 use crate::crypto::VerifyingKey;

@@ -10,7 +10,7 @@ use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
 
 /// The lane of the votes. The incarnation field holds the version, and the sequence number the MiB plus one, and the policy.
-pub const LANE: u8 = 251;
+pub(crate) const LANE: u8 = 251;
 
 /// A memory quota that was set in a running cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

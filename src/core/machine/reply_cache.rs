@@ -81,7 +81,7 @@ impl Lane {
 
 impl ReplyCache {
     /// Caches the replies to an applied batch.
-    pub fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
+    pub(crate) fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
         assert!(is_cached(origin));
         let lane = self.lanes.entry((origin.node, origin.lane)).or_default();
         if lane.boot != origin.boot {
@@ -104,23 +104,19 @@ impl ReplyCache {
         self.lanes.retain(|(client, _), _| !clients.contains(client));
     }
     /// The replies to that batch, if they are still cached.
-    pub fn find(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
+    pub(crate) fn find(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
         let lane = self.lanes.get(&(origin.node, origin.lane)).filter(|lane| lane.boot == origin.boot)?;
         let at = lane.cached.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
         Some(&lane.cached[at].1)
     }
-    /// Whether no native client has ever written.
-    pub fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
-    }
     /// Bytes of the encoding.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let reply =
             |(_, cached): &(u64, CachedReply)| REPLY_HEAD + cached.replies.as_ref().map_or(32, Bytes::len);
         self.lanes.values().map(|lane| LANE_HEAD + lane.cached.iter().map(reply).sum::<usize>()).sum()
     }
     /// Appends the summary of the cache that the state digest covers.
-    pub fn outline(&self, out: &mut Vec<u8>) {
+    pub(crate) fn outline(&self, out: &mut Vec<u8>) {
         for ((node, number), lane) in &self.lanes {
             out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
             out.put_u64_le(lane.boot);
@@ -132,7 +128,7 @@ impl ReplyCache {
         }
     }
     /// Appends the whole cache. Equal caches give equal bytes.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for ((node, number), lane) in &self.lanes {
             out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
             out.put_u64_le(lane.boot);
@@ -146,7 +142,7 @@ impl ReplyCache {
         }
     }
     /// Decodes a cache. Returns `None` if `encode` cannot have written these bytes.
-    pub fn decode(mut bytes: &[u8]) -> Option<ReplyCache> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<ReplyCache> {
         let mut all = ReplyCache::default();
         while !bytes.is_empty() {
             let ([node, number, count], boot) =

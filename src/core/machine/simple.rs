@@ -73,10 +73,6 @@ impl<M> Buffered<M> {
     pub fn new(machine: M) -> Buffered<M> {
         Buffered { machine, snapshot: Bytes::new(), digest: None, scratch: Vec::new() }
     }
-    /// The wrapped machine.
-    pub fn inner(&self) -> &M {
-        &self.machine
-    }
 }
 
 /// The bytes that the snapshot `id` begins with.

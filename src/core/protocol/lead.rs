@@ -161,7 +161,6 @@ capabilities! {
         /// Call it before each `Input::Clock`; with `None` while too few clocks are known.
         fn set_time_bounds(&mut self, _bounds: Option<TimeBounds>) = ();
         /// The replica has lost its state, and its snapshot is an empty one. Call it before the first step.
-        #[doc(hidden)]
         fn begin_rebuild(&mut self) = ();
         /// The replica is no host any more. It closes, and offers its writes to these nodes.
         fn hand_over(&mut self, _recipients: NodeSet) = ();

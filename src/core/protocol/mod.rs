@@ -13,12 +13,12 @@
 //! 4. Hold each message back until the ticket that it names is durable. After that it may be lost, duplicated or reordered.
 //! 5. At startup, replay the stored records (see the core's `recover`) before the first `step`.
 
-pub mod amendment;
+pub(crate) mod amendment;
 pub mod attacks;
 pub mod bft;
 mod capabilities;
 mod configuration;
-pub mod engine;
+pub(crate) mod engine;
 pub mod eventual;
 pub mod hierarchical;
 pub mod honeybadger;
@@ -31,7 +31,7 @@ pub mod outbox;
 pub mod paxos;
 pub mod pbft;
 pub mod raft;
-pub mod recovery_error;
+pub(crate) mod recovery_error;
 mod registered;
 pub mod registry;
 pub mod rpc;

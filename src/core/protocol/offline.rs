@@ -149,7 +149,6 @@ impl LogTail {
     }
 
     /// The body of the last record, which was of this slot, is damaged.
-    #[doc(hidden)]
     pub fn lose_body(&mut self, slot: Slot) {
         self.slots.get_mut(&slot).and_then(|candidates| candidates.values.pop());
     }

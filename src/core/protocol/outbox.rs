@@ -325,15 +325,15 @@ impl Outbox {
         self.group = group;
     }
     /// The group that is being stepped.
-    pub fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> GroupId {
         self.group
     }
     /// A message that speaks of nothing unwritten.
-    pub fn send(&mut self, to: Target, message: impl Into<Message>) {
+    pub(crate) fn send(&mut self, to: Target, message: impl Into<Message>) {
         self.sends.push(Send { group: self.group, to, after: None, message: message.into() });
     }
     /// A message that must not leave before `ticket` is durable.
-    pub fn send_after(&mut self, ticket: Ticket, to: Target, message: impl Into<Message>) {
+    pub(crate) fn send_after(&mut self, ticket: Ticket, to: Target, message: impl Into<Message>) {
         assert!(ticket <= self.last_ticket);
         self.sends.push(Send { group: self.group, to, after: Some(ticket), message: message.into() });
     }
@@ -352,11 +352,11 @@ impl Outbox {
         self.commits.push(Commit { group: self.group, entry });
     }
     /// A peer misbehaved.
-    pub fn fault(&mut self, peer: NodeId, kind: FaultKind) {
+    pub(crate) fn fault(&mut self, peer: NodeId, kind: FaultKind) {
         self.faults.push(Fault { group: self.group, peer, kind });
     }
     /// There is proof that a replica lies.
-    pub fn convict(&mut self, conviction: Conviction) {
+    pub(crate) fn convict(&mut self, conviction: Conviction) {
         self.convictions.push(conviction);
     }
     /// Reads may be answered at `slot`.
@@ -364,20 +364,28 @@ impl Outbox {
         self.reads.push(ReadAt { group: self.group, id, slot });
     }
     /// The store's digest is wanted after `slot`, and perhaps a snapshot.
-    pub fn digest(&mut self, slot: Slot, keep: bool) {
+    pub(crate) fn digest(&mut self, slot: Slot, keep: bool) {
         self.digests.push(DigestAt { group: self.group, slot, keep });
     }
     /// Something is wanted from disk.
-    pub fn ship(&mut self, job: JobId, fetch: Fetch) {
+    pub(crate) fn ship(&mut self, job: JobId, fetch: Fetch) {
         self.ships.push(Ship { group: self.group, job, fetch });
     }
     /// A piece of a snapshot is to be kept.
-    pub fn install(&mut self, slot: Slot, term: Term, stamp: Stamp, offset: u64, total: u64, body: Body) {
+    pub(crate) fn install(
+        &mut self,
+        slot: Slot,
+        term: Term,
+        stamp: Stamp,
+        offset: u64,
+        total: u64,
+        body: Body,
+    ) {
         let (group, certified) = (self.group, None);
         self.installs.push(Install { group, slot, term, stamp, offset, total, body, certified });
     }
     /// A piece of the outline or of ranges of a state that is believed only if it has a certified digest.
-    pub fn install_certified(
+    pub(crate) fn install_certified(
         &mut self,
         slot: Slot,
         stamp: Stamp,

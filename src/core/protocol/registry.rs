@@ -67,7 +67,6 @@ impl Settings {
     /// The settings of a class that was created at this feature level. Its members must agree on the slots of checkpoints and snapshots, so
     /// only a class that has never had a member of an older release gets new ones. Its log grows with its quota only up to a limit, and PBFT
     /// takes half as many checkpoints, so that the value of a busy key is hashed less often.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_class(mut self, protocol: ProtocolKind, level: u64) -> Settings {
         let usual = match protocol {

@@ -50,7 +50,7 @@ impl Call {
     }
 
     /// The call in the protocol's terms; `None` if it has no such calls.
-    pub fn into_message(self, protocol: ProtocolKind) -> Option<Message> {
+    pub(crate) fn into_message(self, protocol: ProtocolKind) -> Option<Message> {
         match protocol {
             ProtocolKind::Raft => Some(self.into_raft().into()),
             _ => None,

@@ -48,7 +48,7 @@ impl Tasks {
         Some(*work.downcast().expect("a core queues one type of work"))
     }
     /// Whether the core has taken the result of all work.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.running == 0 && self.done.is_empty()
     }
 

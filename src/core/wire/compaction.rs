@@ -4,7 +4,7 @@ use super::{Batch, Entry};
 use crate::base::{Body, Origin};
 
 /// Their lane.
-pub const LANE: u8 = 248;
+pub(crate) const LANE: u8 = 248;
 
 /// What such an entry does. It is the remainder of its sequence number, because PBFT may execute an entry without having its body in memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

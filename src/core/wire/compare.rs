@@ -6,7 +6,6 @@ use crate::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp};
 use std::time::Duration;
 
 /// The first byte of a message with requested values. Its receiver may be too far behind to know that the sender is a member.
-#[doc(hidden)]
 pub const VALUES_RESPONSE: u8 = 6;
 
 /// The members of a group that have a state machine.

@@ -34,7 +34,7 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"QRF1");
 pub const VERSION: u16 = 2;
 
 /// A frame whose counter is this much above the expected one is the first with renewed keys.
-pub const RENEWAL_STEP: u64 = 1 << 24;
+pub(crate) const RENEWAL_STEP: u64 = 1 << 24;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 64;
@@ -43,9 +43,9 @@ pub(super) const HEADER_BOUND: usize = 32;
 /// Bytes of a body's line in the table.
 pub(super) const TABLE_LINE: usize = 48;
 
+pub(crate) use crate::limits::REPLY_FRAME_BYTES_MAX;
 pub use crate::limits::{
     FRAME_BODIES_MAX as BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FRAME_MESSAGES_MAX as MESSAGES_MAX,
-    REPLY_FRAME_BYTES_MAX,
 };
 const _: () = assert!(HEADER_BYTES.is_multiple_of(HEAD_ALIGN) && TABLE_LINE.is_multiple_of(HEAD_ALIGN));
 

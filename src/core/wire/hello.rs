@@ -16,7 +16,7 @@ pub const VERSION: u16 = super::frame::VERSION;
 /// Bytes of a packet before its content.
 const PREFIX: usize = 8;
 /// Largest content, in bytes, except for the packets of the post-quantum handshake.
-pub const CONTENT_MAX: usize = 512;
+pub(crate) const CONTENT_MAX: usize = 512;
 /// Bytes of a hello's content.
 const HELLO: usize = 72;
 

@@ -127,17 +127,17 @@ pub enum Note {
 }
 
 /// The first epoch that a membership runs.
-pub fn first_epoch(membership_epoch: u64) -> u64 {
+pub(crate) fn first_epoch(membership_epoch: u64) -> u64 {
     (membership_epoch << MEMBERSHIP_SHIFT) + 1
 }
 
 /// The epoch number of the membership that runs an epoch.
-pub fn membership_epoch(epoch: u64) -> u64 {
+pub(crate) fn membership_epoch(epoch: u64) -> u64 {
     epoch >> MEMBERSHIP_SHIFT
 }
 
 /// Whether an entry is the last of its epoch, which is a reconfiguration request or else an empty entry.
-pub fn ends_epoch(entry: &Entry) -> bool {
+pub(crate) fn ends_epoch(entry: &Entry) -> bool {
     entry.kind == EntryKind::Empty || entry.origin.node == OPERATOR
 }
 
@@ -167,7 +167,7 @@ impl Message {
 
 impl Note {
     /// The slot at which the record stands in the log.
-    pub fn place(&self) -> Slot {
+    pub(crate) fn place(&self) -> Slot {
         match self {
             Note::Proposed { place, .. } | Note::Sent { place, .. } | Note::Retired { place, .. } => *place,
             Note::Decided { entry } => entry.slot,

@@ -51,8 +51,12 @@ fn cosigned_messages_and_renewed_frames_keep_their_encoding() {
     let mut frames = Vec::new();
     for message in messages().into_iter().map(super::Message::from) {
         sealer.push(Lane::Bulk, GROUP_ONE, &message).unwrap();
-        let sealed =
-            if frames.is_empty() { sealer.seal(Lane::Bulk) } else { sealer.renew_and_seal(Lane::Bulk) };
+        let sealed = if frames.is_empty() {
+            sealer.seal(Lane::Bulk)
+        } else {
+            sealer.renew(Lane::Bulk);
+            sealer.seal(Lane::Bulk)
+        };
         let (frame, mut opened) = (sealed.parts.concat(), Vec::new());
         opener.open(frame.clone().into(), &mut opened).unwrap();
         assert_eq!(opened[0].message, message);

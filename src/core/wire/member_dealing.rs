@@ -21,7 +21,7 @@ impl From<&Membership> for Recipients {
 
 impl Membership {
     /// Whether it carries threshold keys for exactly its members.
-    pub fn is_dealt(&self) -> bool {
+    pub(crate) fn is_dealt(&self) -> bool {
         self.dealing.as_ref().is_some_and(|dealing| dealing.is_for(self))
     }
 }

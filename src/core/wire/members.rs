@@ -39,7 +39,7 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 const IDS: u8 = 64;
 
 /// Bytes of a state's encoding at most: two memberships of the longest members.
-pub const STATE_BYTES_MAX: usize = 2
+pub(crate) const STATE_BYTES_MAX: usize = 2
     * (1 + 8
         + 4
         + 51
@@ -127,7 +127,7 @@ impl Member {
         Member { key: PublicKey([id.0; 32]), signing_key, ..Member::bare(id) }
     }
     /// Its entries in a list of signing keys: the Ed25519 key and, in a post-quantum cluster, the fingerprint.
-    pub fn listed_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> + use<> {
+    pub(crate) fn listed_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> + use<> {
         std::iter::once((self.id, self.signing_key)).chain(self.key.identity_entry(self.id))
     }
 }
@@ -216,7 +216,7 @@ impl Membership {
         self.members.arrange_by_key(|member| member.id);
     }
     /// The first position at which `next` would let an id be used twice: it forgets a holder, renames one, or admits an id that is not free.
-    pub fn reused_by(&self, next: &Membership) -> Option<NodeId> {
+    pub(crate) fn reused_by(&self, next: &Membership) -> Option<NodeId> {
         let is_reused = |position: &NodeId| {
             let (before, after) = (self.id_at(*position), next.id_at(*position));
             match (self.nodes().contains(*position), next.nodes().contains(*position)) {
@@ -365,7 +365,7 @@ impl Amendment {
         Batch { signature: signature.classical, body, ..self.batch(number) }
     }
     /// Whether the operator in `keys` has signed a batch for this group.
-    pub fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
+    pub(crate) fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
         let Some((_, cosignature)) = Amendment::split(batch.body.bytes()) else { return false };
         let length = batch.body.len() - cosignature.bytes().len();
         let request = Batch { body: Body::new(batch.body.bytes().slice(..length)), ..batch.clone() };
@@ -433,7 +433,7 @@ impl Signed {
 
 impl Members {
     /// The state in which `membership` is in force above `slot`.
-    pub fn at(slot: Slot, membership: Membership) -> Members {
+    pub(crate) fn at(slot: Slot, membership: Membership) -> Members {
         Members { now: Some((slot, membership)), next: None }
     }
     /// The epoch in force after what has been applied.
@@ -473,7 +473,7 @@ impl Members {
     ///
     /// Where nodes are clients too, a node can return with the same key, and its old batches must stay duplicates. There these are the
     /// positions that have no key in the next epoch. Such an epoch lies between any two holders.
-    pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
+    pub(crate) fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
             (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
                 let has_key =
@@ -487,7 +487,7 @@ impl Members {
         }
     }
     /// The ids under which the holders of these positions send batches. Call it before `reach`.
-    pub fn origins_at(&self, positions: NodeSet) -> impl Iterator<Item = NodeId> + use<> {
+    pub(crate) fn origins_at(&self, positions: NodeSet) -> impl Iterator<Item = NodeId> + use<> {
         let has_clients = self.next.as_ref().is_some_and(|(_, next)| next.has_nodes_as_clients());
         let clients = if has_clients { positions } else { NodeSet::default() };
         positions.iter().chain(clients.iter().map(client_position))
@@ -501,7 +501,7 @@ impl Members {
         begins
     }
     /// Appends its bytes; none for epoch 0.
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         if self.is_empty() {
             return;
         }

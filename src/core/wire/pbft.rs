@@ -9,7 +9,8 @@ use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Authenticator, Cosignature, HybridSignature, Signature};
 
-pub use super::bft::{EpochCertificate, NULL, Succession, Vote, signed_batch, signed_by_origins};
+pub(crate) use super::bft::signed_by_origins;
+pub use super::bft::{EpochCertificate, NULL, Succession, Vote, signed_batch};
 pub use super::pbft_ballot::{Ballot, Certificate, Collected, Phase, tagged_vote};
 pub use super::pbft_change::{Accepted, Begun, Change, NewView, Prepared};
 pub use super::pbft_proof::{Accusation, Proof, Words};
@@ -306,7 +307,7 @@ pub fn digest(entry: &Entry) -> Digest {
 }
 
 /// The batch that a value carries, as its origin signed it.
-pub fn batch_of(proposal: &Proposal) -> Option<Batch> {
+pub(crate) fn batch_of(proposal: &Proposal) -> Option<Batch> {
     let Entry { kind, origin, sequence, floor, ref body, .. } = proposal.entry;
     (kind == EntryKind::Batch).then(|| Batch {
         origin,
@@ -321,7 +322,7 @@ pub fn batch_of(proposal: &Proposal) -> Option<Batch> {
 }
 
 /// Whether others can judge the value alone: a batch with its signature, or no batch.
-pub fn is_whole(proposal: &Proposal) -> bool {
+pub(crate) fn is_whole(proposal: &Proposal) -> bool {
     proposal.entry.kind == EntryKind::Empty || proposal.signature != Signature::NONE
 }
 

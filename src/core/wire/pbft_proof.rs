@@ -142,7 +142,7 @@ impl Proof {
         }
     }
     /// The number of its signatures that have no cosignature beside them.
-    pub fn bare_signatures(&self) -> usize {
+    pub(crate) fn bare_signatures(&self) -> usize {
         match self {
             Proof::Proposals(..) | Proof::Changes(..) | Proof::NewView(_) => 0,
             Proof::Checkpoints(..) | Proof::NewViews(..) | Proof::Successions(..) => 2,
@@ -150,7 +150,7 @@ impl Proof {
         }
     }
     /// The view that it is about, where it is about one.
-    pub fn view(&self) -> Option<View> {
+    pub(crate) fn view(&self) -> Option<View> {
         match self {
             Proof::Proposals(words, _) => Some(words.view),
             Proof::Changes(change, _) => Some(change.view),
@@ -162,14 +162,14 @@ impl Proof {
         }
     }
     /// A slot that it is about; zero where it is about a view.
-    pub fn slot(&self) -> Slot {
+    pub(crate) fn slot(&self) -> Slot {
         match self {
             Proof::Checkpoints((vote, _), _) | Proof::Checkpoint { word: (vote, _), .. } => vote.slot,
             _ => Slot::ZERO,
         }
     }
     /// What it is, in a word.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Proof::Proposals(..) => "two-proposals",
             Proof::Checkpoints(..) => "two-checkpoints",

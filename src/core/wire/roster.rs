@@ -71,7 +71,7 @@ impl Roll {
         self.contains(node) || self.guests.iter().any(|guest| guest.id == node)
     }
     /// Whether `node` is a member.
-    pub fn contains(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.membership.nodes().contains(node)
     }
 }

@@ -72,11 +72,6 @@ impl Sealer {
         self.keys[lane as usize] = self.keys[lane as usize].renewed();
         self.drafts[lane as usize].counter += RENEWAL_STEP;
     }
-    /// [`Sealer::renew`], and then [`Sealer::seal`].
-    pub fn renew_and_seal(&mut self, lane: Lane) -> Sealed {
-        self.renew(lane);
-        self.seal(lane)
-    }
     /// Frames may be as long as this one takes them.
     pub fn allow(&mut self, to: NodeId) {
         self.most = bytes_max(to);

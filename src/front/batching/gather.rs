@@ -52,7 +52,7 @@ impl Lingering {
         }
     }
     /// For a group as its front is told of it (`front::Facts::replicas`).
-    pub fn of(replicas: u64) -> Lingering {
+    pub(crate) fn of(replicas: u64) -> Lingering {
         match replicas {
             0 => Lingering::LEADER,
             replicas => Lingering::all_to_all(replicas as usize),
@@ -418,16 +418,18 @@ impl Gather {
 }
 
 /// The rule for write batches, for a simulation that has only the sizes of commands.
-#[doc(hidden)]
 pub struct Batcher(Gather, Lingering);
 
 impl Batcher {
+    /// A batcher without pending commands.
     pub fn new(lingering: Lingering) -> Batcher {
         Batcher(Gather::new(lingering), lingering)
     }
+    /// Applies the limits that adaptation has chosen.
     pub fn tune(&mut self, tuning: &Tuning) {
         self.0.lingering = self.1.tuned(tuning);
     }
+    /// The size at which a batch leaves at once.
     pub fn bytes_max(&self) -> usize {
         self.0.lingering.bytes_max
     }
@@ -441,9 +443,11 @@ impl Batcher {
         road.count += commands;
         None
     }
+    /// Returns the pending batch, if it has waited long enough.
     pub fn leave_due(&mut self, now: Instant) -> Option<Demand> {
         self.0.leave_due_writes(now)
     }
+    /// When the pending batch must leave.
     pub fn due(&self) -> Option<Instant> {
         self.0.due()
     }

@@ -42,7 +42,7 @@ impl Collector {
     }
 
     /// The number of its shard.
-    pub fn shard(&self) -> u8 {
+    pub(crate) fn shard(&self) -> u8 {
         self.shard
     }
 

@@ -68,7 +68,7 @@ impl Dispatcher {
     }
 
     /// The number of its shard.
-    pub fn shard(&self) -> u8 {
+    pub(crate) fn shard(&self) -> u8 {
         self.shard
     }
 

@@ -146,7 +146,8 @@ pub struct Exchange {
 
 /// Connects the shards of a node with one front end each, and returns the two halves of each. `doorbells[s]` wakes the thread that runs
 /// `Take` and `Reply` of shard `s`. `capacity` is that of a shard's own rings.
-pub fn connect(
+#[cfg(test)]
+pub(crate) fn connect(
     capacity: usize,
     routes: &Latest<Routes>,
     doorbells: &[Arc<dyn Doorbell>],

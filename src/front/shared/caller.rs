@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 /// The number of calls that may wait for one shard. Further calls fail with [`Failure::Overloaded`].
-pub const CALLS_MAX: usize = 1024;
+pub(crate) const CALLS_MAX: usize = 1024;
 
 pub(crate) type Callback = Box<dyn FnOnce(Result<Replies, Failure>) + Send>;
 
@@ -78,7 +78,6 @@ impl Caller {
     }
 
     /// Like [`Caller::call`] for a transaction over the partitions of the class that begins with `first_group`.
-    #[doc(hidden)]
     pub fn coordinate(
         &self,
         first_group: GroupId,

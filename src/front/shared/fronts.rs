@@ -70,7 +70,6 @@ impl Fronts {
     }
 
     /// The same for `count` front ends.
-    #[doc(hidden)]
     pub fn of(count: u8, shard_map: ShardMap) -> Fronts {
         let (hub, latencies) = (Hub::new(count), Arc::<Latencies>::default());
         Fronts {
@@ -100,25 +99,17 @@ impl Fronts {
         }
     }
 
-    /// The same for a node that runs more shards than its cluster began with.
-    #[doc(hidden)]
-    pub fn with_initial_shards(self, initial: u8) -> Fronts {
-        Fronts { shard_map: ShardMap::new(initial, self.count() as u8), ..self }
-    }
     /// The shard of each group.
-    #[doc(hidden)]
     pub fn shard_map(&self) -> &ShardMap {
         &self.shard_map
     }
 
     /// The node's transactions across partitions.
-    #[doc(hidden)]
     pub fn transactions(&self) -> &Arc<Transactions> {
         &self.transactions
     }
 
     /// Where a new replica of an eventual group publishes how far its writes have spread, until it drops the value.
-    #[doc(hidden)]
     pub fn add_replication(&self, group: GroupId) -> Arc<Mutex<Replication>> {
         let (shared, mut all) = (Arc::default(), lock(&self.replications));
         if all.len().is_power_of_two() {
@@ -128,7 +119,6 @@ impl Fronts {
         shared
     }
     /// `None` unless the group is eventual and has a replica on this node.
-    #[doc(hidden)]
     pub fn replication(&self, group: GroupId) -> Option<Replication> {
         let shared = lock(&self.replications).get(&group)?.upgrade()?;
         Some(lock(&shared).clone())
@@ -176,7 +166,6 @@ impl Fronts {
         &self.discovery
     }
     /// Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_storage(&self, storage: Arc<dyn super::storage::StorageSource>) {
         self.statistics.storage.get_or_init(|| storage);
     }
@@ -184,13 +173,11 @@ impl Fronts {
         self.statistics.storage.get().is_some_and(|storage| storage.has_cold_values())
     }
     /// By group, what became of the commands of this node's clients.
-    #[doc(hidden)]
     pub fn outcomes(&self) -> SortedMap<GroupId, super::outcomes::Totals> {
         self.statistics.outcomes.totals()
     }
     /// With `HELLO 2 CONSOLE secret`, a connection shows that it is this node's console. It must still log in and keep to the user's rules,
     /// but it uses no quota, and its commands do not count as a client's. Only the first call uses `generate`.
-    #[doc(hidden)]
     pub fn console_secret(&self, generate: impl FnOnce() -> String) -> &str {
         self.console_secret.get_or_init(generate)
     }
@@ -205,7 +192,6 @@ impl Fronts {
         &self.statistics
     }
     /// Makes every shard take the password and those limits that can change while connections are open.
-    #[doc(hidden)]
     pub fn reload(&self, mut options: crate::options::Options) {
         options.divide(self.count());
         self.census
@@ -220,7 +206,6 @@ impl Fronts {
         &self.census
     }
     /// Where a new replica reports what `INFO` shows, until it drops the value.
-    #[doc(hidden)]
     pub fn observer(&self, group: GroupId) -> Arc<dyn quorate_resp::statistics::Observer> {
         self.statistics.observer(group)
     }
@@ -294,12 +279,10 @@ impl Fronts {
         self.traffic[usize::from(shard)].paused.set(first_new.into());
     }
     /// Whether no command is in flight for the class whose resize has this first new group.
-    #[doc(hidden)]
     pub fn has_paused(&self, first_new: u32) -> bool {
         self.traffic.iter().all(|shard| shard.paused.get() == u64::from(first_new))
     }
     /// Makes every front end take a turn.
-    #[doc(hidden)]
     pub fn wake(&self) {
         (0..self.count()).for_each(|shard| self.hub.ring(shard as u8));
     }

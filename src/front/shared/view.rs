@@ -76,7 +76,7 @@ pub struct View {
 
 /// Another member, as this node sees it while it leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Follower<'a> {
+pub(crate) struct Follower<'a> {
     /// The member that this describes.
     pub member: &'a Member,
     /// Its log agrees, durably, up to this slot.
@@ -105,7 +105,7 @@ impl Member {
 
 impl View {
     /// Looks whether others are in the group by now.
-    pub fn follow(&mut self) {
+    pub(crate) fn follow(&mut self) {
         let Some((roster, seen)) = &mut self.roster else { return };
         if let Some(roll) = roster.news(seen) {
             // A witness serves no client.
@@ -115,26 +115,26 @@ impl View {
         }
     }
     /// This node's own line among the members.
-    pub fn own(&self) -> Option<&Member> {
+    pub(crate) fn own(&self) -> Option<&Member> {
         self.member(self.node)
     }
     /// Returns the member with id `node`, if there is one.
-    pub fn member(&self, node: NodeId) -> Option<&Member> {
+    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.node == node)
     }
     /// Who leads, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         match self.facts.leader.get() {
             0 => None,
             node => u8::try_from(node).ok().map(NodeId),
         }
     }
     /// Whether this node leads.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leader() == Some(self.node)
     }
     /// The others that this node, while it leads, hears.
-    pub fn followers(&self, now: Instant) -> Vec<Follower<'_>> {
+    pub(crate) fn followers(&self, now: Instant) -> Vec<Follower<'_>> {
         let seen = |(node, numbers): &(NodeId, FollowerNumbers)| {
             let silent = now.since(Instant(numbers.heard.get()));
             let (matched, restored) = (numbers.matched.get(), numbers.restored.get() == 1);
@@ -144,7 +144,7 @@ impl View {
         self.facts.followers.iter().filter_map(seen).filter(heard).collect()
     }
     /// The newest slot that a member is known to hold: this node's own, or, while it leads, what it hears of the others.
-    pub fn offset(&self, node: NodeId) -> u64 {
+    pub(crate) fn offset(&self, node: NodeId) -> u64 {
         let numbers = || self.facts.followers.iter().find(|(id, _)| *id == node);
         match numbers() {
             _ if node == self.node => self.facts.applied.get(),
@@ -152,25 +152,21 @@ impl View {
             _ => 0,
         }
     }
-    /// Returns the role as Redis names it: `master` or `slave`.
-    pub fn role(&self) -> &'static str {
-        if self.leads() { "master" } else { "slave" }
-    }
     /// The name of a node in Redis's cluster commands: 40 hexadecimal digits.
-    pub fn name_of(&self, node: NodeId) -> String {
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         let mut named = self.cluster.to_le_bytes().to_vec();
         named.push(node.0);
         to_hex(&Digest::of(&named).0[..20])
     }
     /// Names this life of this node: 40 hexadecimal digits.
-    pub fn run_name(&self) -> String {
+    pub(crate) fn run_name(&self) -> String {
         let mut named = self.cluster.to_le_bytes().to_vec();
         named.push(self.node.0);
         named.extend_from_slice(&self.generation.to_le_bytes());
         to_hex(&Digest::of(&named).0[..20])
     }
     /// How many other nodes have made durable what is acknowledged: a majority, without the one that says so.
-    pub fn replicas_of_a_write(&self) -> i64 {
+    pub(crate) fn replicas_of_a_write(&self) -> i64 {
         let voters = self.roster.as_ref().map(|(roster, _)| roster.latest().membership.voters().len());
         (voters.unwrap_or(self.members.len()) / 2) as i64
     }

@@ -29,7 +29,7 @@ impl Series {
         values
     }
     /// The highest value that recurs.
-    pub fn high(&self) -> Option<f32> {
+    pub(crate) fn high(&self) -> Option<f32> {
         self.sorted(KEPT).into_iter().nth_back(REPEATS - 1)
     }
     /// The lowest recent value. It leaves out queueing, which moves with the leader.

@@ -5,7 +5,7 @@ use super::kernels::{self, BLOCK, Row, Rows, Value};
 use super::select::{Gram, lowest};
 use super::simd::InstructionSet;
 use super::streams::{self, AHEAD, GROUP, RUN};
-use super::{Aggregator, Error, Method, Outcome, Pipeline};
+use super::{Aggregator, Error, Outcome, Pipeline};
 use crate::encoding::bytes_of;
 
 /// An aggregation in progress.
@@ -72,13 +72,7 @@ enum Pass {
 }
 
 impl Aggregation {
-    /// Prepares the aggregation of `count` vectors with `dimension` values each.
-    pub fn new(method: Method, count: usize, dimension: usize) -> Result<Aggregation, Error> {
-        Aggregation::of(method.into(), count, dimension)
-    }
-
     /// The same for a pipeline that has passed [`Pipeline::check_limits`].
-    #[doc(hidden)]
     pub fn of(method: Pipeline, inputs: usize, dimension: usize) -> Result<Aggregation, Error> {
         use Aggregator::*;
         method.check(inputs)?;
@@ -136,7 +130,7 @@ impl Aggregation {
     /// Processes about `coordinates` of each vector. Returns the outcome after the last step.
     ///
     /// Every call must pass the same vectors, which [`check_vector`](super::check_vector) has accepted. Panics if it is called again after that.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         vectors: &[&[f32]],
         previous: Option<&[f32]>,

@@ -114,7 +114,7 @@ impl Method {
 }
 
 /// Checks that a vector has `dimension` values, all finite.
-pub fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
+pub(crate) fn check_vector(vector: &[f32], dimension: usize) -> Result<(), Error> {
     if vector.len() != dimension {
         return Err(Error::Length { expected: dimension, found: vector.len() });
     }

@@ -11,11 +11,11 @@ pub(super) const NORMAL_MAX: f32 = 3.0;
 pub(super) const EVIDENCE_MAX: f32 = 8.0;
 
 /// One period's robust z-scores of a peer, each from 0 to 8: violations, outages, latency, disk, silence and clock.
-pub type Evidence = [f32; SIGNALS];
+pub(crate) type Evidence = [f32; SIGNALS];
 
 /// A detector's verdict on one peer.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub struct Score {
+pub(crate) struct Score {
     /// From 0 to 1. See [`THRESHOLD`](super::THRESHOLD).
     pub value: f32,
     /// It comes from where the evidence is heading.
@@ -23,7 +23,7 @@ pub struct Score {
 }
 
 /// Scores the peers of one node.
-pub trait Detector: Send {
+pub(crate) trait Detector: Send {
     /// Takes the next evidence of a peer. It is called once per period and peer.
     fn score(&mut self, peer: u8, evidence: &Evidence) -> Score;
     /// Drops the recent evidence of a peer.
@@ -66,7 +66,7 @@ impl DetectorKind {
     }
 
     /// A new detector of this kind. Equal seeds and evidence give equal scores.
-    pub fn build(self, seed: u64) -> Box<dyn Detector> {
+    pub(crate) fn build(self, seed: u64) -> Box<dyn Detector> {
         match self {
             DetectorKind::Cusum => Box::new(Cusum::default()),
             DetectorKind::Forest => Box::new(Forest::new(seed)),

@@ -33,7 +33,7 @@ mod workers;
 
 pub use activity::{Activity, ClientSample, Queue, Round, WorkerSample};
 pub use analyst::{Analyst, Subject};
-pub use detector::{Detector, DetectorKind, Evidence, Score};
+pub use detector::DetectorKind;
 pub use matrix::Members;
 pub use random::Random;
 pub use report::{

@@ -38,7 +38,7 @@ impl Guard {
     }
 
     /// The weakest token that lets this node read from other nodes, if they ask for one.
-    pub fn read_token(&self) -> Option<Token> {
+    pub(crate) fn read_token(&self) -> Option<Token> {
         self.tokens.first().cloned()
     }
 

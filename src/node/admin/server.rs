@@ -10,7 +10,6 @@ use crate::sync::bell::Bell;
 use crate::sync::env::{self, Sender, sleep, timeout, within};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
-use glommio::net::TcpListener;
 use quorate_runtime::http::message::{
     self, ANY_BODY_BYTES_MAX, HEAD_BYTES_MAX, Malformed, Method, Request, Response,
 };
@@ -29,7 +28,7 @@ use std::time::Duration;
 
 /// The server's limits.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Most connections at once; each may hold `HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX` bytes and one response.
     pub connections_max: usize,
     /// How long a connection may be silent between requests.
@@ -89,13 +88,8 @@ struct Server {
     strangers: RefCell<Strangers<Bell>>,
 }
 
-/// Accepts for ever, without TLS and with open reads.
-pub async fn serve(listener: TcpListener, context: Rc<Context>, counts: Arc<Counts>, limits: Limits) {
-    serve_guarded(Listener::Ring(listener), context, counts, limits, Guard::default()).await;
-}
-
 /// Accepts for ever. At the limit, a new connection displaces one that has shown no token.
-pub(super) async fn serve_guarded(
+pub(super) async fn serve(
     listener: Listener,
     context: Rc<Context>,
     counts: Arc<Counts>,

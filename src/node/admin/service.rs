@@ -2,7 +2,7 @@
 
 use super::guard::Guard;
 use super::listener::Listener;
-use super::server::{Counts, Limits, serve_guarded};
+use super::server::{Counts, Limits, serve};
 use crate::context::Context;
 use crate::control::backup::continuous;
 use crate::control::partition::{former_nodes, removal};
@@ -36,7 +36,7 @@ const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// How the service plane listens.
 #[derive(Clone, Debug)]
-pub struct ServiceOptions {
+pub(crate) struct ServiceOptions {
     /// Where HTTP is served. Loopback, unless the operator wants otherwise.
     pub address: SocketAddr,
     /// The HTTP server's limits.
@@ -91,7 +91,8 @@ struct Stop {
 
 impl Service {
     /// Starts the thread, and returns when it listens.
-    pub fn start(
+    #[cfg(test)]
+    pub(crate) fn start(
         options: ServiceOptions,
         context: Context,
         keeper: Option<Keeper>,
@@ -127,12 +128,13 @@ impl Service {
     }
 
     /// Returns the address on which the endpoint listens.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// Ends it. What the keeper was writing is swept at the next start.
-    pub fn stop(mut self) {
+    #[cfg(test)]
+    pub(crate) fn stop(mut self) {
         self.end();
     }
 
@@ -181,7 +183,7 @@ fn run(
             env::detach(super::console::watch_quotas(context.clone()));
             env::detach(super::console::watch_health(context.clone()));
             env::detach(continuous::agent::run(context.clone()));
-            env::detach(serve_guarded(listener, context, counts, limits, guard));
+            env::detach(serve(listener, context, counts, limits, guard));
         }
         // Whoever waits for the start may be gone; then so is the wish for a service.
         if started.send(Ok(address)).is_err() {

@@ -20,7 +20,7 @@ pub type StoreAgent = ApplyAgent<Keyspace, Store>;
 impl StoreAgent {
     /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered store in `stores` starts
     /// empty. Of `ports.vouching` only the ring is used.
-    pub fn for_shard(
+    pub(crate) fn for_shard(
         directory: Directory,
         shard: u8,
         stores: Vec<Store>,

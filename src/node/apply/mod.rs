@@ -52,6 +52,7 @@ mod tests;
 mod work;
 mod workers;
 
+#[cfg(test)]
 use crate::groups::triggers::Triggers;
 pub use keyspace::StoreAgent;
 use quorate_core::base::ring::{Consumer, Producer};
@@ -110,7 +111,8 @@ const LONG_TURN_BYTES: usize = 16 << 10;
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     /// An agent for one group. `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
-    pub fn new(state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
         let (mut agent, replies) = Self::without_groups(own, ports);
         agent.shared.sole = Some(state.borrow().group());
         agent.host(Hosted::new(state, status, triggers, replies));
@@ -151,7 +153,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 
     /// The replicated state of the group with the lowest id. Panics if the agent has no group.
-    pub fn store(&self) -> &S {
+    pub(crate) fn store(&self) -> &S {
         &self.groups.values().next().expect("the agent has a group").state
     }
 
@@ -161,12 +163,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 
     /// Runs one bounded turn at `now`, and returns how much work it did.
-    pub fn turn(&mut self, now: Instant) -> usize {
+    #[cfg(test)]
+    pub(crate) fn turn(&mut self, now: Instant) -> usize {
         self.turn_timed(now, &|| now)
     }
 
     /// When the agent needs a turn even if no input arrives.
-    pub fn next_turn(&self) -> Option<Instant> {
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
         let retry = self.shared.is_blocked.then(|| self.shared.now.after(FULL_PAUSE));
         let due = match self.shared.sole {
             Some(id) => self.groups.get(&id).and_then(|group| group.deadline(&self.shared)),

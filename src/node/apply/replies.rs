@@ -143,7 +143,8 @@ impl ReplySender {
         self.replies.follow(members);
     }
     /// Whether that node or client waits for this replica's replies.
-    pub fn is_owed(&mut self, node: NodeId) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_owed(&mut self, node: NodeId) -> bool {
         self.replies.is_owed(node)
     }
     /// Queues the concatenated replies to a batch.
@@ -151,7 +152,8 @@ impl ReplySender {
         self.replies.replied(origin, sequence, &[], replies);
     }
     /// Whether the client's budget allows another fast read.
-    pub fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
+    #[cfg(test)]
+    pub(crate) fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
         self.replies.may_ask(client, now)
     }
     /// Queues the replies to a fast read.

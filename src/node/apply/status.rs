@@ -47,7 +47,6 @@ pub trait Observable: Digestible {
     fn attach(&mut self, _status: &Self::Status) {}
 
     /// Is called once before the first entry, if the node serves Redis clients.
-    #[doc(hidden)]
     fn connect(&mut self, _group: quorate_core::base::GroupId, _fronts: &quorate_front::Fronts) {}
 
     /// Is called with the class that applies to the state, which changes when the group switches protocols.
@@ -70,7 +69,6 @@ pub trait Observable: Digestible {
     }
 
     /// Makes the next digest read one of `shares` of the state again, if it caches hashes. Returns false if there is nothing to read.
-    #[doc(hidden)]
     fn rehash(&mut self, _share: usize, _shares: usize) -> bool {
         false
     }
@@ -90,7 +88,6 @@ pub trait Observable: Digestible {
     }
 
     /// The machine, if it can keep values on disk.
-    #[doc(hidden)]
     #[inline]
     fn keyspace(&mut self) -> Option<&mut quorate_store::Keyspace> {
         None
@@ -111,9 +108,9 @@ pub trait Observable: Digestible {
     }
     /// Ends the export, complete or not.
     fn end_export(&mut self) {}
-    #[doc(hidden)]
+    /// Begins or cancels the copy of its keys for a resize.
     fn set_copy(&mut self, _order: Option<quorate_store::CopyOrder>) {}
-    #[doc(hidden)]
+    /// Does one bounded step of that copy.
     fn copy_step(&mut self) -> quorate_store::CopyStep {
         quorate_store::CopyStep::Failed("its state machine has no partitions".into())
     }

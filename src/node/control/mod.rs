@@ -1,7 +1,7 @@
 //! The control plane: what observes a cluster and changes it. `admin::routes` and the CLI call it.
 
 pub(crate) mod adapt;
-pub mod audit;
+pub(crate) mod audit;
 pub mod backup;
 pub(crate) mod detection;
 pub mod healing;

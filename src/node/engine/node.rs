@@ -19,7 +19,7 @@ use crate::startup::assembly::{self, Node};
 use crate::startup::probe::DataPlaneProbe;
 use crate::startup::safeguards;
 use crate::startup::threads::Threads;
-use crate::startup::wiring::{Ending, begin_placed};
+use crate::startup::wiring::{Ending, begin};
 use crate::status::Status;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, never, unbounded};
 use quorate_core::base::{GROUP_ONE, NodeId, incarnation, lock};
@@ -127,8 +127,7 @@ impl EmbeddedNode {
         let no_signal = "an engine takes no signals";
         let (origin, directory) = threads.known(&never()).map_err(explain)?.expect(no_signal);
         let doorbell = threads.doorbell(0, Role::Take);
-        let mut begun =
-            begin_placed(&directory, origin, &threads.placement, &|_, at| threads.doorbell_at(0, at));
+        let mut begun = begin(&directory, origin, &threads.placement, &|_, at| threads.doorbell_at(0, at));
         threads.run_ahead(Vec::new());
         let mut booted = threads.booted(&never()).map_err(explain)?.expect(no_signal);
         let (sink, events) = EventSink::new();

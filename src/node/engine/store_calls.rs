@@ -15,7 +15,6 @@ const POLL: Duration = Duration::from_millis(2);
 
 /// A reply of the store. A map is a list of names and values.
 #[derive(Clone, PartialEq, Debug)]
-#[doc(hidden)]
 pub enum Reply {
     Null,
     Integer(u64),
@@ -68,7 +67,6 @@ impl Reply {
 }
 
 /// A command on one key.
-#[doc(hidden)]
 pub struct StoreCall {
     op: Op,
     frame: Vec<u8>,

@@ -49,7 +49,7 @@ pub(super) fn start(
 }
 
 /// Runs until `stop` is set. `started` is called once all agents have begun.
-pub fn run(core: Core, driver: &mut dyn Driver, started: impl FnOnce()) -> Result<(), CoreError> {
+pub(crate) fn run(core: Core, driver: &mut dyn Driver, started: impl FnOnce()) -> Result<(), CoreError> {
     let mut running = Running::begin(core, driver)?;
     started();
     while running.core.stop.get() == 0 {

@@ -28,7 +28,7 @@ const STALL: Duration = Duration::from_millis(50);
 
 /// The changes that one core sees first; cores without them watch their figures only.
 #[derive(Default)]
-pub struct Sights {
+pub(crate) struct Sights {
     /// Links that came and went (the core of `net`).
     pub links: Option<Consumer<LinkEvent>>,
     /// Where that core publishes them for clients (`front::Facts::unlinked`).
@@ -46,7 +46,7 @@ pub struct Sights {
 }
 
 /// Who is in the group, as it is told when that changes.
-pub struct MembersSight {
+pub(crate) struct MembersSight {
     roster: Roster,
     seen: u64,
     epoch: u64,
@@ -107,7 +107,7 @@ pub struct Watch {
 
 impl Watch {
     /// For the core of that number; `labels` are on every figure.
-    pub fn new(
+    pub(crate) fn new(
         core: usize,
         status: Arc<Status>,
         board: Arc<Board>,
@@ -125,7 +125,7 @@ impl Watch {
     }
 
     /// An agent has taken a turn.
-    pub fn turn(&mut self, index: usize, took: Duration) {
+    pub(crate) fn turn(&mut self, index: usize, took: Duration) {
         self.turns.note(index, took);
     }
 
@@ -135,12 +135,12 @@ impl Watch {
     }
 
     /// The event loop turns.
-    pub fn beat(&self) {
+    pub(crate) fn beat(&self) {
         self.status.beat(self.core);
     }
 
     /// Something was done: perhaps there is something to tell.
-    pub fn look(&mut self) {
+    pub(crate) fn look(&mut self) {
         if let Some(links) = &mut self.sights.links {
             while let Some(event) = links.pop() {
                 if let Some(sight) = &mut self.sights.shard_links {
@@ -166,7 +166,7 @@ impl Watch {
     }
 
     /// Once a second.
-    pub fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
+    pub(crate) fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
         self.figures.clear();
         driver.report(&self.core.to_string(), &mut self.figures);
         agents.iter().for_each(|agent| agent.report(&mut self.figures));
@@ -235,7 +235,7 @@ impl MembersSight {
 
 impl ReplicaSight {
     /// Nothing has been told yet.
-    pub fn new(
+    pub(crate) fn new(
         me: NodeId,
         (told, store): (&Told, &StoreStatus),
         front: &quorate_front::Facts,

@@ -9,7 +9,7 @@ use quorate_core::wire::hop::LinkEvent;
 use quorate_runtime::log::Told as LogTold;
 
 /// Publishes the state of one shard's log.
-pub struct LogSight {
+pub(crate) struct LogSight {
     shard: u8,
     log: LogTold,
     is_direct: bool,
@@ -43,7 +43,7 @@ pub(crate) fn disk_error(log: &LogTold) -> Option<String> {
 }
 
 /// Publishes one shard's links. When a peer goes, all its links do, so a shard logs only what shard 0 does not.
-pub struct LinksSight {
+pub(crate) struct LinksSight {
     shard: u8,
     /// The peers whose link this shard has logged as down.
     logged: SortedSet<NodeId>,
@@ -80,7 +80,7 @@ impl LinksSight {
 }
 
 /// Logs each new version of the catalog.
-pub struct CatalogSight {
+pub(crate) struct CatalogSight {
     directory: Directory,
     seen: u64,
 }

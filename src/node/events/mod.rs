@@ -1,6 +1,6 @@
 //! What happens in a node, as values: [`Event`]. Agents hand them to an [`EventSink`], which never blocks; `log_lines` writes them.
 
-pub mod log_lines;
+pub(crate) mod log_lines;
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use quorate_core::base::Reign;
@@ -246,7 +246,7 @@ pub enum Event {
 
 /// How urgent a line is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub(crate) enum Level {
     /// Normal operation.
     Info,
     /// A condition that an operator should look at soon.
@@ -268,7 +268,7 @@ impl Level {
 
 /// A part of an event.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Field<'e> {
+pub(crate) enum Field<'e> {
     /// An integer.
     Number(u64),
     /// A duration, in milliseconds.
@@ -315,7 +315,7 @@ fn texts<'e, const N: usize>(all: [(&'static str, &'e str); N]) -> Vec<(&'static
 
 impl Event {
     /// The event's name in a line; the rate of lines is limited by it.
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Event::Start { .. } => "start",
             Event::Stop { .. } => "stop",
@@ -355,7 +355,7 @@ impl Event {
     }
 
     /// Returns the event's severity.
-    pub fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> Level {
         match self {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
             Event::StateDiverged { .. } | Event::StateDisputed { .. } => Level::Error,
@@ -371,7 +371,7 @@ impl Event {
     }
 
     /// Its parts, in the order of the line.
-    pub fn fields(&self) -> Vec<(&'static str, Field<'_>)> {
+    pub(crate) fn fields(&self) -> Vec<(&'static str, Field<'_>)> {
         match self {
             Event::Start { version, clients, peers, admin, kernel } => vec![
                 ("version", (*version).into()),
@@ -466,7 +466,7 @@ impl EventSink {
     }
 
     /// Hands an event in. For rare events: it reads the clock and may wake the writer.
-    pub fn emit(&self, event: Event) {
+    pub(crate) fn emit(&self, event: Event) {
         let stamped = Stamped { at: SystemTime::now(), event };
         if let Err(TrySendError::Full(_)) = self.sender.try_send(stamped) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
@@ -474,7 +474,7 @@ impl EventSink {
     }
 
     /// How many events were dropped.
-    pub fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 }

@@ -74,11 +74,11 @@ impl Groups {
         })
     }
     /// The groups with an id up to this one have metrics of their own. The others count only in totals, which bounds the number of series.
-    pub fn last_with_metrics(&self) -> GroupId {
+    pub(crate) fn last_with_metrics(&self) -> GroupId {
         self.all.keys().take(GROUPS_WITH_METRICS).fold(GROUP_ONE, |_, group| *group)
     }
     /// Group 1, which every node hosts on shard 0.
-    pub fn first(&self) -> &Arc<Group> {
+    pub(crate) fn first(&self) -> &Arc<Group> {
         &self.all[&GROUP_ONE]
     }
 }
@@ -136,12 +136,11 @@ struct Shared {
 
 impl Directory {
     /// The directory at version 0 of the catalog. `certificate` holds the members with which group 1 starts on this node.
-    pub fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
+    pub(crate) fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
         Directory::with_fronts(config, sizes, certificate, 1)
     }
 
     /// The same for a node with this many front ends for each shard.
-    #[doc(hidden)]
     pub fn with_fronts(
         config: &Resolved,
         sizes: &Sizes,
@@ -185,7 +184,6 @@ impl Directory {
     }
 
     /// The node's long values and its memory.
-    #[doc(hidden)]
     pub fn storage(&self) -> &Storage {
         &self.0.storage
     }
@@ -199,7 +197,7 @@ impl Directory {
         &self.0.config
     }
     /// The sizes of the node's rings and stores.
-    pub fn sizes(&self) -> &Sizes {
+    pub(crate) fn sizes(&self) -> &Sizes {
         &self.0.sizes
     }
     /// The members of group 1, who are the nodes of the cluster.
@@ -216,7 +214,7 @@ impl Directory {
         crate::identity::members::has_removed(self.config(), membership).then(|| membership.clone())
     }
     /// The node's suspicions, and its messages from the admin threads of other nodes.
-    pub fn detection(&self) -> &Detection {
+    pub(crate) fn detection(&self) -> &Detection {
         &self.0.detection
     }
     /// Finds and skips entries that crash the node. An embedded or simulated node has none.
@@ -248,7 +246,7 @@ impl Directory {
         self.0.groups.latest()
     }
     /// The newest groups, if they have changed since the call that set `seen` (0 at first). Otherwise it costs one atomic load.
-    pub fn news(&self, seen: &mut u64) -> Option<Arc<Groups>> {
+    pub(crate) fn news(&self, seen: &mut u64) -> Option<Arc<Groups>> {
         self.0.groups.news(seen)
     }
     /// The same for front ends. A version appears here only after `latest` has it.
@@ -276,7 +274,7 @@ impl Directory {
     }
 
     /// The key that signs changes of the catalog.
-    pub fn operator(&self) -> Option<VerifyingKey> {
+    pub(crate) fn operator(&self) -> Option<VerifyingKey> {
         let (config, membership) = (&self.0.config, &self.0.roster.latest().membership);
         // One faulty leader can write any membership into a crash-tolerant group 1.
         let is_replicated = 0 < membership.epoch && config.group.protocol.capabilities().is_byzantine();
@@ -299,7 +297,7 @@ impl Directory {
     }
 
     /// Adopts a catalog from the node's own log, where it was checked before, if it is newer.
-    pub fn restore(&self, catalog: Catalog) {
+    pub(crate) fn restore(&self, catalog: Catalog) {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         if current.catalog.version < catalog.version {
@@ -372,7 +370,7 @@ impl Directory {
     }
 
     /// Whether this node would accept `next` after `current`.
-    pub fn check(&self, current: &Catalog, next: &Catalog) -> Result<(), Rejection> {
+    pub(crate) fn check(&self, current: &Catalog, next: &Catalog) -> Result<(), Rejection> {
         if next.cluster != current.cluster {
             return Err(Rejection::OtherCluster);
         }

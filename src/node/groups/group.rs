@@ -209,12 +209,8 @@ impl Group {
         CertificateChain::new(self.id, self.addressed().membership(&self.class))
     }
 
-    /// The number of its partition within its class.
-    pub fn partition(&self) -> u32 {
-        self.id.0 - self.whole.first_group.0
-    }
     /// Its memory quota in bytes; 0 for none.
-    pub fn memory_max(&self) -> u64 {
+    pub(crate) fn memory_max(&self) -> u64 {
         self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
     }
     /// The size above which its leader refuses batches; 0 for none, as in a cache.
@@ -237,18 +233,18 @@ impl Group {
         self.config.times.waits(self.class.protocol.capabilities())
     }
     /// Whether replies wait for confirmation by other replicas.
-    pub fn verifies(&self) -> bool {
+    pub(crate) fn verifies(&self) -> bool {
         self.config.group.verify && self.class.protocol.capabilities().is_byzantine()
     }
     /// Whether the previous snapshot is kept too. The newest may not be certified yet, and then no peer would accept it.
-    pub fn keeps_previous_snapshot(&self) -> bool {
+    pub(crate) fn keeps_previous_snapshot(&self) -> bool {
         let is_certified =
             |group: &Group| group.class.protocol.capabilities().state_transfer == StateTransfer::Certified;
         is_certified(self) || is_certified(self.earliest())
     }
 
     /// The settings of its store. The partitions of a class share the buckets of one store.
-    pub fn store_options(&self) -> store::Options {
+    pub(crate) fn store_options(&self) -> store::Options {
         let whole = store_options(&self.config, &self.sizes);
         let share = whole.bucket_bits.saturating_sub(self.whole.partitions.ilog2());
         store::Options {
@@ -312,13 +308,13 @@ impl Group {
         pinned.or((!is_alone).then(|| turn % with_data.len()))
     }
     /// The member that leads when all members are up.
-    pub fn preferred_leader(&self) -> Option<NodeId> {
+    pub(crate) fn preferred_leader(&self) -> Option<NodeId> {
         let members = self.addressed().voters().without(self.addressed().witnesses);
         members.iter().nth(self.leader_offset()?.checked_rem(members.len())?)
     }
 
     /// When this node takes snapshots: as often as the other members, but earlier by its position among them, so that they take turns.
-    pub fn triggers(&self) -> Triggers {
+    pub(crate) fn triggers(&self) -> Triggers {
         let (members, raft) = (self.placement.positions(), &self.config.raft);
         let position = members.iter().filter(|member| *member < self.config.node.id).count();
         let ahead = (position * 1000 / members.len().max(position + 1)) as u64;
@@ -430,7 +426,12 @@ fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
 }
 
 /// The request that the operator signs to give the groups of `class` these members.
-pub fn amendment(config: &Resolved, sizes: &Sizes, class: &Class, target: &Configuration) -> Amendment {
+pub(crate) fn amendment(
+    config: &Resolved,
+    sizes: &Sizes,
+    class: &Class,
+    target: &Configuration,
+) -> Amendment {
     let quorum = Quorum::new(class.members.len(), class.faulty.into()).expect("a class is validated");
     let settings = Settings { quorum, ..sizes.protocol_settings(config) };
     let schedule = class.protocol.checkpoints(&settings.of_class(class.protocol, class.level));

@@ -82,7 +82,7 @@ impl Handover {
     }
 
     /// Whether the replica runs the era `number`, and has a state of that era on its disk.
-    pub fn has_entered(&self, number: u32) -> bool {
+    pub(crate) fn has_entered(&self, number: u32) -> bool {
         let values = lock(&self.0.values);
         values.core_era == number && values.state.number == number
     }

@@ -4,31 +4,31 @@
 
 pub(crate) mod backup_plan;
 pub(crate) mod capacity;
-pub mod captures;
+pub(crate) mod captures;
 pub(crate) mod compaction;
 pub(crate) mod copies;
 pub mod crash_loop;
 pub(crate) mod damage;
 mod directory;
 pub(crate) mod disk;
-pub mod group;
+pub(crate) mod group;
 mod handover;
 pub(crate) mod inventory;
-pub mod membership;
+pub(crate) mod membership;
 mod nodes;
 mod per_class;
 pub(crate) mod permit;
 mod replicas;
 pub(crate) mod stall;
 pub mod status;
-#[doc(hidden)]
-pub mod storage;
+pub(crate) mod storage;
 pub mod token_key;
-pub mod triggers;
+pub(crate) mod triggers;
 pub(crate) mod unshipped;
 
 pub use directory::{Directory, Groups, Rejection};
-pub use group::{Group, amendment};
+pub use group::Group;
+pub(crate) use group::amendment;
 pub use handover::Handover;
 pub(crate) use handover::Start;
 pub(crate) use per_class::{CLASSES_MAX, PerClass};

@@ -56,7 +56,7 @@ pub struct Told {
 
 impl Told {
     /// For a replica whose group has these other members.
-    pub fn of(others: impl Iterator<Item = NodeId>) -> Told {
+    pub(crate) fn of(others: impl Iterator<Item = NodeId>) -> Told {
         let members = others.map(|other| (other, FollowerNumbers::default())).collect();
         Told { members, ..Told::default() }
     }

@@ -143,19 +143,16 @@ impl Storage {
     }
 
     /// For the simulator: the free and the total bytes of the file system.
-    #[doc(hidden)]
     pub fn assume_space(&self, space: [u64; 2]) {
         self.disk.assess(space, [0; 2], [self.resident_bytes.get(), 0]);
     }
 
     /// Replaces `store.scrub_interval` for this node, before its tasks begin.
-    #[doc(hidden)]
     pub fn set_scrub_interval(&self, milliseconds: u64) {
         self.damage.scrub_interval_ms.set(milliseconds);
     }
 
     /// Whether a replica waits for its repair, and whether the node wants to start again because that has arrived.
-    #[doc(hidden)]
     pub fn repair_state(&self) -> [bool; 2] {
         [self.damage.summary().is_some(), !self.damage.restarts.1.is_empty()]
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// When snapshots are taken, and how fast.
 #[derive(Clone, Copy, Debug)]
-pub struct Triggers {
+pub(crate) struct Triggers {
     /// A snapshot is due after this many entries. `u64::MAX` means that the protocol requests all snapshots.
     pub entries: u64,
     /// A snapshot is also due after this many bytes of log.

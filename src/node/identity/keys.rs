@@ -141,7 +141,7 @@ pub fn check_kind(path: &Path, is_post_quantum: bool, is_needed: bool) -> Result
 }
 
 /// Makes a private key, and writes its file.
-pub fn make(path: &Path) -> io::Result<SecretKey> {
+pub(crate) fn make(path: &Path) -> io::Result<SecretKey> {
     let key = SecretKey::from_entropy(*entropy());
     write(path, &key.to_hex()).map(|()| key)
 }
@@ -178,7 +178,7 @@ struct Holder {
 
 impl Maker {
     /// For that node; `give` hands a key to its replica, the other end is the links'.
-    pub fn new(
+    pub(crate) fn new(
         config: &Resolved,
         roster: Roster,
         give: Box<dyn Fn(SecretKey) + Send + Sync>,
@@ -258,7 +258,7 @@ impl KeyMaker for Maker {
 }
 
 /// Makes this node's next pair of keys.
-pub trait KeyMaker: Send + Sync {
+pub(crate) trait KeyMaker: Send + Sync {
     /// The public halves of a pair that is on this node's disk and held by its data plane; the same one until it is in force. Writes a
     /// file.
     fn next(&self) -> Result<(PublicKey, VerifyingKey), String>;

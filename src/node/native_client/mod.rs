@@ -102,23 +102,13 @@ struct Network {
 
 impl Outside {
     /// Its name: the key says it.
-    pub fn id(&self) -> Option<NodeId> {
+    pub(crate) fn id(&self) -> Option<NodeId> {
         let key = self.secret.public();
         self.lineage.latest().clients.iter().find(|client| client.key == key).map(|client| client.id)
     }
 
-    /// Runs until SIGTERM or SIGINT. Calls `announce` with its id when it is ready.
-    pub fn run(&self, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
-        self.run_reloading(None, announce)
-    }
-
     /// Like [`run`](Self::run), and SIGHUP reloads settings from `source`.
-    #[doc(hidden)]
-    pub fn run_reloading(
-        &self,
-        source: Option<Source>,
-        announce: impl FnOnce(NodeId),
-    ) -> Result<(), RunError> {
+    pub fn run(&self, source: Option<Source>, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
         let id = self.listed()?;
         let format = match self.config.log_lines.format {
             LineFormat::Text => LogFormat::Text,

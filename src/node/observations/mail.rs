@@ -14,7 +14,7 @@ const WAITING_MAX: usize = 32;
 
 /// Who a message is for. The numbers are on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Topic {
+pub(crate) enum Topic {
     /// Probes and their replies. The replica agent consumes them.
     Probe = 0,
     /// Scores and model updates.
@@ -67,7 +67,7 @@ impl Topic {
 
 /// The received messages of each topic.
 #[derive(Default)]
-pub struct Mail {
+pub(crate) struct Mail {
     inboxes: [Inbox; BACKUP as usize + 1],
 }
 

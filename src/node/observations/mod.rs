@@ -7,7 +7,7 @@ mod monitors;
 mod sides;
 mod subscriptions;
 
-pub use mail::{Mail, Topic};
+pub(crate) use mail::{Mail, Topic};
 pub(crate) use mail::{unwrap_subscriptions, wrap_backup_report, wrap_subscriptions};
 pub(crate) use monitors::Reports;
 pub use sides::{Connectivity, CutLink, Observation, Side};
@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// One per node, in its `Directory`.
-pub struct Detection {
+pub(crate) struct Detection {
     /// Messages from the admin threads of other nodes.
     pub mail: Mail,
     pub(crate) calls: calls::Calls,

@@ -69,7 +69,7 @@ pub struct Connectivity {
 impl Connectivity {
     /// Derives the sides and what follows from `observations`. Of two observations by one member, the first counts.
     #[must_use]
-    pub fn analysed(mut self) -> Connectivity {
+    pub(crate) fn analysed(mut self) -> Connectivity {
         let mut rows: SortedMap<u32, Observation> = SortedMap::new();
         for row in self.observations.drain(..).filter(|row| self.members.contains(&row.node)) {
             rows.entry(row.node).or_insert(row);
@@ -139,7 +139,7 @@ impl Connectivity {
     }
 
     /// Says that the node is cut off from a quorum, if it is.
-    pub fn cut_off(&self) -> Option<String> {
+    pub(crate) fn cut_off(&self) -> Option<String> {
         let (side, voters, quorum) = (self.own_side(), self.voters.len(), self.quorum);
         let reached = side.intersection(&self.voters).count();
         (!self.has_quorum).then(|| {

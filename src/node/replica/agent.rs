@@ -29,7 +29,8 @@ pub(crate) use switching::has_era;
 mod tests;
 
 pub(crate) use hosting::Logged;
-pub use moving::{MoveReport, MoveRequest};
+pub(crate) use moving::MoveReport;
+pub use moving::MoveRequest;
 
 use super::applying::Applying;
 use super::class_metrics::ClassMetrics;
@@ -207,7 +208,7 @@ pub struct Ports {
 }
 
 /// The numbers that flow back to this agent.
-pub struct Heard {
+pub(crate) struct Heard {
     /// The log's watermark: a ticket.
     pub durable: Number,
     /// Records count before the log has them: whoever chose that may lose what was acknowledged.
@@ -300,7 +301,7 @@ struct Selections {
 
 impl<E: Lead + Send> ReplicaAgent<E> {
     /// `shard` has its groups, recovered. `heard` and `told` hold the numbers of group 1.
-    pub fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
+    pub(crate) fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
         let first = shard.seat(GROUP_ONE).map(|seat| {
             told.leaderless.set(seat.capabilities.is_leaderless().into());
             (GROUP_ONE, Progress::of_first(&heard, told.clone(), seat.engine.last()))

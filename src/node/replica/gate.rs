@@ -10,7 +10,7 @@ pub const HELD_MAX: usize = 2048;
 
 /// Messages in the order in which they were said, those held back until their tickets are durable.
 #[derive(Default)]
-pub struct Gate {
+pub(crate) struct Gate {
     /// Invariant: tickets do not fall from front to back.
     held: VecDeque<(Ticket, Send)>,
     durable: Ticket,
@@ -52,11 +52,6 @@ impl Gate {
     /// How many messages are held.
     pub fn len(&self) -> usize {
         self.held.len()
-    }
-
-    /// Whether none is held.
-    pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
     }
 }
 

@@ -26,13 +26,13 @@ use std::time::Duration;
 
 /// What the log keeps for itself when its disk is full: votes, floors and what says that things are durable must still fit, and the end
 /// of a segment may be left over.
-pub const LOG_RESERVE: u64 = 1 << 20;
+pub(crate) const LOG_RESERVE: u64 = 1 << 20;
 
 /// Most bytes that an entry takes in the log beside its body, in the worst case a batch of its own.
 const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
 
 /// With less room than this, a batch that adds data is refused.
-pub const ROOM_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
+pub(crate) const ROOM_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
 const _: () = assert!(disk::SHORT_ROOM < ROOM_MIN);
 
 /// The queueing delay where backups time the primary. They complain from twice that.
@@ -154,7 +154,7 @@ pub struct Seat<E> {
 
 impl<E: Lead> Seat<E> {
     /// A seat for `engine`, whose front is `route`.
-    pub fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
+    pub(crate) fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
         let mut linearizable = Reads::new(reads);
         if is_monitored(engine.capabilities()) {
             linearizable.rounds_max = MONITORED_ROUNDS_MAX;
@@ -259,10 +259,6 @@ impl<E: Lead> Seat<E> {
     /// How many batches of this node's clients are outstanding, and how many of their reads wait here.
     pub fn waiting(&self) -> (usize, usize) {
         (self.route.len(), self.reads.len())
-    }
-    /// Who leads, as last seen by `follow`.
-    pub fn leader(&self) -> Option<NodeId> {
-        self.leader
     }
 
     /// Whether a retry goes to all replicas, any of which may then have the batch ordered.
@@ -371,7 +367,7 @@ impl<E: Lead> Seat<E> {
     }
 
     /// Nanoseconds from an append's leaving to a follower's acknowledgement, at the leader.
-    pub fn trips(&self) -> &Histogram<u64> {
+    pub(crate) fn trips(&self) -> &Histogram<u64> {
         &self.trips.nanos
     }
     /// After a settle: times what followers have acknowledged.

@@ -10,7 +10,7 @@ mod applying;
 mod catch_up;
 mod class_metrics;
 pub(crate) mod clock_guard;
-pub mod deadlines;
+pub(crate) mod deadlines;
 mod fault_metrics;
 pub mod gate;
 pub mod group;

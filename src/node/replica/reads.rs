@@ -47,7 +47,7 @@ pub struct Demand {
 }
 
 /// Those that wait for a question, those whose question is under way, and those whose slot is not yet decided here.
-pub struct Reads {
+pub(crate) struct Reads {
     options: Options,
     waiting: VecDeque<Demand>,
     /// Invariant: rounds do not fall from front to back.

@@ -89,7 +89,7 @@ impl Pending {
 
 /// A batch on its way to the leader.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Dispatch {
+pub(crate) struct Dispatch {
     /// Who leads; perhaps this node.
     pub to: NodeId,
     /// The number of this attempt to send the batch.
@@ -99,7 +99,7 @@ pub struct Dispatch {
 }
 
 /// The outstanding batches of one front for one group.
-pub struct Route {
+pub(crate) struct Route {
     origin: Origin,
     options: Options,
     /// The newest batch that took effect. Invariant: below every outstanding sequence.

@@ -327,13 +327,13 @@ impl<E: Lead> Shard<E> {
         }
     }
     /// Gives the group's core a further signing key of this node, which it uses once the group's membership lists that key.
-    pub fn hold(&mut self, group: GroupId, key: SigningKey) {
+    pub(crate) fn hold(&mut self, group: GroupId, key: SigningKey) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.engine.hold(key);
         }
     }
     /// Iterates over the shard's replicas, with their group ids.
-    pub fn seats(&self) -> impl Iterator<Item = (GroupId, &Seat<E>)> {
+    pub(crate) fn seats(&self) -> impl Iterator<Item = (GroupId, &Seat<E>)> {
         self.replicas.iter().map(|(group, replica)| (*group, replica))
     }
     /// When the driver must call `settle` even if no input has arrived.
@@ -347,7 +347,7 @@ impl<E: Lead> Shard<E> {
             .is_some_and(|it| it.route.has_room() && it.reads.has_room() && it.modes.has_room())
     }
     /// Whether no batch of this node's clients is outstanding.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.replicas.values().all(|s| s.route.is_empty())
     }
     /// How many messages wait in the gate for their records to become durable.
@@ -418,7 +418,7 @@ impl<E: Lead> Shard<E> {
 
     /// Sets how many more bytes the log can take, which is `u64::MAX` while the disk is not full. A replica that is low on space accepts no
     /// entries, and transfers leadership to one that does.
-    pub fn room(&mut self, bytes: u64) {
+    pub(crate) fn room(&mut self, bytes: u64) {
         let was_low = self.is_low_on_space();
         self.log_space = bytes;
         let (is_low, is_unlimited) = (self.is_low_on_space(), bytes == u64::MAX);
@@ -430,7 +430,7 @@ impl<E: Lead> Shard<E> {
         }
     }
     /// How many messages were dropped because the disk or the gate was full.
-    pub fn unroomed(&self) -> u64 {
+    pub(crate) fn unroomed(&self) -> u64 {
         self.messages_dropped
     }
     fn is_low_on_space(&self) -> bool {
@@ -496,7 +496,7 @@ impl<E: Lead> Shard<E> {
     }
 
     /// Reports that the transfer of the leader's snapshot must resume at the byte offset `next`.
-    pub fn rewound(&mut self, now: Instant, id: SnapshotId, next: u64) {
+    pub(crate) fn rewound(&mut self, now: Instant, id: SnapshotId, next: u64) {
         self.step(now, id.group, |_| Input::Rewound { slot: id.slot, next });
     }
 
@@ -564,7 +564,7 @@ impl<E: Lead> Shard<E> {
     }
 
     /// Returns this shard's index on its node.
-    pub fn number(&self) -> u8 {
+    pub(crate) fn number(&self) -> u8 {
         self.options.lane
     }
     /// Ends the turn: fires the timeouts that are due, settles each group that had an input, and appends all output to `effects`.
@@ -595,7 +595,7 @@ impl<E: Lead> Shard<E> {
     }
 
     /// The ticket of the last record that was passed to the driver.
-    pub fn handed(&self) -> Ticket {
+    pub(crate) fn handed(&self) -> Ticket {
         self.last_ticket
     }
 

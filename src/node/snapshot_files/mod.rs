@@ -17,7 +17,7 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 /// Of a certified state on its way in.
 pub(crate) const GATHERED: &str = "gathered";
 /// For [`sweep_all`]: the group was dropped, and none of its files is needed.
-pub const KEEP_NONE: Slot = Slot(u64::MAX);
+pub(crate) const KEEP_NONE: Slot = Slot(u64::MAX);
 
 /// A snapshot's path.
 pub fn path_of(directory: &Path, group: GroupId, slot: Slot) -> PathBuf {
@@ -82,12 +82,12 @@ pub fn newest(directory: &Path, group: GroupId) -> io::Result<Option<Found>> {
 
 /// Removes what was being written when the node died, and the group's snapshots before `keep` that no delta needs. Returns how many files
 /// went. What had come of a certified state is left for the next one.
-pub fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result<usize> {
+pub(crate) fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result<usize> {
     sweep_all(directory, &|its| keep.filter(|_| its == group))
 }
 
 /// The same for all groups, from one listing of the directory. No snapshot manager may be running.
-pub fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
+pub(crate) fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
     let (mut removed, bases) = (0, needed_bases(directory, keep)?);
     for path in fs::list(directory)? {
         let Some(name) = name_of(&path) else { continue };

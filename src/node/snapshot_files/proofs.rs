@@ -12,7 +12,7 @@ const SUFFIX: &str = ".proof";
 const GROUP_PREFIX: &str = "group-";
 
 /// The directory of a group's proofs. Those of group 1 are in `evidence` itself.
-pub fn directory_of(evidence: &Path, group: GroupId) -> PathBuf {
+pub(crate) fn directory_of(evidence: &Path, group: GroupId) -> PathBuf {
     if group == GROUP_ONE { evidence.to_path_buf() } else { evidence.join(format!("{GROUP_PREFIX}{group}")) }
 }
 
@@ -22,7 +22,7 @@ pub fn path_of(directory: &Path, accused: NodeId, kind: &str) -> PathBuf {
 }
 
 /// All that lie in `directory`, by name. Blocking, for start-up and for commands.
-pub fn survey(directory: &Path) -> io::Result<Vec<(PathBuf, Bytes)>> {
+pub(crate) fn survey(directory: &Path) -> io::Result<Vec<(PathBuf, Bytes)>> {
     let mut found = Vec::new();
     for path in fs::list(directory)? {
         if path.to_str().is_some_and(|name| name.ends_with(SUFFIX)) {

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 /// The counters of a snapshot manager. Only the admin thread touches them, so the lock is always free.
 #[derive(Default)]
-pub struct Counts {
+pub(crate) struct Counts {
     /// Those of dropped groups stay, for the totals.
     groups: Mutex<SortedMap<GroupId, Tally>>,
     shard: Option<(Directory, u8)>,

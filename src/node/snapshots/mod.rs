@@ -39,8 +39,8 @@ mod tests;
 mod values;
 mod writer;
 
-pub use counts::Counts;
-pub use rate_limit::Limits;
+pub(crate) use counts::Counts;
+pub(crate) use rate_limit::Limits;
 
 use super::events::{Event, EventSink};
 use super::status::{Convicted, Status};
@@ -183,7 +183,7 @@ impl Keeper {
     /// Serves the groups that `directory` places on `shard`. Their settings replace `Options::keep_previous` and `Verify::options`, and
     /// `limits` replace the rates in `Options`. Call it before the node serves, because it restores the fences of replicas.
     #[must_use]
-    pub fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
+    pub(crate) fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
         self.status.snapshots.register(shard, self.bell.clone());
         self.status.snapshots.map.get_or_init(|| directory.routes().latest().fronts.shard_map().clone());
@@ -198,18 +198,19 @@ impl Keeper {
     }
 
     /// Changes how long after a failure a leader's snapshot is asked for again.
-    pub fn retry_after(mut self, pause: Duration) -> Keeper {
+    #[cfg(test)]
+    pub(crate) fn retry_after(mut self, pause: Duration) -> Keeper {
         self.retry_pause = pause;
         self
     }
 
     /// What the data plane rings after it has put something into a ring.
-    pub fn bell(&self) -> KeeperBell {
+    pub(crate) fn bell(&self) -> KeeperBell {
         self.bell.clone()
     }
 
     /// Returns a shared handle to the snapshot manager's counters.
-    pub fn counts(&self) -> Arc<Counts> {
+    pub(crate) fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
     }
 
@@ -327,7 +328,7 @@ impl Core {
             );
             self.status.audit.alert("escalation", None, text);
         }
-        self.status.convict_in(group, Convicted { node: accused.0, kind: kind.into() }, proof.clone());
+        self.status.convict(group, Convicted { node: accused.0, kind: kind.into() }, proof.clone());
     }
 
     /// Deletes the snapshots of a dropped group. Its evidence stays, because that is about a node. The next start removes what fails here.

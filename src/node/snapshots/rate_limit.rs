@@ -10,7 +10,7 @@ const AHEAD_MAX: Duration = Duration::from_millis(20);
 
 /// The limits on snapshot I/O. Clones share them, so that they hold for all shards of a node together.
 #[derive(Clone)]
-pub struct Limits {
+pub(crate) struct Limits {
     pub(super) write: Arc<Pace>,
     pub(super) read: Arc<Pace>,
 }

@@ -247,7 +247,7 @@ pub(super) fn restore_evidence(status: &Status, booted: &BootedShard) {
     for (group, engine) in booted.engines() {
         for (node, kind, proof) in engine.evidence() {
             let convicted = Convicted { node: node.0, kind: kind.into() };
-            status.convict_in(group, convicted, proof.bytes().clone());
+            status.convict(group, convicted, proof.bytes().clone());
         }
     }
 }

@@ -32,7 +32,7 @@ use recovery::BootedShard;
 use std::net::SocketAddr;
 use std::time::Duration;
 use threads::Threads;
-use wiring::{Ending, begin_placed};
+use wiring::{Ending, begin};
 
 /// A core whose loop does not turn for this long is stalled.
 pub(crate) const STALL_AFTER: Duration = Duration::from_secs(5);
@@ -56,11 +56,6 @@ const OWN_FILES: usize = 512;
 /// What each further shard adds: its links, its unauthenticated connections, and the files of its log and snapshots.
 const SHARD_FILES: usize = 192;
 
-/// Runs one node until SIGTERM or SIGINT, and lets it lie if a test wants that. Calls `announce` when it is ready.
-pub fn run(config: Resolved, lies: Option<Lies>, announce: impl FnOnce(&Ready)) -> Result<(), RunError> {
-    run_reloading(config, None, lies, announce)
-}
-
 fn limit_connections(config: &mut Resolved) {
     // Clients must not take what log, snapshots and links need.
     let own = OWN_FILES + SHARD_FILES * (usize::from(config.cluster.shards) - 1);
@@ -70,7 +65,7 @@ fn limit_connections(config: &mut Resolved) {
 }
 
 /// Like [`run`], and SIGHUP reloads settings from `source`.
-pub fn run_reloading(
+pub fn run(
     mut config: Resolved,
     source: Option<reload::Source>,
     lies: Option<Lies>,
@@ -145,7 +140,7 @@ fn live(
     threads.remarks.drain(..).for_each(|what| events.emit(Event::Warning { what }));
     let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };
     let doorbell = |shard, thread| threads.doorbell_at(shard, thread);
-    let mut begun = begin_placed(&directory, origin, &threads.placement, &doorbell);
+    let mut begun = begin(&directory, origin, &threads.placement, &doorbell);
     let mut ahead = Vec::new();
     for (begun, shard) in begun.iter_mut().zip(0..) {
         let fronts = begun.clients.take().into_iter().chain(begun.more_clients.drain(..));

@@ -41,7 +41,6 @@ impl NewCluster {
     }
 
     /// Keeps at most this many bytes of a group's long values in memory. Each group must be installed before the next is imported.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_cache(mut self, bytes: u64) -> NewCluster {
         let (staging, last) = (self.staging.clone(), self.last_segment.clone());
@@ -52,11 +51,6 @@ impl NewCluster {
     /// What makes the states for `install`.
     pub fn seeder(&self) -> Seeder {
         self.seeder.clone()
-    }
-
-    /// The ids of its groups, rising.
-    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.seeder.groups()
     }
 
     /// Begins to read an old snapshot as the state of `group`.

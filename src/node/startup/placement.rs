@@ -54,7 +54,7 @@ impl Placement {
     }
 
     /// Whether signatures are checked where frames are opened, which pays if that takes them off the replica's thread.
-    pub fn judges(&self) -> bool {
+    pub(crate) fn judges(&self) -> bool {
         self.threads_of(Role::Open).any(|thread| thread != self.core_of(Role::Replica))
     }
 
@@ -70,12 +70,12 @@ impl Placement {
     }
 
     /// The first thread that has a role.
-    pub fn core_of(&self, role: Role) -> usize {
+    pub(crate) fn core_of(&self, role: Role) -> usize {
         self.place_of(role).0
     }
 
     /// The first thread that has a role, and the role's position there.
-    pub fn place_of(&self, role: Role) -> (usize, usize) {
+    pub(crate) fn place_of(&self, role: Role) -> (usize, usize) {
         let place = |(core, roles): (usize, &Vec<Role>)| Some((core, roles.iter().position(|r| *r == role)?));
         self.cores.iter().enumerate().find_map(place).expect("each role has a thread")
     }

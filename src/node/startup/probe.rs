@@ -18,11 +18,11 @@ pub struct DataPlaneProbe {
 
 impl DataPlaneProbe {
     /// The replica takes from the other end of `ask`; `doorbell` wakes its core.
-    pub fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
+    pub(crate) fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
         DataPlaneProbe { ask, doorbell }
     }
     /// Lets the replica sign with another key once the group's members list it.
-    pub fn hold(&self, key: &SecretKey) {
+    pub(crate) fn hold(&self, key: &SecretKey) {
         // A full channel means that nothing works there; the key is on the disk, and held from the next start on.
         self.send(Question::Hold(key.signing()));
     }

@@ -29,7 +29,7 @@ pub(crate) fn start(stored: impl Fn() -> (u64, u64) + Send + 'static) -> std::io
             }
             let (bytes, keys) = stored();
             if let Some(collapser) = &mut collapser {
-                collapser.step_for(keys, bytes);
+                collapser.step(keys, bytes);
             }
         }
     };

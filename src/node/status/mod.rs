@@ -2,7 +2,7 @@
 //! event loops.
 
 pub(crate) mod adapt;
-pub mod audit;
+pub(crate) mod audit;
 pub(crate) mod groups;
 pub(crate) mod healing;
 pub mod health;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
-use quorate_core::base::{GROUP_ONE, GroupId, Reign, SortedMap, lock};
+use quorate_core::base::{GroupId, Reign, SortedMap, lock};
 use quorate_core::protocol::bft::FAULTY_REGION;
 use quorate_runtime::http::client::ClientError;
 use serde::{Deserialize, Serialize};
@@ -154,7 +154,7 @@ impl Facts {
             || (!self.role.is_empty() && protocol.is_some_and(|kind| kind.capabilities().is_leaderless()))
     }
     /// What the comparison of replicas has found, in a sentence each.
-    pub fn state_warnings(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn state_warnings(&self) -> impl Iterator<Item = String> {
         let diverged = "the state differs from a quorum's, and serves no reads until it is repaired";
         let disputed = "the replicas differ and no quorum agrees; start any that are down, or replace the one that is wrong";
         let fenced =
@@ -309,14 +309,14 @@ impl Status {
     }
 
     /// The event loop of `core` turns. One store; each core has its own line.
-    pub fn beat(&self, core: usize) {
+    pub(crate) fn beat(&self, core: usize) {
         let beats = &self.cores[core];
         // Only this core writes the number, so a load and a store lose nothing.
         beats.store(beats.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
 
     /// Changes some facts. For the once-a-second report and for events, never for the hot path.
-    pub fn update(&self, change: impl FnOnce(&mut Facts)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Facts)) {
         change(&mut lock(&self.facts));
     }
 
@@ -333,13 +333,8 @@ impl Status {
         }
     }
 
-    /// There is proof against a replica.
-    pub fn convict(&self, convicted: Convicted, proof: Bytes) {
-        self.convict_in(GROUP_ONE, convicted, proof);
-    }
-
     /// Like `convict`, for any group.
-    pub(crate) fn convict_in(&self, group: GroupId, convicted: Convicted, proof: Bytes) {
+    pub(crate) fn convict(&self, group: GroupId, convicted: Convicted, proof: Bytes) {
         lock(&self.proofs).insert((convicted.clone(), group), proof);
         self.update(|facts| {
             if convicted.kind != FAULTY_REGION && !facts.convicted.contains(&convicted) {
@@ -349,12 +344,12 @@ impl Status {
     }
 
     /// Returns each replica that was proved faulty, with the encoded proof.
-    pub fn proofs(&self) -> Vec<(Convicted, Bytes)> {
+    pub(crate) fn proofs(&self) -> Vec<(Convicted, Bytes)> {
         lock(&self.proofs).iter().map(|((convicted, _), proof)| (convicted.clone(), proof.clone())).collect()
     }
 
     /// A copy of the facts. The disk error and the links cover all shards.
-    pub fn facts(&self) -> Facts {
+    pub(crate) fn facts(&self) -> Facts {
         let mut facts = lock(&self.facts).clone();
         facts.disk_error = self.damage.get().cloned().or(facts.disk_error);
         for (shard, number) in lock(&self.shards).iter().zip(1..) {
@@ -372,7 +367,7 @@ impl Status {
 
     /// Looks at the heartbeats, and tells which cores have been still for too long and for how long. The service thread calls it
     /// once a second, so that a request later judges by what was seen and not by its own first look.
-    pub fn stalled(&self) -> Vec<(usize, Duration)> {
+    pub(crate) fn stalled(&self) -> Vec<(usize, Duration)> {
         self.stalled_at(env::now())
     }
 
@@ -393,7 +388,7 @@ impl Status {
     }
 
     /// Returns the time since the node started.
-    pub fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         env::since(self.started)
     }
 }

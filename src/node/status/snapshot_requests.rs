@@ -11,7 +11,7 @@ use std::sync::Mutex;
 pub(crate) const REQUESTS_MAX: usize = 256;
 
 /// Receives a snapshot, or the reason why there is none. It runs on the admin thread and must not block.
-pub type Callback = Box<dyn FnOnce(Result<Reader, String>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<Reader, String>) + Send>;
 
 /// The queues of a node's snapshot managers.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(crate) fn too_many() -> String {
 
 impl Requests {
     /// Gets a snapshot that includes everything this node has applied to the group so far. `done` is dropped if the node stops first.
-    pub fn request(&self, group: GroupId, done: Callback) {
+    pub(crate) fn request(&self, group: GroupId, done: Callback) {
         let mut queues = lock(&self.queues);
         let queue = (0 < group.0).then(|| self.map.get().map_or(0, |map| map.of(group)));
         let refusal = match queue.and_then(|shard| queues.get_mut(&shard)) {

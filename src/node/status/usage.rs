@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// A partition or a disk that is this full causes a warning.
-pub const NEARLY_FULL: f64 = 0.9;
+pub(crate) const NEARLY_FULL: f64 = 0.9;
 
 /// The classes and the nodes that have answered.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

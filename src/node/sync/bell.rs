@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 /// Wakes one waiting task. A ring before the wait is not lost; several rings are one.
 #[derive(Clone, Default)]
-pub struct Bell {
+pub(crate) struct Bell {
     shared: Arc<Shared>,
 }
 
@@ -46,7 +46,7 @@ impl Doorbell for Bell {
 }
 
 /// Waits for a ring.
-pub struct Rung<'b> {
+pub(crate) struct Rung<'b> {
     bell: &'b Bell,
     /// What this wait has left with the bell.
     waker: Option<Waker>,

@@ -47,18 +47,15 @@ pub trait Listener: Send + Sync {
     /// Group 1 holds this table. The call precedes the reply to the command that made it.
     fn changed(&self, table: Table);
     /// The same for the list of all fields.
-    #[doc(hidden)]
     fn changed_to(&self, fields: &[u8]) {
         Table::decode(fields).into_iter().for_each(|table| self.changed(table));
     }
     /// The same for a change of the table of `version`: the fields that have changed, with `None` for a removed one. If it returns
     /// false, `changed_to` follows.
-    #[doc(hidden)]
     fn edited(&self, _version: u64, _fields: &[(&[u8], Option<&[u8]>)]) -> bool {
         false
     }
     /// A zero-trust group has refused a write of this node or native client, at this time of the log.
-    #[doc(hidden)]
     fn refused_write(&self, _sender: NodeId, _time_ms: u64) {}
     /// A rule has stopped a command that a script called, at this time of the log.
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
@@ -163,7 +160,6 @@ impl Table {
     }
 
     /// A copy with the changes that `Listener::edited` reports. It shares the other accounts.
-    #[doc(hidden)]
     pub fn edited(&self, fields: &[(&[u8], Option<&[u8]>)]) -> Table {
         let mut table = self.clone();
         fields.iter().for_each(|(field, value)| table.put(field, *value));

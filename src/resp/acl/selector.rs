@@ -176,7 +176,7 @@ impl Selector {
         [self.key_rules(), reset, self.channel_rules(), self.command_rules()].concat()
     }
 
-    pub fn has_all_keys(&self) -> bool {
+    pub(crate) fn has_all_keys(&self) -> bool {
         self.keys.iter().any(|(pattern, access)| pattern == b"*" && *access == READ | WRITE)
     }
     fn has_all_channels(&self) -> bool {
@@ -207,13 +207,13 @@ impl Selector {
     }
 
     /// The patterns that grant all bits of `access`.
-    pub fn patterns(&self, access: u8) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn patterns(&self, access: u8) -> impl Iterator<Item = &[u8]> {
         self.keys
             .iter()
             .filter(move |(_, granted)| granted & access == access)
             .map(|(pattern, _)| &pattern[..])
     }
-    pub fn allows_key(&self, key: &[u8], access: u8, budget: &Budget) -> bool {
+    pub(crate) fn allows_key(&self, key: &[u8], access: u8, budget: &Budget) -> bool {
         let key = crate::database::name(key);
         budget.take(1 + self.keys.len()) && self.patterns(access).any(|pattern| budget.matches(pattern, key))
     }
@@ -225,7 +225,7 @@ impl Selector {
         budget.take(1 + self.keys.len()) && self.patterns(access).any(covers)
     }
     /// As in Redis, the pattern of a subscription must equal one of the rules.
-    pub fn allows_channel(&self, name: &[u8], is_pattern: bool, budget: &Budget) -> bool {
+    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool, budget: &Budget) -> bool {
         let allows =
             |pattern: &Vec<u8>| if is_pattern { pattern == name } else { budget.matches(pattern, name) };
         self.has_all_channels() || budget.take(1 + self.channels.len()) && self.channels.iter().any(allows)

@@ -27,16 +27,16 @@ const fn fixed(first: i8, last: i8, step: i8) -> KeyLayout {
 pub const NONE: KeyLayout = KeyLayout::None;
 pub const EVERY: KeyLayout = KeyLayout::Every;
 pub const ONE: KeyLayout = fixed(1, 1, 1);
-pub const TWO: KeyLayout = fixed(1, 2, 1);
-pub const SECOND: KeyLayout = fixed(2, 2, 1);
-pub const ALL: KeyLayout = fixed(1, -1, 1);
-pub const ALL_BUT_LAST: KeyLayout = fixed(1, -2, 1);
-pub const PAIRS: KeyLayout = fixed(1, -1, 2);
-pub const TRIPLES: KeyLayout = fixed(1, -1, 3);
-pub const COUNTED: KeyLayout = KeyLayout::Counted { at: 1, has_destination: false };
-pub const COUNTED_SECOND: KeyLayout = KeyLayout::Counted { at: 2, has_destination: false };
+pub(crate) const TWO: KeyLayout = fixed(1, 2, 1);
+pub(crate) const SECOND: KeyLayout = fixed(2, 2, 1);
+pub(crate) const ALL: KeyLayout = fixed(1, -1, 1);
+pub(crate) const ALL_BUT_LAST: KeyLayout = fixed(1, -2, 1);
+pub(crate) const PAIRS: KeyLayout = fixed(1, -1, 2);
+pub(crate) const TRIPLES: KeyLayout = fixed(1, -1, 3);
+pub(crate) const COUNTED: KeyLayout = KeyLayout::Counted { at: 1, has_destination: false };
+pub(crate) const COUNTED_SECOND: KeyLayout = KeyLayout::Counted { at: 2, has_destination: false };
 pub const STORED: KeyLayout = KeyLayout::Counted { at: 2, has_destination: true };
-pub const STREAMS: KeyLayout = KeyLayout::Streams;
+pub(crate) const STREAMS: KeyLayout = KeyLayout::Streams;
 
 impl KeyLayout {
     /// The positions that do not depend on the arguments, as `COMMAND` shows them.

@@ -144,11 +144,11 @@ impl Flags {
     /// The command may change data.
     pub const WRITE: Flags = Flags(1);
     /// The command only reads data.
-    pub const READONLY: Flags = Flags(2);
+    pub(crate) const READONLY: Flags = Flags(2);
     /// Can make the store grow: refused when memory is used up.
     pub const DENYOOM: Flags = Flags(4);
     /// In constant or logarithmic time.
-    pub const FAST: Flags = Flags(8);
+    pub(crate) const FAST: Flags = Flags(8);
     /// Answered while the node loads its state.
     pub const LOADING: Flags = Flags(16);
     /// Answered before the client has authenticated.

@@ -41,7 +41,7 @@ pub const UNRECORDED: &[u8] = b">0\r\n";
 pub const STUCK: &str = "TRYAGAIN a key is locked by a transaction that waits for an unavailable partition; this attempt was not executed";
 
 /// A backup captures so many groups together.
-pub const PARTITIONS_MAX: u32 = 256;
+pub(crate) const PARTITIONS_MAX: u32 = 256;
 /// The size of one command or transaction across partitions.
 pub const COMMAND_BYTES_MAX: usize = 32 * MIB;
 /// The stored data that one command or script carries to another partition.

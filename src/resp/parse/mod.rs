@@ -22,7 +22,7 @@ pub struct Limits {
 }
 
 /// Longest inline command and longest line of a number, in bytes (Redis's PROTO_INLINE_MAX_SIZE).
-pub const INLINE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const INLINE_BYTES_MAX: usize = 64 * 1024;
 
 impl Limits {
     /// What a client may ask for before it has authenticated (as in Redis): enough to authenticate.
@@ -141,7 +141,6 @@ impl Parser {
     }
 
     /// Gives the arguments of the last command at these positions the form of keys in `database`, which is not 0.
-    #[doc(hidden)]
     pub fn replace(&mut self, bytes: &[u8], positions: impl Iterator<Item = usize>, database: u8) {
         let mut replaced = std::mem::take(&mut self.replaced);
         replaced.clear();

@@ -4,10 +4,10 @@
 //! [`Seal`] between the replica and the network. Both learn of links from the network's receiver and hold the keys of one life of
 //! each link. Where that is not the replica's core, a [`Judge`] checks signatures there too.
 
-pub mod open;
+pub(crate) mod open;
 pub mod seal;
 mod shares;
-pub mod verifier;
+pub(crate) mod verifier;
 
 pub use open::Open;
 pub use seal::Seal;

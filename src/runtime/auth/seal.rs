@@ -177,7 +177,7 @@ impl Seal {
         self.counters
     }
     /// Does one bounded turn of work and returns how much was done.
-    pub fn turn(&mut self, now: Instant) -> usize {
+    pub(crate) fn turn(&mut self, now: Instant) -> usize {
         let mut done = self.take_links(now);
         for _ in 0..TURN_MESSAGES_MAX {
             let [replica, store] = &mut self.outgoing;

@@ -54,7 +54,7 @@ impl Judge {
 
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
-    pub fn judge(&mut self, opened: &mut Opened) -> usize {
+    pub(crate) fn judge(&mut self, opened: &mut Opened) -> usize {
         let group = quorate_core::catalog::switch::untagged(opened.group);
         let found = match &mut self.find_group {
             Some(find_group) => find_group(group).map(|(class, leader)| (Some(class), leader)),

@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     /// The node at a position: this node if it came later and has that position, or else the initial member.
-    pub fn member(&self, id: NodeId) -> Option<&Member> {
+    pub(crate) fn member(&self, id: NodeId) -> Option<&Member> {
         self.joined.iter().chain(&self.members).find(|m| m.id == id)
     }
     /// The ids of all first members.

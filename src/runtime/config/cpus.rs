@@ -4,7 +4,7 @@
 const CPU_MAX: usize = 1023;
 
 /// The CPUs in the order in which they are written, or the rule that the text breaks.
-pub fn parse(text: &str) -> Result<Vec<usize>, String> {
+pub(crate) fn parse(text: &str) -> Result<Vec<usize>, String> {
     let mut cpus = Vec::new();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu <= CPU_MAX);

@@ -90,7 +90,7 @@ use limits::{KIB, MIB};
 /// The array of tables that names the members; not a knob, because it has a shape of its own.
 pub const MEMBERS_KEY: &str = "cluster.members";
 /// The keys of one member.
-pub const MEMBER_KEYS: &[&str] = &["id", "peer", "client", "admin", "region", "key", "signing_key"];
+pub(crate) const MEMBER_KEYS: &[&str] = &["id", "peer", "client", "admin", "region", "key", "signing_key"];
 
 /// The array of tables that names this node itself where it came later; as those of members.
 pub const JOINED_KEY: &str = "cluster.joined";
@@ -98,12 +98,12 @@ pub const JOINED_KEY: &str = "cluster.joined";
 /// The array of tables that names the native clients.
 pub const CLIENTS_KEY: &str = "cluster.clients";
 /// The keys of one client.
-pub const CLIENT_KEYS: &[&str] = &["id", "key", "signing_key"];
+pub(crate) const CLIENT_KEYS: &[&str] = &["id", "key", "signing_key"];
 
 /// The array of tables that defines the classes of keys with which the cluster begins.
 pub const GROUPS_KEY: &str = "cluster.groups";
 /// The keys of one class.
-pub const GROUP_KEYS: &[&str] = &[
+pub(crate) const GROUP_KEYS: &[&str] = &[
     "name",
     "protocol",
     "prefix",
@@ -830,7 +830,7 @@ pub fn find(key: &str) -> Option<&'static Knob> {
 }
 
 /// A key that looks like this one, if any does: for "did you mean".
-pub fn nearest(key: &str) -> Option<&'static str> {
+pub(crate) fn nearest(key: &str) -> Option<&'static str> {
     let keys = KNOBS.iter().map(|k| k.key).chain([MEMBERS_KEY, JOINED_KEY, CLIENTS_KEY, GROUPS_KEY]);
     keys.map(|k| (similarity(key, k), k))
         .filter(|(s, _)| 0.75 <= *s)

@@ -49,7 +49,6 @@ pub struct Layers {
 }
 
 /// In the data directory of a node that has replaced the member at its addresses.
-#[doc(hidden)]
 pub const MEMBER_FILE: &str = "member.toml";
 
 /// The prefix of environment variables: `QUORATE_RAFT__HEARTBEAT=20ms`.
@@ -116,7 +115,6 @@ impl Layers {
     }
 
     /// Takes the id and the keys of a node that has rejoined from its data directory. They win over all other layers.
-    #[doc(hidden)]
     pub fn add_member_file(&mut self) -> Result<(), ConfigError> {
         let path = self.path("node.dir").ok().flatten().map(|dir| dir.join(MEMBER_FILE));
         let Some(path) = path.filter(|path| path.exists()) else { return Ok(()) };

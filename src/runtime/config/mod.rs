@@ -41,7 +41,6 @@ pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
 pub use error::ConfigError;
 pub use healing::{Healing, HealingMode};
 pub use layers::Layers;
-#[doc(hidden)]
 pub use layers::MEMBER_FILE;
 pub use origin::Origin;
 pub use process::{

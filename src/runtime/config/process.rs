@@ -266,7 +266,7 @@ pub struct Store {
 
 impl Store {
     /// The same in whole MiB, as entries of a pbft group carry it.
-    pub fn mib_max(&self) -> u32 {
+    pub(crate) fn mib_max(&self) -> u32 {
         u32::try_from(self.maxmemory.div_ceil(1 << 20)).expect("the largest is 2^44 bytes")
     }
 }

@@ -8,7 +8,6 @@ use quorate_core::protocol::{pbft, raft};
 
 impl Resolved {
     /// Like `protocol_settings`, with what follows from the default class's protocol and age.
-    #[doc(hidden)]
     pub fn default_class_settings(&self) -> Settings {
         self.protocol_settings().of_class(self.group.protocol, self.cluster.initial_level)
     }

@@ -45,7 +45,7 @@ impl Layers {
 }
 
 /// Splits the error's text into cause and cure.
-pub fn invalid(error: &RegionError) -> Invalid {
+pub(crate) fn invalid(error: &RegionError) -> Invalid {
     let text = error.to_string();
     let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
     Invalid::new(cause, cure)

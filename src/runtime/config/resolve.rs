@@ -29,26 +29,22 @@ impl Layers {
     }
 
     /// `client.single_master`, which holds for a whole process.
-    #[doc(hidden)]
     pub fn single_master(&self) -> Result<bool, ConfigError> {
         self.boolean("client.single_master")
     }
 
     /// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
-    #[doc(hidden)]
     pub fn memory_limits(&self) -> Result<[u64; 2], ConfigError> {
         let ([cache, ram], memory) = (self.stated_limits()?, super::auto::Root("/".into()).memory_bytes());
         Ok([cache.unwrap_or(memory / 2), ram.unwrap_or((memory / 4 * 3).max(cache.unwrap_or(0)))])
     }
 
     /// `node.rejoin`.
-    #[doc(hidden)]
     pub fn may_rejoin(&self) -> Result<bool, ConfigError> {
         self.boolean("node.rejoin")
     }
 
     /// `store.scrub_interval`, which holds for a whole process.
-    #[doc(hidden)]
     pub fn scrub_interval(&self) -> Result<std::time::Duration, ConfigError> {
         self.duration("store.scrub_interval")
     }
@@ -59,13 +55,11 @@ impl Layers {
     }
 
     /// `io.backend` and `log_lines.level`, which hold for a whole process.
-    #[doc(hidden)]
     pub fn of_process(&self) -> Result<(&'static str, &'static str), ConfigError> {
         Ok((self.word("io.backend")?, self.word("log_lines.level")?))
     }
 
     /// `client.sentinel_names`, each with its class. They too hold for a whole process.
-    #[doc(hidden)]
     pub fn sentinel_names(&self) -> Result<Vec<(String, String)>, ConfigError> {
         const KEY: &str = "client.sentinel_names";
         let (text, mut names) = (self.text(KEY).unwrap_or_default(), Vec::<(String, String)>::new());
@@ -86,7 +80,6 @@ impl Layers {
     }
 
     /// The same as `resolve`, but threshold keys may be missing.
-    #[doc(hidden)]
     pub fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;

@@ -57,7 +57,6 @@ pub(super) fn unpin() {
 }
 
 /// The cores of the process to which no thread is pinned, or all if there are none. The calling thread may be pinned.
-#[doc(hidden)]
 pub fn spare_cores() -> Vec<usize> {
     let all = process_cores();
     let spare = Vec::from_iter(all.iter().copied().filter(|core| !lock(&PINNED).contains(core)));
@@ -65,7 +64,6 @@ pub fn spare_cores() -> Vec<usize> {
 }
 
 /// Gives the calling thread a low priority, and these cores.
-#[doc(hidden)]
 pub fn run_in_background(cores: &[usize]) {
     set_cores(cores);
     // SAFETY: the call takes no pointer. On Linux, 0 is the calling thread.

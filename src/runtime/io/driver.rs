@@ -292,7 +292,6 @@ pub trait Driver {
     /// What `Op::SyncDirectory` does, for start-up. Blocks.
     fn sync_directory(&mut self, path: &std::path::Path) -> io::Result<()>;
     /// Runs blocking calls of [`crate::fs`] that must see the files of this driver, for start-up.
-    #[doc(hidden)]
     fn with_files(&mut self, work: &mut dyn FnMut()) {
         work();
     }
@@ -341,7 +340,7 @@ impl Outcome {
     ///
     /// # Panics
     /// When it is of another kind.
-    pub fn buffer(self) -> io::Result<Buffer> {
+    pub(crate) fn buffer(self) -> io::Result<Buffer> {
         match self {
             Outcome::Written(buffer) | Outcome::Read(buffer) => Ok(buffer),
             Outcome::Failed { error, .. } => Err(error),

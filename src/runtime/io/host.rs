@@ -126,7 +126,6 @@ fn sync_write_us(dir: &Path) -> Option<f64> {
 }
 
 /// Creates a file that takes `bytes` of the disk. It stays sparse where the file system cannot set space aside.
-#[doc(hidden)]
 pub fn allocate(path: &Path, bytes: u64) -> std::io::Result<()> {
     let file = std::fs::File::create(path)?;
     // SAFETY: the call takes no pointer.

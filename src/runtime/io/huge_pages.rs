@@ -36,13 +36,8 @@ impl Collapser {
         (!enabled.contains("[never]")).then_some(Collapser { next: 0 })
     }
 
-    /// Collapses the dense ones among the next ranges of the heap.
-    pub fn step(&mut self) {
-        self.step_pages(STEP_PAGES);
-    }
-
     /// Like `step`, at a pace that suits so many stored keys and bytes. A few gain too little to pay for the copy.
-    pub fn step_for(&mut self, keys: u64, bytes: u64) {
+    pub fn step(&mut self, keys: u64, bytes: u64) {
         let for_bytes =
             if bytes < STORED_BYTES_MIN { 0 } else { STEP_PAGES_MIN.max(bytes / STORED_BYTES_PER_PAGE) };
         self.step_pages(STEP_PAGES.min(for_bytes.max(keys / KEYS_PER_PAGE) as usize));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// What a disk writes at once, in bytes.
-pub const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 
 const ENOSPC: i32 = 28;
 
@@ -107,7 +107,8 @@ impl Disk {
         self.files.values_mut().for_each(|f| f.content.clone_from(&f.stable));
     }
     /// Kills the process: completed writes stay readable, of those in flight `done` says which were carried out.
-    pub fn kill(&mut self, done: &mut dyn FnMut(usize) -> bool) {
+    #[cfg(test)]
+    pub(crate) fn kill(&mut self, done: &mut dyn FnMut(usize) -> bool) {
         for (index, p) in std::mem::take(&mut self.in_flight).into_values().enumerate() {
             if done(index) {
                 self.carry_out(p, false);
@@ -115,11 +116,13 @@ impl Disk {
         }
     }
     /// Numbers of writes in flight.
-    pub fn in_flight(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
     /// Lets all files together hold at most `bytes` (`None` for any number).
-    pub fn limit(&mut self, bytes: Option<u64>) {
+    #[cfg(test)]
+    pub(crate) fn limit(&mut self, bytes: Option<u64>) {
         self.capacity = bytes;
     }
     /// Lets the next write fail with this error number.
@@ -127,11 +130,13 @@ impl Disk {
         self.faults.push(errno);
     }
     /// Refuses direct I/O from now on, and to set space aside.
-    pub fn refuse_direct(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn refuse_direct(&mut self) {
         self.buffered = true;
     }
     /// Lets no further file be made, with this error number, or again.
-    pub fn refuse_files(&mut self, errno: Option<i32>) {
+    #[cfg(test)]
+    pub(crate) fn refuse_files(&mut self, errno: Option<i32>) {
         self.no_files = errno;
     }
     /// What a reader sees of a file.
@@ -149,11 +154,13 @@ impl Disk {
         change(&mut file.stable);
     }
     /// Removes a file, durably.
-    pub fn remove(&mut self, path: &Path) {
+    #[cfg(test)]
+    pub(crate) fn remove(&mut self, path: &Path) {
         self.files.remove(path);
     }
     /// A disk that holds the same, with nothing in flight.
-    pub fn copy(&self) -> Disk {
+    #[cfg(test)]
+    pub(crate) fn copy(&self) -> Disk {
         let files = self.files.iter().map(|(path, f)| (path.clone(), f.copy())).collect();
         Disk { files, in_flight: self.in_flight.clone(), ..Disk::default() }
     }
@@ -225,6 +232,7 @@ impl Pending {
 }
 
 impl File {
+    #[cfg(test)]
     fn copy(&self) -> File {
         let (content, stable) = (self.content.clone(), self.stable.clone());
         File { content, stable, pending: self.pending.clone(), named: self.named }
@@ -282,11 +290,12 @@ impl MemoryDriver {
     }
     /// Lets the process die during the write that follows the next `writes`: it and all later ones fail, and stay in flight for the
     /// crash to decide about.
-    pub fn die_after(&mut self, writes: usize) {
+    #[cfg(test)]
+    pub(crate) fn die_after(&mut self, writes: usize) {
         self.writes_left = Some(writes);
     }
     /// Whether such a write has come.
-    pub fn has_died(&self) -> bool {
+    pub(crate) fn has_died(&self) -> bool {
         self.writes_left == Some(usize::MAX)
     }
     /// Number of operations that have not completed.
@@ -294,7 +303,7 @@ impl MemoryDriver {
         self.waiting.len()
     }
     /// Completes the outstanding operation at `index`, counted in the order submitted.
-    pub fn finish(&mut self, index: usize) {
+    pub(crate) fn finish(&mut self, index: usize) {
         let waiting = self.waiting.remove(index);
         let completion = self.carry_out(waiting);
         self.finished.push(completion);

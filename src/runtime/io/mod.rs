@@ -13,7 +13,6 @@ pub mod bind_retry;
 pub mod clock;
 pub mod driver;
 pub mod entropy;
-#[doc(hidden)]
 pub mod fatal;
 pub mod heap;
 pub mod host;
@@ -27,7 +26,6 @@ pub mod port;
 pub mod process;
 pub mod profile;
 pub mod progress;
-#[doc(hidden)]
 pub mod restart;
 pub mod scratch;
 pub mod streaming;

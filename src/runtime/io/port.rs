@@ -50,11 +50,11 @@ impl SharedPort {
     }
 
     /// The number of this end's shard.
-    pub fn shard(&self) -> u8 {
+    pub(crate) fn shard(&self) -> u8 {
         self.shard
     }
     /// The number of shards.
-    pub fn shards(&self) -> u8 {
+    pub(crate) fn shards(&self) -> u8 {
         self.shared.shards.len() as u8
     }
 
@@ -87,7 +87,7 @@ impl SharedPort {
     }
 
     /// Passes a socket without outstanding operations to another shard, with the bytes that have been read from it.
-    pub fn pass(&self, shard: u8, fd: Fd, bytes: Vec<u8>, driver: &mut dyn Driver) {
+    pub(crate) fn pass(&self, shard: u8, fd: Fd, bytes: Vec<u8>, driver: &mut dyn Driver) {
         let (sender, doorbell) = &self.shared.shards[usize::from(shard)];
         match sender.try_send((driver.detach(fd), bytes)) {
             Ok(()) => doorbell.ring(),

@@ -39,7 +39,8 @@ impl<T> Strangers<T> {
         self.connections.len()
     }
     /// Whether there is none.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 
@@ -65,7 +66,7 @@ impl<T> Strangers<T> {
     }
 
     /// The connection that arrived first.
-    pub fn oldest(&self) -> Option<(u64, &T)> {
+    pub(crate) fn oldest(&self) -> Option<(u64, &T)> {
         self.connections.first_key_value().map(|(id, (_, value))| (*id, value))
     }
 

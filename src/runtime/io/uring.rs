@@ -76,7 +76,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a driver has done so far.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// System calls `io_uring_enter`.
     pub enters: u64,
     /// Of these, ones that could sleep.
@@ -223,7 +223,8 @@ impl Uring {
     }
 
     /// What was done so far.
-    pub fn counters(&self) -> &Counters {
+    #[cfg(test)]
+    pub(crate) fn counters(&self) -> &Counters {
         &self.counters
     }
 

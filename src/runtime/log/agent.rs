@@ -81,19 +81,16 @@ impl LogAgent {
         }
     }
     /// Erases the log whenever `erasure` asks for it. The agent notices that in its next turn.
-    #[doc(hidden)]
     pub fn with_erasure(self, erasure: Arc<Erasure>) -> LogAgent {
         LogAgent { erasure, ..self }
     }
     /// Scrubs the log when `health` asks for it, and reports damage there.
-    #[doc(hidden)]
     pub fn with_health(mut self, health: Arc<super::Health>) -> LogAgent {
         self.log.health = health;
         self
     }
     /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room. It creates
     /// further ones while `may_grow` is 1.
-    #[doc(hidden)]
     pub fn with_room_max(mut self, bytes: Number, may_grow: Number) -> LogAgent {
         (self.log.room_max, self.log.may_grow) = (bytes, may_grow);
         self
@@ -114,7 +111,8 @@ impl LogAgent {
         self
     }
     /// Returns the log that this agent writes.
-    pub fn log(&self) -> &Log {
+    #[cfg(test)]
+    pub(crate) fn log(&self) -> &Log {
         &self.log
     }
     /// Whether what has come can wait for more. Nobody waits for a log that is not durable, and a write costs as much as what it is about.

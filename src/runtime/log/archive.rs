@@ -61,7 +61,7 @@ impl Location {
 
 /// What a batch header of the log states about the archive. Later marks compare greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Mark {
+pub(crate) struct Mark {
     /// 0 while the log has no archive.
     epoch: u32,
     blocks: u32,

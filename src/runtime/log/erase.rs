@@ -113,7 +113,7 @@ impl Log {
 
     /// Does the next step of the erasure that `shared` asks for, if any. Returns whether it did.
     #[inline]
-    pub fn erase(&mut self, shared: &Erasure, driver: &mut dyn Driver) -> bool {
+    pub(crate) fn erase(&mut self, shared: &Erasure, driver: &mut dyn Driver) -> bool {
         shared.done.get() < shared.asked.get() && self.failed.is_none() && self.step_erasure(shared, driver)
     }
 

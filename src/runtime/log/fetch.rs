@@ -63,27 +63,27 @@ enum Step {
 
 impl Log {
     /// Whether another errand can be taken.
-    pub fn can_fetch(&self) -> bool {
+    pub(crate) fn can_fetch(&self) -> bool {
         let f = &self.fetches;
         f.waiting.len() + f.running.len() + f.answers.len() < FETCHES_MAX
     }
     /// Takes an errand. Only while `can_fetch`.
-    pub fn fetch(&mut self, fetch: LogFetch) {
+    pub(crate) fn fetch(&mut self, fetch: LogFetch) {
         assert!(self.can_fetch());
         self.figures.fetches += 1;
         self.fetches.waiting.push_back(fetch);
     }
     /// The next answer.
-    pub fn take_fetched(&mut self) -> Option<LogFetched> {
+    pub(crate) fn take_fetched(&mut self) -> Option<LogFetched> {
         self.fetches.answers.pop_front()
     }
     /// Puts back an answer that could not be handed on.
-    pub fn return_fetched(&mut self, fetched: LogFetched) {
+    pub(crate) fn return_fetched(&mut self, fetched: LogFetched) {
         self.fetches.answers.push_front(fetched);
     }
 
     /// Starts what can be started. Returns how many errands moved on.
-    pub fn run_fetches(&mut self, driver: &mut dyn Driver) -> usize {
+    pub(crate) fn run_fetches(&mut self, driver: &mut dyn Driver) -> usize {
         let mut moved = 0;
         for _ in 0..self.fetches.waiting.len() {
             if READS_MAX <= self.fetches.running.len() || self.failed.is_some() {

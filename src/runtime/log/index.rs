@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 /// Where a record lies. Locations in segments order as the log does; `archive` describes the others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Location {
+pub(crate) struct Location {
     /// The segment's sequence.
     pub segment: u32,
     /// Bytes from the segment's start.
@@ -111,7 +111,7 @@ pub struct Group {
 
 impl Group {
     /// Where the entry or value at `place` lies.
-    pub fn entry(&self, place: Slot) -> Option<Location> {
+    pub(crate) fn entry(&self, place: Slot) -> Option<Location> {
         let entry = self.entry_index(place).map(|index| self.entries[index].at);
         entry.or_else(|| self.values.get(&place).copied())
     }
@@ -125,7 +125,7 @@ impl Group {
         self.first.0..self.first.0 + self.entries.len() as u64
     }
     /// The highest place that has, or had, an entry or a value; 0 for none.
-    pub fn newest(&self) -> Slot {
+    pub(crate) fn newest(&self) -> Slot {
         let value = self.values.last_key_value().map_or(Slot::ZERO, |(place, _)| *place);
         Slot(self.places().end.saturating_sub(1)).max(value).max(self.floor_place())
     }
@@ -134,7 +134,7 @@ impl Group {
         self.floor.as_ref().map_or(Slot::ZERO, |f| f.place)
     }
     /// Whether the entries begin right above the floor. Holds in a running log, and for a whole recovered one.
-    pub fn is_dense(&self) -> bool {
+    pub(crate) fn is_dense(&self) -> bool {
         self.entries.is_empty() || self.first == self.floor_place().next()
     }
     /// The newest vote and floor.
@@ -230,11 +230,12 @@ impl Index {
         self.groups.get(&group)
     }
     /// Iterates over all groups, in order of their ids.
-    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
         self.groups.iter().map(|(id, g)| (*id, g))
     }
     /// Takes a record in, in the order of the log. An error says that the record cannot follow what came before it.
-    pub fn take(
+    #[cfg(test)]
+    pub(crate) fn take(
         &mut self,
         group: GroupId,
         kind: RecordKind,
@@ -306,17 +307,17 @@ impl Index {
         }
     }
     /// A floor has become durable.
-    pub fn floor_durable(&mut self, group: GroupId, place: Slot) {
+    pub(crate) fn floor_durable(&mut self, group: GroupId, place: Slot) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.floor_durable = place.max(group.floor_durable);
         }
     }
     /// Everything so far has become durable.
-    pub fn all_durable(&mut self) {
+    pub(crate) fn all_durable(&mut self) {
         self.groups.values_mut().for_each(|g| g.floor_durable = g.floor_place());
     }
     /// The newest vote and floor of every group. The catalog comes first.
-    pub fn preamble(&self) -> impl Iterator<Item = Stored> {
+    pub(crate) fn preamble(&self) -> impl Iterator<Item = Stored> {
         self.groups.values().flat_map(Group::state)
     }
 

@@ -37,44 +37,39 @@
 //! none of them records a truncated batch as durable. The truncated batch itself is erased, because its
 //! replacement may be written to the next segment.
 
-pub mod agent;
+pub(crate) mod agent;
 mod archive;
-pub mod compact;
+pub(crate) mod compact;
 mod erase;
 pub mod error;
-pub mod fetch;
+pub(crate) mod fetch;
 mod files;
 mod flush_delay;
-pub mod index;
+pub(crate) mod index;
 pub mod inspect;
 mod live;
 mod mirror;
 pub mod offline;
 pub mod record;
-pub mod recover;
+pub(crate) mod recover;
 mod repair;
 mod retire;
 mod rewrite;
-pub mod scan;
+pub(crate) mod scan;
 mod scrub;
 pub mod segment;
 pub mod superblock;
-pub mod writer;
+pub(crate) mod writer;
 
 #[cfg(test)]
 mod tests;
 
 pub use agent::{LogAgent, Rings, Told};
-pub use archive::Mark as ArchiveMark;
-#[doc(hidden)]
 pub use erase::Erasure;
 pub use error::{Fatal, LogError};
-#[doc(hidden)]
 pub use mirror::MIRRORED_BODY_BYTES_MAX;
-#[doc(hidden)]
 pub use repair::{BodyPlace, MissingBody, has_unknown_end, restore_headers};
 pub use rewrite::bytes_max;
-#[doc(hidden)]
 pub use scrub::Health;
 pub use superblock::{Superblock, SuperblockError};
 pub use writer::Log;

@@ -41,18 +41,7 @@ pub fn create(driver: &mut dyn Driver, options: Options, records: Vec<Stored>) -
     Ok(())
 }
 
-/// Gives `emit` the records that a start would replay, in the same order, but changes no file.
-pub fn replay(
-    data: &Path,
-    identity: Identity,
-    shard: u16,
-    emit: &mut dyn FnMut(Stored),
-) -> Result<(), LogError> {
-    read(data, (identity, shard), false, &mut |stored, _| emit(stored))
-}
-
 /// Like `replay`, for a log that may be damaged. A record whose body is wrong comes with the digest of the right one.
-#[doc(hidden)]
 pub fn salvage(
     data: &Path,
     identity: Identity,

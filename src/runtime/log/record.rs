@@ -24,12 +24,12 @@ pub type Checksum = [u8; 16];
 /// Bytes of a batch header.
 pub const BATCH_HEADER: usize = 128;
 /// Bytes of a record's head.
-pub const RECORD_HEAD: usize = 112;
+pub(crate) const RECORD_HEAD: usize = 112;
 
 const BATCH_MAGIC: u64 = u64::from_le_bytes(*b"QUOBATCH");
 
 /// Bytes that a record takes.
-pub fn record_bytes(stored: &Stored) -> usize {
+pub(crate) fn record_bytes(stored: &Stored) -> usize {
     RECORD_HEAD + stored.meta.bytes().len() + stored.body.len()
 }
 /// Most bytes of a batch that holds one record with a body of `body` bytes.
@@ -150,7 +150,7 @@ fn checksum_at(bytes: &[u8], at: usize) -> Checksum {
 
 impl BatchHeader {
     /// Writes it to the start of `out`; returns its checksum.
-    pub fn write(&self, keys: &Keys, out: &mut [u8]) -> Checksum {
+    pub(crate) fn write(&self, keys: &Keys, out: &mut [u8]) -> Checksum {
         self.write_with(keys, Mark::default(), out)
     }
     /// Like `write`, and states the end of the archive.
@@ -239,7 +239,7 @@ pub struct Head {
 
 /// Where a record is written.
 #[derive(Clone, Copy)]
-pub struct At {
+pub(crate) struct At {
     /// The segment's sequence.
     pub segment: u32,
     /// Bytes from the segment's start.
@@ -249,7 +249,13 @@ pub struct At {
 }
 
 /// Writes a record to the start of `out` (the only copy that the log makes of a body); returns its checksum.
-pub fn write_record(keys: &Keys, stored: &Stored, at: At, previous: Checksum, out: &mut [u8]) -> Checksum {
+pub(crate) fn write_record(
+    keys: &Keys,
+    stored: &Stored,
+    at: At,
+    previous: Checksum,
+    out: &mut [u8],
+) -> Checksum {
     let meta = stored.meta.bytes();
     let (head, rest) = out.split_at_mut(RECORD_HEAD + meta.len());
     head[16..32].copy_from_slice(&previous);
@@ -277,7 +283,7 @@ fn kind_of(byte: u8) -> Option<RecordKind> {
 
 impl Head {
     /// Reads and verifies the head and meta at the start of `bytes`, which may end before the body does.
-    pub fn read(keys: &Keys, bytes: &[u8]) -> Result<Head, Flaw> {
+    pub(crate) fn read(keys: &Keys, bytes: &[u8]) -> Result<Head, Flaw> {
         if bytes.len() < RECORD_HEAD {
             return Err(Flaw::Length);
         }
@@ -307,15 +313,15 @@ impl Head {
         Location { segment: self.segment, position: self.position }
     }
     /// Bytes that the whole record takes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.body_at() + self.body as usize
     }
     /// Where the body begins, from the start of the head.
-    pub fn body_at(&self) -> usize {
+    pub(crate) fn body_at(&self) -> usize {
         RECORD_HEAD + self.meta.bytes().len()
     }
     /// The record, if `body` has the digest that the head names.
-    pub fn with_body(&self, body: Bytes) -> Result<Stored, Flaw> {
+    pub(crate) fn with_body(&self, body: Bytes) -> Result<Stored, Flaw> {
         let body = if canary::on(Canary::TornTailValid) {
             Body::new(body)
         } else {
@@ -362,7 +368,7 @@ impl<'a> Records<'a> {
         Records { keys, bytes, header, at: BATCH_HEADER, left: header.records, chain: header.previous }
     }
     /// Where the next record lies, from the batch's start.
-    pub fn at(&self) -> usize {
+    pub(crate) fn at(&self) -> usize {
         self.at
     }
     /// The next record; an error at the end too, if the batch does not end as its header says.

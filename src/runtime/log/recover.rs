@@ -67,7 +67,6 @@ impl Log {
     /// Like `recover_after`, for a node that repairs itself. The log keeps a mirror, and a damaged body is no error: `emit` is told whether
     /// each is intact, and [`Log::missing_bodies`] lists the others. After an error, [`restore_headers`](super::restore_headers) may help.
     /// Until `is_restored` says that this was tried, a damaged body that the mirror should have is an error too.
-    #[doc(hidden)]
     pub fn recover_damaged(
         driver: &mut dyn Driver,
         options: Options,

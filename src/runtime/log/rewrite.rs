@@ -138,16 +138,16 @@ impl Archive {
 
 impl Log {
     /// The bytes of the records that are still needed, in segments and archive.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         let usage = self.index.usage();
         usage.in_segments + usage.in_archive
     }
     /// The length of the archive; 0 if the log has none.
-    pub fn archive_bytes(&self) -> u64 {
+    pub(crate) fn archive_bytes(&self) -> u64 {
         self.archive.committed.bytes
     }
     /// Whether a segment is being rewritten or the archive compacted.
-    pub fn is_rewriting(&self) -> bool {
+    pub(crate) fn is_rewriting(&self) -> bool {
         self.archive.job.is_some()
     }
 

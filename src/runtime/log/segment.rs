@@ -15,10 +15,10 @@ const MAGIC: u64 = u64::from_le_bytes(*b"QUOSEGMT");
 const HEADER: usize = 128;
 
 /// Where the first batch begins.
-pub const FIRST_BATCH: u32 = ALIGN as u32;
+pub(crate) const FIRST_BATCH: u32 = ALIGN as u32;
 
 /// Of how many file numbers in a row none must exist before there are taken to be no more.
-pub const MISSING_MAX: u16 = 32;
+pub(crate) const MISSING_MAX: u16 = 32;
 
 /// The file with this number. The two highest numbers name the files of the archive.
 pub fn path(directory: &Path, file: u16) -> PathBuf {
@@ -30,7 +30,7 @@ pub fn path(directory: &Path, file: u16) -> PathBuf {
 
 /// The first block of a segment's file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentHeader {
+pub(crate) struct SegmentHeader {
     /// The cluster and node that own the segment.
     pub identity: Identity,
     /// Which of the node's shards.
@@ -46,7 +46,7 @@ pub struct SegmentHeader {
 }
 
 /// What a segment's first block turned out to be.
-pub enum Found {
+pub(crate) enum Found {
     /// A valid header.
     Header(SegmentHeader),
     /// The header of another version of this program.
@@ -117,15 +117,15 @@ pub struct Segment {
 
 impl Segment {
     /// A segment without batches.
-    pub fn empty(sequence: u32, file: u16, bytes: u32) -> Segment {
+    pub(crate) fn empty(sequence: u32, file: u16, bytes: u32) -> Segment {
         Segment { sequence, file, bytes, end: FIRST_BATCH, highest: BTreeMap::new(), opened_by: 0 }
     }
     /// Bytes that still fit.
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         (self.bytes - self.end) as usize
     }
     /// Remembers that an entry lies in it.
-    pub fn holds(&mut self, group: GroupId, place: Slot) {
+    pub(crate) fn holds(&mut self, group: GroupId, place: Slot) {
         let highest = self.highest.entry(group).or_default();
         *highest = place.max(*highest);
     }

@@ -112,7 +112,7 @@ pub enum SuperblockError {
 /// What one copy turned out to be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "two exist at a time, and the type is `Copy`")]
-pub enum Copy {
+pub(crate) enum Copy {
     /// The copy is valid.
     Valid(Superblock),
     /// It verifies, but another version wrote it.
@@ -175,7 +175,7 @@ pub fn judge(file: &Path, bytes: &[u8], expected: Option<Identity>) -> Result<Su
     }
 }
 /// Decodes both copies from the file's bytes.
-pub fn copies(bytes: &[u8]) -> [Copy; 2] {
+pub(crate) fn copies(bytes: &[u8]) -> [Copy; 2] {
     [0, ALIGN].map(|at| Superblock::decode(bytes.get(at..).unwrap_or(&[])))
 }
 

@@ -312,12 +312,12 @@ impl Log {
         self.buffered
     }
     /// How many bytes of batches fit into what is prepared. It falls towards zero only when no segment can be made (disk full).
-    pub fn room(&self) -> u64 {
+    pub(crate) fn room(&self) -> u64 {
         let spares = self.spares.iter().map(|s| s.room() as u64).sum::<u64>();
         spares + self.active().room() as u64
     }
     /// The same while it can only fall; there is always more while segments can be made.
-    pub fn room_known(&self) -> u64 {
+    pub(crate) fn room_known(&self) -> u64 {
         match (self.is_blocked(), self.disk_full) {
             (true, _) => 0,
             (false, true) => self.room().min(self.room_max.get()),
@@ -325,14 +325,14 @@ impl Log {
         }
     }
     /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         self.disk_full || self.is_blocked()
     }
     fn is_blocked(&self) -> bool {
         self.flights.iter().any(|flight| flight.is_blocked)
     }
     /// Nothing is in flight, and nothing more needs writing.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.flights.is_empty() && self.sealed && self.held.is_none() && self.carry.is_empty()
     }
     pub(super) fn active(&self) -> &Segment {
@@ -393,7 +393,7 @@ impl Log {
     }
     /// Writes a batch without records if the newest one's durability, or the oldest segment, is not yet written down. Returns whether
     /// it did.
-    pub fn seal(&mut self, driver: &mut dyn Driver) -> bool {
+    pub(crate) fn seal(&mut self, driver: &mut dyn Driver) -> bool {
         if self.failed.is_some() || self.sealed || !self.flights.is_empty() {
             return false;
         }
@@ -407,7 +407,7 @@ impl Log {
         (self.sealed, self.seal_at) = (false, Some(now));
     }
     /// When `seal` is due. Not while it could do nothing: whoever waits for it would not sleep.
-    pub fn seal_at(&self) -> Option<Instant> {
+    pub(crate) fn seal_at(&self) -> Option<Instant> {
         let has_room = ALIGN <= self.active().room() || self.has_next();
         if self.sealed || !self.flights.is_empty() || !has_room { None } else { self.seal_at }
     }
@@ -641,15 +641,14 @@ impl Log {
         self.segments[(sequence - self.segments[0].sequence) as usize].bytes
     }
     /// How many segments are needed.
-    pub fn segment_count(&self) -> usize {
+    pub(crate) fn segment_count(&self) -> usize {
         self.segments.len()
     }
     /// Bytes of the segments that are needed, and of the archive.
-    pub fn needed_bytes(&self) -> u64 {
+    pub(crate) fn needed_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| u64::from(segment.bytes)).sum::<u64>() + self.archive_bytes()
     }
     /// The live records whose bodies [`Log::recover_damaged`] has found damaged.
-    #[doc(hidden)]
     pub fn missing_bodies(&self) -> Vec<super::MissingBody> {
         let file = |at: Location| match at.is_archived() {
             true => self.archive.committed.mark().file(),
@@ -663,7 +662,7 @@ impl Log {
         self.torn.as_deref()
     }
     /// The oldest place of a group that the log holds; 0 for none.
-    pub fn first(&self, group: GroupId) -> Slot {
+    pub(crate) fn first(&self, group: GroupId) -> Slot {
         let held = self.index.group(group).map(|group| group.places()).filter(|places| !places.is_empty());
         held.map_or(Slot::ZERO, |places| Slot(places.start))
     }

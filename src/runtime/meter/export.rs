@@ -422,7 +422,6 @@ impl Board {
     }
 
     /// The sum of some histograms at full precision. It costs far less than `figures`.
-    #[doc(hidden)]
     pub fn histogram(&self, name: &str, only: &[(&str, &str)]) -> Histogram<u64> {
         let (mut sum, mut parts) = (super::latencies(), Vec::new());
         for place in &self.places {
@@ -440,7 +439,6 @@ impl Board {
     }
 
     /// The same for counters or gauges.
-    #[doc(hidden)]
     pub fn total(&self, name: &str) -> f64 {
         self.places.iter().map(|place| lock(place).total(name, &[])).sum()
     }

@@ -2,7 +2,7 @@
 //!
 //! Nothing here is on the hot path: no shared counter, no lock, no allocation while commands flow.
 
-pub mod export;
+pub(crate) mod export;
 pub mod stages;
 pub mod turn;
 

@@ -94,7 +94,7 @@ pub struct Continuity {
 
 impl Continuity {
     /// The level that members must support. While the store replays the log, only the superblock knows it.
-    pub fn level_min(&self) -> u64 {
+    pub(crate) fn level_min(&self) -> u64 {
         self.levels.in_force.get().max(self.levels.stored.get())
     }
 

@@ -74,7 +74,7 @@ impl Identity {
         self.other_for.clear();
     }
     /// A peer has refused the key that it was shown: the next time it is shown the other.
-    pub fn change_key_for(&mut self, peer: NodeId) {
+    pub(crate) fn change_key_for(&mut self, peer: NodeId) {
         if self.other.is_some() && !self.other_for.insert(peer) {
             self.other_for.remove(&peer);
         }
@@ -245,7 +245,7 @@ impl Handshake {
         identity.other.as_ref().filter(|_| is_refused).unwrap_or(&identity.secret)
     }
     /// Who the other side is or says to be.
-    pub fn peer(&self) -> Option<NodeId> {
+    pub(crate) fn peer(&self) -> Option<NodeId> {
         self.dialled.or(self.theirs.map(|hello| hello.node))
     }
     /// Whether this side refused because the other side has shown that this node has lost durable state.

@@ -18,10 +18,10 @@
 //! `POST /members/addresses` has announced. So nodes that have moved can form the quorum that records their move.
 
 pub mod assembler;
-pub mod backoff;
-pub mod connection;
+pub(crate) mod backoff;
+pub(crate) mod connection;
 pub mod continuity;
 pub mod handshake;
-pub mod queue;
+pub(crate) mod queue;
 pub mod rx;
 pub mod tx;

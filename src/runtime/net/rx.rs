@@ -286,30 +286,19 @@ impl Rx {
     pub fn distrusting(self, has_byzantine_group: impl Fn() -> bool + Send + 'static) -> Rx {
         Rx { has_byzantine_group: Box::new(has_byzantine_group), ..self }
     }
-    /// Dials the value in place of each address that is a key.
-    #[must_use]
-    pub fn redirecting(self, redirects: BTreeMap<String, String>) -> Rx {
-        self.redirecting_by(Box::new(move |address| redirects.get(address).cloned()))
-    }
     /// The same for addresses that are not known yet.
     #[must_use]
-    #[doc(hidden)]
-    pub fn redirecting_by(self, redirects: Redirect) -> Rx {
+    pub fn redirecting(self, redirects: Redirect) -> Rx {
         Rx { redirects, ..self }
     }
     /// Sends `notice` after each refusal of a node that is not a member.
     #[must_use]
-    #[doc(hidden)]
     pub fn refusing_with(self, notice: Option<RefusalNotice>) -> Rx {
         Rx { notice, ..self }
     }
     /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
-    }
-    /// The socket that peers connect to, once it has started.
-    pub fn listener(&self) -> Option<Fd> {
-        self.listener
     }
 
     fn token(&self, kind: Kind, value: u64) -> Token {
@@ -435,5 +424,4 @@ impl Metered for Rx {
 /// Gives the address to dial in place of a peer's own.
 pub type Redirect = Box<dyn Fn(&str) -> Option<String> + Send>;
 /// Appends bytes to the refusal of a node that is not a member, given this node's key.
-#[doc(hidden)]
 pub type RefusalNotice = Box<dyn FnMut(&quorate_core::crypto::SecretKey, &mut Vec<u8>) + Send>;

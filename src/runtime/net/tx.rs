@@ -50,7 +50,7 @@ struct Sending {
 
 /// What has been done so far.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// Sends handed to the driver.
     pub sends: u64,
     /// Frames taken in.
@@ -73,10 +73,6 @@ impl Tx {
     ) -> Tx {
         let peers = SortedMap::new();
         Tx { stall_max, frames, links, numbers, peers, slot: 0, counters: Counters::default() }
-    }
-    /// What has been done so far.
-    pub fn counters(&self) -> Counters {
-        self.counters
     }
 
     fn take_links(&mut self) -> usize {

@@ -124,7 +124,7 @@ pub(super) fn host_of(address: &str) -> &str {
 }
 
 /// Adds the cure to an error of rustls, and gives it the kind `InvalidData`. Other errors stay as they are.
-pub fn describe(error: io::Error) -> io::Error {
+pub(crate) fn describe(error: io::Error) -> io::Error {
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return error;

@@ -73,7 +73,6 @@ impl Credentials {
         self.loaded.latest().clients.clone()
     }
     /// Whether the current lists revoke any certificate of a chain.
-    #[doc(hidden)]
     pub fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
         let revoked = &self.loaded.latest().revoked;
         !revoked.is_empty()

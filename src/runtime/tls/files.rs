@@ -39,7 +39,7 @@ impl Certificate {
     }
 
     /// From DER.
-    pub fn parse(der: &[u8]) -> Option<Certificate> {
+    pub(crate) fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let names: Vec<_> = certificate.subject().iter_common_name().collect();
         let host = |name: &GeneralName<'_>| match name {

@@ -449,7 +449,6 @@ impl Layer {
     }
 
     /// Why a client certificate was refused. A reason that repeats is given once.
-    #[doc(hidden)]
     pub fn take_warning(&mut self) -> Option<String> {
         (!std::mem::replace(&mut self.refusal.1, true)).then(|| self.refusal.0.clone())
     }

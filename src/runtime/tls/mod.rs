@@ -16,7 +16,8 @@ mod records;
 pub mod shared_secret;
 
 pub use authority::{Authority, Issued, Subject};
-pub use connector::{Connector, Trust, describe, system_roots};
+pub(crate) use connector::describe;
+pub use connector::{Connector, Trust, system_roots};
 pub use credentials::Credentials;
 pub use files::{Certificate, certificates, replace};
 pub use layer::Layer;

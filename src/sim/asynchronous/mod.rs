@@ -29,7 +29,7 @@ use std::time::Duration;
 const KEPT_MAX: usize = 512;
 
 /// The scheduler and the Byzantine members of group 1.
-pub struct Asynchronous {
+pub(crate) struct Asynchronous {
     attackers: Attackers,
     scheduler: Scheduler,
     delay_max: Duration,
@@ -40,7 +40,7 @@ pub struct Asynchronous {
 }
 
 /// The adversary of a seed. `Fault::Liars` allows Byzantine members, and `Fault::Hunt` the scheduler.
-pub fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dyn Adversary>> {
+pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dyn Adversary>> {
     if common.protocol != ProtocolName::Honeybadger {
         return None;
     }

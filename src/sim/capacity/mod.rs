@@ -94,7 +94,6 @@ pub struct Prediction {
     /// How far the highest term or view has risen under the load.
     pub leader_changes: u64,
     /// The threads of the node that has the busiest.
-    #[doc(hidden)]
     pub threads: Vec<ThreadLoad>,
     /// The CPU time of each role on the busiest node, in proportion.
     role_us: [f64; roles::ROLES],
@@ -136,7 +135,7 @@ pub struct Utilization {
 
 impl Setup {
     /// What `bench` does by default, with this protocol and size.
-    pub fn new(protocol: ProtocolName, nodes: usize) -> Setup {
+    pub(crate) fn new(protocol: ProtocolName, nodes: usize) -> Setup {
         Setup {
             protocol,
             nodes,
@@ -167,13 +166,11 @@ impl Setup {
     }
 
     /// The same with so many groups, which are spread over the shards. Each connection uses one of them.
-    #[doc(hidden)]
-    pub fn predict_partitioned(&self, partitions: usize, calibration: &Calibration) -> Prediction {
+    pub(crate) fn predict_partitioned(&self, partitions: usize, calibration: &Calibration) -> Prediction {
         self.predict_with_roles(partitions, calibration, &RoleFactors::built_in())
     }
 
     /// The same with calibrated factors for the roles.
-    #[doc(hidden)]
     pub fn predict_with_roles(
         &self,
         partitions: usize,
@@ -184,7 +181,6 @@ impl Setup {
     }
 
     /// The value of `placement.cores`.
-    #[doc(hidden)]
     pub fn threads_per_shard(&self) -> usize {
         self.cores.map_or(1, |cores| (cores / self.shards).clamp(1, CORES_MAX))
     }
@@ -232,7 +228,6 @@ impl Setup {
 
 impl Prediction {
     /// The thread that bounds the throughput when cores are added.
-    #[doc(hidden)]
     pub fn busiest_thread(&self) -> Option<&ThreadLoad> {
         self.threads.iter().max_by(|a, b| a.cpu_us_per_op.total_cmp(&b.cpu_us_per_op))
     }

@@ -1,10 +1,14 @@
 //! Bounded memory: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2). Whatever a peer, a client or a slow disk does, no
 //! queue of a node grows beyond what its options allow.
 
+use crate::host::Common;
+#[cfg(test)]
+use crate::host::Host;
 use crate::host::replica::Replica;
-use crate::host::{Common, Host};
 use crate::violation::hold;
-use quorate_core::base::{GROUP_ONE, NodeId, Slot};
+#[cfg(test)]
+use quorate_core::base::GROUP_ONE;
+use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::Raft;
 use quorate_node::replica::gate::HELD_MAX;
@@ -13,6 +17,7 @@ use quorate_node::replica::group::Seat;
 const PROPERTY: &str = "bounded-queues";
 
 /// Looks at the queues that a node has whatever its protocol. A peer sends up to `window` messages that are not answered yet.
+#[cfg(test)]
 pub fn check(host: &Host, common: &Common, window: usize) {
     check_seat(host.id(), host.shard.seat(GROUP_ONE).expect("the group is hosted"), common);
     check_gate(host.id(), host.shard.held(), common.nodes * window);

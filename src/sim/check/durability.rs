@@ -8,13 +8,8 @@ use quorate_core::base::{NodeSet, Slot, Term};
 
 const PROPERTY: &str = "durability";
 
-/// Panics if fewer than a majority of disks hold the entry.
-pub fn check(hosts: &[impl AsRef<Replica>], slot: Slot, term: Term) {
-    check_among(hosts, hosts.iter().map(|host| host.as_ref().id()).collect(), slot, term);
-}
-
 /// The same for the disks of `voters`.
-pub(super) fn check_among(hosts: &[impl AsRef<Replica>], voters: NodeSet, slot: Slot, term: Term) {
+pub(super) fn check(hosts: &[impl AsRef<Replica>], voters: NodeSet, slot: Slot, term: Term) {
     let holds = |host: &&Replica| voters.contains(host.id()) && host.disk.holds(slot, term);
     let holding = hosts.iter().map(AsRef::as_ref).filter(holds).count();
     hold!(

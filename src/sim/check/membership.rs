@@ -27,9 +27,9 @@ pub fn check_durable(
     term: Term,
 ) {
     let voters = now.map_or(hosts[0].as_ref().members, |(_, now)| now.voters());
-    durability::check_among(hosts, voters, slot, term);
+    durability::check(hosts, voters, slot, term);
     if let Some((_, joint)) = now.filter(|(since, now)| *since == slot && now.is_joint()) {
-        durability::check_among(hosts, joint.outgoing, slot, term);
+        durability::check(hosts, joint.outgoing, slot, term);
     }
 }
 

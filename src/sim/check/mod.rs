@@ -4,35 +4,35 @@
 //! [`Checks`] itself verifies what holds for every protocol: a single history, equal states and correct
 //! replies. Properties of one protocol's messages are in that protocol's module ([`raft`]).
 
-pub mod bounded_queues;
+pub(crate) mod bounded_queues;
 pub(crate) mod bounded_wal;
 pub(crate) mod dropped;
-pub mod durability;
-pub mod election_safety;
-pub mod exactly_once;
+pub(crate) mod durability;
+pub(crate) mod election_safety;
+pub(crate) mod exactly_once;
 pub(crate) mod idle;
 pub(crate) mod isolation;
-pub mod leader_append_only;
-pub mod leader_completeness;
+pub(crate) mod leader_append_only;
+pub(crate) mod leader_completeness;
 pub(crate) mod leader_spread;
-pub mod linearizability;
-pub mod log_matching;
+pub(crate) mod linearizability;
+pub(crate) mod log_matching;
 pub(crate) mod membership;
-pub mod monotonic;
-pub mod monotonic_commit;
-pub mod one_vote;
+pub(crate) mod monotonic;
+pub(crate) mod monotonic_commit;
+pub(crate) mod one_vote;
 pub(crate) mod paxos;
-pub mod pbft;
-pub mod progress;
-pub mod promises;
-pub mod raft;
+pub(crate) mod pbft;
+pub(crate) mod progress;
+pub(crate) mod promises;
+pub(crate) mod raft;
 pub(crate) mod serializability;
 pub(crate) mod staleness;
-pub mod state_digest;
-pub mod state_machine_safety;
+pub(crate) mod state_digest;
+pub(crate) mod state_machine_safety;
 #[cfg(test)]
 mod testing;
-pub mod validity;
+pub(crate) mod validity;
 
 use super::asynchronous::ReplicaChecks;
 use super::coverage::{Coverage, Reached};
@@ -128,7 +128,7 @@ impl Checks {
     ) {
         let host = hosts[at].as_ref();
         seat.check();
-        self.monotonic_commit.observe_replica(host, seat.engine.commit());
+        self.monotonic_commit.observe(host, seat.engine.commit());
         bounded_queues::check_seat(host.id(), seat, &self.common);
         match &seat.engine {
             Engine::Raft(core) => {

@@ -1,11 +1,9 @@
 //! Monotonic commit: what a node holds to be decided, and what its store has applied, only rise (thesis, figure 3.1: commitIndex and
 //! lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that is not decided.
 
-use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{NodeId, Slot, SortedMap};
-use quorate_core::protocol::Lead;
 
 const PROPERTY: &str = "monotonic-commit";
 
@@ -16,12 +14,7 @@ pub struct MonotonicCommit {
 }
 
 impl MonotonicCommit {
-    /// Compares a node with how it was seen last in the same life.
-    pub fn observe(&mut self, host: &Host) {
-        self.observe_replica(host, host.engine().commit());
-    }
-
-    pub(super) fn observe_replica(&mut self, host: &Replica, commit: Slot) {
+    pub(super) fn observe(&mut self, host: &Replica, commit: Slot) {
         let (id, applied) = (host.id(), host.machine.applied);
         let seen = self.seen.entry(id).or_default();
         if seen.0 == host.boot {

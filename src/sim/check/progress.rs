@@ -2,7 +2,6 @@
 //! 3.4), and all replicas become equal. Who has no majority may wait: that is no failure (the L1 of Lamport's "safety and liveness" is
 //! demanded only where the model grants it). Whatever was asked ends all the same, with an answer or an error.
 
-use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::machine::Machine;
 use crate::violation::fail;
@@ -34,13 +33,8 @@ pub fn is_equal(host: &Replica, reference: &Machine) -> bool {
     host.is_up && host.machine.applied == reference.applied && host.machine == *reference
 }
 
-/// Panics with what every node knows.
-pub fn stuck(hosts: &[Host], reference: &Machine, part: impl Iterator<Item = usize>, missing: &str) -> ! {
-    stuck_at(hosts.iter().filter(|host| host.is_up).map(Host::describe), reference, part, missing)
-}
-
 /// Like `stuck`, given a description of each running replica.
-pub(crate) fn stuck_at(
+pub(crate) fn stuck(
     replicas: impl Iterator<Item = String>,
     reference: &Machine,
     part: impl Iterator<Item = usize>,

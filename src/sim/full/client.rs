@@ -107,8 +107,6 @@ pub struct Client {
     pub node: usize,
     /// The current connection, if any.
     pub connection: Option<Connection>,
-    /// Whether a connection attempt is in progress.
-    pub dialling: bool,
     /// The time at which the client gives up waiting.
     pub deadline: Option<u64>,
     /// Replies that were received, in part.
@@ -119,15 +117,7 @@ pub struct Client {
 impl Client {
     /// One that has not begun.
     pub fn new(index: usize) -> Client {
-        Client {
-            index,
-            node: 0,
-            connection: None,
-            dialling: false,
-            deadline: None,
-            inbox: Vec::new(),
-            asked: VecDeque::new(),
-        }
+        Client { index, node: 0, connection: None, deadline: None, inbox: Vec::new(), asked: VecDeque::new() }
     }
     /// Whether it waits for replies.
     pub fn is_busy(&self) -> bool {

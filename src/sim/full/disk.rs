@@ -158,16 +158,6 @@ impl Disk {
         file.written(0, bytes.len(), now_ms);
         Ok(())
     }
-    /// What lies in a file, if all of it can be read.
-    pub fn whole(&mut self, path: &Path) -> io::Result<&[u8]> {
-        let inode = self.open(path, false)?;
-        let file = &self.files[inode.0];
-        if !file.unreadable.is_empty() {
-            self.harms.unreadable += 1;
-            return Err(io::Error::from_raw_os_error(EIO));
-        }
-        Ok(&file.content)
-    }
 
     /// Bytes of all files.
     pub fn held(&self) -> usize {

@@ -221,10 +221,6 @@ impl SimDriver {
     pub fn outstanding(&self) -> usize {
         self.operations.values().filter(|it| !matches!(it, FileOperation::Fetch { .. })).count()
     }
-    /// Sockets that are open.
-    pub fn sockets(&self) -> usize {
-        self.sockets.len()
-    }
     /// Connections that are open, with the bytes that wait in each.
     pub fn connections(&self) -> impl Iterator<Item = Connection> {
         let waiting = self.listeners.values().flat_map(|l| l.backlog.iter().map(|(c, _)| *c));
@@ -385,10 +381,6 @@ impl SimDriver {
         };
         self.sockets.insert(fd.0, socket);
         fd
-    }
-    /// The listener of that address, if there is one.
-    pub fn listener(&self, address: &str) -> Option<Fd> {
-        self.listeners(address).next()
     }
     /// All listeners of that address. Each shard has one for clients.
     pub(super) fn listeners(&self, address: &str) -> impl Iterator<Item = Fd> {

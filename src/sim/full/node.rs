@@ -17,7 +17,6 @@ use quorate_node::control::backup::continuous;
 use quorate_node::error::RunError;
 use quorate_node::events::EventSink;
 use quorate_node::groups::Directory;
-use quorate_node::groups::group::store_options;
 use quorate_node::groups::status::{StoreStatus, Told};
 use quorate_node::identity::keys::Secrets;
 use quorate_node::identity::members;
@@ -26,7 +25,7 @@ use quorate_node::sizes::Sizes;
 use quorate_node::startup::placement::Placement;
 use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
 use quorate_node::startup::simulated::Services;
-use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin_placed, wire_shard};
+use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin, wire_shard};
 use quorate_node::sync::env;
 use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
@@ -226,10 +225,6 @@ impl Common {
     pub(super) fn genesis(&self) -> Membership {
         members::genesis(&self.config)
     }
-    /// How the stores are made.
-    pub fn store_options(&self) -> quorate_store::Options {
-        store_options(&self.config, &self.sizes)
-    }
 }
 
 pub(super) fn operator_key() -> SigningKey {
@@ -424,7 +419,7 @@ impl Node {
         events: &EventSink,
     ) -> Result<Parts, RunError> {
         let (origin, placement) = (shards[0].origin, Placement::of_node(directory.config()));
-        let mut begun = begin_placed(&directory, origin, &placement, &|_, _| Arc::new(Silent)).into_iter();
+        let mut begun = begin(&directory, origin, &placement, &|_, _| Arc::new(Silent)).into_iter();
         let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
         let services = Services::start(&directory, shards, admin_token(), events, |_, booted, bell| {
             let around = Surroundings {

@@ -44,7 +44,7 @@ const LIES_CALMLY: u64 = 2;
 
 impl Pbft {
     /// Of a group of so many nodes, as far as the options allow.
-    pub fn draw(prng: &mut Prng, nodes: usize, options: &Options) -> Pbft {
+    pub(crate) fn draw(prng: &mut Prng, nodes: usize, options: &Options) -> Pbft {
         let most = Quorum::most(nodes).f();
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
         let faulty = if often(&[0, 0, 0, 1]) == 1 { most.min(1) } else { most };
@@ -112,7 +112,7 @@ impl Pbft {
     }
 
     /// Writes what is drawn into a configuration.
-    pub fn configure(&self, group: &mut Group) {
+    pub(crate) fn configure(&self, group: &mut Group) {
         *group = Group {
             protocol: ProtocolKind::Pbft,
             faulty: self.faulty,
@@ -127,11 +127,11 @@ impl Pbft {
         };
     }
     /// Sizes of quorums in a group of so many.
-    pub fn quorum(&self, nodes: usize) -> Quorum {
+    pub(crate) fn quorum(&self, nodes: usize) -> Quorum {
         Quorum::new(nodes, self.faulty).expect("drawn so")
     }
     /// Bytes of the longest new-view.
-    pub fn new_view_bytes(&self, nodes: usize) -> usize {
+    pub(crate) fn new_view_bytes(&self, nodes: usize) -> usize {
         let PbftSizes { window, checkpoint_every, .. } = self.sizes;
         let options =
             quorate_core::protocol::pbft::Options { window, checkpoint_every, ..Default::default() };

@@ -58,7 +58,6 @@ impl Wake for Woken {
 
 impl Process {
     /// Makes slow file operations take at most this long on average.
-    #[doc(hidden)]
     pub fn limit_file_delay(&self, limit: Duration) {
         self.host.file_delay.set(self.host.file_delay.get().min(limit));
     }

@@ -1,26 +1,44 @@
 //! Runs the real snapshot manager on a simulated disk, and shows the checkers what it stores.
 
-use super::disk::{Disk, Files};
+use super::disk::Disk;
 use super::process::Process;
 use crate::violation::hold;
-use bytes::Bytes;
-use quorate_core::base::{GroupId, Instant, NodeId, Prng, Slot, Stamp};
+#[cfg(test)]
+use quorate_core::base::Slot;
+#[cfg(test)]
+use quorate_core::base::Stamp;
+use quorate_core::base::{GroupId, Instant, NodeId};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_node::events::{Event, EventSink, Stamped};
 use quorate_node::snapshot_files::format::Reader;
 use quorate_node::snapshot_files::{self, Found};
-use quorate_node::snapshots::{Keeper, Options, Ports};
-use quorate_node::startup::recovery::{SnapshotFiles, Snapshots, files_in};
+#[cfg(test)]
+use quorate_node::snapshots::Keeper;
+#[cfg(test)]
+use quorate_node::snapshots::Options;
+#[cfg(test)]
+use quorate_node::snapshots::Ports;
+#[cfg(test)]
 use quorate_node::startup::simulated::check_of;
+#[cfg(test)]
+use quorate_node::status::Facts;
+#[cfg(test)]
+use quorate_node::status::Status;
+#[cfg(test)]
 use quorate_node::status::snapshot_requests::KeeperBell;
-use quorate_node::status::{Facts, Status};
+#[cfg(test)]
 use quorate_runtime::fs;
+#[cfg(test)]
 use quorate_runtime::io::driver::Doorbell;
+#[cfg(test)]
 use quorate_store as store;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+#[cfg(test)]
+use std::path::PathBuf;
+#[cfg(test)]
 use std::sync::Arc;
+#[cfg(test)]
 use std::time::Duration;
 
 /// A snapshot that has its name can be read, with all its bases.
@@ -56,6 +74,7 @@ pub struct SimKeeper {
     pub(super) logged: Vec<Event>,
     recent: VecDeque<Event>,
     /// Of a manager without a node, whose data plane rings no bell.
+    #[cfg(test)]
     bell: KeeperBell,
     /// Snapshots that have got their name since the world looked last.
     pub published: Vec<(SnapshotId, Vec<u8>)>,
@@ -67,6 +86,7 @@ pub struct SimKeeper {
 
 impl SimKeeper {
     /// A manager for the one group of `options`, whose snapshots take about `delay` each.
+    #[cfg(test)]
     pub fn new(
         ports: Ports,
         directory: PathBuf,
@@ -99,17 +119,24 @@ impl SimKeeper {
     pub(super) fn on(process: Process) -> SimKeeper {
         let (events, receiver) = EventSink::new();
         let next_event = Box::new(move || receiver.try_recv().ok());
-        let (logged, recent, bell, published, proven, counts) = Default::default();
-        SimKeeper { process, events, next_event, logged, recent, bell, published, proven, counts }
+        let (logged, recent, published, proven, counts) = Default::default();
+        SimKeeper {
+            process,
+            events,
+            next_event,
+            logged,
+            recent,
+            #[cfg(test)]
+            bell: KeeperBell::default(),
+            published,
+            proven,
+            counts,
+        }
     }
 
     /// When it has something to do although nothing has come.
     pub fn deadline(&self) -> Option<Instant> {
         self.process.deadline()
-    }
-    /// Values that are queued for a ring. There are none, because the manager waits for room.
-    pub fn waiting(&self) -> usize {
-        0
     }
     /// How it stands, for people.
     pub fn standing(&self) -> String {
@@ -117,6 +144,7 @@ impl SimKeeper {
     }
 
     /// One turn. Returns how much was done.
+    #[cfg(test)]
     pub fn work(&mut self, now: Instant, disk: &mut Disk) -> usize {
         let _entered = self.process.enter(now, Stamp(disk.now_ms), disk);
         self.logged.clear();
@@ -183,54 +211,6 @@ pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, usize
     disk.clone().with_files(|| snapshot_files::survey_all(place).into_iter().flatten().map(count).collect())
 }
 
-/// The snapshots on a simulated disk, for a start outside a [`World`](super::World).
-pub struct SnapshotsOf<'a> {
-    /// The directory that holds the snapshots.
-    pub directory: PathBuf,
-    /// On which disk: not the driver's, which is in use at the same time.
-    pub disk: &'a mut Disk,
-    /// Chance of a read to bring fewer bytes than it should, per 1,000.
-    pub short_transfers: u64,
-    /// Decides which reads are short, and by how much.
-    pub prng: Prng,
-}
-
-impl SnapshotsOf<'_> {
-    fn mounted<T>(&mut self, call: impl FnOnce(&mut SnapshotFiles) -> T) -> T {
-        let _mounted = Files::new(self.prng.next_u64(), self.short_transfers).mount(self.disk);
-        call(&mut files_in(&self.directory))
-    }
-}
-
-impl Snapshots for SnapshotsOf<'_> {
-    fn place(&self) -> PathBuf {
-        self.directory.clone()
-    }
-    fn survey(&mut self) -> io::Result<Vec<Found>> {
-        self.mounted(Snapshots::survey)
-    }
-    fn survey_groups(&mut self) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
-        self.mounted(Snapshots::survey_groups)
-    }
-    fn proofs_of_groups(&mut self) -> io::Result<Vec<(GroupId, Bytes)>> {
-        self.mounted(Snapshots::proofs_of_groups)
-    }
-    fn proofs(&mut self) -> io::Result<Vec<Bytes>> {
-        self.mounted(Snapshots::proofs)
-    }
-    fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>> {
-        let mut bytes = Vec::new();
-        self.mounted(|files| files.open(path)?.read_to_end(&mut bytes))?;
-        Ok(Box::new(io::Cursor::new(bytes)))
-    }
-    fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()> {
-        self.mounted(|files| files.sweep(keep))
-    }
-    fn sweep_groups(&mut self, keep: &BTreeMap<GroupId, Option<Slot>>) -> io::Result<()> {
-        self.mounted(|files| files.sweep_groups(keep))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -286,8 +266,7 @@ mod tests {
             disk.errors_due = 0;
         }
         assert_ne!(keeper.counts.failed, 0);
-        let mut files =
-            SnapshotsOf { directory, disk: &mut disk, short_transfers: 0, prng: Prng::from_seed(0) };
-        assert_eq!(Vec::from_iter(files.survey().unwrap().iter().map(|found| found.slot)), [Slot(40)]);
+        let found = disk.with_files(|| snapshot_files::survey_all(&directory)).unwrap();
+        assert_eq!(Vec::from_iter(found[&GROUP_ONE].iter().map(|found| found.slot)), [Slot(40)]);
     }
 }

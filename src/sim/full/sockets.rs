@@ -109,9 +109,4 @@ impl Streams {
             self.streams.remove(&id);
         }
     }
-    /// Most bytes that any direction of any connection holds.
-    pub fn fullest(&self) -> usize {
-        let pipes = self.streams.values().flat_map(|stream| &stream.pipes);
-        pipes.map(|pipe| pipe.outstanding).max().unwrap_or(0)
-    }
 }

@@ -224,7 +224,7 @@ impl Swarm {
     }
 
     /// The number of initial members.
-    pub fn initial(&self) -> usize {
+    pub(crate) fn initial(&self) -> usize {
         self.members.map_or(self.nodes, |mix| mix.initial)
     }
 
@@ -327,7 +327,7 @@ impl Swarm {
     }
 
     /// Nodes that lie.
-    pub fn liars(&self) -> NodeSet {
+    pub(crate) fn liars(&self) -> NodeSet {
         let of_region = (0..self.nodes).filter(|node| Some(self.region_of(*node)) == self.byzantine_region);
         self.pbft.as_ref().map_or_else(|| of_region.map(id).collect(), |pbft| pbft.liars)
     }
@@ -344,7 +344,7 @@ impl Swarm {
         500 * self.delay_us + if from == to { 0 } else { 1000 * self.wan_us * (3 + from + to) }
     }
     /// How many nodes make progress.
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         match &self.pbft {
             None => self.nodes / 2 + 1,
             // An asynchronous protocol waits for all but f.
@@ -353,7 +353,7 @@ impl Swarm {
         }
     }
     /// Nodes whose disks may rot. With those that lie they are so few that a quorum without damage is left.
-    pub fn rotting(&self) -> Vec<usize> {
+    pub(crate) fn rotting(&self) -> Vec<usize> {
         let few = match &self.pbft {
             None => (self.initial() - 1) / 2,
             Some(pbft) => pbft.faulty - pbft.liars.len(),
@@ -503,7 +503,7 @@ impl Swarm {
     }
 
     /// Ends all faults. Limits stay as they are.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         let Swarm { nodes, .. } = *self;
         let calm = Swarm::calm(nodes);
         for (mine, quiet) in [
@@ -538,7 +538,7 @@ impl Swarm {
     }
 
     /// The configuration of the first node.
-    pub fn config(&self, cluster: Cluster) -> Resolved {
+    pub(crate) fn config(&self, cluster: Cluster) -> Resolved {
         let mut config = base_config(cluster);
         let Raft { entries_per_append, append_bytes, window_appends, tail_bytes, .. } = self.raft;
         let Raft { snapshot_threshold, snapshot_bytes, snapshot_keep, piece_bytes, encrypt, .. } = self.raft;

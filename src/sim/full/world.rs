@@ -285,7 +285,12 @@ impl World {
         World::new(seed, swarm).play_seed(seed, events)
     }
     /// The same run; each input and each effect becomes a line.
-    pub fn run_traced(seed: u64, swarm: Swarm, events: u64, line: impl FnMut(&str) + 'static) -> Outcome {
+    pub(crate) fn run_traced(
+        seed: u64,
+        swarm: Swarm,
+        events: u64,
+        line: impl FnMut(&str) + 'static,
+    ) -> Outcome {
         let mut world = World::new(seed, swarm);
         world.trace = Some(Trace::new(line));
         world.play_seed(seed, events)
@@ -319,7 +324,7 @@ impl World {
     }
 
     /// A cluster that is about to be started.
-    pub fn new(seed: u64, swarm: Swarm) -> World {
+    pub(crate) fn new(seed: u64, swarm: Swarm) -> World {
         let mut prng = Prng::from_seed(seed ^ 0x2545_F491);
         let common = Common::new(&swarm, &mut prng);
         let node = |index| {

@@ -31,11 +31,11 @@ pub enum Literal {
 
 impl Literal {
     /// A text, which is a number when it is one in its shortest form.
-    pub fn text(text: &str) -> Literal {
+    pub(crate) fn text(text: &str) -> Literal {
         canonical_integer(text).map_or_else(|| Literal::Text(text.into()), Literal::Integer)
     }
     /// A hash with these fields; the last of equal names counts.
-    pub fn fields(fields: impl IntoIterator<Item = (Box<str>, Literal)>) -> Literal {
+    pub(crate) fn fields(fields: impl IntoIterator<Item = (Box<str>, Literal)>) -> Literal {
         Literal::Fields(fields.into_iter().collect::<SortedMap<_, _>>().into_iter().collect())
     }
 }
@@ -109,17 +109,17 @@ impl Verb {
         (Verb::FieldsRead, "hgetall", 0, &[]),
     ];
     /// The verb of that name.
-    pub fn parse(name: &str) -> Option<Verb> {
+    pub(crate) fn parse(name: &str) -> Option<Verb> {
         let is = |known: &&str| known.eq_ignore_ascii_case(name);
         let found = Verb::ALL.iter().find(|(_, own, _, others)| is(own) || others.iter().any(is));
         found.map(|row| row.0)
     }
     /// The name that files use.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         Verb::ALL[self as usize].1
     }
     /// How many arguments it takes.
-    pub fn arity(self) -> usize {
+    pub(crate) fn arity(self) -> usize {
         Verb::ALL[self as usize].2
     }
 }
@@ -189,7 +189,7 @@ impl History {
         self.operations.iter().filter(|o| o.end.is_none()).count()
     }
     /// The operations of each key, as places in `operations`.
-    pub fn by_key(&self) -> Vec<Vec<u32>> {
+    pub(crate) fn by_key(&self) -> Vec<Vec<u32>> {
         let mut parts = vec![Vec::new(); self.keys.len()];
         for (place, operation) in self.operations.iter().enumerate() {
             parts[operation.key as usize].push(place as u32);

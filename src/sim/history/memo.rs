@@ -103,6 +103,7 @@ impl Memo {
         Memo { words: Vec::new(), places: HashTable::new(), bytes_max, forgotten: 0 }
     }
     /// How many configurations were forgotten for lack of memory. Forgetting costs time, never the verdict.
+    #[cfg(test)]
     pub fn forgotten(&self) -> u64 {
         self.forgotten
     }

@@ -8,18 +8,18 @@
 //! This module never reads a clock; the caller supplies [`Limits`].
 
 // What is told.
-pub mod event;
+pub(crate) mod event;
 pub mod formats;
-pub mod recorder;
+pub(crate) mod recorder;
 pub mod verdict;
 // What it is held against.
-pub mod models;
-pub mod states;
+pub(crate) mod models;
+pub(crate) mod states;
 // How it is decided.
-pub mod memo;
+pub(crate) mod memo;
 pub mod search;
 // What is shown.
-pub mod shrink;
+pub(crate) mod shrink;
 pub mod timeline;
 
 pub use event::{History, Literal, Operation, Outcome, Verb};

@@ -26,12 +26,12 @@ impl Model {
     const NARROW: [Model; 4] = [Model::Register, Model::Counter, Model::Text, Model::Hash];
 
     /// The narrowest model that has all these verbs.
-    pub fn guess(operations: &[Operation]) -> Model {
+    pub(crate) fn guess(operations: &[Operation]) -> Model {
         let all = |model: &Model| operations.iter().all(|o| model.has(o.verb));
         Model::NARROW.into_iter().find(all).unwrap_or(Model::Any)
     }
     /// True if the verb belongs to it.
-    pub fn has(self, verb: Verb) -> bool {
+    pub(crate) fn has(self, verb: Verb) -> bool {
         match verb {
             Verb::Delete => true,
             Verb::Read | Verb::Write | Verb::CompareAndSet => self != Model::Hash,
@@ -123,7 +123,7 @@ pub enum Step {
 
 impl Step {
     /// True if no state in which it is possible is changed by it.
-    pub fn is_pure(&self) -> bool {
+    pub(crate) fn is_pure(&self) -> bool {
         match self {
             Step::Read(_) | Step::FieldRead(..) | Step::FieldsRead(_) => true,
             Step::CompareAndSet { done, .. } => *done == Some(false),
@@ -144,7 +144,7 @@ pub struct Machine {
 
 impl Machine {
     /// A machine for a key of that model.
-    pub fn new(model: Model) -> Machine {
+    pub(crate) fn new(model: Model) -> Machine {
         let mut states = States::default();
         let also_absent = match model {
             Model::Counter => Some(states.integer(0)),
@@ -155,7 +155,7 @@ impl Machine {
     }
 
     /// The operation as a step; none if it says nothing (a read whose answer nobody knows).
-    pub fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, Nonsense> {
+    pub(crate) fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, Nonsense> {
         let arg = |place: usize| &operation.args[place];
         // The answer of an operation without an end was never given, whatever the file says.
         let result = operation.result.as_ref().filter(|_| operation.end.is_some());
@@ -205,7 +205,7 @@ impl Machine {
     }
 
     /// The state after the step, or none where the step could not have been answered so.
-    pub fn step(&mut self, state: State, step: &Step) -> Option<State> {
+    pub(crate) fn step(&mut self, state: State, step: &Step) -> Option<State> {
         match step {
             Step::Read(value) => self.reads_as(state, *value).then_some(state),
             Step::Write(value) => Some(*value),

@@ -133,7 +133,7 @@ impl Pen {
     }
 
     /// Brings what is buffered to the file.
-    pub fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         let mut sink: MutexGuard<'_, Sink> = lock(&self.shared);
         if sink.error.is_none() {
             sink.error = sink.out.write_all(&self.buffer).err();

@@ -31,7 +31,7 @@ pub struct Item {
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Found {
+pub(crate) enum Found {
     /// There is an order.
     Order,
     /// There is none. No order comes past the end of that item, and some order comes up to it.
@@ -69,14 +69,19 @@ impl Limits for Unlimited {
 }
 
 /// Steps between two calls of [`Limits::go_on`].
-pub const STEPS_BETWEEN: u64 = 4096;
+pub(crate) const STEPS_BETWEEN: u64 = 4096;
 
 const NONE: u32 = u32::MAX;
 /// The list's head; the list ends where it comes back to it.
 const HEAD: u32 = 0;
 
 /// Looks for an order of all items with an end that begins in `first`.
-pub fn find_order(machine: &mut Machine, items: &[Item], first: State, limits: &mut dyn Limits) -> Found {
+pub(crate) fn find_order(
+    machine: &mut Machine,
+    items: &[Item],
+    first: State,
+    limits: &mut dyn Limits,
+) -> Found {
     let mut search = Search::new(machine, items, first, limits.memory());
     let found = search.run(machine, items, limits, |_| true);
     search.settle(limits);
@@ -84,7 +89,7 @@ pub fn find_order(machine: &mut Machine, items: &[Item], first: State, limits: &
 }
 
 /// All states in which an order of all items with an end can leave the key, sorted; none if stopped or if there are more than `most`.
-pub fn last_states(
+pub(crate) fn last_states(
     machine: &mut Machine,
     items: &[Item],
     first: State,

@@ -13,9 +13,9 @@ pub struct State(u32);
 
 impl State {
     /// There is no such key; every key begins so.
-    pub const ABSENT: State = State(0);
+    pub(crate) const ABSENT: State = State(0);
     /// Returns the state's index in [`States`].
-    pub fn number(self) -> u32 {
+    pub(crate) fn number(self) -> u32 {
         self.0
     }
 }
@@ -72,12 +72,12 @@ impl Default for States {
 
 impl States {
     /// About how much memory they take.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The state that holds this value.
-    pub fn literal(&mut self, literal: &Literal) -> State {
+    pub(crate) fn literal(&mut self, literal: &Literal) -> State {
         match literal {
             Literal::Nil => State::ABSENT,
             Literal::Integer(number) => self.integer(*number),
@@ -101,7 +101,7 @@ impl States {
     }
 
     /// The number of a field's name.
-    pub fn field(&mut self, name: &str) -> Field {
+    pub(crate) fn field(&mut self, name: &str) -> Field {
         if let Some(field) = self.fields.get(name) {
             return *field;
         }
@@ -113,12 +113,12 @@ impl States {
     }
 
     /// The state that is this number.
-    pub fn integer(&mut self, number: i64) -> State {
+    pub(crate) fn integer(&mut self, number: i64) -> State {
         self.intern(Node::Integer(number))
     }
 
     /// The number that a state is; an absent key counts from nothing.
-    pub fn as_integer(&self, state: State) -> Option<i64> {
+    pub(crate) fn as_integer(&self, state: State) -> Option<i64> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(0),
             Node::Integer(number) => Some(*number),
@@ -127,7 +127,7 @@ impl States {
     }
 
     /// The state that is this text.
-    pub fn text(&mut self, text: &str) -> State {
+    pub(crate) fn text(&mut self, text: &str) -> State {
         match canonical_integer(text) {
             Some(number) => self.integer(number),
             None => self.rope(None, Arc::from(text)),
@@ -135,7 +135,7 @@ impl States {
     }
 
     /// The text with a piece more; none for a hash.
-    pub fn append(&mut self, state: State, piece: &Arc<str>) -> Option<State> {
+    pub(crate) fn append(&mut self, state: State, piece: &Arc<str>) -> Option<State> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(self.text(piece)),
             Node::Integer(number) => Some(self.text(&format!("{number}{piece}"))),
@@ -149,7 +149,7 @@ impl States {
     }
 
     /// How many bytes a text has; none for a hash.
-    pub fn length(&self, state: State) -> Option<u64> {
+    pub(crate) fn length(&self, state: State) -> Option<u64> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(0),
             Node::Integer(number) => Some(number.to_string().len() as u64),
@@ -159,7 +159,7 @@ impl States {
     }
 
     /// All of a text; none for a hash.
-    pub fn whole_text(&self, state: State) -> Option<String> {
+    pub(crate) fn whole_text(&self, state: State) -> Option<String> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(String::new()),
             Node::Integer(number) => Some(number.to_string()),
@@ -169,14 +169,14 @@ impl States {
     }
 
     /// The value of a field, absent if there is none; none if this is no hash.
-    pub fn field_of(&self, state: State, field: Field) -> Option<State> {
+    pub(crate) fn field_of(&self, state: State, field: Field) -> Option<State> {
         let fields = self.fields_of(state)?;
         let found = fields.binary_search_by_key(&field, |pair| pair.0);
         Some(found.map_or(State::ABSENT, |place| fields[place].1))
     }
 
     /// The hash with that field so; absent removes it. None if this is no hash.
-    pub fn with_field(&mut self, state: State, field: Field, value: State) -> Option<State> {
+    pub(crate) fn with_field(&mut self, state: State, field: Field, value: State) -> Option<State> {
         let mut fields = self.fields_of(state)?.to_vec();
         match (fields.binary_search_by_key(&field, |pair| pair.0), value) {
             (Ok(place), State::ABSENT) => drop(fields.remove(place)),
@@ -189,7 +189,7 @@ impl States {
     }
 
     /// True for a hash and for an absent key.
-    pub fn is_hash(&self, state: State) -> bool {
+    pub(crate) fn is_hash(&self, state: State) -> bool {
         self.fields_of(state).is_some()
     }
 
@@ -202,7 +202,7 @@ impl States {
     }
 
     /// For people, cut off after about `bytes_max`.
-    pub fn show(&self, state: State, bytes_max: usize) -> String {
+    pub(crate) fn show(&self, state: State, bytes_max: usize) -> String {
         let scalar = |state: State| match &self.nodes[state.0 as usize] {
             Node::Integer(number) => number.to_string(),
             Node::Text(rope) if rope.length > bytes_max as u64 => {

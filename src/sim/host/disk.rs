@@ -20,7 +20,7 @@ struct Write {
 
 /// A durable snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// The snapshot's group, slot, term and timestamp.
     pub id: SnapshotId,
     /// The encoded state.
@@ -61,7 +61,7 @@ fn raise<T>(log: &mut SortedMap<Slot, T>, slot: Slot, reset: bool) {
 
 /// What survives a crash, and what is on its way to that.
 #[derive(Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     stored: Vec<Record>,
     /// Invariant: tickets rise.
     writes: VecDeque<Write>,

@@ -1,9 +1,9 @@
 //! A simulated node with one group: the real shard with a real core, and a [`Replica`] for its disk and store.
 
 pub(crate) mod acceptor_history;
-pub mod disk;
-pub mod ranges;
-pub mod replica;
+pub(crate) mod disk;
+pub(crate) mod ranges;
+pub(crate) mod replica;
 
 use super::options::ProtocolName;
 use disk::Snapshot;
@@ -12,12 +12,12 @@ use quorate_core::crypto::sign::{OPERATOR, modelled_key};
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, Keyring, PublicKey, VerifyingKey};
 use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::pbft::{self, Pbft};
+use quorate_core::protocol::pbft::{self};
 use quorate_core::protocol::raft::{Options, Raft};
 use quorate_core::protocol::{Engine, FaultModel, registry};
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Amendment, Member, Membership};
-use quorate_core::wire::pbft::{Vote, signed_batch};
+use quorate_core::wire::pbft::signed_batch;
 use quorate_node::replica::{Shard, group, reads, route, shard};
 use quorate_runtime::config::NativeClient;
 use replica::Replica;
@@ -138,7 +138,7 @@ impl Common {
 }
 
 /// One simulated node: a real shard that hosts group 1. It dereferences to that group's disk and store.
-pub struct Host {
+pub(crate) struct Host {
     /// The same shard type that a real node runs.
     pub shard: Shard<Engine>,
     replica: Replica,
@@ -163,7 +163,7 @@ impl AsRef<Replica> for Host {
 
 /// What applying has brought about for this node's clients.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// An entry has been applied.
     Applied(Slot),
     /// A batch of this node's clients took effect.
@@ -198,16 +198,6 @@ impl Host {
         host
     }
 
-    /// A node that comes to a group that has these members above that state.
-    pub fn newcomer(index: usize, common: &Common, now: Instant, of: (Vote, Membership)) -> Host {
-        let mut host = Host::new(index, common, now, 0);
-        host.is_up = false;
-        host.boot = 0;
-        host.joined = Some(of);
-        host.start(common, now, 0);
-        host
-    }
-
     /// Begins a life with what the disk holds.
     pub fn start(&mut self, common: &Common, now: Instant, seed: u64) {
         self.boot += 1;
@@ -229,14 +219,6 @@ impl Host {
             Engine::Raft(raft) => raft,
             _ => panic!("the caller knows that it is Raft"),
         }
-    }
-    /// The protocol core, where it is PBFT.
-    pub fn pbft(&self) -> Option<&Pbft> {
-        if let Engine::Pbft(pbft) = self.engine() { Some(pbft) } else { None }
-    }
-    /// Where it stands, for people.
-    pub fn describe(&self) -> String {
-        self.describe_with(self.engine())
     }
 }
 
@@ -275,7 +257,7 @@ pub fn client(generation: u8) -> NativeClient {
 }
 
 /// What a simulated PBFT replica is made of.
-pub fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup {
+pub(crate) fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup {
     let members = members(common.nodes);
     pbft::Setup {
         cluster: ClusterId::default(),
@@ -291,7 +273,7 @@ pub fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup {
 }
 
 /// Ids 1 to `nodes`.
-pub fn members(nodes: usize) -> NodeSet {
+pub(crate) fn members(nodes: usize) -> NodeSet {
     (1..=nodes as u8).map(NodeId).collect()
 }
 

@@ -38,7 +38,7 @@ pub fn answer(bytes: &[u8], wanted: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// What a piece has brought.
-pub enum Brought {
+pub(crate) enum Brought {
     /// More is on its way, or it was late.
     Nothing,
     /// These ranges are wanted next.

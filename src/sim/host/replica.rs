@@ -20,7 +20,7 @@ use quorate_core::wire::sequence::Verdict;
 use std::collections::VecDeque;
 
 /// One group's disk and store on one node.
-pub struct Replica {
+pub(crate) struct Replica {
     /// The node's index, from 0.
     pub index: usize,
     /// The node's incarnation, which increases with each start.

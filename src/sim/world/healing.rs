@@ -159,7 +159,7 @@ impl World {
                 let scope =
                     if self.layout.is_some() { format!(" in group {}", group + 1) } else { String::new() };
                 let nodes = self.places(group, part).map(|place| place.node);
-                progress::stuck_at(self.describe(group), reference, nodes, &format!("{missing}{scope}"));
+                progress::stuck(self.describe(group), reference, nodes, &format!("{missing}{scope}"));
             }
         }
     }

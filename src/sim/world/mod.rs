@@ -209,12 +209,12 @@ pub struct World {
 
 impl World {
     /// One run: `options.events` under the faults that `seed` stands for, then healing. Panics when a property does not hold.
-    pub fn run(seed: u64, options: &Options) -> Outcome {
+    pub(crate) fn run(seed: u64, options: &Options) -> Outcome {
         World::new(seed, options).play(options).healed
     }
 
     /// The same run; each input and each effect becomes a line.
-    pub fn run_traced(seed: u64, options: &Options, line: impl FnMut(&str) + 'static) -> Outcome {
+    pub(crate) fn run_traced(seed: u64, options: &Options, line: impl FnMut(&str) + 'static) -> Outcome {
         let mut world = World::new(seed, options);
         world.trace = Some(Trace::new(line));
         world.play(options).healed
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// A run of HoneyBadger in which these nodes play these attacks, and the scheduler delays messages by up to `delay_max`.
-    pub fn run_scheduled(
+    pub(crate) fn run_scheduled(
         seed: u64,
         options: &Options,
         (corrupted, attacks): (NodeSet, &[Attack]),

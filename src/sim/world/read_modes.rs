@@ -1,8 +1,11 @@
 //! Runs in which clients read in every mode. A bounded or local read is checked like a linearizable one that began earlier.
 
+#[cfg(test)]
+use super::Outcome;
+use super::World;
 use super::group::Place;
-use super::{Outcome, World};
 use crate::check::staleness::Staleness;
+#[cfg(test)]
 use crate::options::Options;
 use quorate_core::base::{Prng, ReadMode, Slot, SortedMap};
 use std::time::Duration;
@@ -18,7 +21,8 @@ pub(super) struct ReadModes {
 
 impl World {
     /// Like [`World::run`], with reads in every mode.
-    pub fn run_with_read_modes(seed: u64, options: &Options) -> Outcome {
+    #[cfg(test)]
+    pub(crate) fn run_with_read_modes(seed: u64, options: &Options) -> Outcome {
         let mut world = World::new(seed, options);
         world.read_modes = Some(ReadModes { dice: Prng::from_seed(!seed), staleness: SortedMap::new() });
         (0..world.nodes.len()).for_each(|node| world.allow_leases(node));

@@ -32,7 +32,6 @@ struct Before {
     index_generation: u64,
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// Like [`Applier::apply`]. After an error nothing has changed but `replies`. `is_foreseen` is [`Reads::is_complete`] of the entry.
     pub fn attempt_entry<M: StateMachine>(

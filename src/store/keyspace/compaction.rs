@@ -122,8 +122,8 @@ impl Keyspace {
     }
 }
 
-#[doc(hidden)]
 impl Keyspace {
+    /// Begins to track the deleted data that this replica still holds.
     pub fn remains(&self, has_all_members: bool) -> Remains {
         Remains { stage: Stage::Expiry(self.state.now, self.parts.ids().copied().collect()), has_all_members }
     }

@@ -8,7 +8,6 @@ use quorate_core::base::{Origin, Stamp};
 use quorate_resp::blob::Window;
 use quorate_resp::read::{self, Kind};
 
-#[doc(hidden)]
 impl Keyspace {
     /// Adds a chunk to an upload. After a gap the upload stays incomplete, and expires.
     pub fn stage(&mut self, origin: Origin, upload: &[u8], index: u32, chunk: &[u8]) {

@@ -56,7 +56,6 @@ impl Keyspace {
     }
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// Names who gets the statistics.
     pub fn report_to(&mut self, observer: Arc<dyn quorate_resp::statistics::Observer>) {

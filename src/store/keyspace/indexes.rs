@@ -52,8 +52,8 @@ impl Keyspace {
     }
 }
 
-#[doc(hidden)]
 impl Keyspace {
+    /// Whether the group has a search index.
     #[inline]
     pub fn has_indexes(&self) -> bool {
         !self.state.local.search.indexes.is_empty()
@@ -99,6 +99,7 @@ impl Keyspace {
         self.state.local.search.generation
     }
 
+    /// The ids of its search indexes.
     pub fn index_ids(&self) -> Vec<IndexId> {
         self.state.local.search.indexes.values().map(|index| index.schema.id).collect()
     }
@@ -108,6 +109,7 @@ impl Keyspace {
         self.state.local.search.forget_saved(only);
     }
 
+    /// Postpones the building of indexes, or resumes it.
     pub fn hold_indexes(&mut self, hold: IndexHold) {
         self.state.local.search.set_hold(hold);
     }

@@ -267,7 +267,6 @@ impl Keyspace {
     }
 
     /// Makes the next digest read one of `shares` of the records again. Returns false if that share is empty.
-    #[doc(hidden)]
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         self.state.table.rehash(share, shares)
     }

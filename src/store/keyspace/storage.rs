@@ -24,7 +24,6 @@ pub enum SnapshotPurpose {
     Checkpoint,
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// Stores long values in `values` from feature level 5 on. All replicas of a group must do so, or none. Eventual groups do not.
     pub fn use_values(&mut self, values: &Arc<Values>, level: u64) {
@@ -56,11 +55,6 @@ impl Keyspace {
     #[inline]
     pub fn has_cold_values(&self) -> bool {
         self.state.table.storage.has_cold()
-    }
-
-    /// The logical bytes of those values.
-    pub fn cold_bytes(&self) -> u64 {
-        self.state.table.storage.cold_bytes()
     }
 
     /// The logical bytes of all long values.
@@ -143,6 +137,7 @@ impl Keyspace {
         self.purpose = purpose;
     }
 
+    /// Whether the snapshot in progress waits for the disk.
     pub fn is_snapshot_waiting(&self) -> bool {
         self.state.table.is_snapshot_waiting()
     }

@@ -6,7 +6,9 @@
 
 pub(crate) mod procedure;
 
-pub use procedure::{CALLS_OPEN_MAX, Call, Outcome, Procedure, ProcedureError};
+#[cfg(test)]
+pub(crate) use procedure::CALLS_OPEN_MAX;
+pub use procedure::{Call, Outcome, Procedure, ProcedureError};
 
 use crate::error::CommandError;
 use bytes::BufMut;

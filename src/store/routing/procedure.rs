@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The number of groups that a procedure calls at one time.
-pub const CALLS_OPEN_MAX: usize = 64;
+pub(crate) const CALLS_OPEN_MAX: usize = 64;
 
 const PEEK: u8 = Op::Peek as u8;
 
@@ -167,14 +167,9 @@ impl Procedure {
     }
     /// Makes a change sign the versions that need it.
     #[must_use]
-    pub fn signed_by(self, operator: SigningKey) -> Procedure {
+    #[cfg(test)]
+    pub(crate) fn signed_by(self, operator: SigningKey) -> Procedure {
         Procedure { operator: Some(operator), ..self }
-    }
-
-    /// Makes a change deal the threshold keys of a new class from 32 secret random bytes. Only an operator may do that, never a node.
-    #[must_use]
-    pub fn dealing_from(self, seed: [u8; 32]) -> Procedure {
-        Procedure { dealing_seed: Some(seed), ..self }
     }
 
     /// Reads the newest committed catalog.
@@ -234,10 +229,6 @@ impl Procedure {
     /// The result, once no call is open and none will follow.
     pub fn outcome(&self) -> Option<&Result<Outcome, ProcedureError>> {
         self.outcome.as_ref()
-    }
-    /// The newest committed catalog that it has seen.
-    pub fn catalog(&self) -> &Arc<Catalog> {
-        &self.current
     }
 
     /// Takes the result of the open call to `group`: its reply in RESP, or why there is none.

@@ -50,8 +50,8 @@ pub struct Imported {
 type RedisKey = (rdb::Key, &'static str, Option<rdb::write::Value>);
 
 /// What [`Imported::stream_to_redis`] yields.
-#[doc(hidden)]
 pub enum RedisPart {
+    /// A key with its value, or with the beginning of a large one.
     Key(RedisKey),
     /// It continues the last key's value.
     More(rdb::write::Value),
@@ -93,7 +93,6 @@ impl<'a> Import<'a> {
     }
 
     /// Begins a state that keeps all keys, to be [converted](Imported::to_redis).
-    #[doc(hidden)]
     pub fn whole(group: GroupId, bucket_bits: u32) -> Import<'a> {
         let table = Table::new(crate::table::HashKey::derive(&[]), bucket_bits);
         let state = Imported { group, table, routing: Routing::default(), stamp: Stamp::ZERO, failure: None };
@@ -104,7 +103,6 @@ impl<'a> Import<'a> {
     }
 
     /// Writes the long values to `values` if they outgrow its cache. The result then needs [`Imported::write_values`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_values(mut self, values: Arc<Values>) -> Import<'a> {
         let Imported { group, table, .. } = &mut self.builder.state;
@@ -134,7 +132,6 @@ impl Imported {
     }
 
     /// If any long value has left memory, makes all of them durable. The snapshot then only names them.
-    #[doc(hidden)]
     pub fn write_values(&mut self) -> io::Result<()> {
         self.failure.take().map_or(Ok(()), Err)?;
         if self.table.storage.has_cold() {
@@ -150,14 +147,7 @@ impl Imported {
         Ok(())
     }
 
-    /// Each key that has not expired.
-    #[doc(hidden)]
-    pub fn to_redis(&self) -> impl Iterator<Item = RedisKey> {
-        let records = (0..self.table.bucket_count()).flat_map(|bucket| self.table.bucket(bucket).iter());
-        records.filter(|record| record.is_listed(self.stamp)).map(|record| self.redis_value(record))
-    }
     /// The same in bounded memory. A large collection comes in parts.
-    #[doc(hidden)]
     pub fn stream_to_redis<E>(&mut self, mut put: impl FnMut(RedisPart) -> Result<(), E>) -> Result<(), E> {
         for bucket in 0..self.table.bucket_count() {
             for at in 0..self.table.bucket(bucket).len() {
@@ -203,7 +193,6 @@ impl Imported {
     }
 
     /// The batches that bring its keys into the new groups of a class. `keeps` chooses the keys, and `contents` counts them.
-    #[doc(hidden)]
     pub fn into_source<'a>(
         self,
         order: RestoreOrder<'a>,
@@ -214,7 +203,6 @@ impl Imported {
     }
 
     /// The commands that create its indexes.
-    #[doc(hidden)]
     pub fn index_commands(&self) -> Vec<Vec<Vec<u8>>> {
         crate::commands::search::creating_commands(&self.table)
     }

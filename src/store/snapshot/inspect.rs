@@ -91,7 +91,6 @@ impl Inspection {
         self.parser.feed(chunk, &mut self.counter)
     }
     /// The digests and lengths of the long values that a checkpoint has named since the last call. The first call starts listing them.
-    #[doc(hidden)]
     pub fn take_values(&mut self) -> Vec<(ValueDigest, u32)> {
         self.counter.stubs.replace(Vec::new()).unwrap_or_default()
     }

@@ -103,6 +103,7 @@ impl Cursor {
     }
 }
 
+/// The read positions in a full checkpoint and its deltas.
 pub struct Merge {
     cursors: Vec<Cursor>,
     /// The offset of each window that was made, and those in the layers from which it was made.
@@ -115,6 +116,7 @@ pub struct Merge {
 }
 
 impl Merge {
+    /// `layers` counts the full checkpoint and its deltas.
     pub fn new(layers: usize) -> Merge {
         let (cursors, windows) =
             ((0..layers).map(|_| Cursor::default()).collect(), vec![(0, vec![0; layers].into())]);

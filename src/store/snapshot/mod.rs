@@ -5,7 +5,6 @@ pub(crate) mod export;
 pub mod import;
 pub mod inspect;
 pub(crate) mod load;
-#[doc(hidden)]
 pub mod merge;
 pub mod pieces;
 pub mod ranges;

@@ -21,7 +21,6 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Digest, SortedMap, Stamp};
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
-use quorate_core::wire::members::Members;
 
 /// What a snapshot holds, by digests.
 ///
@@ -54,7 +53,7 @@ impl Outline {
         self.head.header.id
     }
     /// Checks that it is of the snapshot `id`, of a store with these options, whose state has `digest`.
-    pub fn check(&self, id: &SnapshotId, options: &Options, digest: Digest) -> Result<(), Damage> {
+    pub(crate) fn check(&self, id: &SnapshotId, options: &Options, digest: Digest) -> Result<(), Damage> {
         let header = &self.head.header;
         header.check(id, options.bucket_bits, key_check(&options.key.hasher()))?;
         let computed = self.digest();
@@ -63,10 +62,6 @@ impl Outline {
         } else {
             Err(Damage::Digest { found: digest, computed })
         }
-    }
-    /// Who is in the group after that state.
-    pub fn members(&self) -> &Members {
-        self.head.sessions.members()
     }
     /// The digest of its state.
     pub fn digest(&self) -> Digest {
@@ -80,21 +75,22 @@ impl Outline {
         state_digest(head_digest(sessions, &self.head.watches, &self.head.routing), records)
     }
     /// The digest of a bucket, if it has one.
-    pub fn bucket(&self, number: u32) -> Option<Digest> {
+    pub(crate) fn bucket(&self, number: u32) -> Option<Digest> {
         let at = self.buckets.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(self.buckets[at].1)
     }
     /// How many bytes a bucket has.
-    pub fn bytes_of(&self, number: u32) -> usize {
+    pub(crate) fn bytes_of(&self, number: u32) -> usize {
         self.bucket(number).map_or(0, leaf_bytes)
     }
     /// Its buckets that `has` does not say to be there with that digest.
-    pub fn missing(&self, has: impl Fn(u32) -> Option<Digest>) -> Vec<u32> {
+    #[cfg(test)]
+    pub(crate) fn missing(&self, has: impl Fn(u32) -> Option<Digest>) -> Vec<u32> {
         let differs = |(number, digest): &&(u32, Digest)| has(*number) != Some(*digest);
         self.buckets.iter().filter(differs).map(|(number, _)| *number).collect()
     }
     /// Iterates over the numbers of the buckets listed.
-    pub fn numbers(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u32> {
         self.buckets.iter().map(|(number, _)| *number)
     }
     /// Encodes the header, followed by each bucket's number and digest.
@@ -107,7 +103,7 @@ impl Outline {
         out
     }
     /// Reads it back.
-    pub fn decode(bytes: &[u8]) -> Result<Outline, Damage> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Outline, Damage> {
         let truncated = || Damage::Truncated { at: bytes.len() as u64 };
         let length = format::head_bytes(bytes).ok_or_else(truncated)?;
         let (head, rest) = bytes.split_at_checked(length).ok_or_else(truncated)?;

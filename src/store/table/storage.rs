@@ -63,9 +63,6 @@ impl Storage {
     pub fn has_cold(&self) -> bool {
         0 < self.cold_bytes
     }
-    pub fn cold_bytes(&self) -> u64 {
-        self.cold_bytes
-    }
     pub fn long_bytes(&self) -> u64 {
         self.cached_bytes + self.cold_bytes
     }

@@ -43,7 +43,7 @@ const TRIES_MAX: usize = 4;
 pub struct ValueDigest(pub [u8; ValueDigest::BYTES]);
 
 impl ValueDigest {
-    pub const BYTES: usize = 28;
+    pub(crate) const BYTES: usize = 28;
 
     pub fn of(value: &[u8]) -> ValueDigest {
         ValueDigest::of_hash(blake3::hash(value).into())
@@ -247,7 +247,7 @@ impl Values {
     }
     /// Whether the cache has used up its slack.
     #[inline]
-    pub fn is_overfull(&self) -> bool {
+    pub(crate) fn is_overfull(&self) -> bool {
         let excess = self.cached_bytes().saturating_sub(self.cache_bytes.get());
         let allowance = self.allowance.get();
         if excess < allowance {

@@ -126,9 +126,6 @@ impl Reads {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
-    pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
-    }
 
     pub fn readiness(&mut self) -> Readiness {
         let Some(values) = self.values.as_ref().filter(|_| !self.awaited.is_empty()) else {
@@ -188,7 +185,7 @@ impl Values {
     }
 
     /// Performs all reads that were asked for. It blocks, and is for offline tools.
-    pub fn read_now(&self) {
+    pub(crate) fn read_now(&self) {
         while let Some(read) = self.next_read() {
             let own = self.files.read(read.at).map(Bytes::from).map_err(|error| error.to_string());
             let is_intact = own.as_ref().is_ok_and(|value| ValueDigest::of(value) == read.digest);

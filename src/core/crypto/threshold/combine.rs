@@ -14,7 +14,7 @@ const COMPARED_NEEDED_MAX: usize = 6;
 
 /// The verified product of a base and the dealt secret: a signature, or the key to a ciphertext.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Combined(pub(super) [u8; G1_BYTES]);
+pub(crate) struct Combined(pub(super) [u8; G1_BYTES]);
 
 /// The shares for one base. It takes one share per member, and may do so before the base is known.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ impl Combiner {
     /// The result, once enough valid shares have arrived. `report` gets each share that proves invalid, once.
     ///
     /// All calls must pass the same keys and base.
-    pub fn combine(
+    pub(crate) fn combine(
         &mut self,
         keys: &PublicKeys,
         base: &Base,

@@ -46,7 +46,7 @@ pub struct Recipients {
 
 /// One member's view of a dealing.
 #[derive(Clone)]
-pub struct DealtKeys {
+pub(crate) struct DealtKeys {
     /// The key of the common coin.
     pub coin: (PublicKeys, SecretShare),
     /// The key for proposals.
@@ -110,7 +110,7 @@ impl Dealing {
     }
 
     /// The keys of member `me`. `None` unless `ring` signs with the key to which its shares were encrypted.
-    pub fn open(&self, me: NodeId, ring: &Keyring) -> Option<DealtKeys> {
+    pub(crate) fn open(&self, me: NodeId, ring: &Keyring) -> Option<DealtKeys> {
         let row = self.rows().chunks(ROW_BYTES).find(|row| row[0] == me.0)?;
         let one_time = VerifyingKey(*self.0[32..].first_chunk()?);
         let mut shares = pad(ring, &one_time, me)?;
@@ -129,7 +129,7 @@ impl Dealing {
     }
 
     /// Checks the length and the checksum. The points are checked when the dealing is opened, because that is slow.
-    pub fn decode(bytes: &[u8]) -> Option<Dealing> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Dealing> {
         let (content, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let members = usize::from(*content.get(HEAD_BYTES - 1)?);
         let is_whole = bytes.len() <= DEALING_BYTES_MAX && HEAD_BYTES + members * ROW_BYTES < content.len();

@@ -11,10 +11,12 @@ mod encryption;
 #[cfg(test)]
 mod tests;
 
-pub use combine::{Combined, Combiner};
+pub(crate) use combine::Combined;
+pub use combine::Combiner;
 pub use curve::with_stand_in;
-pub use dealing::{DEALING_BYTES_MAX, Dealing, DealtKeys, Recipients};
-pub use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
+pub(crate) use dealing::DealtKeys;
+pub use dealing::{DEALING_BYTES_MAX, Dealing, Recipients};
+pub(crate) use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
 
 use crate::base::{NodeId, NodeSet};
 use blstrs::Scalar;
@@ -68,17 +70,17 @@ pub fn deal(members: NodeSet, needed: usize, seed: &[u8; 32]) -> (PublicKeys, Ve
 
 impl PublicKeys {
     /// Whether `secret` is the share that was dealt to `member`.
-    pub fn matches(&self, member: NodeId, secret: &SecretShare) -> bool {
+    pub(crate) fn matches(&self, member: NodeId, secret: &SecretShare) -> bool {
         self.of(member) == Some(&secret.public())
     }
 
     /// Whether `share` is the contribution of `member` for `base`. It costs two pairings.
-    pub fn verifies(&self, member: NodeId, base: &Base, share: &Share) -> bool {
+    pub(crate) fn verifies(&self, member: NodeId, base: &Base, share: &Share) -> bool {
         self.of(member).zip(share.point()).is_some_and(|(key, point)| base.yields(&point, key))
     }
 
     /// Encodes the keys: `needed u8 · encryption 48 · combined 96 · (id u8 · key 96)...`.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.needed as u8];
         out.extend(self.encryption.to_compressed());
         out.extend(self.combined.to_compressed());
@@ -90,7 +92,7 @@ impl PublicKeys {
     }
 
     /// Decodes the keys and checks each point. It trusts the dealer that they belong together.
-    pub fn decode(bytes: &[u8]) -> Option<PublicKeys> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<PublicKeys> {
         let (needed, bytes) = bytes.split_first()?;
         let (encryption, bytes) = bytes.split_first_chunk::<G1_BYTES>()?;
         let (combined, bytes) = bytes.split_first_chunk::<G2_BYTES>()?;
@@ -115,15 +117,15 @@ impl PublicKeys {
 
 impl SecretShare {
     /// This member's contribution for `base`.
-    pub fn share(&self, base: &Base) -> Share {
+    pub(crate) fn share(&self, base: &Base) -> Share {
         Share(base.0.times(&self.0).to_compressed())
     }
     /// The secret, for a key file.
-    pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
+    pub(crate) fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(self.0.to_bytes_le())
     }
     /// The inverse of [`SecretShare::to_bytes`].
-    pub fn from_bytes(bytes: &[u8; 32]) -> Option<SecretShare> {
+    pub(crate) fn from_bytes(bytes: &[u8; 32]) -> Option<SecretShare> {
         Scalar::from_bytes_le(bytes).into_option().map(|secret| SecretShare(Zeroizing::new(secret)))
     }
     fn public(&self) -> G2 {
@@ -133,15 +135,15 @@ impl SecretShare {
 
 impl Base {
     /// The base of a signature over `message`.
-    pub fn of_message(message: &[u8]) -> Base {
+    pub(crate) fn of_message(message: &[u8]) -> Base {
         Base(G1::hash(message, MESSAGE_DOMAIN))
     }
     /// The compressed point.
-    pub fn to_bytes(&self) -> [u8; G1_BYTES] {
+    pub(crate) fn to_bytes(&self) -> [u8; G1_BYTES] {
         self.0.to_compressed()
     }
     /// The inverse of [`Base::to_bytes`].
-    pub fn from_bytes(bytes: &[u8; G1_BYTES]) -> Option<Base> {
+    pub(crate) fn from_bytes(bytes: &[u8; G1_BYTES]) -> Option<Base> {
         G1::decode(bytes).map(Base)
     }
     /// Whether `point` is this base times the secret of `key`.
@@ -152,7 +154,7 @@ impl Base {
 
 impl Share {
     /// The negative point, which decodes but does not verify. Fault injection sends it.
-    pub fn negated(mut self) -> Share {
+    pub(crate) fn negated(mut self) -> Share {
         self.0[0] ^= SIGN_FLAG;
         self
     }

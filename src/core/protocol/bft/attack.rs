@@ -82,7 +82,7 @@ attacks! {
 
 impl Attack {
     /// Whether a replica does it; else it is the network that does.
-    pub fn is_of_a_replica(self) -> bool {
+    pub(crate) fn is_of_a_replica(self) -> bool {
         self != Attack::Parting
     }
     /// Whether it is a lie about views to come: as long as nobody leaves a view it says nothing.

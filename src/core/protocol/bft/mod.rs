@@ -22,7 +22,8 @@ pub(super) mod spacing;
 pub(super) mod trail;
 mod transfer;
 
-pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch, signed_by_origins};
+pub(crate) use crate::wire::bft::signed_by_origins;
+pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch};
 pub use attack::{Attack, Fate, Word};
 pub(super) use chain::is_signed;
 pub use chain::{CertificateChain, quorum_of};

@@ -69,7 +69,7 @@ struct Step {
 }
 
 /// The id of an epoch, which is part of its coins' nonces and of its ciphertexts' labels.
-pub fn epoch_id(cluster: ClusterId, group: GroupId, epoch: u64) -> Digest {
+pub(crate) fn epoch_id(cluster: ClusterId, group: GroupId, epoch: u64) -> Digest {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 honeybadger epoch");
     Digest(
         hasher

@@ -84,7 +84,7 @@ const DECRYPT: u8 = 9;
 
 impl Message {
     /// The payload of a `Step`.
-    pub fn encode(&self) -> Body {
+    pub(crate) fn encode(&self) -> Body {
         let mut out = vec![self.proposer.0, self.content.tag()];
         match &self.content {
             Content::Value(shard) | Content::Echo(shard) => {

@@ -50,7 +50,7 @@ mod subset;
 mod tests;
 
 pub use epoch::Epoch;
-pub use epochs::epoch_id;
+pub(crate) use epochs::epoch_id;
 pub use evidence::InvalidShare;
 pub use message::{Bits, Content, Message, Shard, Vote};
 pub use options::WINDOW;

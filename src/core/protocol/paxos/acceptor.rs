@@ -43,7 +43,7 @@ impl Acceptor {
         self.accepted.get(&slot).map(|it| (it.ballot, &it.entry))
     }
     /// The accepted values from `slot` on.
-    pub fn accepted_from(&self, slot: Slot) -> impl DoubleEndedIterator<Item = (Ballot, &Entry)> {
+    pub(crate) fn accepted_from(&self, slot: Slot) -> impl DoubleEndedIterator<Item = (Ballot, &Entry)> {
         self.accepted.range(slot..).map(|(_, it)| (it.ballot, &it.entry))
     }
     /// The highest slot with an accepted value, or zero.

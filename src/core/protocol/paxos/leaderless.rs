@@ -105,7 +105,7 @@ impl Paxos {
         &self.replica
     }
     /// The proposers of the slots that it is trying to decide.
-    pub fn proposers(&self) -> impl Iterator<Item = &Proposer> {
+    pub(crate) fn proposers(&self) -> impl Iterator<Item = &Proposer> {
         self.proposers.values()
     }
     pub(super) fn has_stopped(&self) -> bool {

@@ -37,23 +37,24 @@ pub struct Learner {
 
 impl Learner {
     /// Every slot up to here is known to be chosen.
-    pub fn commit(&self) -> Slot {
+    pub(crate) fn commit(&self) -> Slot {
         self.commit
     }
     /// The last slot that the store has applied.
-    pub fn applied(&self) -> Slot {
+    pub(crate) fn applied(&self) -> Slot {
         self.applied
     }
     /// The last slot that has left the log.
-    pub fn floor(&self) -> Slot {
+    pub(crate) fn floor(&self) -> Slot {
         self.floor
     }
     /// The number of values in memory, and the size of their bodies.
-    pub fn size(&self) -> (usize, usize) {
+    #[cfg(test)]
+    pub(crate) fn size(&self) -> (usize, usize) {
         (self.cache.len(), self.bytes)
     }
     /// The chosen value of `slot`, if it is in memory.
-    pub fn get(&self, slot: Slot) -> Option<&Entry> {
+    pub(crate) fn get(&self, slot: Slot) -> Option<&Entry> {
         self.cache.get(slot.0.checked_sub(self.base().next().0)? as usize).map(|(entry, _)| entry)
     }
     /// The last slot that has left memory.

@@ -102,15 +102,15 @@ impl Roles {
 
 impl Replica {
     /// The voters of a slot that is at most alpha above the commit index.
-    pub fn voters_at(&self, slot: Slot) -> NodeSet {
+    pub(crate) fn voters_at(&self, slot: Slot) -> NodeSet {
         self.roles.voters_at(slot)
     }
     /// The voters of the first undecided slot.
-    pub fn voters(&self) -> NodeSet {
+    pub(crate) fn voters(&self) -> NodeSet {
         self.voters_at(self.commit().next())
     }
     /// All members, including learners.
-    pub fn members(&self) -> NodeSet {
+    pub(crate) fn members(&self) -> NodeSet {
         self.roles.current().nodes
     }
     pub(super) fn others(&self) -> NodeSet {

@@ -33,7 +33,7 @@ pub use acceptor::Acceptor;
 pub use leaderless::Paxos;
 pub use learner::Learner;
 pub use multi::MultiPaxos;
-pub use proposer::Proposer;
+pub(crate) use proposer::Proposer;
 pub use recover::{Replay, Setup};
 pub use replica::Replica;
 

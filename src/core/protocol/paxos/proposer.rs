@@ -21,7 +21,7 @@ struct Proposal {
 
 /// The proposer of one ballot. It counts answers and picks values; its core sends the messages.
 #[derive(Clone, Debug)]
-pub struct Proposer {
+pub(crate) struct Proposer {
     ballot: Ballot,
     /// The acceptors of its slots.
     voters: NodeSet,

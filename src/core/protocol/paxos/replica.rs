@@ -98,7 +98,8 @@ impl Replica {
         &self.acceptor
     }
     /// Its learner.
-    pub fn learner(&self) -> &Learner {
+    #[cfg(test)]
+    pub(crate) fn learner(&self) -> &Learner {
         &self.learner
     }
     /// Every slot up to here is known to be chosen.

@@ -119,7 +119,7 @@ impl Pbft {
         self.epochs.pending().map(|(slot, _)| *slot)
     }
     /// Who will be in the group after it, as an amendment says.
-    pub fn coming(&self) -> Option<&Membership> {
+    pub(crate) fn coming(&self) -> Option<&Membership> {
         self.epochs.pending().map(|(_, membership)| membership)
     }
     /// Whether an amendment is under way, as far as this replica knows.
@@ -127,16 +127,12 @@ impl Pbft {
         self.boundary().is_some() || self.requests.hears(OPERATOR)
     }
     /// Can show from now on how an epoch began.
-    pub fn remember(&mut self, charter: EpochCertificate) {
+    pub(crate) fn remember(&mut self, charter: EpochCertificate) {
         self.epochs.keep(charter);
     }
     /// How the epochs began of which this replica can show it; rising.
-    pub fn charters(&self) -> impl Iterator<Item = &EpochCertificate> {
+    pub(crate) fn charters(&self) -> impl Iterator<Item = &EpochCertificate> {
         self.epochs.charters.iter()
-    }
-    /// What the executed log says of members.
-    pub fn members_state(&self) -> &Members {
-        &self.epochs.state
     }
 
     /// Whether an operator's batch may be ordered in this epoch, if it is signed. Whoever votes in a view is in its epoch, so all come to
@@ -155,7 +151,7 @@ impl Pbft {
         Ok(())
     }
     /// Why an amendment would have no effect if this replica had it ordered now, for whoever hands it in.
-    pub fn judge_amendment(&self, batch: &Batch) -> Result<(), Unfit> {
+    pub(crate) fn judge_amendment(&self, batch: &Batch) -> Result<(), Unfit> {
         if !self.is_member() {
             return Err(Unfit::NoMember { epoch: self.epochs.number });
         }
@@ -172,11 +168,11 @@ impl Pbft {
         bft::check_ids(&amendment.membership, (self.epochs.number, self.member_set()), stored)
     }
     /// Who is in the group in this epoch; `None` in the one that this replica was set up with.
-    pub fn membership(&self) -> Option<&Membership> {
+    pub(crate) fn membership(&self) -> Option<&Membership> {
         self.epochs.membership.as_ref()
     }
     /// Holds another key, to sign with from the epoch on that lists it for this replica.
-    pub fn hold(&mut self, key: SigningKey) {
+    pub(crate) fn hold(&mut self, key: SigningKey) {
         self.keys = self.keys.clone().with_spare(key);
     }
 

@@ -39,7 +39,7 @@ use std::hash::{Hash, Hasher};
 
 /// What a judge knows beside the proof: everything is equal on all replicas, so that all come to one verdict.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules<'a> {
+pub(crate) struct Rules<'a> {
     /// The group in which the violation occurred.
     pub group: GroupId,
     /// Its members. The ring may hold more: what native clients and the operator sign convicts nobody.
@@ -238,7 +238,7 @@ impl Evidence {
 
 impl Pbft {
     /// By what accusations are judged.
-    pub fn rules(&self) -> Rules<'_> {
+    pub(crate) fn rules(&self) -> Rules<'_> {
         Rules {
             group: self.group,
             members: self.member_set(),
@@ -447,7 +447,7 @@ impl Pbft {
     }
 
     /// Proof that was kept on disk, before the first step. What convicts nobody (any more) is left out.
-    pub fn recall(&mut self, proof: &Body) {
+    pub(crate) fn recall(&mut self, proof: &Body) {
         if let Some(accusation) = Accusation::decode(proof.bytes())
             && self.rules().convict(&accusation)
         {

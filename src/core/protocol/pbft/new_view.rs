@@ -44,13 +44,13 @@ pub fn choose(changes: &[&Change], quorum: Quorum, window: u64) -> Option<Choice
 }
 
 /// The oldest checkpoint that a view could begin above if every slot behind it were decided.
-pub fn oldest(changes: &[&Change], quorum: Quorum) -> Option<Slot> {
+pub(crate) fn oldest(changes: &[&Change], quorum: Quorum) -> Option<Slot> {
     checkpoints(changes, quorum).first().map(|vote| vote.slot)
 }
 
 /// Whether a quorum is known to have been at this checkpoint: among `f + 1` that have forgotten what lies below it one is correct. That a
 /// view begins above it says less: there one correct replica has reached it, and with liars nobody else.
-pub fn is_certified(checkpoint: Slot, changes: &[&Change], quorum: Quorum) -> bool {
+pub(crate) fn is_certified(checkpoint: Slot, changes: &[&Change], quorum: Quorum) -> bool {
     let beyond = changes.iter().filter(|change| checkpoint <= change.stable).count();
     quorum.weak() <= beyond || canary::on(Canary::StartIsStable)
 }

@@ -145,7 +145,7 @@ impl Options {
         self.snapshot_bytes.saturating_mul(4)
     }
     /// How many of so many members must agree.
-    pub fn quorum(&self, members: usize) -> Quorum {
+    pub(crate) fn quorum(&self, members: usize) -> Quorum {
         match self.faulty_max {
             Some(f) => Quorum::new(members, f).expect("config has checked that so many bear f liars"),
             None => Quorum::most(members),
@@ -164,7 +164,7 @@ impl Options {
     /// The same with a window so small that a view can always begin: that new-view fits. Of more than 21 replicas the usual one is
     /// too large.
     #[must_use]
-    pub fn fitted(mut self, quorum: Quorum) -> Options {
+    pub(crate) fn fitted(mut self, quorum: Quorum) -> Options {
         while self.new_view_bytes_max < self.new_view_bytes(quorum) && 1 < self.checkpoint_every {
             (self.window, self.checkpoint_every) = (self.window / 2, self.checkpoint_every / 2);
         }
@@ -173,13 +173,13 @@ impl Options {
     /// The same with a standstill that suits so many members. All of them ask all others then, and are answered, which must not
     /// be the next standstill.
     #[must_use]
-    pub fn patient(mut self, members: usize) -> Options {
+    pub(crate) fn patient(mut self, members: usize) -> Options {
         let most = self.status_every.min(self.request_timeout / 4);
         self.stall_after = self.stall_after.max(most.min(STALL_PER_MEMBER * members as u32));
         self
     }
     /// Panics when the options contradict each other. `config` says it more kindly before.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         assert!(1 <= self.checkpoint_every);
         assert!(2 * self.checkpoint_every <= self.window, "the window moves from checkpoint to checkpoint");
         assert!(self.snapshot_every.is_multiple_of(self.checkpoint_every) && 0 < self.snapshot_every);

@@ -87,7 +87,7 @@ impl Quiescence {
 
 impl Pbft {
     /// Whether the replica has no timer running and waits for no write, read or apply.
-    pub fn is_quiescent(&self) -> bool {
+    pub(crate) fn is_quiescent(&self) -> bool {
         self.quiescence.is_quiescent
     }
 

@@ -40,7 +40,7 @@ pub enum Counted {
 
 impl Tally {
     /// Counts a vote.
-    pub fn add(&mut self, node: NodeId, digest: Digest) -> Counted {
+    pub(crate) fn add(&mut self, node: NodeId, digest: Digest) -> Counted {
         if !self.voters.insert(node) {
             let same = self.votes.iter().any(|(d, nodes)| *d == digest && nodes.contains(node));
             if same && canary::on(Canary::CountRepeatedVotes) {
@@ -69,12 +69,12 @@ impl Tally {
         self.votes.iter().map(|(d, _)| *d).find(|d| enough <= self.count(*d))
     }
     /// Who says something else, and what.
-    pub fn others(&self, digest: Digest) -> impl Iterator<Item = (NodeId, Digest)> {
+    pub(crate) fn others(&self, digest: Digest) -> impl Iterator<Item = (NodeId, Digest)> {
         let others = self.votes.iter().filter(move |(other, _)| *other != digest);
         others.flat_map(|(other, nodes)| nodes.iter().map(|node| (node, *other)))
     }
     /// See `Pbft::outline`: who says what, in whatever order they said it.
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub(crate) fn outline(&self, to: &mut impl Hasher) {
         let mut votes: Vec<(Digest, u64)> =
             self.votes.iter().map(|(digest, nodes)| (*digest, nodes.0)).collect();
         votes.arrange();
@@ -140,19 +140,19 @@ pub struct Place {
 
 impl Place {
     /// The value with this digest, if it is known. Null is not asked for here.
-    pub fn value(&self, digest: Digest) -> Option<&Proposal> {
+    pub(crate) fn value(&self, digest: Digest) -> Option<&Proposal> {
         self.values.iter().find(|(d, _)| *d == digest).map(|(_, proposal)| proposal)
     }
     /// The same with its body: what is past is to be had elsewhere.
-    pub fn whole_value(&self, digest: Digest) -> Option<&Proposal> {
+    pub(crate) fn whole_value(&self, digest: Digest) -> Option<&Proposal> {
         self.value(digest).filter(|_| !self.is_shed(digest))
     }
     /// Whether the log alone has this value's body.
-    pub fn is_shed(&self, digest: Digest) -> bool {
+    pub(crate) fn is_shed(&self, digest: Digest) -> bool {
         self.is_past && self.stored.contains(&digest)
     }
     /// Whether a value can be executed or accepted.
-    pub fn knows(&self, digest: Digest) -> bool {
+    pub(crate) fn knows(&self, digest: Digest) -> bool {
         digest == NULL || self.value(digest).is_some()
     }
     /// Keeps a value. `wanted` ones find room at the expense of others.
@@ -174,7 +174,7 @@ impl Place {
         self.values.push((digest, proposal));
     }
     /// Keeps a vote that is to be passed on: the first of each voter in each phase, which is the one that counts.
-    pub fn keep_ballot(&mut self, ballot: Kept) {
+    pub(crate) fn keep_ballot(&mut self, ballot: Kept) {
         let is_same = |kept: &Kept| (kept.phase, kept.from) == (ballot.phase, ballot.from);
         if !self.ballots.iter().any(is_same) {
             self.ballots.push(ballot);
@@ -213,7 +213,7 @@ impl Place {
         shown.map(|(_, proposal)| proposal.entry.body.len()).sum()
     }
     /// The value was accepted in `view`.
-    pub fn accept(&mut self, digest: Digest, view: View) {
+    pub(crate) fn accept(&mut self, digest: Digest, view: View) {
         self.q.retain(|(d, _)| *d != digest);
         self.q.push((digest, view));
         if VALUES_MAX < self.q.len() {
@@ -222,14 +222,14 @@ impl Place {
         }
     }
     /// Whether a quorum's votes of this phase are known.
-    pub fn has_counted(&self, phase: Phase) -> bool {
+    pub(crate) fn has_counted(&self, phase: Phase) -> bool {
         match phase {
             Phase::Prepare => self.prepared || self.by_all,
             Phase::Commit => self.committed.is_some(),
         }
     }
     /// Whose tags the slot waits for, if it does.
-    pub fn held_up_by(&self) -> Option<NodeId> {
+    pub(crate) fn held_up_by(&self) -> Option<NodeId> {
         let waits = self.tagged && !self.prepared && self.committed.is_none();
         let digest = self.assigned.filter(|_| waits)?;
         self.value(digest).map(|proposal| proposal.entry.origin.node)
@@ -248,7 +248,7 @@ impl Place {
 
 /// The places above the low water mark.
 #[derive(Clone, Debug)]
-pub struct Slots {
+pub(crate) struct Slots {
     /// The low water mark (h): the newest checkpoint that is known to be certified, by a quorum here or by words of a correct replica in
     /// the new-view that began the view. What was said at and below it is forgotten, and nothing else is. Rises.
     low: Slot,

@@ -53,7 +53,7 @@ impl Pbft {
         self.slots.low()
     }
     /// The newest slot, while primary, once all who wait for one have theirs; else the newest executed.
-    pub fn last(&self) -> Slot {
+    pub(crate) fn last(&self) -> Slot {
         if self.is_primary() { Slot(self.newest().0 + self.schedule.len() as u64) } else { self.executed }
     }
     /// What it is tuned by.
@@ -83,7 +83,7 @@ impl Pbft {
         self.evidence.all()
     }
     /// Whether a whole state is on its way here.
-    pub fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.transfer.is_coming()
     }
     /// Whether somebody else leads after `Input::Drain`, or nobody is left to.

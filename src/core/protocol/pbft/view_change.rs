@@ -238,7 +238,7 @@ impl Pbft {
     }
 
     /// Who leads when this view is left.
-    pub fn heir(&self) -> NodeId {
+    pub(crate) fn heir(&self) -> NodeId {
         self.primary_of(self.fit_view(self.view.next()))
     }
 

@@ -13,7 +13,7 @@ use crate::wire::raft::{AppendOutcome, Message};
 
 impl Raft {
     /// Whether a leader has shown that this replica's log lacked entries that it had acknowledged.
-    pub fn has_lost_entries(&self) -> bool {
+    pub(crate) fn has_lost_entries(&self) -> bool {
         self.lacked.1 != Slot::ZERO
     }
 

@@ -61,11 +61,11 @@ impl Raft {
         pending.membership.as_deref().map(|membership| (pending.slot, membership))
     }
     /// The members of both, including learners and witnesses.
-    pub fn members(&self) -> NodeSet {
+    pub(crate) fn members(&self) -> NodeSet {
         self.configurations.nodes()
     }
     /// Whether these nodes are a quorum of the configuration in use.
-    pub fn is_quorum(&self, nodes: NodeSet) -> bool {
+    pub(crate) fn is_quorum(&self, nodes: NodeSet) -> bool {
         self.configurations.latest().is_quorum(nodes)
     }
 

@@ -93,7 +93,7 @@ impl Options {
         (self.election_min, self.election_max) = (min, 2 * min);
     }
     /// Panics when the options contradict each other. `config` says it more kindly before.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         assert!(self.heartbeat < self.election_min, "a heartbeat must come before a follower loses patience");
         assert!(self.election_min < self.election_max, "time-outs are drawn between two different times");
         assert!(1 <= self.max_log_entries_per_append && 1 <= self.append_bytes_max);

@@ -14,7 +14,7 @@ use crate::wire::raft::Signal;
 impl Raft {
     /// Prefers the member at `offset`, counted from the lowest id, as the leader. Call it before the first step.
     #[must_use]
-    pub fn with_leader_offset(mut self, offset: Option<usize>, now: Instant) -> Raft {
+    pub(crate) fn with_leader_offset(mut self, offset: Option<usize>, now: Instant) -> Raft {
         if offset.is_some() {
             self.placement = Placement::new(offset);
             self.choose_preferred();

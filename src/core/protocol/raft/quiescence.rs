@@ -78,7 +78,7 @@ impl Quiescence {
 /// The events that wake a replica.
 impl Raft {
     /// Whether the replica has no timer running and waits for no write, read or apply.
-    pub fn is_quiescent(&self) -> bool {
+    pub(crate) fn is_quiescent(&self) -> bool {
         self.quiescence.is_quiescent
     }
 

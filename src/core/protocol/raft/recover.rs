@@ -176,7 +176,7 @@ impl Raft {
     }
 
     /// Like `recover`, for a group whose members may have changed.
-    pub fn recover_from(
+    pub(crate) fn recover_from(
         setup: Setup,
         now: Instant,
         snapshot: Mark,

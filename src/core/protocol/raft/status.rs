@@ -91,15 +91,15 @@ impl Raft {
         &self.tail
     }
     /// What the log has room for.
-    pub fn set_room(&mut self, room: Room) {
+    pub(crate) fn set_room(&mut self, room: Room) {
         self.transfer.set_room(room, self.successors().len() as u8);
     }
     /// Whether this replica should lead (see `Lead::set_eligible`).
-    pub fn set_eligible(&mut self, is_eligible: bool) {
+    pub(crate) fn set_eligible(&mut self, is_eligible: bool) {
         self.transfer.set_eligible(is_eligible);
     }
     /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.transfer.is_draining() && (self.role != Role::Leader || self.successors().is_empty())
     }
     /// At the leader: what each other member is known to hold durably.
@@ -111,11 +111,11 @@ impl Raft {
         self.peers.iter().map(|peer| peer.inflight())
     }
     /// Whether this replica leads and tries to have another lead, as `Input::Transfer` wished.
-    pub fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.transfer.is_wished()
     }
     /// The few figures that every protocol has.
-    pub fn standing(&self) -> Standing {
+    pub(crate) fn standing(&self) -> Standing {
         Standing {
             leader: self.leader,
             term: self.term.0,

@@ -56,7 +56,7 @@ pub struct Tail {
 
 impl Tail {
     /// Nothing above `floor`.
-    pub fn new(floor: Mark) -> Tail {
+    pub(crate) fn new(floor: Mark) -> Tail {
         Tail {
             floor,
             base: floor,
@@ -73,7 +73,7 @@ impl Tail {
         self.floor
     }
     /// What lies above it is in memory.
-    pub fn base(&self) -> Slot {
+    pub(crate) fn base(&self) -> Slot {
         self.base.slot
     }
     /// The newest entry.
@@ -81,15 +81,15 @@ impl Tail {
         Slot(self.base.slot.0 + self.entries.len() as u64)
     }
     /// The newest entry's place, term and stamp.
-    pub fn last_mark(&self) -> Mark {
+    pub(crate) fn last_mark(&self) -> Mark {
         self.entries.back().map_or(self.base, Mark::of)
     }
     /// Bytes of bodies in memory.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
     /// Bytes by which the log has grown, about; a number to be compared with an earlier one.
-    pub fn grown(&self) -> u64 {
+    pub(crate) fn grown(&self) -> u64 {
         self.grown
     }
     /// How many entries like the recent ones count as `entries` of ordinary size. It is at least 1. Behind a short snapshot less is
@@ -101,10 +101,6 @@ impl Tail {
     /// Entries in memory.
     pub fn len(&self) -> usize {
         self.entries.len()
-    }
-    /// Whether none is in memory.
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
     }
 
     /// The term of the entry at `slot`, from the floor to the last.
@@ -146,7 +142,7 @@ impl Tail {
 
     /// The last slot at or below `slot` whose term is at most `term`; the floor if there is none. Everything between it and
     /// `slot` has a larger term, so it cannot agree with a log that has `term` there (thesis 3.5).
-    pub fn back_to(&self, slot: Slot, term: Term) -> Slot {
+    pub(crate) fn back_to(&self, slot: Slot, term: Term) -> Slot {
         let mut end = slot.min(self.last());
         for (first, of) in self.runs.iter().rev() {
             if *of <= term && *first <= end {
@@ -160,7 +156,7 @@ impl Tail {
     }
 
     /// Appends `entry`. Panics unless it has the next slot and a term at least as high as the last.
-    pub fn push(&mut self, entry: Entry) {
+    pub(crate) fn push(&mut self, entry: Entry) {
         let last = self.last_mark();
         assert_eq!(entry.slot, last.slot.next(), "a log has no holes");
         assert!(last.term <= entry.term, "terms do not fall within a log");
@@ -174,7 +170,7 @@ impl Tail {
     }
 
     /// Removes `from` and everything above.
-    pub fn cut(&mut self, from: Slot) {
+    pub(crate) fn cut(&mut self, from: Slot) {
         assert!(self.floor.slot < from, "what is in a snapshot is never cut");
         let before = from.prev();
         if before < self.base.slot {
@@ -194,7 +190,7 @@ impl Tail {
     }
 
     /// Lets the oldest entries at or below `until` go from memory, so that at most `entries_max` and `bytes_max` of them stay.
-    pub fn evict(&mut self, until: Slot, entries_max: usize, bytes_max: usize) {
+    pub(crate) fn evict(&mut self, until: Slot, entries_max: usize, bytes_max: usize) {
         assert!(until <= self.last());
         while self.base.slot < until && (entries_max < self.entries.len() || bytes_max < self.bytes) {
             self.pop_front();
@@ -208,7 +204,7 @@ impl Tail {
     }
 
     /// Everything at and below `floor` is in a snapshot and leaves the log.
-    pub fn compact(&mut self, floor: Slot) {
+    pub(crate) fn compact(&mut self, floor: Slot) {
         assert!(self.floor.slot <= floor && floor <= self.last());
         let term = self.term_at(floor).expect("between floor and last");
         while self.base.slot < floor {
@@ -228,7 +224,7 @@ impl Tail {
     }
 
     /// Like `compact`, when all of the mark is known.
-    pub fn compact_to(&mut self, floor: Mark) {
+    pub(crate) fn compact_to(&mut self, floor: Mark) {
         if self.floor.slot < floor.slot {
             self.compact(floor.slot);
         }
@@ -239,12 +235,12 @@ impl Tail {
     }
 
     /// A snapshot replaces everything.
-    pub fn reset(&mut self, floor: Mark) {
+    pub(crate) fn reset(&mut self, floor: Mark) {
         *self = Tail { grown: self.grown, ..Tail::new(floor) };
     }
 
     /// Panics when an invariant does not hold.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         assert!(self.floor.slot <= self.base.slot);
         assert_eq!(self.bytes, self.entries.iter().map(|e| e.body.len()).sum::<usize>());
         assert!(self.entries.iter().zip(self.base.slot.0 + 1..).all(|(e, slot)| e.slot.0 == slot));

@@ -177,7 +177,7 @@ impl Raft {
         self.holdings.is_some()
     }
     /// At a witness, the bytes of the entries that it holds.
-    pub fn witness_bytes(&self) -> u64 {
+    pub(crate) fn witness_bytes(&self) -> u64 {
         self.holdings.as_ref().map_or(0, |holdings| holdings.bytes)
     }
 

@@ -54,7 +54,7 @@ pub struct Packet(pub Body);
 
 impl Packet {
     /// Whether a replica that gets it from a peer writes it to its log.
-    pub fn takes_room(&self) -> bool {
+    pub(crate) fn takes_room(&self) -> bool {
         matches!(self.0.bytes().first(), Some(UPDATE..=CHANGES))
     }
 }

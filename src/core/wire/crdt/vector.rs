@@ -20,7 +20,7 @@ pub struct Dot {
 impl Dot {
     /// `None` if a part is out of range.
     #[inline]
-    pub fn new(node: u8, counter: u64) -> Option<Dot> {
+    pub(crate) fn new(node: u8, counter: u64) -> Option<Dot> {
         (usize::from(node) <= NODES_MAX && counter <= COUNTER_MAX)
             .then_some(Dot { node: NodeId(node), counter })
     }
@@ -85,7 +85,7 @@ impl VersionVector {
         other.iter().for_each(|dot| self.insert(dot));
     }
     /// Keeps only the writes that `other` includes too.
-    pub fn intersect(&mut self, other: &VersionVector) {
+    pub(crate) fn intersect(&mut self, other: &VersionVector) {
         self.dots.retain_mut(|dot| {
             dot.counter = dot.counter.min(other.get(dot.node));
             0 < dot.counter

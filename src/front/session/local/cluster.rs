@@ -19,7 +19,6 @@ static IS_SINGLE_MASTER: AtomicBool = AtomicBool::new(false);
 /// Applies `client.single_master` to the whole process.
 ///
 /// Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot tell whether its client also asks the other masters.
-#[doc(hidden)]
 pub fn show_single_master(is_single: bool) {
     IS_SINGLE_MASTER.store(is_single, Relaxed);
 }

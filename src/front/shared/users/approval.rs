@@ -71,7 +71,6 @@ impl Shared {
     }
 }
 
-#[doc(hidden)]
 impl Users {
     /// Call it with each new catalog.
     pub fn follow(&self, catalog: &Catalog) {

@@ -110,7 +110,7 @@ impl ClassBackup {
     }
 
     /// The name of the class.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.class.name
     }
 

@@ -246,7 +246,7 @@ impl Manifest {
     }
 
     /// Checks what the other methods rely on. Call it on a manifest from a file or from a node.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if self.classes.first().is_none_or(|class| class.first_group != GROUP_ONE.0) {
             return Err("it has no default class".into());
         }

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 const ATTEMPTS: usize = 2;
 
 /// The state with all writes of two replicas of an eventual group.
-pub fn merged(first: Store, second: Store) -> Store {
+pub(crate) fn merged(first: Store, second: Store) -> Store {
     if canary::on(Canary::BackupOfOneReplica) {
         return first;
     }

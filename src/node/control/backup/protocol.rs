@@ -23,13 +23,13 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 /// The path of the survey.
-pub const SURVEY_PATH: &str = "/backup/survey";
+pub(crate) const SURVEY_PATH: &str = "/backup/survey";
 /// The path of a capture.
-pub const CAPTURE_PATH: &str = "/backup/capture";
+pub(crate) const CAPTURE_PATH: &str = "/backup/capture";
 /// The most groups in one capture request.
-pub const GROUPS_PER_REQUEST_MAX: usize = 256;
+pub(crate) const GROUPS_PER_REQUEST_MAX: usize = 256;
 /// The longest payload of a frame.
-pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// A node that works sends a frame every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long a source may send no data, and how long verifiers may take beyond ten times the source's time.
@@ -68,7 +68,7 @@ pub(crate) const BARRIER_PATH: &str = "/backup/barrier";
 
 /// Asks a node for the state of some groups at a marker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CaptureRequest {
+pub(crate) struct CaptureRequest {
     /// The ids of the groups.
     pub groups: Vec<u32>,
     /// What the node does.
@@ -98,7 +98,7 @@ pub struct Fingerprint {
 }
 
 /// Checks a snapshot and computes its [`Fingerprint`].
-pub struct Fingerprinting {
+pub(crate) struct Fingerprinting {
     indexing: Indexing,
     bytes: u64,
 }

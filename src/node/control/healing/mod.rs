@@ -11,7 +11,7 @@
 
 mod controller;
 mod jobs;
-pub mod policy;
+pub(crate) mod policy;
 mod readiness;
 pub(crate) mod redundancy;
 pub(crate) mod requests;
@@ -94,7 +94,7 @@ impl Host {
 }
 
 /// Runs healing in a node, and appends the node's events to the audit trail, until the future is dropped.
-pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token>) {
+pub(crate) async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token>) {
     let access = probe.groups().expect("a node's probe reaches its groups").clone();
     let host = Host { status, probe, access, token };
     let control = or(controller::run(host.clone()), jobs::finish_abandoned_resizes(host.clone()));

@@ -111,7 +111,7 @@ impl Driver {
     }
 
     /// The committed catalog, which is `current` or a later one.
-    pub async fn refresh(&self, current: &Catalog) -> Result<Catalog, Failure> {
+    pub(crate) async fn refresh(&self, current: &Catalog) -> Result<Catalog, Failure> {
         // This compare-and-set loses, and its answer has the catalog.
         self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"]).await?)?)
     }

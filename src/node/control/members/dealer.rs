@@ -4,17 +4,6 @@ use super::{Failure, Kind};
 use crate::sync::env::random_bytes;
 use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::crypto::threshold::{Dealing, Recipients};
-use quorate_core::protocol::ProtocolKind;
-use quorate_core::wire::members::Membership;
-
-/// Gives the next membership of group 1 new threshold keys, if its protocol needs them.
-pub fn deal_membership(protocol: ProtocolKind, next: Membership) -> Result<Membership, Failure> {
-    if !protocol.capabilities().dealt_keys {
-        return Ok(next);
-    }
-    let dealing = Dealing::deal(&next, &random_bytes()).ok_or_else(|| invalid_key("the cluster"))?;
-    Ok(Membership { dealing: Some(dealing), ..next })
-}
 
 /// Gives the new classes and the new targets of a catalog the threshold keys that they need.
 pub fn deal_catalog(next: Catalog) -> Result<Catalog, Failure> {

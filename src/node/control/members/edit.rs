@@ -68,7 +68,7 @@ impl Edit {
     }
 
     /// The request that makes this edit after `now`, for later use.
-    pub fn presign(
+    pub(crate) fn presign(
         &self,
         config: &Resolved,
         now: &Membership,

@@ -19,7 +19,7 @@
 pub(crate) mod balance;
 pub mod blocking;
 pub mod catalog;
-pub mod dealer;
+pub(crate) mod dealer;
 mod drain;
 pub(crate) mod edit;
 pub(crate) mod editor;
@@ -45,12 +45,13 @@ pub mod signed;
 mod stages;
 mod submit;
 pub mod survey;
-pub mod switch;
+pub(crate) mod switch;
 mod trust;
 
 pub use edit::Edit;
 pub use operator::{Operator, Signer, Signing};
-pub use planner::{Plan, Step, rehearse};
+pub(crate) use planner::rehearse;
+pub use planner::{Plan, Step};
 pub use quorate_core::catalog::operation::Joiner;
 pub use readdress::Location;
 pub use request::{ClassChange, Options, Outcome, Request, Stopped};

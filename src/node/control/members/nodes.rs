@@ -42,7 +42,7 @@ pub struct Nodes {
 impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
     /// It never asks the admin address `lost`.
-    pub async fn discover(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
+    pub(crate) async fn discover(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
         let charter = members::charters(config).ok().and_then(|mut charters| charters.pop());
         let known =
             charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
@@ -104,11 +104,6 @@ impl Nodes {
         admins(&self.membership).collect()
     }
 
-    /// Whether group 1 is the cluster's only group.
-    pub fn has_one_group(&self) -> bool {
-        self.answers.iter().all(|(_, answer)| answer["one_group"] == true)
-    }
-
     /// Fails unless a node has answered, and all that have can change members.
     pub fn check_answered(&self) -> Result<(), Failure> {
         if self.answers.is_empty() {
@@ -129,7 +124,7 @@ impl Nodes {
     }
 
     /// The newest catalog that the operator has signed, if any.
-    pub async fn fetch_signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
+    pub(crate) async fn fetch_signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
         let operator = self.rules.operator.filter(|_| self.needs_signature)?;
         let addresses: Vec<String> = self.answers.iter().map(|(address, _)| address.clone()).collect();
         let decode = |(_, answer): (String, Value)| Catalog::decode(&from_hex(answer["catalog"].as_str()?)?);
@@ -153,20 +148,20 @@ pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Members
 }
 
 /// The answer of one node, if it belongs to this cluster.
-pub async fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
+pub(crate) async fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
     let reply = Client::new(address, ANSWER_WITHIN, None).get(path).await.ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     (answer["cluster"] == config.cluster.id.to_string()).then_some(answer)
 }
 
 /// The region of a node; `None` if it has none or does not answer.
-pub async fn region(address: &str, config: &Resolved) -> Option<String> {
+pub(crate) async fn region(address: &str, config: &Resolved) -> Option<String> {
     config.region()?;
     region_name(ask(address, "/statusz", config).await?["region"].as_str()?).ok()
 }
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.
-pub async fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
+pub(crate) async fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
     let answers = env::join_all(addresses.iter().map(|address| ask(address, path, config))).await;
     addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.clone(), answer?))).collect()
 }

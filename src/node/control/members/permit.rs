@@ -63,14 +63,14 @@ pub fn plan(
 }
 
 /// Makes all earlier permits void, by publishing a signed version without a change.
-pub async fn revoke(driver: &Driver, survey: &Survey) -> Result<Catalog, Failure> {
+pub(crate) async fn revoke(driver: &Driver, survey: &Survey) -> Result<Catalog, Failure> {
     let catalog = driver.publish_signed(&driver.believe(survey.catalog.clone())?).await?;
     driver.distribute(&catalog, "", driver.needed).await;
     Ok(catalog)
 }
 
 /// Replaces all earlier permits with these switches of the class `name`.
-pub async fn permit(
+pub(crate) async fn permit(
     driver: &Driver,
     survey: &Survey,
     name: &str,

@@ -21,7 +21,7 @@ pub struct Answers {
 }
 
 /// Asks the first `at_once` addresses, and the others as needed, until `is_enough`. Then it waits `grace` for those that were asked.
-pub async fn poll<'a, F: Future<Output = Result<Value, ClientError>>>(
+pub(crate) async fn poll<'a, F: Future<Output = Result<Value, ClientError>>>(
     addresses: &'a [String],
     at_once: usize,
     grace: Duration,
@@ -83,7 +83,7 @@ pub fn object(address: &str, reply: &Reply) -> Result<Value, ClientError> {
 
 impl Answers {
     /// The answer with the highest version among those that `needed` nodes give with the same `fields`.
-    pub fn agreed(&self, needed: usize, fields: &[&str]) -> Option<&Value> {
+    pub(crate) fn agreed(&self, needed: usize, fields: &[&str]) -> Option<&Value> {
         let values = || self.values.iter().map(|(_, value)| value);
         let votes = |one: &Value| values().filter(|other| fields.iter().all(|f| one[f] == other[f])).count();
         values().filter(|one| needed <= votes(one)).max_by_key(|one| one["version"].as_u64())

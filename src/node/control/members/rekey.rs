@@ -31,7 +31,7 @@ pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
 }
 
 /// Asks a node for its next keys, and returns the member with them. It gives the same keys until they are in force.
-pub async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
+pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
     let (client, begun) = (Client::new(&member.admin, PATIENCE, Some(token.clone())), env::now());
     loop {
         let body = client.post("/keys/next").await?.body;

@@ -23,7 +23,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const VERSIONS_MAX: usize = 32;
 
 /// The result of a switch.
-pub struct Switched {
+pub(crate) struct Switched {
     /// The catalog in which it has ended.
     pub catalog: Catalog,
     /// The protocol before; `None` if there was nothing to do.

@@ -3,7 +3,7 @@
 //! For changes by joint consensus, [`plan`] has the steps, [`approval`] the operator's signature, and [`stored`] the file in which a
 //! node keeps the result. [`crate::control::members`] carries a change out.
 
-pub mod approval;
+pub(crate) mod approval;
 pub mod plan;
 pub mod stored;
 
@@ -121,7 +121,7 @@ fn member(member: &config::Member) -> Member {
 }
 
 /// What the group began with.
-pub fn first(config: &Resolved) -> EpochCertificate {
+pub(crate) fn first(config: &Resolved) -> EpochCertificate {
     EpochCertificate::unsigned(Vote::default(), genesis(config))
 }
 
@@ -198,7 +198,7 @@ pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> 
 }
 
 /// The text of a charter file.
-pub fn lines(charters: &[EpochCertificate]) -> String {
+pub(crate) fn lines(charters: &[EpochCertificate]) -> String {
     charters.iter().map(|charter| to_hex(charter.body().bytes()) + "\n").collect()
 }
 
@@ -254,7 +254,7 @@ fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, Certif
 }
 
 /// Where a group stands before its replica says so.
-pub fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Roll {
+pub(crate) fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Roll {
     let settings =
         sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
     // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.

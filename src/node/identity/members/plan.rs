@@ -54,7 +54,7 @@ pub enum Action {
 
 /// What to do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// The goal is reached.
     Done,
     /// The leader is completing a joint configuration.
@@ -97,12 +97,12 @@ impl From<Unfit> for Rejected {
 }
 
 /// The batch that asks the leader for a membership.
-pub fn request(cluster: ClusterId, membership: Membership) -> Batch {
+pub(crate) fn request(cluster: ClusterId, membership: Membership) -> Batch {
     Amendment::immediate(cluster, membership).batch(1)
 }
 
 /// The next step from the committed membership `now`, or why the goal cannot be reached.
-pub fn next_step(goal: &Goal, now: &Membership) -> Result<Step, String> {
+pub(crate) fn next_step(goal: &Goal, now: &Membership) -> Result<Step, String> {
     if now.is_joint() {
         return Ok(Step::Wait);
     }
@@ -216,7 +216,7 @@ pub fn position_of(id: MemberId, now: &Membership) -> Result<NodeId, String> {
 }
 
 /// Fails unless a node can join with this id and these keys.
-pub fn check_new(id: MemberId, member: &Member, now: &Membership) -> Result<(), String> {
+pub(crate) fn check_new(id: MemberId, member: &Member, now: &Membership) -> Result<(), String> {
     check_free(id, now)?;
     let signs_as = |m: &Member| m.signing_key == member.signing_key && m.signing_key != Default::default();
     if now.members.iter().any(|m| m.key == member.key || signs_as(m)) {

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The file in a data directory. It holds a digest, followed by the [`Notice`] that the digest is of.
-pub fn path(data: &Path) -> PathBuf {
+pub(crate) fn path(data: &Path) -> PathBuf {
     data.join("members")
 }
 

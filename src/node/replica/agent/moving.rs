@@ -32,7 +32,7 @@ pub struct MoveRequest {
 
 /// How far one replica has come in a move.
 #[derive(Debug)]
-pub struct MoveReport {
+pub(crate) struct MoveReport {
     pub(crate) group: GroupId,
     /// The target is committed, and under a Byzantine-tolerant protocol this replica also has the state from which its epoch begins.
     pub(crate) is_done: bool,

@@ -46,7 +46,7 @@ impl<E: Lead> Shard<E> {
     }
 
     /// The thread has been busy for `pause`. Timeouts were last checked at `checked`.
-    pub fn resume(&mut self, now: Instant, pause: Duration, checked: Instant) {
+    pub(crate) fn resume(&mut self, now: Instant, pause: Duration, checked: Instant) {
         let Pauses { since, first, until, .. } = &mut self.pauses;
         // Short pauses must not use up the allowance of a long one.
         if *until <= checked || 2 * *first < pause {

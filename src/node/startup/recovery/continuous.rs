@@ -120,7 +120,6 @@ pub fn extract(
 }
 
 /// Like [`extract`]. A simulated cluster passes its `genesis`, because its nodes have no configuration files to describe.
-#[doc(hidden)]
 pub fn extract_from(
     wanted: &Extraction<'_>,
     genesis: Option<(&Resolved, &Sizes)>,

@@ -5,21 +5,17 @@ pub mod queued;
 mod shard;
 mod snapshot_files;
 pub mod survivor;
-#[doc(hidden)]
 pub mod transactions;
 
 pub(crate) use shard::Recovered;
 pub use shard::{BootedShard, boot_shard};
-pub use snapshot_files::{SnapshotFiles, Snapshots, files_in};
+pub use snapshot_files::{SnapshotFiles, Snapshots};
 
 use crate::error::RunError;
-use crate::groups::Directory;
-use crate::identity::keys::Secrets;
 use crate::identity::members;
-use crate::sizes::Sizes;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
+use quorate_core::protocol::Engine;
 use quorate_core::protocol::bft::EpochCertificate;
-use quorate_core::protocol::{Engine, Lead};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
@@ -43,7 +39,7 @@ pub fn evidence(data: &Path) -> PathBuf {
 }
 
 /// The stored state of a node with one shard, with group 1 set apart.
-pub struct Booted {
+pub(crate) struct Booted {
     rest: Rest,
     /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
@@ -59,13 +55,6 @@ pub struct Booted {
     pub passed_over: Vec<String>,
     /// How long it all took.
     pub took: Duration,
-}
-
-impl Booted {
-    /// The newest slot of the log.
-    pub fn last(&self) -> Slot {
-        self.engine.last()
-    }
 }
 
 impl From<Booted> for BootedShard {
@@ -97,7 +86,6 @@ pub struct Known {
 
 impl Known {
     /// For a node that can start again by itself, and so repairs its files.
-    #[doc(hidden)]
     pub fn set_repairs(&mut self, repairs: bool) {
         self.repairs = repairs;
     }
@@ -108,7 +96,7 @@ impl Known {
 }
 
 /// Looks whose data these are, and begins a new life. Blocks.
-pub fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, RunError> {
+pub(crate) fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, RunError> {
     identify_with(config, driver, SystemEntropy.seed())
 }
 
@@ -128,21 +116,4 @@ pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) ->
         observer: None,
         repairs: false,
     })
-}
-
-/// Reads back everything of a node with one shard. Blocks. The driver need not be the one with which the node will run: no file stays open.
-pub fn boot(
-    mut known: Known,
-    config: &Resolved,
-    sizes: &Sizes,
-    secrets: &Secrets,
-    driver: &mut dyn Driver,
-    entropy: &mut dyn Entropy,
-    snapshots: &mut dyn Snapshots,
-) -> Result<Booted, RunError> {
-    let directory = Directory::new(config, sizes, known.charter());
-    let booted = boot_shard(&mut known, &directory, 0, secrets, driver, entropy, snapshots)?;
-    let BootedShard { mut rest, origin, log, snapshots, passed_over, took } = booted;
-    let Recovered { engine, store, .. } = rest.replicas.remove(0);
-    Ok(Booted { rest, origin, log, engine, store, snapshots, passed_over, took })
 }

@@ -56,8 +56,6 @@ pub(crate) struct Rest {
     pub history: History,
     /// By rising group.
     pub replicas: Vec<Recovered>,
-    /// The newest catalog known when the shard was recovered.
-    pub catalog: Arc<Catalog>,
     pub logged: Logged,
 }
 
@@ -70,11 +68,11 @@ pub(crate) struct Recovered {
 
 impl BootedShard {
     /// The recovered cores, by rising group.
-    pub fn engines(&self) -> impl Iterator<Item = (GroupId, &Engine)> {
+    pub(crate) fn engines(&self) -> impl Iterator<Item = (GroupId, &Engine)> {
         self.rest.replicas.iter().map(|replica| (replica.group, &replica.engine))
     }
     /// The newest slot of group 1; zero on other shards.
-    pub fn last(&self) -> Slot {
+    pub(crate) fn last(&self) -> Slot {
         self.engines().find(|(group, _)| *group == GROUP_ONE).map_or(Slot::ZERO, |(_, engine)| engine.last())
     }
 }
@@ -136,13 +134,7 @@ pub fn boot_shard(
         restore_evidence(files, &mut recovered)?;
     }
     let logged = Logged { version: replay.version, leftovers, ..logged };
-    let rest = Rest {
-        superblock: known.superblock,
-        history,
-        replicas: recovered,
-        catalog: groups.catalog.clone(),
-        logged,
-    };
+    let rest = Rest { superblock: known.superblock, history, replicas: recovered, logged };
     Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
 }
 

@@ -58,7 +58,7 @@ impl SnapshotFiles {
 }
 
 /// The snapshots in `directory`, and the evidence beside it.
-pub fn files_in(directory: &Path) -> SnapshotFiles {
+pub(crate) fn files_in(directory: &Path) -> SnapshotFiles {
     SnapshotFiles { directory: directory.into(), evidence: evidence(directory.parent().unwrap_or(directory)) }
 }
 

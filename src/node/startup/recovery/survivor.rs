@@ -62,7 +62,6 @@ impl Survivor {
     }
 
     /// For the simulator.
-    #[doc(hidden)]
     pub fn open_unlocked(config: &Resolved, sizes: &Sizes) -> Result<Survivor, RunError> {
         let (data, identity) =
             (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
@@ -155,17 +154,6 @@ impl Survivor {
             record => self.logs.entry(stored.group).or_default().record(record),
         }
         Ok(())
-    }
-
-    /// The newest catalog's version, and the cluster's shape as this node last knew it.
-    pub fn manifest(&self) -> Result<(u64, Manifest), RunError> {
-        let (manifest, _) = describe(std::slice::from_ref(self))?;
-        Ok((self.directory.latest().catalog.version, manifest))
-    }
-
-    /// Loads the group's snapshot and applies the log after it. `None` if the node holds no data of the group.
-    pub fn recover(&self, id: GroupId) -> Result<Option<Recovered>, RunError> {
-        Ok(self.load(id)?.map(|replica| replica.replay(&self.skips, &SortedSet::new())))
     }
 
     /// The node's id.
@@ -294,7 +282,10 @@ pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunErro
 /// The most complete state of a group, and the ids of the nodes that it comes from. `None` if no survivor holds data of the group.
 ///
 /// The replicas of an eventual group are merged. Any other group continues from its newest snapshot with the best log of that era.
-pub fn combine(survivors: &[Survivor], id: GroupId) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
+pub(crate) fn combine(
+    survivors: &[Survivor],
+    id: GroupId,
+) -> Result<Option<(Recovered, Vec<u32>)>, RunError> {
     combine_keeping(survivors, id, &SortedSet::new())
 }
 

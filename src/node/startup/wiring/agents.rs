@@ -52,7 +52,7 @@ pub(super) struct Agents {
 impl Agents {
     pub fn around(self, application: Application) -> Vec<(Role, Box<dyn NodeAgent>)> {
         let Application { store, take, reply, tap, redirects, notice } = application;
-        let rx = redirects.map(|redirects| self.rx.redirecting_by(redirects).refusing_with(notice));
+        let rx = redirects.map(|redirects| self.rx.redirecting(redirects).refusing_with(notice));
         let mut agents = Vec::from_iter(rx.map(|rx| boxed(Role::Rx, rx)));
         agents.extend(self.open.into_iter().map(|open| boxed(Role::Open, open)));
         agents.extend(take.map(|take| (Role::Take, take)));

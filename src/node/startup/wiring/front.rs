@@ -7,12 +7,10 @@ use crate::agent::NodeAgent;
 use crate::groups::Directory;
 use crate::groups::status::{StoreStatus, Told};
 use crate::identity::members;
-use crate::sizes::Sizes;
 use crate::startup::placement::Placement;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
 use quorate_core::limits::STAGED_COMMAND_BYTES_MAX;
-use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::hop::{Answer, Demand, PeerNumbers};
 use quorate_front::exchange::{Collect, Collector, Dispatch, Dispatcher, Exchange, ShardDoorbells};
 use quorate_front::replies::plan::Settled;
@@ -20,9 +18,9 @@ use quorate_front::shared::caller::Caller;
 use quorate_front::shared::routes::GroupView;
 use quorate_front::{Facts, Member, Passwordless, Reply, Take, TakePorts, View};
 use quorate_resp::parse::Limits;
-use quorate_runtime::config::cores::{Cores, Role};
+use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{ClientCerts, Resolved, is_local};
-use quorate_runtime::io::driver::{Doorbell, NoDoorbell};
+use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,22 +68,8 @@ impl Begun {
     }
 }
 
-/// Begins a node with one shard. A call through its `Caller` does not wake the shard.
-pub fn begin(config: &Resolved, sizes: &Sizes, origin: Origin, charter: &EpochCertificate) -> Begun {
-    assert_eq!(config.cluster.shards, 1, "a node with several shards uses `begin_shards`");
-    begin_shards(&Directory::new(config, sizes, charter), origin, &[Arc::new(NoDoorbell)]).remove(0)
-}
-
-/// Begins every shard of a node with one agent for each role. `doorbells` has one for each shard, which wakes the thread of its `take`
-/// and `reply`.
-pub fn begin_shards(directory: &Directory, origin: Origin, doorbells: &[Arc<dyn Doorbell>]) -> Vec<Begun> {
-    let placement = Placement::of(&Cores::Number(1));
-    begin_placed(directory, origin, &placement, &|shard, _| doorbells[usize::from(shard)].clone())
-}
-
 /// Begins every shard of a node. `directory` must have been made for `placement`, and `doorbell` wakes a thread of a shard.
-#[doc(hidden)]
-pub fn begin_placed(
+pub fn begin(
     directory: &Directory,
     origin: Origin,
     placement: &Placement,

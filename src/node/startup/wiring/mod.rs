@@ -16,13 +16,13 @@ mod rings;
 mod spread;
 
 pub(crate) use agents::Application;
-pub use front::{Begun, begin, begin_placed, begin_shards};
+pub use front::{Begun, begin};
 pub(crate) use front::{ClientEnds, client_options, passwordless};
 pub(crate) use spread::Crossing;
 pub use spread::Helper;
 
 use super::probe::DataPlaneProbe;
-use super::recovery::{Booted, BootedShard, Recovered};
+use super::recovery::{BootedShard, Recovered};
 use crate::agent::NodeAgent;
 use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent};
 use crate::byzantine::Gang;
@@ -35,14 +35,13 @@ use crate::replica::agent::Heard;
 use crate::replica::monitor::Monitor;
 use crate::replica::offload::Offload;
 use crate::replica::{ReplicaAgent, Shard, group, shard};
-use crate::sizes::Sizes;
 use crate::snapshots;
 use agents::Agents;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
-use quorate_core::catalog::{Catalog, Class};
+use quorate_core::catalog::Class;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
 use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerNumbers, SealLink, SealedFrame};
@@ -83,7 +82,6 @@ pub struct Wired {
     /// One for each role of each thread, except those that run already.
     pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
     /// The agents that connect a role's several threads. There are none unless the shard was begun with a placement.
-    #[doc(hidden)]
     pub helpers: Vec<Helper>,
     pub(crate) crossings: Vec<Crossing>,
     /// For the keeper of snapshots.
@@ -138,20 +136,6 @@ pub struct Surroundings<'a> {
     pub liars: Option<(Vec<Gang>, Number)>,
     /// Whether signatures are checked where frames are opened, before the replica sees them.
     pub judges: bool,
-}
-
-/// Makes the other agents of a node with one shard, and connects them all.
-pub fn wire(
-    begun: Begun,
-    _config: &Resolved,
-    _sizes: &Sizes,
-    secrets: Secrets,
-    booted: Booted,
-    around: Surroundings,
-) -> Wired {
-    let booted = BootedShard::from(booted);
-    begun.directory.restore(Catalog::clone(&booted.rest.catalog));
-    wire_shard(begun, secrets, booted, around)
 }
 
 /// Makes the other agents of one shard, and connects them all.

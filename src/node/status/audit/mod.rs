@@ -84,12 +84,12 @@ impl Default for Audit {
 
 impl Audit {
     /// Appends an event to the trail as soon as group 1 has a quorum. The text must hold no user data.
-    pub fn record(&self, kind: Kind, name: &str, node: Option<u32>, text: impl Into<String>) {
+    pub(crate) fn record(&self, kind: Kind, name: &str, node: Option<u32>, text: impl Into<String>) {
         self.enqueue(Event::new(now_ms(), kind, name, node, &text.into()));
     }
 
     /// Calls for a person: logs the alert, counts it, posts it to the webhook, and appends it to the trail.
-    pub fn alert(&self, name: &'static str, node: Option<u32>, text: impl Into<String>) {
+    pub(crate) fn alert(&self, name: &'static str, node: Option<u32>, text: impl Into<String>) {
         let event = Event::new(now_ms(), Kind::Alert, name, node, &text.into());
         self.announce(&event);
         self.enqueue(event);

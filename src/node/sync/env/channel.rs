@@ -37,7 +37,7 @@ impl<T> Sender<T> {
     }
 
     /// Gives the value back if there is no room, or the receiver is gone.
-    pub fn try_send(&self, value: T) -> Result<(), T> {
+    pub(crate) fn try_send(&self, value: T) -> Result<(), T> {
         let mut value = Some(value);
         let _ = self.poll_send(&mut Context::from_waker(Waker::noop()), &mut value);
         value.map_or(Ok(()), Err)

@@ -30,13 +30,8 @@ impl Client {
         Client { address: blocking::authority(address).into(), wait, token, access: Access::current() }
     }
 
-    /// Replaces the process's access, for a program that talks to several clusters.
-    pub fn with_access(self, access: Access) -> Client {
-        Client { access, ..self }
-    }
-
     /// The endpoint's `host:port`.
-    pub fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
@@ -46,7 +41,7 @@ impl Client {
     }
 
     /// `GET path`, whatever the status.
-    pub async fn look(&self, path: &str) -> Result<Reply, ClientError> {
+    pub(crate) async fn look(&self, path: &str) -> Result<Reply, ClientError> {
         if let Some(simulation) = simulation() {
             return Box::pin(self.simulate(&*simulation, "GET", path, &[])).await;
         }
@@ -70,7 +65,7 @@ impl Client {
     }
 
     /// `POST path`, for a response whose body ends with the connection. Each read of the body may take `wait`.
-    pub async fn post_streaming(&self, path: &str, body: &[u8]) -> Result<Body, ClientError> {
+    pub(crate) async fn post_streaming(&self, path: &str, body: &[u8]) -> Result<Body, ClientError> {
         if let Some(simulation) = simulation() {
             let (status, mut body) = self.simulate_head(&*simulation, "POST", path, body).await?;
             if status != 200 {

@@ -118,7 +118,7 @@ pub async fn sleep(duration: Duration) {
 }
 
 /// Returns `None`, and drops `work`, if it takes longer than `wait`.
-pub async fn timeout<T>(wait: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn timeout<T>(wait: Duration, work: impl Future<Output = T>) -> Option<T> {
     let (mut work, mut timer) = (pin!(work), pin!(sleep(wait)));
     future::poll_fn(|context| match work.as_mut().poll(context) {
         Poll::Ready(value) => Poll::Ready(Some(value)),
@@ -128,7 +128,7 @@ pub async fn timeout<T>(wait: Duration, work: impl Future<Output = T>) -> Option
 }
 
 /// Lets other tasks and I/O run.
-pub async fn yield_now() {
+pub(crate) async fn yield_now() {
     match executor().is_some() {
         true => future::yield_now().await,
         false => glommio::executor().yield_task_queue_now().await,
@@ -136,7 +136,7 @@ pub async fn yield_now() {
 }
 
 /// Yields if this task may have used up its time slice.
-pub async fn yield_if_needed() {
+pub(crate) async fn yield_if_needed() {
     match executor().is_some() {
         true => future::yield_now().await,
         false => glommio::yield_if_needed().await,
@@ -155,13 +155,13 @@ pub fn detach(task: impl Future<Output = ()> + 'static) {
 
 /// A running task. Dropping it cancels the task.
 #[must_use]
-pub struct Task<T> {
+pub(crate) struct Task<T> {
     result: Take<T>,
     _cancel: Give<()>,
 }
 
 /// Starts a task. It may begin to run before this call returns.
-pub fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> Task<T> {
+pub(crate) fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> Task<T> {
     let ((give, result), (_cancel, cancelled), task) = (once(), once(), Box::pin(task));
     detach(future::or(async { _ = cancelled.await }, async { give.give(task.await) }));
     Task { result, _cancel }
@@ -197,7 +197,7 @@ pub async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F:
 }
 
 /// Runs blocking work without holding up other tasks.
-pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let result = unblock_boxed(Box::new(|| Box::new(work()))).await;
     *result.downcast().expect("it is what the work has returned")
 }

@@ -8,7 +8,7 @@ use crate::config::cpus;
 use quorate_core::base::Arrange;
 
 /// One store thread bounds a shard, so further threads gain nothing.
-pub const THREADS_USEFUL_MAX: usize = 16;
+pub(crate) const THREADS_USEFUL_MAX: usize = 16;
 
 /// What the configuration asks of the choice.
 #[derive(Clone, Copy, Debug)]

@@ -43,7 +43,7 @@ pub struct Machine {
 
 impl Machine {
     /// This host. It is read once, so that a reload resolves to the threads that are running.
-    pub fn current() -> &'static Machine {
+    pub(crate) fn current() -> &'static Machine {
         static CURRENT: OnceLock<Machine> = OnceLock::new();
         CURRENT.get_or_init(|| {
             let root = Root("/".into());
@@ -90,12 +90,12 @@ impl Machine {
     }
 
     /// The index in `numa_nodes` of the node that `cpu` belongs to.
-    pub fn numa_node_of(&self, cpu: usize) -> Option<usize> {
+    pub(crate) fn numa_node_of(&self, cpu: usize) -> Option<usize> {
         self.numa_nodes.iter().position(|node| node.contains(&cpu))
     }
 
     /// One CPU for each physical core that has any in `cpus`: the lowest.
-    pub fn one_per_core(&self, cpus: &Cpus) -> Cpus {
+    pub(crate) fn one_per_core(&self, cpus: &Cpus) -> Cpus {
         cpus.iter().filter_map(|cpu| (&self.core_of(*cpu) & cpus).first().copied()).collect()
     }
 }
@@ -226,7 +226,7 @@ impl Root {
     }
 
     /// The host's memory, or the lowest limit of the process's cgroups if that is less.
-    pub fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self) -> u64 {
         let info = self.read("proc/meminfo").unwrap_or_default();
         let kib = info
             .lines()

@@ -7,7 +7,9 @@ mod machine;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{Choice, Request, THREADS_USEFUL_MAX, choose};
+#[cfg(test)]
+pub(crate) use choice::THREADS_USEFUL_MAX;
+pub use choice::{Choice, Request, choose};
 pub use machine::{CPU_DIRECTORY, Cpus, Machine, Mount, Root};
 
 use super::{Cluster, ConfigError, Layers, is_local};
@@ -17,7 +19,6 @@ use std::collections::BTreeSet;
 
 impl Layers {
     /// What `placement.cores = "auto"` chooses on this host; `None` if the setting has another value.
-    #[doc(hidden)]
     pub fn automatic_placement(&self) -> Result<Option<Choice>, ConfigError> {
         let is_automatic = self.text("placement.cores").is_some_and(|text| text.eq_ignore_ascii_case("auto"));
         is_automatic.then(|| self.choose_placement(Machine::current())).transpose()

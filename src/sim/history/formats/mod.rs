@@ -6,10 +6,10 @@
 //! In Jepsen's formats, a `:cas` that ends with `:fail` and has no `:error` is a result: the value was not the expected one. Any other
 //! `:fail` had no effect. `:info` is an unknown outcome.
 
-pub mod edn;
+pub(crate) mod edn;
 mod encoding;
-pub mod jepsen;
-pub mod jsonl;
+pub(crate) mod jepsen;
+pub(crate) mod jsonl;
 
 use super::event::{Builder, History, Misfit};
 use std::io::BufRead;
@@ -39,7 +39,7 @@ impl Format {
     }
 
     /// The format that a file seems to have, from its beginning.
-    pub fn guess(beginning: &str) -> Option<Format> {
+    pub(crate) fn guess(beginning: &str) -> Option<Format> {
         let mut lines =
             beginning.split(['\n', '\r']).map(trim).filter(|l| !l.is_empty() && !l.starts_with(';'));
         let first = lines.next()?;
@@ -59,7 +59,7 @@ impl Format {
 }
 
 /// Bytes that one line or one form may have.
-pub const LINE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const LINE_BYTES_MAX: usize = 16 << 20;
 /// Bytes from which a format is guessed.
 const GUESS_BYTES: usize = 64 << 10;
 

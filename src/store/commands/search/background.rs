@@ -40,7 +40,7 @@ impl GraphWork {
     }
 
     /// Whether all steps have ended.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.0.is_finished()
     }
 }

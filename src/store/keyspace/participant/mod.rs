@@ -61,20 +61,17 @@ fn push(replies: &mut Option<&mut Replies>, reply: &[u8]) {
 
 impl Keyspace {
     /// From now on, calls `announce` whenever the group gets its first open part.
-    #[doc(hidden)]
     pub fn announce_transactions(&mut self, announce: Announce) {
         self.announcement = Some((announce, None));
         self.update_announcement();
     }
 
     /// From now on, calls `notify` whenever a poll of an enqueued part would have news.
-    #[doc(hidden)]
     pub fn notify_coordinators(&mut self, notify: Notify) {
         self.notify = Some(notify);
     }
 
     /// The transactions that this group has not committed, each with all its groups.
-    #[doc(hidden)]
     pub fn open_transactions(&self) -> Vec<(Id, Vec<GroupId>)> {
         let open = self.parts.open.iter().filter(|(_, open)| open.phase != Phase::Committed);
         open.map(|(id, open)| (*id, decode_groups(&open.groups))).filter(|(_, it)| !it.is_empty()).collect()

@@ -71,11 +71,6 @@ pub struct MultiPaxos {
 }
 
 impl MultiPaxos {
-    /// A replica that has never run.
-    pub fn new(setup: Setup, now: Instant) -> MultiPaxos {
-        let replay = Replay::new(&setup.options);
-        MultiPaxos::recover(setup, now, Mark::ZERO, replay).expect("an empty log has no holes")
-    }
     /// A replica as its snapshot and its log describe it.
     pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<MultiPaxos, Hole> {
         let offset = setup.leader_offset;
@@ -113,7 +108,7 @@ impl MultiPaxos {
         &self.replica
     }
     /// Its proposer, while it runs phase 1 or leads.
-    pub fn proposer(&self) -> Option<&Proposer> {
+    pub(crate) fn proposer(&self) -> Option<&Proposer> {
         match &self.role {
             Role::Candidate(candidacy) => Some(&candidacy.proposer),
             Role::Leader(leader) => Some(&leader.proposer),

@@ -67,7 +67,7 @@ fn make(attack: Attack, scene: &mut Scene) -> Option<Box<dyn Lie>> {
 }
 
 /// What attacks know and may use.
-pub struct Scene {
+pub(crate) struct Scene {
     /// The adversary's dice.
     pub prng: Prng,
     /// The current time.
@@ -202,7 +202,6 @@ impl Liars {
     }
 
     /// The same for a group with any members.
-    #[doc(hidden)]
     pub fn among(
         prng: Prng,
         members: NodeSet,

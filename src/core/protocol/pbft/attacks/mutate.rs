@@ -8,7 +8,7 @@ use crate::wire::pbft::{Message, Proposal, Status, Vote};
 use crate::wire::{Entry, EntryKind, Message as Any};
 
 /// An attack that changes one field of a message.
-pub struct Mutating {
+pub(crate) struct Mutating {
     /// Of ten messages, so many are mutated.
     often: u64,
 }

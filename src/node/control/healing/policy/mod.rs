@@ -7,7 +7,7 @@
 
 pub(crate) mod bandit;
 pub(crate) mod machine;
-pub mod presigned;
+pub(crate) mod presigned;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;

@@ -165,7 +165,7 @@ pub(crate) fn plan(observed: &Observed, request: &Request, options: &Options) ->
 }
 
 /// Has `operator` sign and deal all that healing needs to replace `old`, if that node is lost while the cluster is as it is now.
-pub fn rehearse(
+pub(crate) fn rehearse(
     config: &Resolved,
     catalog: &Catalog,
     nodes: &Membership,

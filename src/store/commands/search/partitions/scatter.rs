@@ -106,7 +106,6 @@ pub(super) struct Scatter<'a> {
 }
 
 /// See [`quorate_resp::coordination::search::Scatter`].
-#[doc(hidden)]
 pub fn scatter<'a>(
     partitions: &'a mut dyn Partitions,
     class: &'a Class,

@@ -122,7 +122,7 @@ impl Entry {
         [&seq[..], &logged, &[self.by], &self.previous.0, &self.event.encode()].concat()
     }
     /// The hash that its other fields give.
-    pub fn computed_hash(&self) -> Digest {
+    pub(crate) fn computed_hash(&self) -> Digest {
         Digest::of(&[&b"quorate audit entry"[..], &self.hashed_bytes()].concat())
     }
     pub(super) fn encode(&self) -> Vec<u8> {

@@ -29,7 +29,7 @@ pub const EVENTS_MAX: usize = 64;
 /// The most entries in one reply.
 pub const LISTED_MAX: u64 = 256;
 /// The longest value of the register.
-pub const REGISTER_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const REGISTER_BYTES_MAX: usize = 64 * 1024;
 
 /// A batch for group 1. Each can be repeated after an unknown outcome.
 #[derive(Clone, Copy, Debug)]
