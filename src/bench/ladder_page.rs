@@ -2,8 +2,9 @@
 
 use crate::chart::{Axis, Chart};
 use crate::ladder::{Climb, Ladder, Step};
-use crate::page::{document, escape, escape_all, summary, table};
+use crate::page::{document, escape_all, summary, table};
 use crate::units::grouped;
+use quick_xml::escape::escape;
 
 pub(super) fn ladder_page(ladder: &Ladder) -> String {
     let lead = match ladder.cluster.max_rate_within_slo {

@@ -5,6 +5,7 @@ use super::record::{Recorder, TICK, Tick};
 use super::report::{FaultReport, Latency, OperationReport, Report, StageReport, per_second};
 use crate::nodes::{Details, quantile};
 use crate::units::{duration, grouped};
+use quick_xml::escape::escape;
 use quorate_runtime::meter::Stage;
 use std::collections::BTreeMap;
 
@@ -97,13 +98,8 @@ pub(super) fn document(lead: &str, sections: &[String], command: &str) -> String
     )
 }
 
-/// Text as HTML or XML.
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
-}
-
 pub(super) fn escape_all(cells: impl IntoIterator<Item = String>) -> Vec<String> {
-    cells.into_iter().map(|cell| escape(&cell)).collect()
+    cells.into_iter().map(|cell| escape(cell).into_owned()).collect()
 }
 
 /// The cells are HTML, and the first of each row is its heading. Without rows there is no table.
@@ -124,7 +120,8 @@ pub(super) fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<Stri
 }
 
 pub(super) fn summary(rows: &[(&str, String)]) -> String {
-    let rows: Vec<Vec<String>> = rows.iter().map(|(name, text)| vec![escape(name), escape(text)]).collect();
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|(name, text)| escape_all([name.to_string(), text.clone()])).collect();
     table("Summary", "summary", &[], &rows)
 }
 

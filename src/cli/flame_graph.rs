@@ -1,6 +1,6 @@
 //! Draws folded stacks as an SVG without scripts.
 
-use quorate_bench::page::escape;
+use quick_xml::escape::escape;
 use std::collections::BTreeMap;
 
 const WIDTH: f64 = 1400.0;

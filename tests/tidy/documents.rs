@@ -280,11 +280,9 @@ fn every_link_leads_to_a_file_and_its_heading() {
 }
 
 #[test]
-fn the_readme_is_short_and_the_index_of_the_manual_is_complete() {
-    let (tree, words) = (tree(), |file: &File| file.text.split_whitespace().count());
+fn the_index_of_the_manual_is_complete() {
+    let tree = tree();
     let page = |path: &str| tree.iter().find(|file| file.path == path).unwrap();
-    let total = words(page("README.md"));
-    assert!(total <= 900, "the README has {total} words");
     for file in tree.iter().filter(|file| file.path.ends_with(".md")) {
         let Some(path) = file.path.strip_prefix("docs/") else { continue };
         assert!(

@@ -6,6 +6,7 @@ use crate::output::{Output, columns};
 use clap::Args;
 use quorate_bench::data_dir::Place;
 use quorate_bench::units::grouped;
+use quorate_runtime::config::text_file;
 use quorate_runtime::io::affinity;
 use quorate_sim::capacity::fit::{self, ROLE_PROBE_THREADS, RoleSample, Sample};
 use quorate_sim::capacity::{Calibration, RoleFactors, Setup};
@@ -51,7 +52,8 @@ pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
     let Some(file) = named.map(PathBuf::from).or_else(|| usual_file().filter(|file| file.exists())) else {
         return Ok(Model { calibration: Calibration::default(), roles: RoleFactors::built_in(), file: None });
     };
-    let text = std::fs::read_to_string(&file).map_err(|error| Failure::io(&file, "read it", &error))?;
+    let text = text_file::read(&file, text_file::CONFIG_BYTES_MAX)
+        .map_err(|error| Failure::io(&file, "read it", &error))?;
     let invalid = |why| {
         Failure::usage(format!(
             "{} is not a calibration: {why}; run `quorate plan calibrate`",

@@ -2,6 +2,8 @@
 
 use super::units::show_size;
 use crate::fs::File;
+use encoding_rs::UTF_8;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -23,23 +25,20 @@ pub fn read(path: &Path, bytes_max: u64) -> io::Result<Zeroizing<String>> {
     text.map(Zeroizing::new).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))
 }
 
+/// A byte order mark selects UTF-16, which Windows PowerShell writes.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
-        // Windows PowerShell writes UTF-16 with a byte order mark.
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).map(str::to_owned).map_err(|error| {
-            let line = 1 + rest[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-            format!("line {line} is not UTF-8 text")
-        }),
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    // UTF-32 begins with the mark of UTF-16.
+    if is_malformed || encoding != UTF_8 && text.contains('\0') {
+        let valid = text.split([char::REPLACEMENT_CHARACTER, '\0']).next().unwrap_or_default();
+        return Err(format!("line {} is not {} text", 1 + valid.matches('\n').count(), encoding.name()));
     }
+    Ok(text.into_owned())
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    let text = text.ok().filter(|text| odd.is_empty() && !text.contains('\0'));
-    text.ok_or_else(|| "it is neither UTF-8 nor UTF-16 text".to_owned())
+/// Decodes a file of any size as it is read. Without a byte order mark, its bytes pass unchanged.
+pub fn decoder(input: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
 }
 
 /// Whether a file of this mode may hold a secret. Kubernetes mounts secrets with 0440, for a group that only the pod has.

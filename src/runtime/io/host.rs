@@ -1,5 +1,6 @@
 //! The hardware, kernel and file system of this machine, for reports.
 
+use super::mounts::{self, Mount};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
 use crate::io::{Buffer, Driver, Op, Uring, UringOptions, affinity, clock};
 use quorate_core::base::Arrange;
@@ -52,25 +53,9 @@ impl Filesystem {
 
 /// The mount with the longest path above `path`; of equal ones the last, which hides the others (proc(5), mountinfo).
 fn find_mount(table: &str, path: &Path) -> Option<Filesystem> {
-    let mut best: Option<Filesystem> = None;
-    for line in table.lines() {
-        let Some((before, after)) = line.split_once(" - ") else { continue };
-        let Some(mount) = before.split(' ').nth(4).map(unescape) else { continue };
-        let mut after = after.split(' ');
-        let (Some(kind), Some(source)) = (after.next(), after.next()) else { continue };
-        let mount = PathBuf::from(mount);
-        let longer =
-            best.as_ref().is_none_or(|best| best.mount.components().count() <= mount.components().count());
-        if path.starts_with(&mount) && longer {
-            best = Some(Filesystem { kind: kind.to_string(), source: unescape(source), mount });
-        }
-    }
-    best
-}
-
-/// Spaces and the like stand as octal escapes there.
-fn unescape(text: &str) -> String {
-    text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
+    let above = mounts::parse(table).into_iter().filter(|mount| path.starts_with(&mount.point));
+    let Mount { file_system, source, point, .. } = above.max_by_key(|mount| mount.point.len())?;
+    Some(Filesystem { kind: file_system, source, mount: point.into() })
 }
 
 impl Host {

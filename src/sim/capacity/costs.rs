@@ -111,8 +111,7 @@ impl Default for Calibration {
 impl Calibration {
     /// Reads the JSON that `plan calibrate` writes.
     pub fn parse(text: &str) -> Result<Calibration, String> {
-        let read: Calibration =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|why| why.to_string())?;
+        let read: Calibration = serde_json::from_str(text).map_err(|why| why.to_string())?;
         let times =
             [&read.cpu_us.to_array()[..], &read.generator_us, &read.sync_us, &[read.loopback_us]].concat();
         // With a time of zero, the simulated clock could stand still.

@@ -74,8 +74,7 @@ impl RoleFactors {
             #[serde(default)]
             roles: RoleFactors,
         }
-        let File { roles } = serde_json::from_str(calibration.trim_start_matches('\u{feff}'))
-            .map_err(|why| why.to_string())?;
+        let File { roles } = serde_json::from_str(calibration).map_err(|why| why.to_string())?;
         for (name, factor) in &roles.0 {
             if Role::ALL.iter().all(|role| role.agent() != name) {
                 return Err(format!("`roles` names `{name}`, which is not a role"));

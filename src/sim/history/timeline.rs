@@ -5,6 +5,7 @@
 use super::event::{History, Operation};
 use super::shrink::Offence;
 use super::verdict::Report;
+use quick_xml::escape::escape;
 use quorate_core::base::{Arrange, SortedMap};
 use std::fmt::Write;
 
@@ -54,7 +55,7 @@ pub fn page(name: &str, history: &History, report: &Report) -> String {
 fn section(html: &mut String, history: &History, offence: &Offence) {
     let key = &history.keys[offence.key as usize];
     let named =
-        if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(key)) };
+        if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(&**key)) };
     let before = offence.before.iter().map(|b| escape(b)).collect::<Vec<_>>().join("</code> or <code>");
     put(html, format_args!("<h2>{named}</h2><p>Its initial value is <code>{before}</code>. "));
     put(html, format_args!("No order of the outlined operations explains their results"));
@@ -78,7 +79,7 @@ fn section(html: &mut String, history: &History, offence: &Offence) {
         let operation = &history.operations[*place as usize];
         let Operation { line, client, start, end, .. } = operation;
         let end = end.map_or("never answered".into(), |end| end.to_string());
-        let text = escape(&cut(&operation.to_string(), TITLE_MAX));
+        let text = escape(cut(&operation.to_string(), TITLE_MAX));
         put(
             html,
             format_args!("<tr><td>{line}</td><td>{client}</td><td>{text}</td><td>{start}, {end}</td></tr>"),
@@ -187,10 +188,6 @@ pub fn cut(text: &str, most: usize) -> String {
     }
     let (head, tail) = (most / 2, most.saturating_sub(1) / 2);
     text.chars().take(head).chain(['\u{2026}']).chain(text.chars().skip(count - tail)).collect()
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 fn put(html: &mut String, text: std::fmt::Arguments<'_>) {

@@ -3,6 +3,7 @@
 //! A file that is missing or unreadable means no limit, because kernels and sandboxes differ in what they show.
 
 use crate::config::cpus;
+use crate::io::mounts::{self, Mount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -103,22 +104,6 @@ impl Machine {
 /// A directory with `sys` and `proc` in it. All paths are relative to it.
 pub struct Root(pub PathBuf);
 
-/// A line of `/proc/self/mountinfo`.
-pub struct Mount {
-    /// The device's number, such as `254:0`.
-    pub device: String,
-    /// The directory of the file system that is visible at `point`.
-    pub subtree: String,
-    /// Where it is mounted.
-    pub point: String,
-    /// The type of the file system.
-    pub file_system: String,
-    /// The device's path, or another name.
-    pub source: String,
-    /// The options of the mount and of the file system.
-    pub options: Vec<String>,
-}
-
 impl Root {
     /// Whether these are the files of the running kernel.
     pub fn is_this_machine(&self) -> bool {
@@ -147,20 +132,7 @@ impl Root {
     }
     /// The process's mounts, oldest first.
     pub fn mounts(&self) -> Vec<Mount> {
-        let mount = |line: &str| {
-            let (own, shared) = line.split_once(" - ")?;
-            let (own, shared): (Vec<_>, Vec<_>) = (own.split(' ').collect(), shared.split(' ').collect());
-            let path = |field: &str| field.replace("\\040", " ").replace("\\134", "\\");
-            (5 < own.len() && 2 < shared.len()).then(|| Mount {
-                device: own[2].to_owned(),
-                subtree: path(own[3]),
-                point: path(own[4]),
-                file_system: shared[0].to_owned(),
-                source: shared[1].to_owned(),
-                options: own[5].split(',').chain(shared[2].split(',')).map(str::to_owned).collect(),
-            })
-        };
-        self.read("proc/self/mountinfo").unwrap_or_default().lines().filter_map(mount).collect()
+        mounts::parse(&self.read("proc/self/mountinfo").unwrap_or_default())
     }
 
     /// See [`Machine::online`].

@@ -10,7 +10,7 @@ mod tests;
 #[cfg(test)]
 pub(crate) use choice::THREADS_USEFUL_MAX;
 pub use choice::{Choice, Request, choose};
-pub use machine::{CPU_DIRECTORY, Cpus, Machine, Mount, Root};
+pub use machine::{CPU_DIRECTORY, Cpus, Machine, Root};
 
 use super::{Cluster, ConfigError, Layers, is_local};
 use quorate_core::base::NodeId;

@@ -1,7 +1,8 @@
 //! [`Uri`]: names a token, and perhaps a key in it (RFC 7512).
 
 use super::Error;
-use std::fmt::{self, Write as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, percent_encode_byte};
+use std::fmt;
 use std::path::PathBuf;
 
 const SCHEME: &str = "pkcs11:";
@@ -88,7 +89,10 @@ impl fmt::Display for Uri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = TOKEN_ATTRIBUTES.into_iter().zip(&self.token).chain([("object", &self.object)]);
         let named = named.filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
-        let id = self.id.as_ref().map(|id| format!("id={}", id.iter().fold(String::new(), escape)));
+        let id = self
+            .id
+            .as_ref()
+            .map(|id| format!("id={}", String::from_iter(id.iter().copied().map(percent_encode_byte))));
         let [module, pin] =
             [&self.module, &self.pin_file].map(|it| encode(it.as_os_str().as_encoded_bytes()));
         let path = named.chain(id).collect::<Vec<_>>().join(";");
@@ -96,28 +100,16 @@ impl fmt::Display for Uri {
     }
 }
 
-fn escape(mut text: String, byte: &u8) -> String {
-    write!(text, "%{byte:02x}").expect("a string takes everything");
-    text
-}
-
 fn encode(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        if byte.is_ascii_alphanumeric() || b"-._~/".contains(byte) {
-            text.push(char::from(*byte));
-            return text;
-        }
-        escape(text, byte)
-    })
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
+/// `None` if a `%` begins no escape. The library would keep it, and so select another token or key.
 fn decode(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut out) = (text.bytes(), Vec::new());
-    while let Some(byte) = bytes.next() {
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        out.push(if byte == b'%' { ((digit()? << 4) | digit()?) as u8 } else { byte });
-    }
-    Some(out)
+    let bytes = Vec::from_iter(percent_decode_str(text));
+    (bytes.len() + 2 * text.matches('%').count() == text.len()).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -128,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_uri_survives_its_text() {
-        let text = format!("pkcs11:token=my%20token%2b;serial=7a;object=node-1;id=%01%41{QUERY}");
+        let text = format!("pkcs11:token=my%20token%2B;serial=7a;object=node-1;id=%01%41{QUERY}");
         let uri = Uri::parse(&text).unwrap();
         assert_eq!(
             (uri.token[0].as_deref(), uri.id.as_deref()),

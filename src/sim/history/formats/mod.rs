@@ -7,11 +7,11 @@
 //! `:fail` had no effect. `:info` is an unknown outcome.
 
 pub(crate) mod edn;
-mod encoding;
 pub(crate) mod jepsen;
 pub(crate) mod jsonl;
 
 use super::event::{Builder, History, Misfit};
+use quorate_runtime::config::text_file;
 use std::io::BufRead;
 
 /// How a history is written down.
@@ -115,7 +115,7 @@ pub fn read(
     format: Option<Format>,
     told: &mut dyn FnMut(u64),
 ) -> Result<(History, Format), FormatError> {
-    let mut input = encoding::utf8(input)?;
+    let mut input = std::io::BufReader::new(text_file::decoder(input));
     let mut beginning = Vec::new();
     let mut total = 0;
     if format.is_none() {
