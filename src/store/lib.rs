@@ -26,6 +26,7 @@ pub use commands::search::background::{GraphWork, IndexHold};
 pub use commands::search::containment::is_panic_contained;
 pub use commands::search::saved::{IndexId, IndexImage, SavedIndex};
 pub use commands::search::{BatchKind, Prepared, scatter};
+pub use commands::system::catalog::FaultModel;
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;

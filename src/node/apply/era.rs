@@ -8,13 +8,14 @@ use super::hosted::Hosted;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
 use super::snapshot::Snapshots;
-use crate::groups::unshipped::era_entry;
+use crate::groups::unshipped::Switch;
 use crate::groups::{Group, Handover, Start};
 use quorate_core::base::{NodeId, Slot, level};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::members::Voices;
+use quorate_store::FaultModel;
 use std::borrow::BorrowMut;
 use std::sync::Arc;
 
@@ -30,6 +31,8 @@ pub(super) struct Eras {
     is_verified: bool,
     /// Whether the core of that era gets to the seal again after a restart without a snapshot of it.
     logs_decisions: bool,
+    /// That of the era of the state.
+    fault_model: FaultModel,
 }
 
 impl Eras {
@@ -45,6 +48,7 @@ impl Eras {
             later: Vec::new(),
             is_verified,
             logs_decisions,
+            fault_model: FaultModel::of(&group.class),
         }
     }
 }
@@ -111,8 +115,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         // The restore of an older release could not read it.
         if let Some(budget) =
             shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
+            && let Some(eras) = &self.eras
         {
-            let entry = era_entry(base, term, self.applier().stamp(), &next.class.membership());
+            let (before, after) = (eras.fault_model, FaultModel::of(&next.class));
+            let switch = Switch { members: next.class.membership(), before, after };
+            let entry = switch.entry(base, term, self.applier().stamp());
             self.usage.unshipped.record_from(self.applier().applied().next(), &entry, budget);
         }
         self.applier_mut().begin_era(base, term, next.class.membership());
@@ -131,6 +138,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let reached = eras.later.extract_if(.., |group| group.class.era.number <= number).last();
         let Some(group) = reached else { return };
         eras.is_verified = group.verifies();
+        eras.fault_model = FaultModel::of(&group.class);
         eras.logs_decisions = group.class.protocol.capabilities().logs_decisions();
         let replies = GroupReplies::of(&group, eras.me, &eras.losses);
         self.replies = Some(replies.continuing(self.replies.take()));

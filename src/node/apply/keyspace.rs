@@ -59,7 +59,7 @@ impl Observable for Keyspace {
         self.notify_coordinators(std::sync::Arc::new(move |id| transactions.notify(id, group)));
     }
     fn follow_class(&mut self, class: &Class) {
-        self.follow_protocol(class);
+        self.follow_protocol(quorate_store::FaultModel::of(class));
     }
     fn publish(&self, status: &StoreStatus) {
         status.keys.set(self.keys() as u64);

@@ -3,17 +3,20 @@
 //! ```text
 //! entry   term u64 · slot u64 · stamp u64 · boot u64 · sequence u64 · floor u64 · memory limit u32 · length u32
 //!         · kind u8 · node u8 · lane u8 · body                                                        (little endian)
+//! switch  membership · 2 × (is Byzantine u8 · operator key 32, or zeros)
 //! ```
 //!
-//! A switch of protocol skips many slots. An [`era_entry`] stands for all of them, so that a restore can follow the switch.
+//! A switch of protocol skips many slots. One entry with a [`Switch`] stands for all of them, so that a restore can follow it.
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{Body, NodeId, Number, Origin, Slot, Stamp, Term, lock};
+use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::era;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_runtime::io::streaming;
+use quorate_store::FaultModel;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
@@ -197,17 +200,48 @@ impl Unshipped {
     }
 }
 
-/// The arguments of `Applier::begin_era` as an entry. It is empty, so that nothing takes its body for commands.
-pub(crate) fn era_entry(base: Slot, term: Term, stamp: Stamp, membership: &Membership) -> Entry {
-    let mut body = Vec::new();
-    membership.encode(&mut body);
-    Entry { term, slot: base, stamp, origin: ERA_ORIGIN, body: Body::new(body.into()), ..Entry::default() }
+/// A switch of protocol. The catalog forgets the former protocol, but a restore must execute each entry as the replicas did.
+#[derive(PartialEq, Debug)]
+pub(crate) struct Switch {
+    /// Those of the new era.
+    pub members: Membership,
+    pub before: FaultModel,
+    pub after: FaultModel,
 }
 
-/// The members of the new era, if this is an [`era_entry`].
-pub(crate) fn era_members(entry: &Entry) -> Option<Membership> {
-    let is_era = entry.kind == EntryKind::Empty && entry.origin == ERA_ORIGIN;
-    is_era.then(|| Membership::take(&mut &entry.body.bytes()[..]))?
+impl Switch {
+    /// The entry is of the kind `Empty`, so that nothing takes its body for commands.
+    pub fn entry(&self, base: Slot, term: Term, stamp: Stamp) -> Entry {
+        let mut body = Vec::new();
+        self.members.encode(&mut body);
+        for FaultModel { is_byzantine, operator } in [self.before, self.after] {
+            body.put_u8(is_byzantine.into());
+            body.put_slice(&operator.unwrap_or_default().0);
+        }
+        Entry {
+            term,
+            slot: base,
+            stamp,
+            origin: ERA_ORIGIN,
+            body: Body::new(body.into()),
+            ..Entry::default()
+        }
+    }
+
+    /// `None` for any other entry.
+    pub fn of(entry: &Entry) -> Option<Switch> {
+        if entry.kind != EntryKind::Empty || entry.origin != ERA_ORIGIN {
+            return None;
+        }
+        let bytes = &mut &entry.body.bytes()[..];
+        let members = Membership::take(bytes)?;
+        let mut take_model = || {
+            let is_byzantine = bytes.try_get_u8().ok()? != 0;
+            let key = VerifyingKey(bytes.split_off(..32)?.try_into().ok()?);
+            Some(FaultModel { is_byzantine, operator: (key != VerifyingKey::default()).then_some(key) })
+        };
+        Some(Switch { members, before: take_model()?, after: take_model()? })
+    }
 }
 
 fn encode_head(entry: &Entry) -> [u8; HEAD_BYTES] {

@@ -13,6 +13,7 @@ pub mod transfer;
 use super::error::CommandError;
 use super::routing::Routing;
 use super::table::{HashKey, Table};
+use crate::FaultModel;
 use crate::commands::channels::Events;
 use crate::commands::eviction;
 use crate::commands::execute::{execute, execute_plain_set, refuse};
@@ -109,11 +110,9 @@ impl Keyspace {
         }
     }
     /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
-    pub fn follow_protocol(&mut self, class: &Class) {
-        let is_byzantine = class.protocol.capabilities().is_byzantine();
+    pub fn follow_protocol(&mut self, FaultModel { is_byzantine, operator }: FaultModel) {
         self.state.local.search.is_compared = is_byzantine;
-        self.authority =
-            self.authority.map(|old| Authority { is_byzantine, operator: class.operator, ..old });
+        self.authority = self.authority.map(|old| Authority { is_byzantine, operator, ..old });
     }
     /// The newest committed catalog. Only group 1 holds one, from version 1 on. Compare its `version` to notice a change.
     #[inline]

@@ -47,6 +47,20 @@ fn a_stop_of_the_backup_or_of_all_nodes_ships_the_last_writes_of_every_class() {
     assert_eq!(resumed["plan"]["retention_ms"], 2160 * 3_600_000_u64);
 }
 
+#[test]
+fn a_restore_has_the_transactions_that_ran_before_a_switch_to_pbft() {
+    let (scratch, flags) = (Scratch::new("continuous-model"), ["--group", "c:raft:c:"]);
+    let (here, cluster) = (scratch.path(), Cluster::init_flags("continuous-model", 4, &flags).serving());
+    cluster.ctl_ok("groups resize --name c --partitions 2");
+    cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
+    await_shipped(&cluster);
+    // The tags a and b belong to different partitions.
+    assert_eq!(cluster.served(1, "MSETNX c:{a} 1 c:{b} 1"), Reply::Integer(1));
+    cluster.ctl_ok("groups set-protocol --name c --to pbft");
+    await_shipped(&cluster);
+    assert_eq!(json(here, "restore --from b --dir new --segment-bytes 4MiB")["keys"], 2 + PROBE);
+}
+
 /// One key was written before its only checkpoint, one before the switch, and one after.
 #[test]
 fn the_fixture_is_restored_across_a_switch_of_protocol() {

@@ -15,7 +15,7 @@ use crate::control::backup::merge::snapshot_of;
 use crate::control::backup::{Gaps, Locations, Manifest, Progress};
 use crate::control::backup::{failure, show_time};
 use crate::control::members::{Failure, Kind};
-use crate::groups::unshipped::era_members;
+use crate::groups::unshipped::Switch;
 use crate::groups::{Directory, Group};
 use crate::identity::members;
 use crate::sizes::Sizes;
@@ -24,11 +24,13 @@ use crate::startup::recovery::survivor::{Recovered, without_forgets};
 use crate::startup::recovery::transactions::OpenTransactions;
 use crate::value_files::ValueFiles;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
+use quorate_core::catalog::Class;
 use quorate_core::machine::Applier;
+use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::Entry;
-use quorate_resp::coordination::{Id, is_transactional};
+use quorate_resp::coordination::{Id, allows_transactions, is_transactional};
 use quorate_runtime::config::Resolved;
-use quorate_store::{Keyspace, Store};
+use quorate_store::{FaultModel, Keyspace, Store};
 use std::borrow::BorrowMut;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -89,6 +91,8 @@ struct Replay<'a> {
     /// The groups whose entries are downloaded.
     routes: SortedMap<GroupId, Route>,
     cuts: SortedMap<GroupId, u64>,
+    /// For each group whose route has a switch of protocol, the fault model at its checkpoint.
+    first_models: SortedMap<GroupId, FaultModel>,
     loads: std::cell::Cell<u32>,
     /// Why objects were left out.
     unusable: Vec<String>,
@@ -108,6 +112,12 @@ fn unwritable(error: io::Error) -> Failure {
 
 fn keyspace(store: &mut Store) -> &mut Keyspace {
     BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
+}
+
+/// A class that has switched to a Byzantine-tolerant protocol still finishes the transactions that were open then.
+fn may_have_transactions(class: &Class) -> bool {
+    is_transactional(class)
+        || 0 < class.era.number && allows_transactions(class.partitions, ProtocolKind::Raft.capabilities())
 }
 
 /// Writes to the empty `file`, and does not sync it.
@@ -133,7 +143,7 @@ pub fn extract_from(
     replay.prepare(std::slice::from_ref(&first), progress)?;
     let state = replay.recover(&first, &SortedSet::new())?;
     let (manifest, locations) = describe(&directory, &state.store, descriptions);
-    let (all, mut state) = (directory.latest(), (!is_transactional(&first.whole)).then_some(state));
+    let (all, mut state) = (directory.latest(), (!may_have_transactions(&first.whole)).then_some(state));
     let (mut gaps, mut chosen) = (Gaps::default(), SortedSet::new());
     for (id, class) in manifest.groups() {
         match (wanted.is_wanted)(&manifest, id) {
@@ -151,11 +161,11 @@ pub fn extract_from(
     }
     let is_needed = |it: &Arc<Group>| {
         chosen.contains(&it.id)
-            || is_transactional(&it.whole) && it.whole.groups().any(|id| chosen.contains(&id))
+            || may_have_transactions(&it.whole) && it.whole.groups().any(|id| chosen.contains(&id))
     };
     let groups = Vec::from_iter(groups.into_iter().filter(is_needed));
     replay.prepare(&groups, progress)?;
-    let partitions = groups.iter().filter(|it| is_transactional(&it.whole)).map(|it| it.id);
+    let partitions = groups.iter().filter(|it| may_have_transactions(&it.whole)).map(|it| it.id);
     let open = OpenTransactions::settle_with(partitions, directory.routes(), |id, kept| {
         replay.recover(&*group(id)?, kept).map(Some)
     })?;
@@ -216,7 +226,7 @@ impl<'a> Replay<'a> {
         let times = checkpoints.iter().map(|it| it.taken_ms).chain(log.last().map(|(time, _)| *time));
         let until = wanted.until_ms.or(times.max()).unwrap_or(0);
         let at = log.partition_point(|(time, _)| *time < until);
-        let (routes, cuts, loads, outdated, warnings) = Default::default();
+        let (routes, cuts, first_models, loads, outdated, warnings) = Default::default();
         Ok(Replay {
             wanted,
             until,
@@ -227,6 +237,7 @@ impl<'a> Replay<'a> {
             spool,
             routes,
             cuts,
+            first_models,
             loads,
             unusable,
             unreadable_ms: 0,
@@ -362,7 +373,7 @@ impl<'a> Replay<'a> {
             let checkpoint = self.timeline.checkpoint(id, self.until);
             checkpoint.map(|it| Route { checkpoint, rows: Vec::new(), through_ms: it.taken_ms })
         } else {
-            let margin = if is_transactional(&group.whole) { SKEW_MS } else { 0 };
+            let margin = if may_have_transactions(&group.whole) { SKEW_MS } else { 0 };
             let needed =
                 self.timeline.checkpoint(id, self.until.saturating_sub(margin)).map_or(0, |it| it.taken_ms);
             loop {
@@ -410,7 +421,12 @@ impl<'a> Replay<'a> {
             let (slot, from_ms) =
                 self.routes[&group.id].checkpoint.map_or((0, 0), |it| (it.slot, it.stamp_ms));
             let mut scan = Scan::new(slot, from_ms);
-            self.entries(group.id, |entry| scan.add(&entry, self.until, group.id != GROUP_ONE))?;
+            let mut first_switch = None;
+            self.entries(group.id, |entry| {
+                first_switch = first_switch.take().or_else(|| Switch::of(&entry));
+                scan.add(&entry, self.until, group.id != GROUP_ONE);
+            })?;
+            self.first_models.extend(first_switch.map(|switch| (group.id, switch.before)));
             scans.insert(group.id, scan);
         }
         cut::settle(&mut scans, self.until);
@@ -542,16 +558,16 @@ impl<'a> Replay<'a> {
             store.replace(loading).map_err(|why| invalid(&why))?;
         }
         let era = BorrowMut::<Applier<Keyspace>>::borrow_mut(&mut store).era().number;
-        keyspace(&mut store).follow_protocol(&group.in_era(era).class);
+        let model = self.first_models.get(&group.id).copied();
+        keyspace(&mut store).follow_protocol(model.unwrap_or(FaultModel::of(&group.in_era(era).class)));
         let (last, mut outcome) = (self.cuts[&group.id], Ok(()));
         self.entries(group.id, |entry| {
             let applier = BorrowMut::<Applier<Keyspace>>::borrow_mut(&mut store);
-            if let Some(members) =
-                era_members(&entry).filter(|_| entry.slot.0 <= last && applier.era().seal.is_some())
+            if let Some(Switch { members, after, .. }) =
+                Switch::of(&entry).filter(|_| entry.slot.0 <= last && applier.era().seal.is_some())
             {
                 applier.begin_era(entry.slot, entry.term, members);
-                let class = &group.in_era(applier.era().number).class;
-                applier.machine_mut().follow_protocol(class);
+                applier.machine_mut().follow_protocol(after);
             } else if entry.slot.0 <= last && entry.slot == store.applied().next() && outcome.is_ok() {
                 before(keyspace(&mut store), &entry);
                 store.apply(without_forgets(&entry, kept).as_ref().unwrap_or(&entry), None);

@@ -210,7 +210,7 @@ impl Survivor {
         let snapshot = loaded.snapshots.last().map(|(id, _)| *id).unwrap_or_default();
         let applier: &mut Applier<Keyspace> = store.borrow_mut();
         let era = applier.era().number;
-        applier.machine_mut().follow_protocol(&group.in_era(era).class);
+        applier.machine_mut().follow_protocol(quorate_store::FaultModel::of(&group.in_era(era).class));
         let tail = match self.log(id, era).map(|(protocol, log)| log.after(protocol, snapshot)).transpose() {
             Ok(tail) => tail.unwrap_or_default(),
             Err(_) if !loaded.passed_over.is_empty() => return Err(loaded.passed_over.remove(0).error()),

@@ -21,7 +21,7 @@ use crate::table::record::Record;
 use crate::table::usage;
 use quorate_core::base::{GROUP_ONE, GroupId, level};
 use quorate_core::catalog::change::EXAMPLE_BYTES_MAX;
-use quorate_core::catalog::{Catalog, SLOTS, key_slot};
+use quorate_core::catalog::{Catalog, Class, SLOTS, key_slot};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::Replies;
 use quorate_resp::batch::Frame;
@@ -39,6 +39,22 @@ pub(crate) struct Authority {
     /// they could disagree about a signature.
     pub is_byzantine: bool,
     pub operator: Option<VerifyingKey>,
+}
+
+/// What the execution of an entry needs to know of the protocol that has ordered it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FaultModel {
+    /// Whether members may be Byzantine.
+    pub is_byzantine: bool,
+    /// The key that signs catalogs.
+    pub operator: Option<VerifyingKey>,
+}
+
+impl FaultModel {
+    /// That of the protocol which the class has now.
+    pub fn of(class: &Class) -> FaultModel {
+        FaultModel { is_byzantine: class.protocol.capabilities().is_byzantine(), operator: class.operator }
+    }
 }
 
 /// An internal command in its group.

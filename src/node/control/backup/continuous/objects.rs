@@ -391,7 +391,7 @@ pub(crate) fn entries(
     let mut bytes = lz4_flex::block::decompress(block, bytes_max).map_err(|why| damaged(name, why))?.into();
     let entries = Vec::from_iter(std::iter::from_fn(|| crate::groups::unshipped::decode(&mut bytes)));
     let follow = |next: u64, entry: &quorate_core::wire::Entry| {
-        let skips = next < entry.slot.0 && crate::groups::unshipped::era_members(entry).is_some();
+        let skips = next < entry.slot.0 && crate::groups::unshipped::Switch::of(entry).is_some();
         (entry.slot.0 == next || skips).then(|| entry.slot.0.saturating_add(1))
     };
     (entries.iter().try_fold(row.first, follow) == Some(row.last + 1))

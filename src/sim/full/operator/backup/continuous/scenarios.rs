@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn one_resize_switch_and_move_after_another_leaves_no_gap() {
-        for seed in seeds(1) {
+        for seed in seeds(3) {
             with_stand_in(|| {
                 let is_small = |it: &Swarm| {
                     it.initial() == 4
@@ -171,6 +171,10 @@ mod tests {
                 (run.world.operators[0].operations, run.whole_since) =
                     (&[Resize, Resize, Switch, Move], None);
                 run.run_for(15_000);
+                // Some seeds draw slow operations.
+                while run.world.catalog().version <= 20 && run.now_ms() < 60_000 {
+                    run.step();
+                }
                 run.world.operators[0].operations = &[];
                 assert_eq!(run.catch_up().gaps, [[0; 2]; 0]);
                 assert!(20 < run.world.catalog().version, "{:?}", run.world.catalog());
