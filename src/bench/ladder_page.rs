@@ -42,7 +42,7 @@ fn ladder_chart(ladder: &Ladder) -> String {
         chart.line(&format!("{class} dashed"), "p50", medians);
         for step in curve {
             let class = format!("{class}{}", if step.within_slo { "" } else { " missed" });
-            chart.dot(&class, tail(step), &escape(&step.cells().join(" | ")));
+            chart.dot(&class, tail(step), &escape(step.cells().join(" | ")));
         }
     }
     if let Some(rate) = ladder.cluster.max_rate_within_slo.map(|rate| rate as f64) {

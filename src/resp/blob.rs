@@ -131,6 +131,10 @@ impl<'a> Reference<'a> {
     pub fn len(self) -> usize {
         self.parts().map(|part| part.len).sum()
     }
+    /// Whether the value has no bytes.
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
     /// Both references without the parts that they begin and end with in common.
     pub fn difference(self, other: Reference<'a>) -> [Reference<'a>; 2] {
         let same = |(a, b): &(&[u8; PART_BYTES], &[u8; PART_BYTES])| a == b;

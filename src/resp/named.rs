@@ -18,6 +18,8 @@ use quorate_core::base::{Stamp, level};
 use siphasher::sip::SipHasher13;
 
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
+/// How far the time in a client id may be ahead of the log. Evicting its record raises the horizon above the ids of new clients.
+pub const AHEAD_MS_MAX: u64 = 60 * 1000;
 const FIXED_BYTES: usize = 18;
 pub const NAME_BYTES_MAX: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX;
 

@@ -426,7 +426,7 @@ pub fn on(canary: Canary) -> bool {
 /// Whether this thread runs with that bug: never, in a build without the feature `canaries`.
 #[cfg(not(feature = "canaries"))]
 #[inline(always)]
-pub(crate) const fn on(_: Canary) -> bool {
+pub const fn on(_: Canary) -> bool {
     false
 }
 

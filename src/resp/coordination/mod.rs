@@ -52,6 +52,11 @@ pub fn is_transactional(class: &Class) -> bool {
     allows_transactions(class.partitions, class.protocol.capabilities())
 }
 
+/// Whether its state may have open transactions. After a switch to a Byzantine-tolerant protocol, it still finishes earlier ones.
+pub fn may_have_transactions(class: &Class) -> bool {
+    is_transactional(class) || 0 < class.era.number && (2..=PARTITIONS_MAX).contains(&class.partitions)
+}
+
 /// Like [`is_transactional`].
 pub fn allows_transactions(partitions: u32, capabilities: Capabilities) -> bool {
     (2..=PARTITIONS_MAX).contains(&partitions) && !capabilities.is_byzantine() && !capabilities.is_eventual()

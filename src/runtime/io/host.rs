@@ -1,6 +1,6 @@
 //! The hardware, kernel and file system of this machine, for reports.
 
-use super::mounts::{self, Mount};
+use crate::config::auto::mounts::{self, Mount};
 use crate::io::driver::{ALIGN, OpenOptions, run_alone};
 use crate::io::{Buffer, Driver, Op, Uring, UringOptions, affinity, clock};
 use quorate_core::base::Arrange;

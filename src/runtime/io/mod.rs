@@ -19,7 +19,6 @@ pub mod host;
 pub mod huge_pages;
 pub mod listener;
 pub mod memory;
-pub mod mounts;
 pub mod page_cache;
 pub mod pipe;
 pub mod pkcs11;

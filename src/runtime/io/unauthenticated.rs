@@ -39,8 +39,7 @@ impl<T> Strangers<T> {
         self.connections.len()
     }
     /// Whether there is none.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 

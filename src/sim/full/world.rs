@@ -285,12 +285,7 @@ impl World {
         World::new(seed, swarm).play_seed(seed, events)
     }
     /// The same run; each input and each effect becomes a line.
-    pub(crate) fn run_traced(
-        seed: u64,
-        swarm: Swarm,
-        events: u64,
-        line: impl FnMut(&str) + 'static,
-    ) -> Outcome {
+    pub fn run_traced(seed: u64, swarm: Swarm, events: u64, line: impl FnMut(&str) + 'static) -> Outcome {
         let mut world = World::new(seed, swarm);
         world.trace = Some(Trace::new(line));
         world.play_seed(seed, events)

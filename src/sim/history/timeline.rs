@@ -56,7 +56,7 @@ fn section(html: &mut String, history: &History, offence: &Offence) {
     let key = &history.keys[offence.key as usize];
     let named =
         if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(&**key)) };
-    let before = offence.before.iter().map(|b| escape(b)).collect::<Vec<_>>().join("</code> or <code>");
+    let before = offence.before.iter().map(escape).collect::<Vec<_>>().join("</code> or <code>");
     put(html, format_args!("<h2>{named}</h2><p>Its initial value is <code>{before}</code>. "));
     put(html, format_args!("No order of the outlined operations explains their results"));
     if !offence.freed.is_empty() {
@@ -149,7 +149,7 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
                 left + 5,
                 client = operation.client,
                 title = escape(&title),
-                label = escape(&cut(&text, room)),
+                label = escape(cut(&text, room)),
             ),
         );
     }

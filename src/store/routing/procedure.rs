@@ -1,7 +1,6 @@
 //! [`Procedure`]: carries out a change of the catalog, or one step of it, as calls to groups. It does no I/O and has no clock.
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
-use crate::commands::system::named::records::AHEAD_MS_MAX;
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, Stamp};
 use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
@@ -11,6 +10,7 @@ use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_resp::batch::write_frame;
 use quorate_resp::events::{PEEK_NEWEST_CLIENT, PEEK_TIME};
+use quorate_resp::named::AHEAD_MS_MAX;
 use quorate_resp::read::{self, Kind};
 use std::collections::VecDeque;
 use std::ops::Range;

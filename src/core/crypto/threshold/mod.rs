@@ -139,7 +139,7 @@ impl Base {
         Base(G1::hash(message, MESSAGE_DOMAIN))
     }
     /// The compressed point.
-    pub(crate) fn to_bytes(&self) -> [u8; G1_BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; G1_BYTES] {
         self.0.to_compressed()
     }
     /// The inverse of [`Base::to_bytes`].

@@ -24,11 +24,9 @@ use crate::startup::recovery::survivor::{Recovered, without_forgets};
 use crate::startup::recovery::transactions::OpenTransactions;
 use crate::value_files::ValueFiles;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
-use quorate_core::catalog::Class;
 use quorate_core::machine::Applier;
-use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::Entry;
-use quorate_resp::coordination::{Id, allows_transactions, is_transactional};
+use quorate_resp::coordination::{Id, may_have_transactions};
 use quorate_runtime::config::Resolved;
 use quorate_store::{FaultModel, Keyspace, Store};
 use std::borrow::BorrowMut;
@@ -112,12 +110,6 @@ fn unwritable(error: io::Error) -> Failure {
 
 fn keyspace(store: &mut Store) -> &mut Keyspace {
     BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut()
-}
-
-/// A class that has switched to a Byzantine-tolerant protocol still finishes the transactions that were open then.
-fn may_have_transactions(class: &Class) -> bool {
-    is_transactional(class)
-        || 0 < class.era.number && allows_transactions(class.partitions, ProtocolKind::Raft.capabilities())
 }
 
 /// Writes to the empty `file`, and does not sync it.

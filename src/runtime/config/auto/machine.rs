@@ -2,8 +2,8 @@
 //!
 //! A file that is missing or unreadable means no limit, because kernels and sandboxes differ in what they show.
 
+use super::mounts::{self, Mount};
 use crate::config::cpus;
-use crate::io::mounts::{self, Mount};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

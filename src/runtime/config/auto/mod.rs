@@ -4,6 +4,7 @@
 
 mod choice;
 mod machine;
+pub(crate) mod mounts;
 #[cfg(test)]
 mod tests;
 

@@ -25,14 +25,12 @@ use bytes::Buf;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::batch::Command;
 use quorate_resp::command::keys;
-use quorate_resp::named::{CLIENT_ID_BYTES_MAX, ClientId, Name, Owner};
+use quorate_resp::named::{AHEAD_MS_MAX, CLIENT_ID_BYTES_MAX, ClientId, Name, Owner};
 
 /// The number of replies that a group keeps for a client.
 pub(crate) const WINDOW: u64 = 128;
 /// A record expires this long after the last command of its client.
 pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1000;
-/// How far the time in a client id may be ahead of the log. Its eviction would raise the horizon above the ids of new clients.
-pub(crate) const AHEAD_MS_MAX: u64 = 60 * 1000;
 /// The records of one owner in a group. Beyond either limit its least recently used one is evicted.
 const RECORDS_MAX: usize = 65_536;
 const BYTES_MAX: u64 = 64 << 20;
