@@ -107,7 +107,7 @@ fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-/// [`read_history`] with another limit on the file's size.
+/// Reads a history from a file of limited size. Without `format`, it guesses one.
 pub(super) fn read_at_most(
     path: &Path,
     format: Option<Format>,

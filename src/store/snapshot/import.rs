@@ -92,7 +92,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Begins a state that keeps all keys, to be [converted](Imported::to_redis).
+    /// Begins a state that keeps all keys, to be [converted](Imported::stream_to_redis).
     pub fn whole(group: GroupId, bucket_bits: u32) -> Import<'a> {
         let table = Table::new(crate::table::HashKey::derive(&[]), bucket_bits);
         let state = Imported { group, table, routing: Routing::default(), stamp: Stamp::ZERO, failure: None };

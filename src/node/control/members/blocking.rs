@@ -1,4 +1,4 @@
-//! The blocking interface of earlier releases. Each item runs its asynchronous counterpart, so none may be called from a task.
+//! Blocking calls for the command line. Each item runs its asynchronous counterpart, so none may be called from a task.
 
 #![allow(missing_docs)]
 
@@ -6,7 +6,7 @@ use super::nodes::{self, Nodes};
 use super::poll::Answers;
 use super::survey::{Survey, Target};
 use super::{Control, Failure, Kind, Progress, catalog};
-use crate::identity::members::{self};
+use crate::identity::members;
 use crate::sync::env::{self, block_on};
 use quorate_core::catalog::{Catalog, change};
 use quorate_core::crypto::SigningKey;
@@ -21,16 +21,6 @@ use serde_json::Value;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// A cluster whose members are to change. See [`Control`].
-pub struct Driver<'a> {
-    pub config: &'a Resolved,
-    pub nodes: Nodes,
-    pub token: Token,
-    pub key: Option<SigningKey>,
-    pub wait: Duration,
-    pub progress: Progress,
-}
 
 /// Writes the file from which a new node starts. Epoch 0 is in its configuration.
 pub fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &Path) -> Result<(), Failure> {

@@ -38,33 +38,6 @@ pub fn evidence(data: &Path) -> PathBuf {
     data.join("evidence")
 }
 
-/// The stored state of a node with one shard, with group 1 set apart.
-pub(crate) struct Booted {
-    rest: Rest,
-    /// The origin of the batches that this incarnation creates.
-    pub origin: Origin,
-    /// The log, recovered.
-    pub log: Log,
-    /// The group's core, as it was.
-    pub engine: Engine,
-    /// The store, as of the newest snapshot.
-    pub store: Store,
-    /// That snapshot and its file, and before it the one before, if it was kept.
-    pub snapshots: Vec<(SnapshotId, PathBuf)>,
-    /// Newer snapshots that could not be used, and why: what the log had was enough all the same.
-    pub passed_over: Vec<String>,
-    /// How long it all took.
-    pub took: Duration,
-}
-
-impl From<Booted> for BootedShard {
-    fn from(booted: Booted) -> BootedShard {
-        let Booted { mut rest, origin, log, engine, store, snapshots, passed_over, took } = booted;
-        rest.replicas.insert(0, Recovered { group: GROUP_ONE, engine, store });
-        BootedShard { rest, origin, log, snapshots, passed_over, took }
-    }
-}
-
 /// Sees each record that is read back from a log.
 pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;
 
