@@ -117,12 +117,12 @@ class Page(unittest.TestCase):
 
 
 class Suites(unittest.TestCase):
-    def replay(self, section: str, runs: Runs, script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Renders given results, through the released name of a suite."""
+    def replay(self, section: str, runs: Runs, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Renders given results."""
         result = {"runs": runs, "rounds": 1, "is_smoke": False, "build": "commit 1", "host": HOST}
         saved = Path(self.enterContext(tempfile.TemporaryDirectory()), "results.json")
         saved.write_text(json.dumps({"format": "quorate measurements 1", "sections": {section: result}}))
-        return subprocess.run([ROOT / "scripts" / script, *arguments, "--load", saved], capture_output=True, text=True, check=False)
+        return subprocess.run([ROOT / "scripts/measure", *arguments, "--load", saved], capture_output=True, text=True, check=False)
 
     def test_a_missed_target_or_an_error_exits_with_7(self) -> None:
         for p50, errors, code, cells in ((300, 0, 0, "3 | yes"), (310, 0, 7, "3.1 | **no**"), (300, 1, 7, "3 | yes")):
