@@ -13,20 +13,15 @@ pub use snapshot_files::{SnapshotFiles, Snapshots};
 
 use crate::error::RunError;
 use crate::identity::members;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot};
-use quorate_core::protocol::Engine;
+use quorate_core::base::{GroupId, Instant, Origin, Slot};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::Record;
-use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
+use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::Superblock;
-use quorate_runtime::log::{Identity, Log};
-use quorate_store::Store;
-use shard::Rest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Where snapshots lie within a node's directory.
 pub fn snapshots(data: &Path) -> PathBuf {

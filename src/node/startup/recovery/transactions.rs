@@ -1,7 +1,10 @@
 //! Finishes or undoes the transactions across partitions that the survivors' states have open.
 //!
-//! One that has begun to run in any group is finished by the code that would do so after a restart. The messages that this takes are
+//! One that has begun to run in any group is finished by the code that would do so after a restart. The steps that this takes are
 //! kept, and applied again whenever a group is recovered, so that only the groups of open transactions are in memory together.
+//!
+//! The states do not show one moment. A transaction may have run in one group, while the state of another is so old that it still waits
+//! for its locks there. It is finished after those that hold them.
 
 use super::queued::{apply, keyspace};
 use super::survivor::{Recovered, Survivor, combine_keeping};
@@ -18,9 +21,27 @@ use quorate_resp::coordination::Id;
 pub struct OpenTransactions {
     /// The groups must remember these although their logs say otherwise, because another group has not committed them yet.
     ids: SortedSet<Id>,
-    messages: SortedMap<GroupId, Vec<Bytes>>,
+    steps: SortedMap<GroupId, Vec<Step>>,
     /// A sentence for each kind of outcome.
     pub remarks: Vec<String>,
+}
+
+enum Step {
+    Message(Bytes),
+    ForceLocks(Id),
+}
+
+type States = SortedMap<GroupId, Recovered>;
+
+/// Whether a transaction has run in any group, and whether it waits in any. The lowest is to be settled first.
+fn standing(states: &mut States, id: &Id, groups: &[GroupId]) -> (bool, bool) {
+    let (mut has_run, mut waits) = (false, false);
+    for group in groups {
+        let Some(state) = states.get_mut(group).map(keyspace) else { continue };
+        has_run |= state.has_run_part(id);
+        waits |= state.has_waiting_part(id);
+    }
+    (has_run, waits)
 }
 
 fn send(recovered: &mut Recovered, message: &[u8]) -> quorate_core::machine::Replies {
@@ -58,10 +79,17 @@ impl OpenTransactions {
         for group in open.values().flatten().collect::<SortedSet<_>>() {
             states.extend(recover(*group, &all.ids)?.map(|recovered| (*group, recovered)));
         }
-        for (id, groups) in open {
+        while let Some(((has_run, _), id)) =
+            open.iter().map(|(id, groups)| (standing(&mut states, id, groups), *id)).min()
+        {
+            let groups = open.remove(&id).expect("it was just found");
+            for group in groups.iter().filter(|_| has_run) {
+                states.get_mut(group).into_iter().for_each(|state| keyspace(state).force_locks(id));
+                all.steps.entry(*group).or_default().push(Step::ForceLocks(id));
+            }
             let mut call = |group: GroupId, message: Bytes| {
                 let replies = send(states.get_mut(&group)?, &message);
-                all.messages.entry(group).or_default().push(message);
+                all.steps.entry(group).or_default().push(Step::Message(message));
                 Some(replies)
             };
             match settle_offline(routes.clone(), id, groups.clone(), &mut call) {
@@ -88,8 +116,12 @@ impl OpenTransactions {
     }
 
     pub(crate) fn finish(&self, recovered: &mut Recovered) {
-        let messages = self.messages.get(&recovered.store.group());
-        messages.into_iter().flatten().for_each(|message| _ = send(recovered, message));
+        for step in self.steps.get(&recovered.store.group()).into_iter().flatten() {
+            match step {
+                Step::Message(message) => _ = send(recovered, message),
+                Step::ForceLocks(id) => keyspace(recovered).force_locks(*id),
+            }
+        }
     }
 
     /// Like [`combine`](super::survivor::combine), with the transactions settled.

@@ -77,6 +77,25 @@ impl Keyspace {
         open.map(|(id, open)| (*id, decode_groups(&open.groups))).filter(|(_, it)| !it.is_empty()).collect()
     }
 
+    /// Whether its part of a transaction has begun to run.
+    pub fn has_run_part(&self, id: &Id) -> bool {
+        self.parts.open.get(id).is_some_and(|open| Phase::Running <= open.phase)
+    }
+
+    /// Whether its part of a transaction lacks its locks.
+    pub fn has_waiting_part(&self, id: &Id) -> bool {
+        self.parts.open.get(id).is_some_and(|open| open.phase == Phase::Waiting)
+    }
+
+    /// Gives a waiting part its locks, whoever else wants them. Only for the state of a stopped cluster.
+    pub fn force_locks(&mut self, id: Id) {
+        if self.has_waiting_part(&id)
+            && let Some(open) = self.parts.open.remove(&id)
+        {
+            self.parts.save(&mut self.state, id, Open { phase: Phase::Locked, is_refused: false, ..open });
+        }
+    }
+
     pub(super) fn update_announcement(&mut self) {
         if let Some((announce, token)) = &mut self.announcement {
             *token = (!self.parts.open.is_empty()).then(|| token.take().unwrap_or_else(|| announce()));

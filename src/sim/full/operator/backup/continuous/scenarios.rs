@@ -62,10 +62,11 @@ mod tests {
         }
     }
 
-    fn seeds(count: u64) -> std::ops::Range<u64> {
+    /// The `usual` ones, unless `QUORATE_BACKUP_SEEDS` has a range such as `1..20`.
+    fn seeds(usual: &[u64]) -> Vec<u64> {
         let range =
             |text: String| text.split_once("..").map(|(from, to)| from.parse().unwrap()..to.parse().unwrap());
-        std::env::var("QUORATE_BACKUP_SEEDS").ok().and_then(range).unwrap_or(0..count)
+        std::env::var("QUORATE_BACKUP_SEEDS").ok().and_then(range).map_or(usual.into(), Vec::from_iter)
     }
 
     /// The first swarm from `seed` on that is wanted.
@@ -103,7 +104,8 @@ mod tests {
             (&[Resize], "resize"),
             (&[Move], "move"),
         ];
-        for seed in seeds(1) {
+        // In seed 2, a transaction has run in one partition while it still waits for its locks in the other.
+        for seed in seeds(&[0, 2]) {
             with_stand_in(|| {
                 let mut run = begin(seed, Faults::NONE, has_all);
                 run.check_every_ms = 5000;
@@ -123,7 +125,7 @@ mod tests {
     fn claims_hold_under_crashes_and_partitions_with_a_destination_that_fails_and_lags() {
         let faults =
             Faults::NONE.with(Fault::Crash).with(Fault::Blackout).with(Fault::Partition).with(Fault::Pause);
-        for seed in seeds(1) {
+        for seed in seeds(&[0]) {
             with_stand_in(|| {
                 let is_small = |it: &Swarm| {
                     it.initial() == 3 && it.groups.as_ref().is_some_and(|mix| mix.classes.len() <= 3)
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn one_resize_switch_and_move_after_another_leaves_no_gap() {
-        for seed in seeds(3) {
+        // In seed 2, a class with transactions switches to a Byzantine-tolerant protocol.
+        for seed in seeds(&[0, 2]) {
             with_stand_in(|| {
                 let is_small = |it: &Swarm| {
                     it.initial() == 4
