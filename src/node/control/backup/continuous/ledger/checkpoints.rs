@@ -119,7 +119,7 @@ impl Ledger {
     pub fn compare_checkpoints(&mut self, now: u64, id: u32, record: &Progress, intact: &[Checkpoint]) {
         let Some(Group { progress, root, unrecorded_ms, .. }) = self.groups.get_mut(&id) else { return };
         let unrecorded =
-            intact.last().filter(|it| record.checkpoint_ms == 0 && self.plan.since_ms <= it.taken_ms);
+            intact.iter().find(|it| record.checkpoint_ms == 0 && self.plan.since_ms <= it.taken_ms);
         *unrecorded_ms = unrecorded.map_or(0, |it| it.taken_ms);
         match intact.last().filter(|newest| record.checkpoint_ms <= newest.taken_ms) {
             Some(newest) => *root = (record.checkpoint_ms, newest.root_ms),

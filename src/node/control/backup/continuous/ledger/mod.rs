@@ -95,7 +95,7 @@ struct Group {
     confirmed_ms: Number,
     /// A checkpoint's time with that of its full base.
     root: (u64, u64),
-    /// The newest checkpoint of this plan that the destination had while the record named none; 0 for none.
+    /// The oldest checkpoint of this plan that the destination had while the record named none; 0 for none.
     unrecorded_ms: u64,
     /// When a checkpoint may be tried again.
     retry_ms: u64,

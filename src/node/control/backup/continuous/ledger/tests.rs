@@ -159,7 +159,12 @@ fn nodes_without_a_record_name_the_gap_after_a_checkpoint_of_their_plan() {
             ledger.observe(8000, [(GROUP, Active::default())].into(), u64::MAX);
             let rows = [Row { group: GROUP, first: 51, last: 60, through_ms: 8500, ..Row::default() }];
             ledger.shipped(8500, if is_log_first { &rows } else { &[] });
-            ledger.compare_checkpoints(8600, GROUP, &ledger.record(GROUP).unwrap(), &[checkpoint(10, 2000)]);
+            ledger.compare_checkpoints(
+                8600,
+                GROUP,
+                &ledger.record(GROUP).unwrap(),
+                &[checkpoint(10, 2000), checkpoint(20, 2500)],
+            );
             ledger.shipped(8700, &rows);
             ledger.checkpointed(9000, &checkpoint(60, 9000));
             assert_eq!(ledger.gaps, gaps, "{since_ms}, {is_log_first}");
