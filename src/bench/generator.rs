@@ -1,4 +1,4 @@
-//! The load generator: one thread, one ring, many connections. Its principal function is [`generate`].
+//! The load generator: one thread, one ring, many connections. Its principal function is `generate_with`.
 //!
 //! Closed loop: each connection keeps `in_flight` commands outstanding and sends as many as were just answered, in one send.
 //! Open loop: command `i` is due at `i / rate`, or as its `Timetable` says, on connection `i / pipeline mod connections`, and its latency

@@ -1,6 +1,6 @@
 //! A node that lies, for tests: the attacks of [`quorate_core::protocol::pbft::attacks`] stand between its replica and store, and everybody else, as
 //! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
-//! such a [`Mouth`] too where others lie, and says all as it is: so they see what correct nodes tell each other.
+//! such a `Mouth` too where others lie, and says all as it is: so they see what correct nodes tell each other.
 //!
 //! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way. Each group in which the
 //! nodes are a tolerated minority is attacked, except hierarchical ones: `quorate_sim` makes whole regions attack those.
@@ -39,7 +39,7 @@ pub struct Lies {
     pub attacks: Vec<Attack>,
     /// Of the attacks' dice: in which of its ways each goes about it.
     pub seed: u64,
-    /// It is honest until it is told to begin ([`watch`]); else it begins at once.
+    /// It is honest until it is told to begin (`watch`); else it begins at once.
     pub waits: bool,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of
 //! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
-//! the command's name. A command with more than 65,535 arguments has [`FLAG_WIDE`], and its reader counts them.
+//! the command's name. A command with more than 65,535 arguments has `FLAG_WIDE`, and its reader counts them.
 
 use super::Op;
 use quorate_core::base::level;

@@ -1,7 +1,7 @@
 //! The deterministic simulator: real shards and protocol cores, with a network, disks and clocks driven by a
 //! seed. A run is a function of its seed, so every failure can be reproduced.
 //!
-//! - [`World`]: many nodes under random faults, then healed. Its checkers are in [`check`], one file per
+//! - [`World`]: many nodes under random faults, then healed. Its checkers are in `check`, one file per
 //!   property.
 //! - [`byzantine`]: the behaviour of Byzantine replicas.
 //! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.

@@ -1,4 +1,4 @@
-//! Creating and dropping classes: [`check`] validates a definition, and [`Change`] decides each next version of the catalog.
+//! Creating and dropping classes: `check` validates a definition, and [`Change`] decides each next version of the catalog.
 //!
 //! Nothing here does I/O. A driver repeats four steps until [`Change::prepare`] returns `None`:
 //!
@@ -373,7 +373,7 @@ pub fn check_name(name: &str) -> Result<(), ChangeError> {
     if name == DEFAULT_CLASS { Err(ChangeError::DefaultClass) } else { Ok(()) }
 }
 
-/// Refuses a prefix that is written like a pattern. Classes that an earlier release has created may have one, so [`check`] allows it.
+/// Refuses a prefix that is written like a pattern. Classes that an earlier release has created may have one, so `check` allows it.
 pub fn check_prefix(prefix: &str) -> Result<(), ChangeError> {
     if prefix.trim_end().ends_with('*') { Err(ChangeError::PrefixStar(prefix.into())) } else { Ok(()) }
 }

@@ -83,7 +83,7 @@ pub trait StateMachine {
     ///
     /// With `replies`, append one reply per command. Without, no client waits at this replica; the state must change in the same way.
     ///
-    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`], [`era::LANE`] or [`quota::LANE`]. It must have no effect.
+    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`], [`era::LANE`] or `quota::LANE`. It must have no effect.
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>);
 
     /// Executes a read-only batch at feature level `level`, and appends one reply per command.

@@ -67,7 +67,7 @@ impl Call {
         if protocol == ProtocolKind::MultiPaxos { term / 64 } else { term }
     }
 
-    /// Like [`into_message`](Self::into_message), also for Paxos. The term is the round of the sender's ballot.
+    /// Like `into_message`, also for Paxos. The term is the round of the sender's ballot.
     pub fn into_message_from(self, sender: MemberId, protocol: ProtocolKind) -> Option<Message> {
         let (term, kind) = match (&self, protocol) {
             (Call::Vote { term, last }, ProtocolKind::Paxos) => (term, Kind::Prepare { slot: last.0.next() }),

@@ -15,7 +15,7 @@
 //! missing or reordered frame closes the link. Lanes have separate counters because an urgent frame may
 //! overtake queued bulk frames.
 //!
-//! A sender renews the keys of a lane by skipping [`RENEWAL_STEP`] counters. That frame and all later ones of the lane use the next keys.
+//! A sender renews the keys of a lane by skipping `RENEWAL_STEP` counters. That frame and all later ones of the lane use the next keys.
 //! Only a peer that supports feature level 3 follows.
 //!
 //! On an encrypted link, everything after the header is one AEAD ciphertext that also

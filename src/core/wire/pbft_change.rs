@@ -65,7 +65,7 @@ pub struct NewView {
     pub view: View,
     /// The view-changes, at most one a sender.
     pub changes: Vec<Change>,
-    /// The primary's, over [`NewView::signed`].
+    /// The primary's, over `NewView::signed`.
     pub signature: Signature,
     /// The ML-DSA signature of the same, in a post-quantum cluster.
     pub cosignature: Cosignature,
@@ -78,7 +78,7 @@ pub struct Begun {
     pub view: View,
     /// The digest of the view number and the view-changes.
     pub digest: Digest,
-    /// The primary's, over [`Begun::signed`].
+    /// The primary's, over `Begun::signed`.
     pub signature: Signature,
 }
 

@@ -70,7 +70,7 @@ pub struct Accusation {
     pub accused: NodeId,
     /// The signed statements that prove the violation.
     pub proof: Proof,
-    /// In a post-quantum cluster, one for each of the proof's [`Proof::bare_signatures`], in the same order.
+    /// In a post-quantum cluster, one for each of the proof's `Proof::bare_signatures`, in the same order.
     pub cosignatures: Vec<Cosignature>,
 }
 

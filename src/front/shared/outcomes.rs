@@ -1,4 +1,4 @@
-//! [`Outcomes`]: what became of the commands of this node's clients, by group.
+//! `Outcomes`: what became of the commands of this node's clients, by group.
 //!
 //! They are counted where replies go to clients, so the node's own commands are not among them, and every protocol counts alike. Those of
 //! a native client count at one replica of their group.

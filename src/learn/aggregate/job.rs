@@ -142,7 +142,7 @@ impl Aggregation {
         self.step_window(&windows, previous.map(|previous| bytes_of(&previous[range])))
     }
 
-    /// Like [`step`](Self::step), for vectors that are stored in pieces as little-endian bytes.
+    /// Like `step`, for vectors that are stored in pieces as little-endian bytes.
     ///
     /// Each window holds the same coordinates from [`position`](Self::position) on: a multiple of [`BLOCK`], or all that remain.
     pub fn step_window(&mut self, windows: &[&[u8]], previous: Option<&[u8]>) -> Option<Outcome> {

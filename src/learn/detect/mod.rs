@@ -7,7 +7,7 @@
 //!
 //! - [`Sensor`] probes the peers and counts their messages.
 //! - [`Analyst`] owns everything else. `features` compares each measurement with its history and with the other peers.
-//! - [`Detector`] is the trait of `cusum`, `forest` and `autoencoder`. `federation` aggregates the autoencoder's updates.
+//! - `Detector` is the trait of `cusum`, `forest` and `autoencoder`. `federation` aggregates the autoencoder's updates.
 //! - `matrix` combines the observers, and tells a faulty node from a faulty link.
 //! - `workers` and `clients` score what needs no other observer.
 

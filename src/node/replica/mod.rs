@@ -3,7 +3,7 @@
 //! - [`Shard`]: many groups, one outbox, one log stream, one gate. Sans-IO; the simulator drives this very type.
 //! - [`gate`]: holds a message that speaks of a write until that write is durable.
 //! - [`route`]: takes this node's commands to whoever leads, and knows what became of each.
-//! - [`deadlines`]: the next time-out over all groups.
+//! - `deadlines`: the next time-out over all groups.
 
 pub mod agent;
 mod applying;

@@ -1,4 +1,4 @@
-//! How other threads wake a task of the service thread: a [`Bell`] for "there is something", a pair of [`once`] for one value.
+//! How other threads wake a task of the service thread: a `Bell` for "there is something", a pair of [`once`] for one value.
 
 use quorate_core::base::lock;
 use quorate_runtime::io::driver::Doorbell;

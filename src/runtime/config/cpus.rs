@@ -20,7 +20,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<usize>, String> {
     Ok(cpus)
 }
 
-/// Writes CPUs as [`parse`] reads them, in their order.
+/// Writes CPUs as `parse` reads them, in their order.
 pub fn list<'a>(cpus: impl IntoIterator<Item = &'a usize>) -> String {
     let cpus: Vec<usize> = cpus.into_iter().copied().collect();
     let runs = cpus.chunk_by(|a, b| a + 1 == *b).map(|run| match run {

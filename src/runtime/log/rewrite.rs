@@ -35,7 +35,7 @@ const STEP_BYTES_MAX: u64 = 256 << 10;
 const CATCH_UP: u64 = 4;
 
 /// The most bytes that a log of several groups needs, in segments and archive, once rewriting has caught up.
-/// `live_bytes` is [`Log::live_bytes`].
+/// `live_bytes` is `Log::live_bytes`.
 pub fn bytes_max(live_bytes: u64, segment_bytes: u32) -> u64 {
     segments_budget(live_bytes, segment_bytes) + archive_budget(0, segment_bytes)
 }

@@ -1,6 +1,6 @@
 //! The adversary of HoneyBadgerBFT: it controls `f` members, sees all messages and chooses their order, but delivers each one eventually.
 //!
-//! [`Asynchronous`] plays it in a [`World`](crate::World), and [`Trial`] against single epochs. The Byzantine members' messages come from
+//! `Asynchronous` plays it in a [`World`](crate::World), and [`Trial`] against single epochs. The Byzantine members' messages come from
 //! [`Attackers`], which real nodes can run too.
 
 mod conformance;

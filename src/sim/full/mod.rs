@@ -6,10 +6,10 @@
 //!   checked.
 //! - [`Swarm`]: the faults and limits that a seed selects. [`Pbft`]: the same for a PBFT group, including its
 //!   Byzantine nodes. [`GroupMix`]: the same for several groups and shards.
-//! - [`driver`]: the simulated `io::Driver`, which operates on [`disk`] and [`sockets`].
+//! - `driver`: the simulated `io::Driver`, which operates on `disk` and `sockets`.
 //!
 //! The snapshot managers and the admin endpoint run as tasks of a simulated `sync::env`. A core's event loop
-//! ([`node`]) is not production code. It runs the agents in an order drawn from the seed, so one core covers
+//! (`node`) is not production code. It runs the agents in an order drawn from the seed, so one core covers
 //! every placement.
 
 mod admin;

@@ -1,4 +1,4 @@
-//! A simulated node with one group: the real shard with a real core, and a [`Replica`] for its disk and store.
+//! A simulated node with one group: the real shard with a real core, and a `Replica` for its disk and store.
 
 pub(crate) mod acceptor_history;
 pub(crate) mod disk;

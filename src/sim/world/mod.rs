@@ -1,4 +1,4 @@
-//! Many nodes under random faults. [`World::run`] executes one run: it injects faults, heals the cluster, and
+//! Many nodes under random faults. `World::run` executes one run: it injects faults, heals the cluster, and
 //! then requires progress and equal states.
 //!
 //! - This file: the events that reach a node.

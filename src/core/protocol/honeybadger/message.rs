@@ -110,7 +110,7 @@ impl Message {
         Body::new(out.into())
     }
 
-    /// The inverse of [`Message::encode`]. A shard shares the payload's memory.
+    /// The inverse of `Message::encode`. A shard shares the payload's memory.
     pub fn decode(payload: &Body) -> Option<Message> {
         let (&[proposer, tag], rest) = payload.bytes().split_first_chunk()?;
         let content = match (tag, rest) {

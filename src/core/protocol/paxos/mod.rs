@@ -3,7 +3,7 @@
 //! [`Paxos`] has no leader: any replica runs both phases for each slot. In [`MultiPaxos`], a leader runs phase 1 once for all slots. Both
 //! are built from the same parts:
 //!
-//! - [`Proposer`], [`Acceptor`], [`Learner`]: the three roles.
+//! - `Proposer`, [`Acceptor`], [`Learner`]: the three roles.
 //! - [`Replica`]: an acceptor and a learner with their log records and messages.
 //! - `catch_up`: a learner that is behind fetches chosen values or a snapshot.
 //! - `members`: who votes in which slot, and how that changes.

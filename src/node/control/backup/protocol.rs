@@ -1,6 +1,6 @@
 //! The messages between `ctl backup` and a node.
 //!
-//! `POST /backup/survey` returns a [`Survey`]. `POST /backup/capture` takes a [`CaptureRequest`] and returns [`Frame`]s until it closes
+//! `POST /backup/survey` returns a [`Survey`]. `POST /backup/capture` takes a `CaptureRequest` and returns [`Frame`]s until it closes
 //! the connection. The frames of one group are contiguous, and groups come in any order.
 //!
 //! ```text
@@ -126,7 +126,7 @@ impl Fingerprinting {
     }
 }
 
-/// One message in the answer to a [`CaptureRequest`].
+/// One message in the answer to a `CaptureRequest`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
     /// The node waits for the markers, or works. It is the first frame, and is repeated while there is no other.

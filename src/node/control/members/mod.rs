@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | group 1 | `edit` | `editor`, through `remote` or an embedded engine's replica |
 //! | the other groups | `stages`, `rules` | `mover`, `rounds` |
-//! | a protocol | [`switch`], [`permit`] | the nodes |
+//! | a protocol | `switch`, [`permit`] | the nodes |
 //! | partitions | `planner` | [`resize`] |
 //! | all keys of a class | `planner` | `restore`, [`resize`] |
 //! | a quota, the operator key | [`settings`] | the nodes |

@@ -1,6 +1,6 @@
 //! The members with which a node starts: those that its configuration lists, or those in the charter file of a node that joins later.
 //!
-//! For changes by joint consensus, [`plan`] has the steps, [`approval`] the operator's signature, and [`stored`] the file in which a
+//! For changes by joint consensus, [`plan`] has the steps, `approval` the operator's signature, and [`stored`] the file in which a
 //! node keeps the result. [`crate::control::members`] carries a change out.
 
 pub(crate) mod approval;

@@ -1,4 +1,4 @@
-//! The steps of a change of members by joint consensus. [`next_step`] derives each from the committed membership alone, so a change
+//! The steps of a change of members by joint consensus. `next_step` derives each from the committed membership alone, so a change
 //! that was interrupted resumes when it is requested again.
 //!
 //! A node always enters and leaves as a learner. It catches up before it counts for a quorum, and it can answer its last clients after

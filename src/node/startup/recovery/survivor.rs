@@ -1,4 +1,4 @@
-//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file. [`combine`] makes the best
+//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file. `combine` makes the best
 //! state of a group from several survivors.
 
 use super::snapshot_files::{SnapshotFiles, load_newest};

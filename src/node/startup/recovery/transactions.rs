@@ -124,7 +124,7 @@ impl OpenTransactions {
         }
     }
 
-    /// Like [`combine`](super::survivor::combine), with the transactions settled.
+    /// Like `combine`, with the transactions settled.
     pub fn recover(
         &self,
         survivors: &[Survivor],

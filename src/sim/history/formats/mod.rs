@@ -1,5 +1,5 @@
 //! History file formats. Each format has its own module, which parses lines or forms and passes the events to
-//! a [`Builder`].
+//! a `Builder`.
 //!
 //! Files are UTF-8, with or without a byte order mark, or UTF-16 with one. Any line ending works. A line can have up to 16 MiB.
 //!
