@@ -5,17 +5,17 @@
 //! `cargo bench --bench authenticators` runs it in full; without `--bench` it runs small, as a test. The hash says that both did the same.
 
 use quorate_core::base::ring::ring;
-use quorate_core::base::{Body, GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, SharedCounter};
 use quorate_core::crypto::{DirectionKeys, Keyring, PublicKey, Signed, SigningKey};
 use quorate_core::wire::Batch;
-use quorate_core::wire::codec::Heads;
-use quorate_core::wire::frame::Lane;
+use quorate_core::wire::codec::HeaderBuffer;
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
+use quorate_core::wire::frame::Priority;
 use quorate_core::wire::hop::{Incoming, LinkId};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_core::wire::pbft::{Message, Vote, signed_batch};
-use quorate_core::wire::roster::{Roll, Roster};
 use quorate_core::wire::sealer::Sealer;
-use quorate_runtime::auth::{Judge, Open};
+use quorate_runtime::auth::{Open, SignatureVerifier};
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::Instant;
@@ -57,17 +57,17 @@ impl Work {
         Work { keys, link, signed, bytes, nodes: (0..MEMBERS as u8).map(NodeId).collect() }
     }
     /// A tag over a frame of so many bytes.
-    fn tag(&self, bytes: usize, number: usize) -> u64 {
-        let mut tagger = self.link.tagger();
-        tagger.add(&number.to_le_bytes());
-        tagger.add(black_box(&self.bytes[..bytes]));
-        first(&tagger.tag())
+    fn frame_mac(&self, bytes: usize, number: usize) -> u64 {
+        let mut hasher = self.link.mac_hasher();
+        hasher.add(&number.to_le_bytes());
+        hasher.add(black_box(&self.bytes[..bytes]));
+        first(&hasher.mac())
     }
     /// What convinces so many others of a batch: one digest of it, and a tag for each.
     fn authenticate(&self, others: usize, number: usize) -> u64 {
-        let tags = self.keys.authenticator(&self.nodes[1..=others], black_box(&message(number)));
-        assert_eq!(tags.macs().len(), others);
-        tags.macs().iter().fold(0, |sum, (_, tag)| sum ^ first(&tag.0))
+        let authenticator = self.keys.authenticator(&self.nodes[1..=others], black_box(&message(number)));
+        assert_eq!(authenticator.macs().len(), others);
+        authenticator.macs().iter().fold(0, |sum, (_, mac)| sum ^ first(&mac.0))
     }
     fn sign(&self, number: usize) -> u64 {
         first(&self.keys.sign(black_box(&message(number))).0)
@@ -142,27 +142,27 @@ fn frames(count: usize, signed: usize, key: &SigningKey) -> Vec<bytes::Bytes> {
             let (sequence, body) = (sequence as u64, Body::new(vec![7; 64].into()));
             let mut batch = Batch { origin, sequence, body, ..Batch::default() };
             batch.signature = key.sign(&signed_batch(GROUP_ONE, &batch));
-            sealer.push(Lane::Bulk, GROUP_ONE, &Message::Request { batch }.into()).expect("it fits");
+            sealer.push(Priority::Bulk, GROUP_ONE, &Message::Request { batch }.into()).expect("it fits");
         }
-        let mut frame = Heads::new();
-        sealer.seal(Lane::Bulk).parts.iter().for_each(|part| frame.extend_from_slice(part));
+        let mut frame = HeaderBuffer::new();
+        sealer.seal(Priority::Bulk).parts.iter().for_each(|part| frame.extend_from_slice(part));
         bytes::Bytes::from_owner(frame)
     };
     (0..count).map(|number| frame(number * signed)).collect()
 }
 
 /// Lets a core that has nothing else to do open such frames. How many of their signatures held, and nanoseconds of each.
-fn judged(count: usize, signed: usize) -> (usize, f64) {
+fn time_verification(count: usize, signed: usize) -> (usize, f64) {
     let key = SigningKey::from_entropy([3; 32]);
     let mut frames = frames(count, signed, &key).into_iter();
     let signing_key = key.public();
     let (peer, client, admin) = Default::default();
     let member = Member { id: NodeId(1), key: PublicKey([1; 32]), signing_key, peer, client, admin };
     let group = Membership { members: vec![member], ..Membership::default() };
-    let roster = Roster::new(Roll::new(group, Vote::default(), 1, 1));
-    let judge = Judge::new(roster, Number::default());
+    let membership = SharedMembership::new(CurrentMembership::new(group, Vote::default(), 1, 1));
+    let verifier = SignatureVerifier::new(membership, SharedCounter::default());
     let ((mut rx, incoming), (out, mut replica)) = (ring(RING), ring(RING));
-    let mut open = Open::new(incoming, out, BTreeMap::new()).judging(Some(judge));
+    let mut open = Open::new(incoming, out, BTreeMap::new()).with_verifier(Some(verifier));
     let (peer, link, keys) = (NodeId(1), LinkId(1), DirectionKeys::derive(&[7; 32], false));
     rx.push(Incoming::Up { peer, link, keys }).expect("room");
     let all = count * signed;
@@ -176,7 +176,7 @@ fn judged(count: usize, signed: usize) -> (usize, f64) {
         });
         let (begun, mut got, mut held) = (Instant::now(), 0, 0);
         while got < all {
-            while rx.room() != 0
+            while rx.space() != 0
                 && let Some(frame) = frames.next()
             {
                 rx.push(Incoming::Frame { peer, link, frame }).expect("room");
@@ -213,7 +213,7 @@ fn main() {
     let work = &Work::new();
     for bytes in [64, 1024, 16 << 10] {
         let count = scale * if bytes < 4096 { 2_000 } else { 200 };
-        measure(&format!("tag of {bytes} B"), count, rounds, |number| work.tag(bytes, number));
+        measure(&format!("tag of {bytes} B"), count, rounds, |number| work.frame_mac(bytes, number));
     }
     for others in [3, MEMBERS - 1] {
         let name = format!("authenticator for {others}");
@@ -228,7 +228,7 @@ fn main() {
     }
     for signed in [1, 16, 256] {
         let count = (scale * 20).div_ceil(signed);
-        let mut all: Vec<(usize, f64)> = (0..rounds).map(|_| judged(count, signed)).collect();
+        let mut all: Vec<(usize, f64)> = (0..rounds).map(|_| time_verification(count, signed)).collect();
         all.sort_by(|a, b| a.1.total_cmp(&b.1));
         let (held, nanos) = all[rounds / 2];
         assert_eq!(held, count * signed, "they all hold");

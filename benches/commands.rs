@@ -4,10 +4,10 @@
 //! `cargo bench --bench commands` runs it in full; without `--bench` it runs small, as a test.
 
 mod fixtures {
-    pub mod front;
+    pub mod front_end;
 }
 
-use fixtures::front::{Front, command};
+use fixtures::front_end::{FrontEnd, command};
 use quorate_front::Options;
 use quorate_resp::parse::{Parsed, Parser};
 use quorate_resp::{batch, table};
@@ -15,16 +15,16 @@ use std::hint::black_box;
 use std::time::Instant;
 
 /// One burst on every connection: nanoseconds to gather, to close the batches, to answer.
-fn turn(front: &mut Front, hash: &mut blake3::Hasher) -> [u64; 3] {
+fn turn(front_end: &mut FrontEnd, hash: &mut blake3::Hasher) -> [u64; 3] {
     let begun = Instant::now();
-    front.receive();
+    front_end.receive();
     let gathered = begun.elapsed();
     let begun = Instant::now();
-    front.close_batches();
+    front_end.close_batches();
     let closed = begun.elapsed();
-    front.execute(hash);
+    front_end.execute(hash);
     let begun = Instant::now();
-    front.send_replies();
+    front_end.send_replies();
     [gathered, closed, begun.elapsed()].map(|took| took.as_nanos() as u64)
 }
 
@@ -34,10 +34,10 @@ fn median(mut rounds: Vec<u64>, commands: usize) -> f64 {
     rounds[rounds.len() / 2] as f64 / commands as f64
 }
 
-fn agents(name: &str, words: &[&[u8]], connections: usize, depth: usize, rounds: usize) {
-    let mut front = Front::new(connections, command(words).repeat(depth));
+fn agents(name: &str, argv: &[&[u8]], connections: usize, depth: usize, rounds: usize) {
+    let mut front_end = FrontEnd::new(connections, command(argv).repeat(depth));
     let mut hash = blake3::Hasher::new();
-    let times: Vec<[u64; 3]> = (0..rounds).map(|_| turn(&mut front, &mut hash)).collect();
+    let times: Vec<[u64; 3]> = (0..rounds).map(|_| turn(&mut front_end, &mut hash)).collect();
     let of = |step: usize| median(times.iter().map(|t| t[step]).collect(), connections * depth);
     let [gather, close, answer] = [of(0), of(1), of(2)];
     let hash = hash.finalize().to_hex();
@@ -49,9 +49,9 @@ fn agents(name: &str, words: &[&[u8]], connections: usize, depth: usize, rounds:
 }
 
 /// The steps of `gather` alone: to find the spans, the command, and to copy it.
-fn steps(name: &str, words: &[&[u8]], rounds: usize) {
+fn steps(name: &str, argv: &[&[u8]], rounds: usize) {
     const COMMANDS: usize = 256;
-    let bytes = command(words).repeat(COMMANDS);
+    let bytes = command(argv).repeat(COMMANDS);
     let limits = Options::at("unused").limits;
     let (mut parsing, mut copying) = (Vec::new(), Vec::new());
     let (mut parser, mut out, mut count) = (Parser::new(), Vec::new(), 0);

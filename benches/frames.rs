@@ -8,7 +8,7 @@ mod fixtures {
 
 use fixtures::frames::{aligned, append, link};
 use quorate_core::base::{GroupId, Term};
-use quorate_core::wire::frame::Lane;
+use quorate_core::wire::frame::Priority;
 use quorate_core::wire::{Message, raft};
 use std::hint::black_box;
 use std::time::Instant;
@@ -26,9 +26,9 @@ fn measure(name: &str, message: &Message, messages: usize, encrypt: bool, rounds
     for _ in 0..rounds {
         let begun = Instant::now();
         for _ in 0..messages {
-            sealer.push(Lane::Bulk, GroupId(1), black_box(message)).expect("it fits");
+            sealer.push(Priority::Bulk, GroupId(1), black_box(message)).expect("it fits");
         }
-        let sealed = sealer.seal(Lane::Bulk);
+        let sealed = sealer.seal(Priority::Bulk);
         sealing.push(begun.elapsed().as_nanos() as u64);
         size = sealed.bytes;
         let frame = aligned(&sealed);

@@ -6,19 +6,19 @@
 
 mod fixtures {
     pub mod frames;
-    pub mod front;
+    pub mod front_end;
     pub mod group;
     pub mod log;
     pub mod store;
 }
 
-use fixtures::front::{Front, command};
+use fixtures::front_end::{FrontEnd, command};
 use fixtures::group::{Group, raft_trio};
 use fixtures::store::{BATCH, bodies, entry_after, filled, key};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp, level};
 use quorate_core::protocol::Protocol;
 use quorate_core::protocol::pbft::{self, Pbft};
-use quorate_core::wire::frame::Lane;
+use quorate_core::wire::frame::Priority;
 use quorate_core::wire::{Batch, Message};
 use quorate_resp::transaction::Ticket;
 use quorate_resp::{Op, batch};
@@ -32,8 +32,8 @@ use std::hint::black_box;
 type Case = (&'static str, u64, fn(u64) -> u64);
 
 const CASES: &[Case] = &[
-    ("front-set", 16_384, |count| front(&[b"SET", &[b'k'; 16], &[b'v'; 256]], count)),
-    ("front-get", 16_384, |count| front(&[b"GET", &[b'k'; 16]], count)),
+    ("front-set", 16_384, |count| front_end(&[b"SET", &[b'k'; 16], &[b'v'; 256]], count)),
+    ("front-get", 16_384, |count| front_end(&[b"GET", &[b'k'; 16]], count)),
     ("store-set", 16_384, store_set),
     ("store-get", 16_384, store_get),
     ("store-transaction", 1_024, store_transaction),
@@ -44,7 +44,7 @@ const CASES: &[Case] = &[
     ("store-lrange", 512, store_lrange),
     ("store-digest", 8_192, store_digest),
     ("raft-commit", 2_048, |count| commit(raft_trio(), count, |_, _| {})),
-    ("pbft-commit", 2_048, |count| commit(pbft_quartet(), count, Pbft::vouch)),
+    ("pbft-commit", 2_048, |count| commit(pbft_quartet(), count, Pbft::sign_batch)),
     ("frame-seal", 1_024, |count| frames(count, quorate_measured, unmeasured)),
     ("frame-open", 1_024, |count| frames(count, unmeasured, quorate_measured)),
     ("log-append", 8_192, log_append),
@@ -106,21 +106,21 @@ fn unmeasured(work: &mut dyn FnMut()) {
 }
 
 /// One operation: a pipelined command is parsed, batched and answered.
-fn front(words: &[&[u8]], count: u64) -> u64 {
+fn front_end(argv: &[&[u8]], count: u64) -> u64 {
     const CONNECTIONS: usize = 16;
     const DEPTH: usize = 16;
     const BURST: usize = CONNECTIONS * DEPTH;
-    let mut front = Front::new(CONNECTIONS, command(words).repeat(DEPTH));
+    let mut front_end = FrontEnd::new(CONNECTIONS, command(argv).repeat(DEPTH));
     let mut hash = blake3::Hasher::new();
     let bursts = count.div_ceil(BURST as u64);
     for _ in 0..bursts {
-        quorate_measured(&mut || front.receive());
+        quorate_measured(&mut || front_end.receive());
         let mut sent = 0;
         // A batch may wait until the one before it is answered.
         for _ in 0..BURST {
-            quorate_measured(&mut || front.close_batches());
-            front.execute(&mut hash);
-            quorate_measured(&mut || sent += front.send_replies());
+            quorate_measured(&mut || front_end.close_batches());
+            front_end.execute(&mut hash);
+            quorate_measured(&mut || sent += front_end.send_replies());
             if BURST * OK.len() <= sent {
                 break;
             }
@@ -279,16 +279,16 @@ where
     const BURST: u64 = 16;
     let (origin, body) = (Origin { node: NodeId(1), lane: 0, boot: 1 }, Body::new(vec![1u8; 256].into()));
     let (count, before) = (count.next_multiple_of(BURST), group.commits);
-    for floor in (1..=count).step_by(BURST as usize) {
+    for min_pending in (1..=count).step_by(BURST as usize) {
         let signed = |sequence: u64| {
-            let mut batch = Batch { origin, sequence, floor, body: body.clone(), ..Batch::default() };
+            let mut batch = Batch { origin, sequence, min_pending, body: body.clone(), ..Batch::default() };
             sign(&group.cores[0].0, &mut batch);
             batch
         };
-        let mut batches: Vec<Batch> = (floor..floor + BURST).map(signed).collect();
+        let mut batches: Vec<Batch> = (min_pending..min_pending + BURST).map(signed).collect();
         quorate_measured(&mut || {
             batches.drain(..).for_each(|batch| group.propose(batch, Stamp(1)));
-            group.finish_burst();
+            group.finish_turn();
         });
     }
     // Followers may learn of the last burst's commit only with the next message.
@@ -308,8 +308,8 @@ fn frames(count: u64, sealing: Scope, opening: Scope) -> u64 {
     for _ in 0..count {
         let mut sealed = None;
         sealing(&mut || {
-            sealer.push(Lane::Bulk, GROUP_ONE, &message).expect("the message fits in a frame");
-            sealed = Some(sealer.seal(Lane::Bulk));
+            sealer.push(Priority::Bulk, GROUP_ONE, &message).expect("the message fits in a frame");
+            sealed = Some(sealer.seal(Priority::Bulk));
         });
         let frame = fixtures::frames::aligned(&sealed.expect("the frame was sealed"));
         opening(&mut || {
@@ -347,6 +347,6 @@ fn cluster_write(events: u64) -> u64 {
     quorate_measured(&mut || outcome = Some(World::run_swarm(1, swarm.clone(), events)));
     let outcome = outcome.expect("the simulation ran");
     assert!(events / 200 < outcome.acknowledged, "too few writes were acknowledged: {outcome:?}");
-    assert_eq!((outcome.failures, outcome.lives), (0, 3), "no node failed or restarted");
+    assert_eq!((outcome.failures, outcome.starts), (0, 3), "no node failed or restarted");
     outcome.acknowledged
 }

@@ -36,7 +36,7 @@ fn main() {
         );
     }
     let argument = format!("-T{}/src/hot-code.ld", var("CARGO_MANIFEST_DIR").unwrap_or_default());
-    if var("OPT_LEVEL").is_ok_and(|level| level != "0") && links_with(&argument) == Some(true) {
+    if var("OPT_LEVEL").is_ok_and(|opt_level| opt_level != "0") && links_with(&argument) == Some(true) {
         println!("cargo::rustc-link-arg-bins={argument}");
     }
 }

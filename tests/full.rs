@@ -6,7 +6,7 @@ use crate::setting;
 use quorate_core::base::Prng;
 use quorate_sim::full::{Outcome, Swarm, World};
 use quorate_sim::violation::{Violation, catch};
-use quorate_sim::{Coverage, Level, Options, ProtocolName, Reached};
+use quorate_sim::{Coverage, Options, ProtocolName, Reached, SimLevel};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ const SEEDS_MAX: u64 = 800;
 fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
     let (first, count) = (setting("QUORATE_FULL_SEED", 1), setting("QUORATE_FULL_SEEDS", SEEDS));
     let events = setting("QUORATE_FULL_EVENTS", 6_000);
-    let options = Options { protocol, level: Level::Two, ..Options::of(events) };
+    let options = Options { protocol, level: SimLevel::Two, ..Options::of(events) };
     let run = |seed| World::run_swarm(seed, Swarm::of(seed, &options), events);
     let (mut coverage, mut never, mut done) = (Coverage::default(), Vec::new(), 0);
     for size in (count..=SEEDS_MAX.max(count)).step_by(STEP) {
@@ -55,7 +55,7 @@ fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
         assert!(found.is_empty(), "{}", describe(&found));
         done = size;
         outcomes.iter().for_each(|(_, outcome)| coverage.add(&outcome.coverage));
-        let missing = coverage.missing(Level::Two, protocol).into_iter();
+        let missing = coverage.missing(SimLevel::Two, protocol).into_iter();
         never = missing.filter(|what| !rare.contains(what)).map(Reached::name).collect();
         println!("{size} seeds from {first} miss {never:?}");
         // A shorter run repeats a finding, and need not cover everything.
@@ -95,25 +95,25 @@ fn whole_nodes_of_pbft_keep_every_promise_under_random_faults_and_lies() {
 
 /// These settings have a window of four slots, and a state is hundreds of slots old by the time that it is installed.
 #[test]
-fn a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
-    let options = Options { protocol: ProtocolName::Pbft, level: Level::Two, ..Options::of(6_000) };
+fn full_tier_a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
+    let options = Options { protocol: ProtocolName::Pbft, level: SimLevel::Two, ..Options::of(6_000) };
     let swarm = Swarm::of(50, &options);
-    assert!(swarm.sizes.pbft.unwrap().window == 4 && 100 <= swarm.keeper_delay.as_millis());
+    assert!(swarm.sizes.pbft.unwrap().window == 4 && 100 <= swarm.file_delay.as_millis());
     let (_, found) = sweep(1..12, |seed| World::run_swarm(seed, swarm.clone(), 6_000));
     assert!(found.is_empty(), "{}", describe(&found));
 }
 
 /// A device that acknowledges syncs and does not do them takes every promise away but one: nobody panics.
 #[test]
-fn nodes_on_lying_devices_may_forget_but_do_not_panic() {
+fn full_tier_nodes_on_lying_devices_may_forget_but_do_not_panic() {
     let run = |seed| {
         let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
-        (swarm.lying_disks, swarm.crash, swarm.power_of_ten) = (1, 200, 10);
+        (swarm.volatile_disks, swarm.crash, swarm.power_of_ten) = (1, 200, 10);
         World::run_swarm(seed, swarm, 4_000)
     };
     let (outcomes, found) = sweep(1..41, run);
     assert!(found.is_empty(), "{}", describe(&found));
-    assert!(outcomes.iter().any(|(_, outcome)| outcome.lied == 1), "no device lied");
+    assert!(outcomes.iter().any(|(_, outcome)| outcome.lost_durability == 1), "no device lied");
 }
 
 #[test]

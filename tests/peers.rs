@@ -5,9 +5,9 @@ use crossbeam::channel::Receiver;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GroupId, NodeId, Prng, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, Fingerprint, SecretKey, VerifyingKey};
-use quorate_core::wire::hop::{LinkEvent, Opened, Outgoing, PeerNumbers};
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
+use quorate_core::wire::hop::{LinkEvent, Opened, Outgoing, PeerCounters};
 use quorate_core::wire::members::{Member, Membership};
-use quorate_core::wire::roster::{Roll, Roster};
 use quorate_core::wire::{Message, raft};
 use quorate_runtime::auth::{self, Open, Seal};
 use quorate_runtime::io::driver::Driver;
@@ -32,15 +32,15 @@ pub struct Node {
     seal: Seal,
     tx: Tx,
     say: Producer<Outgoing>,
-    heard: Consumer<Opened>,
+    received: Consumer<Opened>,
     events: Consumer<LinkEvent>,
-    pub numbers: BTreeMap<NodeId, PeerNumbers>,
+    pub peer_counters: BTreeMap<NodeId, PeerCounters>,
     completions: Vec<Completion>,
     /// Its replica takes nothing.
     is_deaf: bool,
     /// Everything that was heard or told so far.
     pub messages: Vec<(NodeId, Message)>,
-    told: Vec<LinkEvent>,
+    link_events: Vec<LinkEvent>,
 }
 
 struct Seeded(Prng);
@@ -58,7 +58,7 @@ fn secret(node: u8) -> SecretKey {
 fn identity(id: u8, nodes: u8) -> Identity {
     Identity {
         node: NodeId(id),
-        boot: 1,
+        incarnation: 1,
         cluster: ClusterId([9; 16]),
         fingerprint: Fingerprint([8; 32]),
         secret: secret(id),
@@ -89,31 +89,31 @@ impl Node {
         identity: Identity,
         addresses: &[String],
         settings: rx::Settings,
-        members: Option<(Roster, Receiver<SecretKey>)>,
+        members: Option<(SharedMembership, Receiver<SecretKey>)>,
     ) -> Node {
         let mut driver = Uring::new(UringOptions::NODE).expect("this machine has io_uring");
         let id = identity.node;
         let others = (1..=addresses.len() as u8).map(NodeId).filter(|other| *other != id);
-        let numbers: BTreeMap<_, _> = others.map(|other| (other, PeerNumbers::default())).collect();
-        let known = numbers.iter().filter(|(peer, _)| identity.peers.contains_key(peer));
+        let peer_counters: BTreeMap<_, _> = others.map(|other| (other, PeerCounters::default())).collect();
+        let known = peer_counters.iter().filter(|(peer, _)| identity.peers.contains_key(peer));
         let peers: BTreeMap<_, _> = known
-            .map(|(peer, numbers)| {
+            .map(|(peer, peer_counters)| {
                 let address = addresses[usize::from(peer.0) - 1].clone();
-                (*peer, PeerAddress { address, numbers: numbers.clone() })
+                (*peer, PeerAddress { address, peer_counters: peer_counters.clone() })
             })
             .collect();
         let (to_open, from_rx) = ring(16);
         let (to_seal, seal_links) = ring(64);
         let (to_tx, tx_links) = ring(64);
         let (event, events) = ring(256);
-        let (to_replica, heard) = ring(16);
+        let (to_replica, received) = ring(16);
         let (say, outgoing) = ring(4096);
         let (sealed, frames) = ring(256);
         let rings = Rings { open: to_open, seal: to_seal, tx: to_tx, events: event };
         let entropy = Box::new(Seeded(Prng::from_seed(u64::from(id.0))));
         let mut rx = Rx::new(settings, identity, peers, entropy, rings);
-        if let Some((roster, keys)) = members {
-            rx = rx.following(Following { roster, numbers: numbers.clone(), keys, seen: 0 });
+        if let Some((membership, keys)) = members {
+            rx = rx.following(Following { membership, peer_counters: peer_counters.clone(), keys, seen: 0 });
         }
         let sealing = auth::seal::Settings {
             node: id,
@@ -121,23 +121,23 @@ impl Node {
             keep_alive: Duration::from_millis(500),
         };
         rx.start(0, &mut driver).expect("the address is free");
-        let mut tx = Tx::new(Duration::from_secs(10), frames, tx_links, numbers.clone());
+        let mut tx = Tx::new(Duration::from_secs(10), frames, tx_links, peer_counters.clone());
         tx.start(1, &mut driver).expect("it needs nothing");
         Node {
             id,
             rx,
-            open: Open::new(from_rx, to_replica, numbers.clone()),
-            seal: Seal::new(sealing, [outgoing, ring(1).1], seal_links, sealed, numbers.clone()),
+            open: Open::new(from_rx, to_replica, peer_counters.clone()),
+            seal: Seal::new(sealing, [outgoing, ring(1).1], seal_links, sealed, peer_counters.clone()),
             tx,
             driver,
             say,
-            heard,
+            received,
             events,
-            numbers,
+            peer_counters,
             completions: Vec::new(),
             is_deaf: false,
             messages: Vec::new(),
-            told: Vec::new(),
+            link_events: Vec::new(),
         }
     }
     /// One turn of all agents.
@@ -153,10 +153,10 @@ impl Node {
         done += self.rx.work(&mut self.driver) + self.open.work(&mut self.driver);
         done += self.seal.work(&mut self.driver) + self.tx.work(&mut self.driver);
         if !self.is_deaf {
-            let heard = std::iter::from_fn(|| self.heard.pop());
-            self.messages.extend(heard.map(|opened| (opened.from, opened.message)));
+            let received = std::iter::from_fn(|| self.received.pop());
+            self.messages.extend(received.map(|opened| (opened.from, opened.message)));
         }
-        self.told.extend(std::iter::from_fn(|| self.events.pop()));
+        self.link_events.extend(std::iter::from_fn(|| self.events.pop()));
         done
     }
     pub fn say(&mut self, to: u8, message: Message) {
@@ -164,7 +164,7 @@ impl Node {
         self.say.push(outgoing).expect("the test says little at once");
     }
     fn is_linked(&self, peer: u8) -> bool {
-        let last = self.told.iter().rev().find_map(|event| match event {
+        let last = self.link_events.iter().rev().find_map(|event| match event {
             LinkEvent::Up { peer: p, .. } if p.0 == peer => Some(true),
             LinkEvent::Down { peer: p, .. } if p.0 == peer => Some(false),
             _ => None,
@@ -172,10 +172,12 @@ impl Node {
         last == Some(true)
     }
     fn was_refused(&self, part: &str) -> bool {
-        self.told.iter().any(|event| matches!(event, LinkEvent::Refused { why, .. } if why.contains(part)))
+        self.link_events
+            .iter()
+            .any(|event| matches!(event, LinkEvent::Refused { why, .. } if why.contains(part)))
     }
     fn lost(&self, peer: u8) -> u64 {
-        self.numbers[&NodeId(peer)].lost.get()
+        self.peer_counters[&NodeId(peer)].lost.get()
     }
     fn terms(&self, from: u8) -> Vec<u64> {
         let of = self.messages.iter().filter(|(peer, _)| peer.0 == from);
@@ -188,7 +190,7 @@ impl Node {
     fn pieces(&self, from: u8) -> Vec<u64> {
         let of = self.messages.iter().filter(|(peer, _)| peer.0 == from);
         of.filter_map(|(_, message)| match message {
-            Message::Raft(raft::Message::Piece { offset, .. }) => Some(*offset),
+            Message::Raft(raft::Message::Chunk { offset, .. }) => Some(*offset),
             _ => None,
         })
         .collect()
@@ -235,7 +237,7 @@ fn urgent(term: u64) -> Message {
 }
 
 fn bulk(number: u64, bytes: usize) -> Message {
-    raft::Message::Piece {
+    raft::Message::Chunk {
         term: Term(1),
         slot: Slot(1),
         slot_term: Term(1),
@@ -295,7 +297,7 @@ fn a_node_that_does_not_fit_is_refused_and_both_sides_are_told_why() {
         (|identity| identity.secret = secret(99), "node 2 presented a key with hash"),
         (|identity| identity.node = NodeId(5), "expected a peer but reached node 5"),
     ];
-    for (change, words) in cases {
+    for (change, expected) in cases {
         let addresses = addresses(2);
         let mut odd = identity(2, 2);
         change(&mut odd);
@@ -303,13 +305,13 @@ fn a_node_that_does_not_fit_is_refused_and_both_sides_are_told_why() {
             Node::start(identity(1, 2), &addresses, settings(&addresses[0])),
             Node::start(odd, &addresses, settings(&addresses[1])),
         ];
-        until(&mut nodes, |nodes| nodes.iter().all(|node| node.was_refused(words)));
+        until(&mut nodes, |nodes| nodes.iter().all(|node| node.was_refused(expected)));
         assert!(nodes.iter().all(|node| node.rx.counters().links == 0));
     }
 }
 
 /// Where a group stands that has these members, each with the key of that seed.
-fn roll(epoch: u64, members: &[(u8, u8)], addresses: &[String]) -> Roll {
+fn current(epoch: u64, members: &[(u8, u8)], addresses: &[String]) -> CurrentMembership {
     let member = |(id, key): &(u8, u8)| Member {
         id: NodeId(*id),
         key: secret(*key).public(),
@@ -320,17 +322,17 @@ fn roll(epoch: u64, members: &[(u8, u8)], addresses: &[String]) -> Roll {
     };
     let members = members.iter().map(member).collect();
     let membership = Membership { epoch, members, ..Membership::default() };
-    Roll::new(membership, Default::default(), 1, 1)
+    CurrentMembership::new(membership, Default::default(), 1, 1)
 }
 
 /// Whoever is in another epoch than its peer believes what its own lists.
 #[test]
 fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     let addresses = addresses(3);
-    let first = roll(0, &[(1, 1), (2, 2)], &addresses);
-    let second = roll(1, &[(1, 1), (2, 2), (3, 3)], &addresses);
-    let third = roll(2, &[(1, 1), (2, 50), (3, 3)], &addresses);
-    let rosters = [&first, &first, &second].map(|roll| Roster::new(roll.clone()));
+    let first = current(0, &[(1, 1), (2, 2)], &addresses);
+    let second = current(1, &[(1, 1), (2, 2), (3, 3)], &addresses);
+    let third = current(2, &[(1, 1), (2, 50), (3, 3)], &addresses);
+    let memberships = [&first, &first, &second].map(|current| SharedMembership::new(current.clone()));
     let (give, taken) = crossbeam::channel::bounded(1);
     let mut keys = [None, Some(taken), None];
     let mut nodes: Vec<Node> = (1..=3)
@@ -338,28 +340,33 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
             let at = usize::from(id) - 1;
             let keys = keys[at].take().unwrap_or_else(|| crossbeam::channel::bounded(1).1);
             let nobody = Identity { peers: BTreeMap::new(), ..identity(id, 3) };
-            Node::following(nobody, &addresses, settings(&addresses[at]), Some((rosters[at].clone(), keys)))
+            Node::following(
+                nobody,
+                &addresses,
+                settings(&addresses[at]),
+                Some((memberships[at].clone(), keys)),
+            )
         })
         .collect();
     until(&mut nodes, |nodes| all_linked(&nodes[..2]) && nodes[2].was_refused("but reached node 3"));
     assert!(!nodes[0].is_linked(3) && !nodes[1].is_linked(3), "it is no member there");
-    rosters[..2].iter().for_each(|roster| roster.put(second.clone()));
+    memberships[..2].iter().for_each(|membership| membership.put(second.clone()));
     until(&mut nodes, |nodes| all_linked(nodes));
     // The second holds another key, which one peer lists already and the other does not yet.
     give.send(secret(50)).expect("there is room");
-    rosters[0].put(third.clone());
+    memberships[0].put(third.clone());
     until(&mut nodes, |nodes| !nodes[0].is_linked(2));
     until(&mut nodes, |nodes| all_linked(nodes));
     assert!(
         nodes[0].was_refused("presented a key") && nodes[2].lost(2) == 1,
         "the third is behind and notices nothing"
     );
-    rosters[1].put(third.clone());
-    rosters[2].put(third);
+    memberships[1].put(third.clone());
+    memberships[2].put(third);
     until(&mut nodes, |nodes| 2 <= nodes[2].lost(2) && all_linked(nodes));
     // Who has left is hung up on, and turned away.
-    let last = roll(3, &[(1, 1), (2, 50)], &addresses);
-    rosters[..2].iter().for_each(|roster| roster.put(last.clone()));
+    let last = current(3, &[(1, 1), (2, 50)], &addresses);
+    memberships[..2].iter().for_each(|membership| membership.put(last.clone()));
     until(&mut nodes, |nodes| !nodes[2].is_linked(1) && !nodes[2].is_linked(2));
     assert!(all_linked(&nodes[..2]));
     nodes[0].say(2, urgent(9));
@@ -394,12 +401,12 @@ fn a_peer_that_is_barred_has_no_link_until_its_time_is_over() {
     let addresses = addresses(2);
     let mut nodes = cluster(2, &addresses, |_| ());
     // The dialled bars the dialler, and the other way round.
-    for (at, barred) in [(0, 2), (1, 1)] {
-        let (links, over) = (nodes[at].lost(barred), clock::monotonic().after(Duration::from_secs(2)));
-        nodes[at].numbers[&NodeId(barred)].barred.set(over.0);
-        until(&mut nodes, |nodes| links < nodes[at].lost(barred) && all_linked(nodes));
+    for (at, blocked) in [(0, 2), (1, 1)] {
+        let (links, over) = (nodes[at].lost(blocked), clock::monotonic().after(Duration::from_secs(2)));
+        nodes[at].peer_counters[&NodeId(blocked)].blocked_until.set(over.0);
+        until(&mut nodes, |nodes| links < nodes[at].lost(blocked) && all_linked(nodes));
         assert!(over <= clock::monotonic());
-        assert_eq!(nodes[at].lost(barred), links + 1, "none came up meanwhile");
+        assert_eq!(nodes[at].lost(blocked), links + 1, "none came up meanwhile");
     }
 }
 
@@ -423,8 +430,8 @@ fn a_peer_that_does_not_turn_costs_the_others_nothing_and_is_cut_off_at_its_limi
     nodes[0].say(3, urgent(1));
     nodes.push(std::mem::replace(&mut slow, dummy()));
     until(&mut nodes, |nodes| nodes[2].terms(1) == [1] && nodes[0].lost(3) == 2);
-    let heard = nodes[2].pieces(1);
-    assert!(heard.is_sorted() && (heard.len() as u64) < count);
+    let received = nodes[2].pieces(1);
+    assert!(received.is_sorted() && (received.len() as u64) < count);
     assert_eq!(nodes[0].rx.counters().ended, 0);
 }
 
@@ -671,15 +678,15 @@ fn a_connection_that_breaks_at_any_byte_of_the_handshake_is_made_again() {
 
 #[test]
 fn a_peer_that_falls_silent_is_given_up() {
-    let (addresses, impatient) = (addresses(2), Duration::from_millis(50));
-    let patient = settings(&addresses[0]);
+    let (addresses, short) = (addresses(2), Duration::from_millis(50));
+    let defaults = settings(&addresses[0]);
     let mut nodes = vec![
-        Node::start(identity(1, 2), &addresses, rx::Settings { silence_max: impatient, ..patient }),
+        Node::start(identity(1, 2), &addresses, rx::Settings { silence_max: short, ..defaults }),
         Node::start(identity(2, 2), &addresses, settings(&addresses[1])),
     ];
     // The second keeps its links alive every 500 ms only, which is silence to the first.
     until(&mut nodes, |nodes| {
-        nodes[0].told.iter().any(
+        nodes[0].link_events.iter().any(
             |event| matches!(event, LinkEvent::Down { why, .. } if why.contains("received nothing for 50ms")),
         )
     });
@@ -702,6 +709,6 @@ fn unix_strangers_are_hung_up_on_too() {
         &mut nodes,
         |_| !matches!(stream.read(&mut byte), Err(e) if e.kind() == std::io::ErrorKind::WouldBlock),
     );
-    assert!(nodes[0].was_refused("47455420"), "{:?}", nodes[0].told);
+    assert!(nodes[0].was_refused("47455420"), "{:?}", nodes[0].link_events);
     std::fs::remove_dir_all(&directory).expect("it is ours");
 }

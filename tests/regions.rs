@@ -52,7 +52,7 @@ fn a_change_of_leader_never_makes_a_region_contradict_itself() {
 }
 
 #[test]
-fn a_node_can_take_over_without_the_state_that_its_predecessor_had() {
+fn full_tier_a_node_can_take_over_without_the_state_that_its_predecessor_had() {
     assert!(0 < total(&outcomes(Scenario::TakeoverFromBehind, 3), |outcome| outcome.takeovers_from_behind));
 }
 
@@ -65,7 +65,7 @@ fn an_era_begins_from_its_state_although_most_nodes_lack_it() {
 }
 
 #[test]
-fn all_faults_at_once() {
+fn full_tier_all_faults_at_once() {
     let outcomes = outcomes(Scenario::Mixed, 6);
     assert!(0 < total(&outcomes, |outcome| outcome.regional_snapshots));
     assert!(0 < total(&outcomes, |outcome| outcome.log_reads));

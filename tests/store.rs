@@ -16,7 +16,7 @@ mod streams;
 #[path = "../src/store/transcript.rs"]
 mod transcript;
 
-use transcript::{Line, parse, render, words};
+use transcript::{Line, argv, parse, render};
 
 /// Redis's `long double`, and with it the last digits of INCRBYFLOAT, differs on other processors.
 const HAS_80_BIT_FLOATS: bool = cfg!(target_arch = "x86_64");
@@ -44,8 +44,7 @@ impl Redis {
         let named = std::env::var("QUORATE_REDIS_SERVER").ok();
         let redis = Redis::start_program(named.clone().unwrap_or("redis-server".into()), name);
         // HTTL came with Redis 7.4.
-        let is_recent =
-            |redis: &mut Redis| !redis.connection.call(&words("HTTL")).contains("unknown command");
+        let is_recent = |redis: &mut Redis| !redis.connection.call(&argv("HTTL")).contains("unknown command");
         let recent = redis.and_then(|mut redis| is_recent(&mut redis).then_some(redis));
         if recent.is_none() {
             assert_eq!(named, None, "QUORATE_REDIS_SERVER must name Redis 7.4 or newer");
@@ -80,11 +79,11 @@ impl<S: Read + Write> Connection<S> {
     pub fn new(stream: S) -> Connection<S> {
         Connection { stream, unread: Vec::new() }
     }
-    pub fn call(&mut self, words: &[Vec<u8>]) -> String {
-        let mut request = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-            request.extend_from_slice(word);
+    pub fn call(&mut self, argv: &[Vec<u8>]) -> String {
+        let mut request = format!("*{}\r\n", argv.len()).into_bytes();
+        for arg in argv {
+            request.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+            request.extend_from_slice(arg);
             request.extend_from_slice(b"\r\n");
         }
         self.stream.write_all(&request).unwrap();
@@ -104,18 +103,18 @@ impl<S: Read + Write> Connection<S> {
         self.begin(false);
         for (step, line) in parse(text).into_iter().enumerate() {
             match line {
-                Line::Reset => drop(self.call(&words("FLUSHALL"))),
-                Line::Resp3(on) => drop(self.call(&words(if on { "HELLO 3" } else { "HELLO 2" }))),
+                Line::Reset => drop(self.call(&argv("FLUSHALL"))),
+                Line::Resp3(on) => drop(self.call(&argv(if on { "HELLO 3" } else { "HELLO 2" }))),
                 Line::Clock(millis) => panic!("real time is not ours to set to {millis}"),
-                Line::Call(words, expected) => {
-                    assert_eq!(self.call(&words), expected, "step {step}: {}", shown(&words))
+                Line::Call(argv, expected) => {
+                    assert_eq!(self.call(&argv), expected, "step {step}: {}", shown(&argv))
                 }
             }
         }
     }
     fn begin(&mut self, resp3: bool) {
-        self.call(&words(if resp3 { "HELLO 3" } else { "HELLO 2" }));
-        self.call(&words("FLUSHALL"));
+        self.call(&argv(if resp3 { "HELLO 3" } else { "HELLO 2" }));
+        self.call(&argv("FLUSHALL"));
     }
 }
 
@@ -138,11 +137,11 @@ impl Ours {
         let options = Options { group: GROUP_ONE, key: HashKey::derive(b"a cluster"), bucket_bits: 6 };
         Ours { store: Store::new(options), flags: if resp3 { batch::FLAG_RESP3 } else { 0 } }
     }
-    fn call(&mut self, words: &[Vec<u8>]) -> String {
-        let name = String::from_utf8(words[0].to_ascii_uppercase()).unwrap();
+    fn call(&mut self, argv: &[Vec<u8>]) -> String {
+        let name = String::from_utf8(argv[0].to_ascii_uppercase()).unwrap();
         let op = *Op::ALL.iter().find(|op| op.name() == name).unwrap();
         let mut body = Vec::new();
-        batch::write(&mut body, op, self.flags, words[1..].iter().map(|w| &w[..]));
+        batch::write(&mut body, op, self.flags, argv[1..].iter().map(|w| &w[..]));
         let millis = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
         let slot = self.store.applied().next();
         let entry = Entry {
@@ -152,7 +151,7 @@ impl Ours {
             kind: EntryKind::Batch,
             origin: Origin { node: NodeId(1), lane: 0, boot: 1 },
             sequence: slot.0,
-            floor: slot.0,
+            min_pending: slot.0,
             memory_mib_max: 0,
             body: Body::new(body.into()),
         };
@@ -187,11 +186,11 @@ fn random_commands_get_the_replies_of_redis() {
         let mut ours = Ours::begin(resp3);
         let mut said = Vec::new();
         for _ in 0..400 {
-            let words = random_command(&mut prng);
-            said.push(shown(&words));
-            let (theirs, ours) = (redis.connection.call(&words), ours.call(&words));
+            let argv = random_command(&mut prng);
+            said.push(shown(&argv));
+            let (theirs, ours) = (redis.connection.call(&argv), ours.call(&argv));
             let history = || said[said.len().saturating_sub(30)..].join("\n");
-            assert_eq!(comparable(&words, ours), comparable(&words, theirs), "seed {seed}\n{}", history());
+            assert_eq!(comparable(&argv, ours), comparable(&argv, theirs), "seed {seed}\n{}", history());
         }
     }
 }
@@ -212,26 +211,26 @@ fn sums_of_random_floats_have_the_digits_of_redis() {
             5 => format!("INCRBYFLOAT f {sign}{digits}.{digits}e{}", prng.below(60) as i64 - 40),
             _ => format!("INCRBYFLOAT f {sign}{}.{}", prng.below(1000), prng.below(1000)),
         };
-        assert_eq!(ours.call(&words(&line)), redis.connection.call(&words(&line)), "{line}");
+        assert_eq!(ours.call(&argv(&line)), redis.connection.call(&argv(&line)), "{line}");
     }
 }
 
-fn shown(words: &[Vec<u8>]) -> String {
-    let word = |w: &Vec<u8>| {
+fn shown(argv: &[Vec<u8>]) -> String {
+    let arg = |w: &Vec<u8>| {
         if w.len() < 60 { String::from_utf8_lossy(w).into_owned() } else { format!("({} B)", w.len()) }
     };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
+    argv.iter().map(arg).collect::<Vec<_>>().join(" ")
 }
 
 /// What two servers on two clocks, with two orders of keys, must agree on.
-fn comparable(words: &[Vec<u8>], reply: String) -> String {
-    let name = words[0].to_ascii_uppercase();
+fn comparable(argv: &[Vec<u8>], reply: String) -> String {
+    let name = argv[0].to_ascii_uppercase();
     match (&name[..], reply.as_bytes()) {
         (b"TTL" | b"PTTL", [b':', b'0'..=b'9', ..]) => ":left".to_string(),
         (b"EXPIRETIME" | b"PEXPIRETIME", [b':', b'0'..=b'9', ..]) => ":some time".to_string(),
         // Redis 7.0 reads a negative cursor as a large one.
-        (b"HSCAN", _) if words.get(2).is_some_and(|cursor| cursor.starts_with(b"-")) => "any".to_string(),
-        (b"SCAN", [b'[', ..]) if words[1] != b"0" || words.get(3).is_none_or(|count| count != b"100000") => {
+        (b"HSCAN", _) if argv.get(2).is_some_and(|cursor| cursor.starts_with(b"-")) => "any".to_string(),
+        (b"SCAN", [b'[', ..]) if argv[1] != b"0" || argv.get(3).is_none_or(|count| count != b"100000") => {
             "some keys".to_string()
         }
         (b"SCAN" | b"KEYS", [b'[', ..]) => {
@@ -275,7 +274,7 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// A word that may stand anywhere.
-fn any_word(prng: &mut Prng) -> String {
+fn any_arg(prng: &mut Prng) -> String {
     let pool = [KEYS, FIELDS, VALUES, OPTIONS][prng.below(4) as usize];
     pick(prng, pool).to_string()
 }
@@ -291,7 +290,7 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     };
     let ops: Vec<_> = Op::ALL.iter().filter(is_compared).collect();
     let op = *ops[prng.below(ops.len() as u64) as usize];
-    let mut words = vec![op.name().to_string()];
+    let mut argv = vec![op.name().to_string()];
     let shape = match op {
         Op::Set => "kvo",
         Op::Append | Op::Incrby | Op::Decrby | Op::Setnx | Op::Getset | Op::Incrbyfloat => "kv",
@@ -317,20 +316,20 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     for kind in shape.chars() {
         let number = || (-3..12i64).map(|n| n.to_string());
         match kind {
-            'k' => words.push(pick(prng, KEYS).into()),
+            'k' => argv.push(pick(prng, KEYS).into()),
             // Mostly hashes. Redis keeps the order of fields while values have at most 64 bytes.
-            'h' if prng.chance(1, 10) => words.push(pick(prng, KEYS).into()),
-            'h' => words.push(pick(prng, &KEYS[5..]).into()),
-            'f' => words.push(pick(prng, FIELDS).into()),
-            'v' if prng.chance(1, 8) => words.push("long ".repeat(prng.below(13) as usize)),
-            'v' => words.push(pick(prng, VALUES).into()),
-            'n' => words.push(number().nth(prng.below(15) as usize).unwrap_or_default()),
-            'd' => words.push(pick(prng, &["100000", "200000", "5000000000", "0", "-5"]).into()),
-            'o' => (0..prng.below(3)).for_each(|_| words.push(pick(prng, OPTIONS).into())),
-            'r' => words.extend(prng.chance(1, 2).then(|| "REPLACE".into())),
-            'p' => words.push(pick(prng, &["*", "?", "[a-d]", "h*"]).into()),
-            '0' => words.push("0".into()),
-            's' => words.extend(
+            'h' if prng.chance(1, 10) => argv.push(pick(prng, KEYS).into()),
+            'h' => argv.push(pick(prng, &KEYS[5..]).into()),
+            'f' => argv.push(pick(prng, FIELDS).into()),
+            'v' if prng.chance(1, 8) => argv.push("long ".repeat(prng.below(13) as usize)),
+            'v' => argv.push(pick(prng, VALUES).into()),
+            'n' => argv.push(number().nth(prng.below(15) as usize).unwrap_or_default()),
+            'd' => argv.push(pick(prng, &["100000", "200000", "5000000000", "0", "-5"]).into()),
+            'o' => (0..prng.below(3)).for_each(|_| argv.push(pick(prng, OPTIONS).into())),
+            'r' => argv.extend(prng.chance(1, 2).then(|| "REPLACE".into())),
+            'p' => argv.push(pick(prng, &["*", "?", "[a-d]", "h*"]).into()),
+            '0' => argv.push("0".into()),
+            's' => argv.extend(
                 ["COUNT", "100000", "MATCH", pick(prng, &["*", "?", "[a-d]", "h*"])].map(String::from),
             ),
             _ => unreachable!("shapes are made of these letters"),
@@ -338,27 +337,27 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     }
     if prng.chance(1, 8) {
         match prng.below(3) {
-            0 => words.push(any_word(prng)),
-            1 if 1 < words.len() => drop(words.pop()),
+            0 => argv.push(any_arg(prng)),
+            1 if 1 < argv.len() => drop(argv.pop()),
             _ => {
-                let at = 1 + prng.below(words.len() as u64) as usize;
-                let word = any_word(prng);
-                if at < words.len() { words[at] = word } else { words.push(word) }
+                let at = 1 + prng.below(argv.len() as u64) as usize;
+                let arg = any_arg(prng);
+                if at < argv.len() { argv[at] = arg } else { argv.push(arg) }
             }
         }
     }
-    for word in words.iter_mut().skip(1) {
+    for arg in argv.iter_mut().skip(1) {
         // A deadline that is near would be a race between two clocks.
-        let near = word.parse::<u64>().is_ok_and(|number| (1..1000).contains(&number));
+        let near = arg.parse::<u64>().is_ok_and(|number| (1..1000).contains(&number));
         if near && matches!(op, Op::Set | Op::Getex | Op::Expire | Op::Pexpire | Op::Setex | Op::Psetex) {
-            *word = "100000".to_string();
+            *arg = "100000".to_string();
         }
     }
     // So would GT or LT with the same time to live as the last command's.
-    if matches!(op, Op::Expire | Op::Pexpire) && words.get(2).is_some_and(|word| word.ends_with("00000")) {
-        words[2] = (1_000_000 + prng.below(1_000_000) * 10_000).to_string();
+    if matches!(op, Op::Expire | Op::Pexpire) && argv.get(2).is_some_and(|arg| arg.ends_with("00000")) {
+        argv[2] = (1_000_000 + prng.below(1_000_000) * 10_000).to_string();
     }
-    words.into_iter().map(String::into_bytes).collect()
+    argv.into_iter().map(String::into_bytes).collect()
 }
 
 /// `QUORATE_REWRITE=1` updates the page.

@@ -11,7 +11,7 @@ use quorate_cli::sim::SimArgs;
 use quorate_sim::sweep::{Finding, Sweep, Tally, sweep};
 #[cfg(feature = "canaries")]
 use quorate_sim::violation;
-use quorate_sim::{Coverage, Level, Options, ProtocolName, Reached};
+use quorate_sim::{Coverage, Options, ProtocolName, Reached, SimLevel};
 use std::path::{Path, PathBuf};
 
 fn file(name: &str) -> (PathBuf, String) {
@@ -25,7 +25,7 @@ fn describe(findings: &[Finding]) -> String {
 }
 
 fn missing(coverage: &Coverage) -> Vec<&'static str> {
-    coverage.missing(Level::One, ProtocolName::Raft).into_iter().map(Reached::name).collect()
+    coverage.missing(SimLevel::One, ProtocolName::Raft).into_iter().map(Reached::name).collect()
 }
 
 #[test]
@@ -58,9 +58,9 @@ fn no_property_is_violated_with_several_groups() {
     let (goes_on, done) = (|| true, |_: &Tally| ());
     let mut coverage = Coverage::default();
     for (level, protocol, count) in [
-        (Level::One, ProtocolName::Raft, 30),
-        (Level::One, ProtocolName::Pbft, 15),
-        (Level::Two, ProtocolName::Raft, 3),
+        (SimLevel::One, ProtocolName::Raft, 30),
+        (SimLevel::One, ProtocolName::Pbft, 15),
+        (SimLevel::Two, ProtocolName::Raft, 3),
     ] {
         let tally = sweep(&Sweep {
             seeds: first..first.saturating_add(count),
@@ -94,7 +94,7 @@ fn no_property_is_violated_by_operations() {
         done: &|_| (),
     });
     assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
-    for what in [Reached::Amended, Reached::ChangeRefused] {
+    for what in [Reached::Reconfigured, Reached::ChangeRefused] {
         assert!(0 < tally.coverage.count(what), "the sweep no longer reaches {:?}", what.name());
     }
 }
@@ -129,11 +129,11 @@ fn sweep_briefly(protocol: ProtocolName, seeds: u64) {
         (plain, seeds),
         (Options { groups: true, ..plain }, seeds / 10),
         // A whole HoneyBadger cluster of seven takes many seconds.
-        (Options { level: Level::Two, nodes: Some(4), ..plain }, 4),
+        (Options { level: SimLevel::Two, nodes: Some(4), ..plain }, 4),
     ];
     if protocol.capabilities().has_learners() {
         kinds.push((Options { members: true, ..plain }, seeds / 2));
-        kinds.push((Options { members: true, level: Level::Two, ..plain }, 2));
+        kinds.push((Options { members: true, level: SimLevel::Two, ..plain }, 2));
     }
     let (goes_on, done) = (|| true, |_: &Tally| ());
     for (options, count) in kinds {
@@ -182,7 +182,7 @@ struct Line {
 }
 
 #[test]
-fn no_seed_that_ever_found_something_finds_it_again() {
+fn full_tier_no_seed_that_ever_found_something_finds_it_again() {
     let (path, text) = file("seeds.txt");
     let mut ran = 0;
     for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {

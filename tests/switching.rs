@@ -3,11 +3,11 @@
 use quorate_core::crypto::threshold::with_stand_in;
 use quorate_sim::full::{Outcome, Swarm, World};
 use quorate_sim::violation::catch;
-use quorate_sim::{Faults, Level, Options};
+use quorate_sim::{Faults, Options, SimLevel};
 
 fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
     let options = Options {
-        level: Level::Two,
+        level: SimLevel::Two,
         groups: true,
         switches: true,
         nodes: Some(nodes),
@@ -29,7 +29,7 @@ fn groups_switch_without_faults() {
 }
 
 #[test]
-fn groups_switch_under_all_faults() {
+fn full_tier_groups_switch_under_all_faults() {
     // The sample grows until it covers a missed seal.
     let mut outcomes: Vec<Outcome> = Vec::new();
     for seed in 1..=60 {

@@ -30,8 +30,8 @@ LEADERS = partial(_adaptation, 40, ["Against the default", "Against the best sta
 BATCHING = partial(_adaptation, 10, ["`bandit`", "Best fixed setting"])
 CASES = [
     Case("detectors", "", run=_detectors, once=True),
-    Case("leaders", "", "floors_hold_for_leaders", run=LEADERS, needs=("cargo",), once=True),
-    Case("bandit", "", "floors_hold_for_batching", run=BATCHING, needs=("cargo",), once=True),
+    Case("leaders", "", "full_tier_floors_hold_for_leaders", run=LEADERS, needs=("cargo",), once=True),
+    Case("bandit", "", "full_tier_floors_hold_for_batching", run=BATCHING, needs=("cargo",), once=True),
     Case("accuracy", "", "examples/federated/attacks.py --seeds 2", run=_python, needs=("package",), once=True),
     Case("aggregation", "", "clients/python/tests/speed.py", run=_python, needs=("package",), once=True),
 ]

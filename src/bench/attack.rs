@@ -3,7 +3,7 @@
 //! they are honest again.
 
 use super::record::{TICK, Tick};
-use crate::report::Endured;
+use crate::report::AttackReport;
 use crate::units::grouped;
 use quorate_core::protocol::pbft::attacks;
 use quorate_runtime::http::client::Client;
@@ -20,7 +20,7 @@ const ASK_WITHIN: Duration = Duration::from_secs(2);
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// How many of so many nodes may lie.
-pub fn liars_max(nodes: usize) -> usize {
+pub fn attackers_max(nodes: usize) -> usize {
     nodes.saturating_sub(1) / 3
 }
 
@@ -40,7 +40,7 @@ pub struct Attack {
     /// The attack's name.
     pub name: String,
     /// Who plays it: started with `--byzantine-waits`.
-    pub liars: Vec<u32>,
+    pub attackers: Vec<u32>,
     admins: Vec<String>,
     /// A correct primary that stands still for a while, where the lie is about the next view.
     paused: Option<u32>,
@@ -60,10 +60,10 @@ impl Attack {
         let is_of_voter = attack.is_some_and(|attack| attack.is_of_a_voter());
         let is_of_state = attack.is_some_and(|attack| attack.is_of_a_state());
         let first = group.leader + usize::from(is_of_new_view || is_of_voter);
-        let places = || (first..).take(liars_max(nodes)).map(|place| place % nodes);
+        let places = || (first..).take(attackers_max(nodes)).map(|place| place % nodes);
         Attack {
             name: name.to_string(),
-            liars: places().map(|place| group.processes[place]).collect(),
+            attackers: places().map(|place| group.processes[place]).collect(),
             admins: places().map(|place| group.admins[place].clone()).collect(),
             paused: is_of_new_view.then(|| group.processes[group.leader]),
             // Whoever leads last.
@@ -75,14 +75,15 @@ impl Attack {
 
     /// Whether a client of this process is answered all the time but for what the others endure.
     pub fn spares(&self, process: u32) -> bool {
-        !self.liars.contains(&process) && self.absent != Some(process)
+        !self.attackers.contains(&process) && self.absent != Some(process)
     }
 
     /// Plays it from a thread of its own: the load must not wait.
     pub fn play(self) {
         std::thread::spawn(move || {
             // Whoever has ended lies no more: the figures show it.
-            let tell_all = |tell: fn(u32) -> bool| self.liars.iter().filter(|liar| tell(**liar)).count();
+            let tell_all =
+                |tell: fn(u32) -> bool| self.attackers.iter().filter(|attacker| tell(**attacker)).count();
             self.absent.map(process::pause);
             std::thread::sleep(self.begins);
             tell_all(process::user_signal_1);
@@ -100,7 +101,7 @@ impl Attack {
     }
 
     /// How many lies its liars have told; none that does not say so.
-    fn lies(&self) -> u64 {
+    fn faulty_actions(&self) -> u64 {
         let count = |admin: &String| {
             let text = Client::new(admin, ASK_WITHIN, None)
                 .get("/metrics")
@@ -112,7 +113,7 @@ impl Attack {
     }
 
     /// Evaluates the run's timeline: throughput before and during the attack, and the time to recover.
-    pub fn judge(&self, ticks: &[Tick]) -> Endured {
+    pub fn evaluate(&self, ticks: &[Tick]) -> AttackReport {
         let between = |from: Duration, to: Duration| {
             let within = ticks.iter().filter(|tick| from <= tick.at && tick.at + TICK <= to);
             let (count, ok) = within.fold((0u32, 0), |(count, ok), tick| (count + 1, ok + tick.ok));
@@ -128,10 +129,10 @@ impl Attack {
         };
         let last = ticks.last().map_or(Duration::ZERO, |tick| tick.at + TICK);
         let ms = |at: Duration, from: Duration| at.saturating_sub(from).as_secs_f64() * 1e3;
-        Endured {
+        AttackReport {
             attack: self.name.clone(),
-            liars: self.liars.len(),
-            lies: self.lies(),
+            liars: self.attackers.len(),
+            lies: self.faulty_actions(),
             calm_per_s,
             attacked_per_s,
             share: attacked_per_s / calm_per_s.max(1.0),
@@ -153,9 +154,9 @@ fn pause(ticks: &[Tick], from: Duration) -> Duration {
     TICK * longest
 }
 
-impl Endured {
+impl AttackReport {
     /// What stands above the rows of several.
-    pub const HEAD: &str = "| attack | faulty actions | normal | under attack | share | longest pause | 90 % again, during attack | after attack | history |\n\
+    pub const HEADER: &str = "| attack | faulty actions | normal | under attack | share | longest pause | 90 % again, during attack | after attack | history |\n\
         |---|---|---|---|---|---|---|---|---|\n";
 
     /// Formats this result as a row of the Markdown table.
@@ -185,15 +186,15 @@ mod tests {
         let admins: Vec<String> = (0..7).map(|node| format!("node{node}")).collect();
         let group = Group { processes: &[10, 11, 12, 13, 14, 15, 16], admins: &admins, leader: 6 };
         let attack = |name| Attack::amid(name, &group, Duration::from_secs(3));
-        assert_eq!((attack("silent").liars, attack("silent").paused), (vec![16, 10], None));
+        assert_eq!((attack("silent").attackers, attack("silent").paused), (vec![16, 10], None));
         let omits = attack("omits-prepared");
         assert_eq!(
-            (omits.liars, omits.paused, omits.admins),
+            (omits.attackers, omits.paused, omits.admins),
             (vec![10, 11], Some(16), vec!["node0".into(), "node1".into()])
         );
-        assert_eq!((attack("spoiling").liars, attack("spoiling").paused), (vec![10, 11], None));
+        assert_eq!((attack("spoiling").attackers, attack("spoiling").paused), (vec![10, 11], None));
         let poisons = attack("poisoned-state");
-        assert_eq!((&poisons.liars, poisons.absent), (&vec![16, 10], Some(15)));
+        assert_eq!((&poisons.attackers, poisons.absent), (&vec![16, 10], Some(15)));
         assert_eq!([15, 16, 14].map(|process| poisons.spares(process)), [false, false, true]);
     }
 
@@ -209,7 +210,7 @@ mod tests {
         let tick = |place: u32| Tick { at: TICK * place, ok: ok(place), ..Tick::default() };
         let ticks: Vec<Tick> = (0..90).map(tick).collect();
         let group = Group { processes: &[0; 4], admins: &[const { String::new() }; 4], leader: 3 };
-        let endured = Attack::amid("silent", &group, Duration::from_secs(9)).judge(&ticks);
+        let endured = Attack::amid("silent", &group, Duration::from_secs(9)).evaluate(&ticks);
         assert_eq!((endured.calm_per_s, endured.attacked_per_s), (1000.0, 600.0));
         assert_eq!((endured.pause_ms, endured.back_amid_ms), (1000.0, None));
         // A window in which 95 outweigh some ticks of 60 counts.

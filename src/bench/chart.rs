@@ -129,7 +129,7 @@ impl Chart {
     }
 
     /// A horizontal line.
-    pub fn level(&mut self, class: &str, name: &str, y: f64) {
+    pub fn horizontal_line(&mut self, class: &str, name: &str, y: f64) {
         self.line(class, name, [Some((self.x.low, y)), Some((self.x.high, y))].into_iter());
     }
 

@@ -70,7 +70,7 @@ pub(super) struct Verdict {
 }
 
 impl Case {
-    pub fn judge(&self, report: &Report, succeeded: u64) -> Verdict {
+    pub fn evaluate(&self, report: &Report, succeeded: u64) -> Verdict {
         let Case { protocol: name, nodes, wan, target_per_s, offered_per_s, slo, .. } = *self;
         let Report { achieved_per_s, latency_us, .. } = *report;
         let too_slow = || {
@@ -120,7 +120,7 @@ mod tests {
         let passed = |achieved_per_s, p999, errors| {
             let latency_us = Latency { p999, ..Latency::default() };
             let report = Report { achieved_per_s, latency_us, errors, ..sample() };
-            CASES.each_ref().map(|case| case.judge(&report, 100_000).passed)
+            CASES.each_ref().map(|case| case.evaluate(&report, 100_000).passed)
         };
         assert_eq!(passed(15_000.0, 99_000.0, 0), [true, true, true]);
         assert_eq!(passed(15_000.0, 101_000.0, 0), [false, true, true]);

@@ -20,7 +20,7 @@ use super::schedule::{Action, Fault};
 use super::topology::Topology;
 use super::workload::KEY_PREFIX;
 use super::{etcd, saved};
-use crate::history::Witness;
+use crate::history::HistoryRecorder;
 use crate::run::faults::Faults;
 use crate::run::scenario::Scenario;
 use crate::units::grouped;
@@ -390,8 +390,8 @@ impl BenchArgs {
     }
     /// The bench that these arguments mean.
     pub(crate) fn options(&self) -> Options {
-        let is_partition = |fault: &Fault| fault.action == Action::Partition;
-        let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_partition);
+        let is_split = |fault: &Fault| fault.action == Action::Split;
+        let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_split);
         let target = if self.endpoints.is_empty() {
             Target::Local {
                 protocol: self.topology.across.map_or(self.protocol(), |it| it.name()).to_string(),
@@ -463,32 +463,32 @@ impl BenchArgs {
 
 /// What was typed, without a password.
 fn command_line() -> String {
-    let mut words: Vec<String> = std::env::args().collect();
-    if let Some(first) = words.first_mut() {
+    let mut args: Vec<String> = std::env::args().collect();
+    if let Some(first) = args.first_mut() {
         *first =
             Path::new(first).file_name().map_or(first.clone(), |name| name.to_string_lossy().into_owned());
     }
     let mut hide = false;
-    for word in &mut words {
+    for arg in &mut args {
         if hide {
-            *word = "***".to_string();
-        } else if word.starts_with("--password=") {
-            *word = "--password=***".to_string();
+            *arg = "***".to_string();
+        } else if arg.starts_with("--password=") {
+            *arg = "--password=***".to_string();
         }
-        hide = word == "--password";
+        hide = arg == "--password";
     }
-    words.join(" ")
+    args.join(" ")
 }
 
 /// Runs a bench; the caller writes its files and prints the report.
 pub fn run(
     args: &BenchArgs,
-    witness: Option<&mut dyn Witness>,
+    history: Option<&mut dyn HistoryRecorder>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    let mut outcome = run::run(&args.options(), &args.scenario()?, &mut progress, witness, as_native)?;
+    let mut outcome = run::run(&args.options(), &args.scenario()?, &mut progress, history, as_native)?;
     if let Some(objective) = &args.slo {
         let missed =
             objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);

@@ -11,11 +11,9 @@ use std::collections::VecDeque;
 /// Lets the commands of one connection overtake each other if they go to different groups.
 pub(super) const RELAXED_ORDER: &[u8] = b"*3\r\n$6\r\nCLIENT\r\n$5\r\nORDER\r\n$7\r\nRELAXED\r\n";
 
-pub(super) fn command(words: &[&[u8]]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    words
-        .iter()
-        .for_each(|word| out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat()));
+pub(super) fn command(argv: &[&[u8]]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", argv.len()).into_bytes();
+    argv.iter().for_each(|arg| out.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat()));
     out
 }
 
@@ -182,9 +180,12 @@ mod tests {
         for (at, step) in [(10, read), (10, read), (10, write), (20, write), (20, write)] {
             connection.expect(Instant(at), step);
         }
-        let mut told = Vec::new();
-        connection.answered(4, |at, step, count| told.push((at.0, step, count)));
-        assert_eq!((told, connection.outstanding), (vec![(10, read, 2), (10, write, 1), (20, write, 1)], 1));
+        let mut reported = Vec::new();
+        connection.answered(4, |at, step, count| reported.push((at.0, step, count)));
+        assert_eq!(
+            (reported, connection.outstanding),
+            (vec![(10, read, 2), (10, write, 1), (20, write, 1)], 1)
+        );
         connection.answered(9, |at, _, count| assert_eq!((at.0, count), (20, 1)));
         connection.reset(2, ReplyReader::default());
         assert_eq!((connection.endpoint, connection.outstanding), (0, 0));

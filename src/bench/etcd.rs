@@ -14,7 +14,7 @@ pub const SCHEME: &str = "etcd://";
 pub const VALUE_BYTES_MAX: usize = 32 << 10;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEAD: usize = 9;
+const FRAME_HEADER: usize = 9;
 /// Bytes of a frame at most, as long as we do not allow more (section 4.2).
 const FRAME_MAX: usize = 16_384;
 /// What may be sent at first, on a stream and in all (section 6.9.2).
@@ -66,7 +66,7 @@ impl Session {
     }
 
     /// How many writes of that many bytes may be sent now.
-    pub fn room(&self, key: usize, value: usize) -> usize {
+    pub fn space(&self, key: usize, value: usize) -> usize {
         // Two tags, two lengths of at most three bytes each, and gRPC's own five bytes.
         let each = (key + value + 8 + 5) as i64;
         usize::try_from(self.window / each).unwrap_or(0)
@@ -99,18 +99,18 @@ impl Session {
     pub fn take(&mut self, bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         self.partial.put_slice(bytes);
         let mut replies = Replies::default();
-        while FRAME_HEAD <= self.partial.len() {
+        while FRAME_HEADER <= self.partial.len() {
             let len = u32::from_be_bytes([0, self.partial[0], self.partial[1], self.partial[2]]) as usize;
             if FRAME_MAX < len {
                 return Err(NotResp { first: self.partial[0] });
             }
-            if self.partial.len() < FRAME_HEAD + len {
+            if self.partial.len() < FRAME_HEADER + len {
                 break;
             }
-            let head = self.partial.split_to(FRAME_HEAD);
+            let header = self.partial.split_to(FRAME_HEADER);
             let content = self.partial.split_to(len);
-            let stream = u32::from_be_bytes([head[5] & 0x7f, head[6], head[7], head[8]]);
-            self.frame(head[3], head[4], stream, &content, &mut replies, errors);
+            let stream = u32::from_be_bytes([header[5] & 0x7f, header[6], header[7], header[8]]);
+            self.frame(header[3], header[4], stream, &content, &mut replies, errors);
         }
         Ok(replies)
     }
@@ -213,18 +213,18 @@ mod tests {
         session.put(b"key", &[b'v'; 200], &mut out);
         let headers = first_headers("host:1");
         assert_eq!(out[..4], [0, 0, headers.len() as u8, HEADERS]);
-        assert_eq!(out[FRAME_HEAD..FRAME_HEAD + headers.len()], headers);
-        let data = &out[FRAME_HEAD + headers.len()..];
+        assert_eq!(out[FRAME_HEADER..FRAME_HEADER + headers.len()], headers);
+        let data = &out[FRAME_HEADER + headers.len()..];
         // 5 of gRPC, 2 + 3 of the key, 3 + 200 of the value.
         assert_eq!(data[..9], [0, 0, 213, DATA, END_STREAM, 0, 0, 0, 1]);
         assert_eq!(data[9..22], [0, 0, 0, 0, 208, 0x0a, 3, b'k', b'e', b'y', 0x12, 0xc8, 0x01]);
         session.put(b"key", b"v", &mut out);
-        let second = &out[FRAME_HEAD + headers.len() + FRAME_HEAD + 213..];
-        assert_eq!(second[..FRAME_HEAD], [0, 0, 6, HEADERS, END_HEADERS, 0, 0, 0, 3]);
-        assert_eq!(second[FRAME_HEAD..FRAME_HEAD + 6], LATER_HEADERS);
+        let second = &out[FRAME_HEADER + headers.len() + FRAME_HEADER + 213..];
+        assert_eq!(second[..FRAME_HEADER], [0, 0, 6, HEADERS, END_HEADERS, 0, 0, 0, 3]);
+        assert_eq!(second[FRAME_HEADER..FRAME_HEADER + 6], LATER_HEADERS);
         assert_eq!(session.next_stream, 5);
         assert_eq!(session.window, WINDOW - 213 - 13);
-        assert_eq!(session.room(3, 200), (session.window / 216) as usize);
+        assert_eq!(session.space(3, 200), (session.window / 216) as usize);
     }
 
     #[test]

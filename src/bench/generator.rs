@@ -18,7 +18,7 @@ use super::report::Preloaded;
 use super::workload::Workload;
 use crate::dispatch::Deal;
 use crate::error::{GenerateError, LoadError};
-use crate::history::{Testimony, Witness};
+use crate::history::{HistoryRecorder, Recording};
 use crate::workload::mix::Mix;
 use quorate_core::base::{Instant, ReadMode};
 use quorate_runtime::io::driver::{Completion, Driver, Fd, Op, Outcome, Token};
@@ -121,7 +121,7 @@ pub(super) struct Generator<'a> {
     /// Connections with something to send.
     dirty: Vec<usize>,
     retries: Vec<(Instant, usize)>,
-    testimony: Option<Testimony<'a>>,
+    recording: Option<Recording<'a>>,
     preload: Option<preload::Preload>,
     /// How long to wait for replies after the load ends ([`Setup::timeout`]).
     timeout: Duration,
@@ -194,9 +194,9 @@ pub(crate) fn generate(
     endpoints: &[String],
     killed_at: KilledAt,
     observer: &mut dyn Observer,
-    witness: Option<&mut dyn Witness>,
+    history: Option<&mut dyn HistoryRecorder>,
 ) -> Result<Measured, GenerateError> {
-    generate_with(Setup::PLAIN, driver, plan, endpoints, killed_at, observer, witness)
+    generate_with(Setup::PLAIN, driver, plan, endpoints, killed_at, observer, history)
 }
 
 pub(super) fn generate_with(
@@ -206,12 +206,12 @@ pub(super) fn generate_with(
     endpoints: &[String],
     killed_at: KilledAt,
     observer: &mut dyn Observer,
-    witness: Option<&mut dyn Witness>,
+    history: Option<&mut dyn HistoryRecorder>,
 ) -> Result<Measured, GenerateError> {
     assert!(plan.check().is_ok(), "plans are checked where they come from");
     assert!(!endpoints.is_empty());
-    let testimony = witness.map(|witness| Testimony::new(witness, plan.connections));
-    let mut generator = Generator::new(setup, driver, plan, endpoints, killed_at, testimony);
+    let recording = history.map(|history| Recording::new(history, plan.connections));
+    let mut generator = Generator::new(setup, driver, plan, endpoints, killed_at, recording);
     let outcome = generator.connect().and_then(|()| {
         if setup.preload {
             generator.measured.preloaded = Some(generator.preload(observer)?);
@@ -236,13 +236,13 @@ impl<'a> Generator<'a> {
         plan: &'a Plan,
         endpoints: &'a [String],
         killed_at: KilledAt,
-        testimony: Option<Testimony<'a>>,
+        recording: Option<Recording<'a>>,
     ) -> Generator<'a> {
         let mut connections: Vec<Connection> = (0..plan.connections)
             .map(|index| Connection::new(setup.first_connection + index, endpoints.len()))
             .collect();
         for (index, connection) in connections.iter_mut().enumerate() {
-            connection.replies = reader(&testimony);
+            connection.replies = reader(&recording);
             connection.bound_as = setup.is_bound.then_some(setup.first_connection + index);
         }
         let workload = match (setup.script, setup.mix) {
@@ -273,7 +273,7 @@ impl<'a> Generator<'a> {
             ready: 0,
             dirty: Vec::new(),
             retries: Vec::new(),
-            testimony,
+            recording,
             preload: None,
             timeout: setup.timeout,
             relaxed_order: setup.relaxed_order,
@@ -344,8 +344,8 @@ impl<'a> Generator<'a> {
             self.abandon(index, now);
             self.count_unsent(index, now);
         }
-        if let Some(testimony) = &self.testimony {
-            self.measured.touched = testimony.touched();
+        if let Some(recording) = &self.recording {
+            self.measured.touched = recording.touched();
         }
         self.measured.recorder.end_pause(self.plan.duration);
         self.measured.recorder.finish();
@@ -456,30 +456,31 @@ impl<'a> Generator<'a> {
             Some(_) => self.plan.in_flight,
         };
         let free = window.saturating_sub(connection.outstanding);
-        let room = connection.etcd.as_ref().map_or(free, |etcd| free.min(etcd.room(key_bytes, value_bytes)));
+        let space =
+            connection.etcd.as_ref().map_or(free, |etcd| free.min(etcd.space(key_bytes, value_bytes)));
         let deal = Deal::of(self.plan);
         match &self.timetable {
             None if self.end <= now && connection.down_since.is_none_or(|since| self.end <= since) => return,
             None => {
                 // After a lost connection, these commands have been waiting for the new one.
                 let due = connection.down_since.take().unwrap_or(now);
-                for _ in 0..room {
+                for _ in 0..space {
                     let asked = connection.write(&mut self.workload, due);
-                    if let Some(testimony) = &mut self.testimony {
-                        testimony.asks(index, now, asked);
+                    if let Some(recording) = &mut self.recording {
+                        recording.asks(index, now, asked);
                     }
                 }
             }
             Some(timetable) => {
-                for _ in 0..room {
+                for _ in 0..space {
                     let number = deal.number(index as u64, connection.issued);
                     if self.due <= number {
                         break;
                     }
                     let asked =
                         connection.write(&mut self.workload, self.start.after(timetable.due_at(number)));
-                    if let Some(testimony) = &mut self.testimony {
-                        testimony.asks(index, now, asked);
+                    if let Some(recording) = &mut self.recording {
+                        recording.asks(index, now, asked);
                     }
                     connection.issued += 1;
                 }
@@ -538,10 +539,10 @@ impl<'a> Generator<'a> {
 
     /// Tells the witness, if there is one, what these answers answer.
     fn testify(&mut self, index: usize, now: Instant, answers: &[Answer]) {
-        let Some(testimony) = &mut self.testimony else { return };
+        let Some(recording) = &mut self.recording else { return };
         let killed_at = Instant(self.killed_at.load(Ordering::Relaxed));
         for answer in answers {
-            let written = testimony.answered(&self.workload, index, now, answer);
+            let written = recording.answered(&self.workload, index, now, answer);
             let after_kill = written.is_some_and(|at| killed_at != Instant::ZERO && killed_at <= at);
             if after_kill && self.measured.recovery.is_none() {
                 self.measured.recovery = Some(now.since(killed_at));
@@ -590,7 +591,7 @@ impl<'a> Generator<'a> {
         let abandoned = self.abandon(index, now);
         self.measured.recorder.answered(0, abandoned);
         let connection = &mut self.connections[index];
-        connection.reset(self.endpoints.len(), reader(&self.testimony));
+        connection.reset(self.endpoints.len(), reader(&self.recording));
         self.retries.push((self.driver.now().after(RECONNECT_AFTER), index));
         Ok(())
     }
@@ -641,8 +642,8 @@ impl<'a> Generator<'a> {
 }
 
 /// Answers are kept only for somebody who holds them against what was asked.
-fn reader(testimony: &Option<Testimony<'_>>) -> ReplyReader {
-    if testimony.is_some() { ReplyReader::keeping() } else { ReplyReader::default() }
+fn reader(recording: &Option<Recording<'_>>) -> ReplyReader {
+    if recording.is_some() { ReplyReader::keeping() } else { ReplyReader::default() }
 }
 
 /// For one load: what is left in it goes with it.

@@ -1,6 +1,6 @@
 //! What a load saw, operation by operation: for whoever holds it against what a store may answer.
 //!
-//! The load knows no checker: [`Witness`] is what it tells, `Testimony` how a connection pairs its answers with what it asked.
+//! The load knows no checker: [`HistoryRecorder`] is what it tells, `Recording` how a connection pairs its answers with what it asked.
 
 use super::reply::Answer;
 use super::workload::{Asked, Workload};
@@ -38,23 +38,23 @@ pub struct Seen<'a> {
 }
 
 /// Hears of every operation of a load, on the load's thread.
-pub trait Witness {
+pub trait HistoryRecorder {
     /// An operation has ended.
     fn ended(&mut self, operation: &Seen<'_>);
 }
 
 /// What a load tells its witness, and what remains to be told.
-pub(super) struct Testimony<'a> {
-    witness: &'a mut dyn Witness,
+pub(super) struct Recording<'a> {
+    history: &'a mut dyn HistoryRecorder,
     /// What each connection has asked, in order, and when.
     asked: Vec<VecDeque<(Instant, Asked)>>,
     touched: HashSet<u64>,
 }
 
-impl<'a> Testimony<'a> {
-    pub(super) fn new(witness: &'a mut dyn Witness, connections: usize) -> Testimony<'a> {
-        Testimony {
-            witness,
+impl<'a> Recording<'a> {
+    pub(super) fn new(history: &'a mut dyn HistoryRecorder, connections: usize) -> Recording<'a> {
+        Recording {
+            history,
             asked: (0..connections).map(|_| VecDeque::new()).collect(),
             touched: HashSet::new(),
         }
@@ -84,12 +84,12 @@ impl<'a> Testimony<'a> {
             Answer::Done | Answer::Nil | Answer::Value(_) => Ended::Done,
         };
         let read = match answer {
-            Answer::Value(value) => Some(workload.told(value)),
+            Answer::Value(value) => Some(workload.recorded_value(value)),
             // To a read it is no value of ours, and so belongs to no write.
             Answer::Done => Some(&b"an answer that is no value"[..]),
             Answer::Nil | Answer::Refused | Answer::Unknown => None,
         };
-        self.witness.ended(&Seen {
+        self.history.ended(&Seen {
             client: connection as u64,
             key: &key,
             wrote: wrote.as_ref().map(|fresh| &fresh[..]),

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// How often the counters are read. A standstill is taken for shorter than it was, by up to twice as much.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Shorter ones are not counted.
-const STANDSTILL_MIN: Duration = Duration::from_millis(50);
+const STALL_MIN: Duration = Duration::from_millis(50);
 /// Places among the counters: of reads, writes, discards and flushes that have ended, and of requests under way.
 const ENDED: [usize; 4] = [0, 4, 11, 15];
 const HELD: usize = 8;
@@ -23,7 +23,7 @@ const STOLEN_TICK: Duration = Duration::from_millis(10);
 
 /// The times of 50 ms and more in which a disk ended none of the requests that it held, or a core did not run.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
-pub struct Standstills {
+pub struct HostStalls {
     /// The number of stalls.
     pub count: u64,
     /// Their total duration, in milliseconds.
@@ -32,9 +32,9 @@ pub struct Standstills {
     pub longest_ms: u64,
 }
 
-impl Standstills {
-    fn of_disk(looks: Looks) -> Standstills {
-        let mut all = Standstills::default();
+impl HostStalls {
+    fn of_disk(looks: Looks) -> HostStalls {
+        let mut all = HostStalls::default();
         let (mut first, mut last, mut before) = (Duration::ZERO, Duration::ZERO, None);
         for (at, counters) in looks {
             let ended = ended_while_busy(&counters);
@@ -49,8 +49,8 @@ impl Standstills {
     }
 
     /// A core tells all that was taken from it at once, when it runs again.
-    fn of_cores(looks: Looks) -> Standstills {
-        let (mut all, mut before) = (Standstills::default(), Vec::new());
+    fn of_cores(looks: Looks) -> HostStalls {
+        let (mut all, mut before) = (HostStalls::default(), Vec::new());
         for (_, stat) in looks {
             let stolen = stolen_ticks(&stat);
             let most = stolen.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).max();
@@ -61,7 +61,7 @@ impl Standstills {
     }
 
     fn add(&mut self, span: Duration) {
-        if STANDSTILL_MIN <= span {
+        if STALL_MIN <= span {
             self.count += 1;
             self.total_ms += span.as_millis() as u64;
             self.longest_ms = self.longest_ms.max(span.as_millis() as u64);
@@ -85,25 +85,25 @@ fn stolen_ticks(stat: &str) -> Vec<u64> {
 type Looks<'a> = &'a mut dyn Iterator<Item = (Duration, String)>;
 
 /// A thread that looks at counters of the kernel, until this is dropped.
-pub(super) struct Lookout {
+pub(super) struct StallMonitor {
     goes_on: Sender<()>,
-    thread: JoinHandle<Standstills>,
+    thread: JoinHandle<HostStalls>,
 }
 
-impl Lookout {
+impl StallMonitor {
     /// Of the disk that `dir` lies on; `None` where its file system names none, as in a container.
-    pub(super) fn of_disk(dir: &Path) -> Option<Lookout> {
+    pub(super) fn of_disk(dir: &Path) -> Option<StallMonitor> {
         let device = dir.metadata().ok()?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
-        Lookout::begin(path, Standstills::of_disk)
+        StallMonitor::begin(path, HostStalls::of_disk)
     }
 
     /// Starts watching this machine's cores for stalls, through `/proc/stat`.
-    pub(super) fn of_cores() -> Option<Lookout> {
-        Lookout::begin("/proc/stat".to_string(), Standstills::of_cores)
+    pub(super) fn of_cores() -> Option<StallMonitor> {
+        StallMonitor::begin("/proc/stat".to_string(), HostStalls::of_cores)
     }
 
-    fn begin(path: String, find: fn(Looks) -> Standstills) -> Option<Lookout> {
+    fn begin(path: String, find: fn(Looks) -> HostStalls) -> Option<StallMonitor> {
         let read = move || std::fs::read_to_string(&path).ok();
         read()?;
         let ((goes_on, end), begun) = (bounded(0), clock::monotonic());
@@ -113,10 +113,10 @@ impl Lookout {
         });
         let thread =
             std::thread::Builder::new().name("lookout".into()).spawn(move || find(&mut looks)).ok()?;
-        Some(Lookout { goes_on, thread })
+        Some(StallMonitor { goes_on, thread })
     }
 
-    pub(super) fn end(self) -> Option<Standstills> {
+    pub(super) fn end(self) -> Option<HostStalls> {
         drop(self.goes_on);
         self.thread.join().ok()
     }
@@ -127,10 +127,10 @@ mod tests {
     use super::*;
 
     /// Of a disk that has ended so many writes, and holds so many, look after look.
-    fn standstills(looks: &[(u64, u64)]) -> Standstills {
+    fn standstills(looks: &[(u64, u64)]) -> HostStalls {
         let counters =
             looks.iter().map(|(ended, held)| format!("  7 0 56 1  {ended} 0 80 3  {held} 9 9 0 0 0 0 2 1\n"));
-        Standstills::of_disk(&mut (1..).map(|at| LOOK_EVERY * at).zip(counters))
+        HostStalls::of_disk(&mut (1..).map(|at| LOOK_EVERY * at).zip(counters))
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn one_that_holds_requests_and_ends_none_does_also_when_the_load_ends_first() {
         let looks = [&[(5, 2); 6][..], &[(7, 0)], &[(7, 1); 4]].concat();
-        assert_eq!(standstills(&looks), Standstills { count: 2, total_ms: 160, longest_ms: 100 });
+        assert_eq!(standstills(&looks), HostStalls { count: 2, total_ms: 160, longest_ms: 100 });
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
             let line = |name, ticks| format!("{name} 1 2 3 4 5 6 7 {ticks} 0 0\n");
             line("cpu ", one + other) + &line("cpu0", one) + &line("cpu1", other) + "intr 1 2 3 4 5 6 7 8\n"
         };
-        let found = Standstills::of_cores(&mut stolen.into_iter().map(|ticks| (Duration::ZERO, stat(ticks))));
-        assert_eq!(found, Standstills { count: 2, total_ms: 150, longest_ms: 100 });
+        let found = HostStalls::of_cores(&mut stolen.into_iter().map(|ticks| (Duration::ZERO, stat(ticks))));
+        assert_eq!(found, HostStalls { count: 2, total_ms: 150, longest_ms: 100 });
     }
 }

@@ -116,7 +116,7 @@ impl Injector<'_> {
         match action {
             Action::Kill => _ = process::kill(id),
             Action::Pause => _ = process::pause(id),
-            Action::Partition => self.cut_off(node, true)?,
+            Action::Split => self.cut_off(node, true)?,
             Action::SlowDisk(delay) => self.cluster.set_flush_delay(node, Some(delay))?,
         }
         Ok(())
@@ -126,7 +126,7 @@ impl Injector<'_> {
         match self.active[node].take() {
             Some(Action::Kill) => self.cluster.restart(node)?,
             Some(Action::Pause) => _ = process::resume(self.cluster.processes()[node]),
-            Some(Action::Partition) => self.cut_off(node, false)?,
+            Some(Action::Split) => self.cut_off(node, false)?,
             Some(Action::SlowDisk(_)) => self.cluster.set_flush_delay(node, None)?,
             None => {}
         }
@@ -135,7 +135,7 @@ impl Injector<'_> {
 
     /// Stalls the links of a node, or restores those that do not lead to another partitioned node.
     fn cut_off(&self, node: usize, stall: bool) -> Result<(), LoadError> {
-        let changes = |peer: &usize| *peer != node && self.active[*peer] != Some(Action::Partition);
+        let changes = |peer: &usize| *peer != node && self.active[*peer] != Some(Action::Split);
         (0..self.active.len())
             .filter(changes)
             .try_for_each(|peer| self.cluster.stall_links(node, peer, stall))

@@ -32,12 +32,12 @@ const FIRST_WARM_UP_FACTOR: u32 = 4;
 pub(super) struct Ladder {
     pub slo: String,
     #[serde(flatten)]
-    pub cluster: Climb,
+    pub cluster: LadderRun,
     /// The same ladder on the bare machine, with `--limit`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub baseline: Option<Climb>,
+    pub baseline: Option<LadderRun>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub uniform_twin: Option<Climb>,
+    pub uniform_twin: Option<LadderRun>,
     pub protocol: String,
     pub nodes: usize,
     pub workload: String,
@@ -52,7 +52,7 @@ pub(super) struct Ladder {
 
 /// The steps of one ladder.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Climb {
+pub(super) struct LadderRun {
     /// `None` if no rate met the objective.
     pub max_rate_within_slo: Option<u64>,
     pub closed_loop_per_s: f64,
@@ -96,8 +96,9 @@ pub(super) fn run(
     let twin =
         twin.map(|twin| climb_on("uniform twin, ", &|observer| Testbed::start(options, &twin, observer)));
     let uniform_twin = twin.transpose()?.map(|(climb, _)| climb);
-    let bare = options.limit.then(|| climb_on("baseline, ", &|_| Testbed::bare(options, scenario.arrivals)));
-    let baseline = bare.transpose()?.map(|(climb, _)| climb);
+    let climbed =
+        options.limit.then(|| climb_on("baseline, ", &|_| Testbed::baseline(options, scenario.arrivals)));
+    let baseline = climbed.transpose()?.map(|(climb, _)| climb);
     let workload = scenario.describe(&Plan { rate: Some(1), ..options.plan.clone() });
     let core_round_trip_ns = RoundTrip { before, after: core_round_trip_ns() };
     let report = Report { workload, core_round_trip_ns, ..report };
@@ -130,7 +131,7 @@ fn climb_testbed(
     objective: &Objective,
     progress: &mut impl Announce,
     as_native: AsNative,
-) -> Result<(Climb, (Report, Outcome)), LoadError> {
+) -> Result<(LadderRun, (Report, Outcome)), LoadError> {
     let plan = testbed.plan().clone();
     progress.announce(&format!("{name}closed loop"));
     let first = Plan { rate: None, warm_up: plan.warm_up * FIRST_WARM_UP_FACTOR, ..plan.clone() };
@@ -157,7 +158,10 @@ fn climb_testbed(
     Ok((climb, (report, best)))
 }
 
-fn climb(capacity: f64, mut measure: impl FnMut(u64) -> Result<Step, LoadError>) -> Result<Climb, LoadError> {
+fn climb(
+    capacity: f64,
+    mut measure: impl FnMut(u64) -> Result<Step, LoadError>,
+) -> Result<LadderRun, LoadError> {
     let mut steps: Vec<Step> = Vec::new();
     let mut meets = |rate: u64| -> Result<bool, LoadError> {
         for _ in 0..ATTEMPTS {
@@ -193,7 +197,7 @@ fn climb(capacity: f64, mut measure: impl FnMut(u64) -> Result<Step, LoadError>)
         }
         *(if meets(rate)? { &mut passed } else { &mut failed }) = Some(rate);
     }
-    Ok(Climb { max_rate_within_slo: passed, closed_loop_per_s: capacity, steps })
+    Ok(LadderRun { max_rate_within_slo: passed, closed_loop_per_s: capacity, steps })
 }
 
 /// A rate with three significant digits.
@@ -203,7 +207,7 @@ fn round(rate: f64) -> u64 {
     (rate + unit / 2) / unit * unit
 }
 
-impl Climb {
+impl LadderRun {
     /// The last attempt at each rate, by rising rate.
     pub fn curve(&self) -> Vec<&Step> {
         let mut steps: Vec<&Step> = self.steps.iter().rev().collect();
@@ -271,7 +275,7 @@ mod tests {
     use super::*;
 
     /// Climbs a server that meets the objective up to `limit`, except in the attempts for which `stalls` is true.
-    fn simulate(capacity: f64, limit: u64, stalls: fn(usize) -> bool) -> Climb {
+    fn simulate(capacity: f64, limit: u64, stalls: fn(usize) -> bool) -> LadderRun {
         let mut attempts = 0..;
         let step = |rate| {
             let within_slo = !stalls(attempts.next().unwrap()) && rate <= limit;

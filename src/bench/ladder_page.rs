@@ -1,7 +1,7 @@
 //! The HTML report of a ladder.
 
 use crate::chart::{Axis, Chart};
-use crate::ladder::{Climb, Ladder, Step};
+use crate::ladder::{Ladder, LadderRun, Step};
 use crate::page::{document, escape_all, summary, table};
 use crate::units::grouped;
 use quick_xml::escape::escape;
@@ -23,7 +23,7 @@ pub(super) fn ladder_page(ladder: &Ladder) -> String {
 fn ladder_chart(ladder: &Ladder) -> String {
     let others = [("d", "uniform twin", &ladder.uniform_twin), ("c", "bare machine", &ladder.baseline)];
     let others = others.into_iter().filter_map(|(class, name, climb)| Some((class, name, climb.as_ref()?)));
-    let climbs: Vec<(&str, &str, &Climb)> =
+    let climbs: Vec<(&str, &str, &LadderRun)> =
         [("a", "cluster", &ladder.cluster)].into_iter().chain(others).collect();
     let steps = || climbs.iter().flat_map(|(.., climb)| climb.curve());
     let limits = || ladder.objective.limits_us();
@@ -32,7 +32,7 @@ fn ladder_chart(ladder: &Ladder) -> String {
     let y = Axis::latencies(micros.chain(limits().map(|(_, us)| us)));
     let mut chart = Chart::new(x, y, "commands per second, offered");
     for (name, us) in limits() {
-        chart.level("b dashed", &format!("limit of {name}"), us);
+        chart.horizontal_line("b dashed", &format!("limit of {name}"), us);
     }
     for (class, name, climb) in &climbs {
         let curve = climb.curve();

@@ -62,7 +62,7 @@ mod tests;
 mod topology;
 
 pub use error::LoadError;
-pub use history::Witness;
+pub use history::HistoryRecorder;
 pub use objective::Objective;
 pub use plan::Distribution;
 pub use report::Report;

@@ -13,7 +13,7 @@ use quorate_core::base::Prng;
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Layers, ProtocolKind, groups, units};
 use quorate_runtime::http::client::Client;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::clock;
 use serde::Deserialize;
@@ -199,7 +199,7 @@ impl Cluster {
         let initial = || setting(&self.options.set, "log.flush_delay");
         let delay = delay.map(units::show_duration).or_else(initial).unwrap_or_default();
         let token = Token::read(&self.token_file).map_err(|error| failed(error.to_string()))?;
-        let client = Client::new(&self.nodes[index].admin, PATIENCE, Some(token));
+        let client = Client::new(&self.nodes[index].admin, HTTP_TIMEOUT, Some(token));
         let path = format!("/flush-delay?to={}", delay.replace(' ', ""));
         client.post(&path).map(drop).map_err(|error| failed(error.to_string()))
     }
@@ -221,10 +221,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Which endpoint leads, waiting at most `patience` for one that does.
-    pub fn wait_leader(&self, patience: Duration) -> Result<usize, LoadError> {
+    /// Which endpoint leads, waiting at most `timeout` for one that does.
+    pub fn wait_leader(&self, timeout: Duration) -> Result<usize, LoadError> {
         let endpoints = self.endpoints();
-        let limit = clock::monotonic().after(patience);
+        let limit = clock::monotonic().after(timeout);
         loop {
             match node_info::leader(&endpoints, None) {
                 Ok(leader) => return Ok(leader),
@@ -393,9 +393,9 @@ mod tests {
     #[test]
     fn what_nodes_are_told_last_counts_and_else_the_default() {
         let set = |settings: &[&str]| settings.iter().map(|setting| setting.to_string()).collect::<Vec<_>>();
-        let told = set(&["placement.cores=2", "group.collect_from=4", "placement.cores=4"]);
-        assert_eq!((cores(&told), collect_from(&told)), (4, 4));
-        let untold = set(&["store.maxmemory=1GiB"]);
-        assert_eq!((cores(&untold), collect_from(&untold)), (1, 7));
+        let explicit = set(&["placement.cores=2", "group.collect_from=4", "placement.cores=4"]);
+        assert_eq!((cores(&explicit), collect_from(&explicit)), (4, 4));
+        let defaults = set(&["store.maxmemory=1GiB"]);
+        assert_eq!((cores(&defaults), collect_from(&defaults)), (1, 7));
     }
 }

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 /// A node that takes longer is not the one to ask.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_MAX: usize = 16 << 20;
 
 pub(super) trait Stream: Read + Write {}
@@ -38,9 +38,9 @@ impl<S: Write> Write for Uninterrupted<S> {
     }
 }
 
-/// A plaintext connection that waits at most `PATIENCE` for an answer.
+/// A plaintext connection that waits at most `TIMEOUT` for an answer.
 pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
-    connect_plain(endpoint, PATIENCE)
+    connect_plain(endpoint, TIMEOUT)
 }
 
 /// A connection to a server under test, over TLS if the bench uses that. It waits at most `timeout` for an answer.
@@ -58,7 +58,7 @@ fn connect_plain(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream
         stream.set_read_timeout(Some(timeout))?;
         return Ok(Box::new(Uninterrupted(stream)));
     }
-    let stream = connect_tcp(endpoint, timeout.min(10 * PATIENCE))?;
+    let stream = connect_tcp(endpoint, timeout.min(10 * TIMEOUT))?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
     Ok(Box::new(Uninterrupted(stream)))
@@ -74,8 +74,7 @@ pub(super) fn connect_tcp(endpoint: &str, timeout: Duration) -> io::Result<TcpSt
 
 /// The text of `INFO` from an endpoint.
 pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
-    let reply =
-        Session::open(endpoint, auth_command(None, password), PATIENCE)?.call(&command(&[b"INFO"]))?;
+    let reply = Session::open(endpoint, auth_command(None, password), TIMEOUT)?.call(&command(&[b"INFO"]))?;
     let text = read::bulk(&reply).ok_or_else(|| io::Error::other("the reply to INFO is not a string"))?;
     String::from_utf8(text.into()).map_err(io::Error::other)
 }

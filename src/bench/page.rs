@@ -107,15 +107,15 @@ pub(super) fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<Stri
     if rows.is_empty() {
         return String::new();
     }
-    let head: String = columns.iter().map(|name| format!("<th>{name}</th>")).collect();
-    let head = if head.is_empty() { head } else { format!("<thead><tr>{head}</tr></thead>") };
+    let header: String = columns.iter().map(|name| format!("<th>{name}</th>")).collect();
+    let header = if header.is_empty() { header } else { format!("<thead><tr>{header}</tr></thead>") };
     let row = |cells: &Vec<String>| {
         let values: String = cells[1..].iter().map(|cell| format!("<td>{cell}</td>")).collect();
         format!("<tr><th>{}</th>{values}</tr>", cells[0])
     };
     let body: String = rows.iter().map(row).collect();
     format!(
-        "<h2>{title}</h2><div class=scroll><table class=\"{class}\">{head}<tbody>{body}</tbody></table></div>"
+        "<h2>{title}</h2><div class=scroll><table class=\"{class}\">{header}<tbody>{body}</tbody></table></div>"
     )
 }
 
@@ -140,8 +140,10 @@ fn latency_table(report: &Report) -> String {
     if let Some(twin) = &report.uniform_twin {
         rows.extend(with_kinds("uniform twin", twin.latency_us, &twin.operations));
     }
-    rows.extend(report.limit_latency_at_rate_us.map(|bare| row("bare machine, same rate", None, bare)));
-    rows.extend(report.limit_latency_us.map(|bare| row("bare machine, closed loop", None, bare)));
+    rows.extend(
+        report.limit_latency_at_rate_us.map(|baseline| row("bare machine, same rate", None, baseline)),
+    );
+    rows.extend(report.limit_latency_us.map(|baseline| row("bare machine, closed loop", None, baseline)));
     table("Latency", "numbers", &["", "count", "p50", "p90", "p99", "p99.9", "max"], &rows)
 }
 
@@ -236,17 +238,17 @@ fn middle(tick: &Tick) -> f64 {
 
 fn throughput(report: &Report, recorder: &Recorder) -> String {
     let failures = |tick: &Tick| tick.bad as f64 / TICK.as_secs_f64();
-    let bare = report.limit_per_s.filter(|_| report.offered_per_s.is_none());
+    let baseline = report.limit_per_s.filter(|_| report.offered_per_s.is_none());
     let ticks = recorder.ticks();
     let max =
-        ticks.iter().flat_map(|tick| [per_second(tick), failures(tick)]).chain(bare).fold(1.0, f64::max);
+        ticks.iter().flat_map(|tick| [per_second(tick), failures(tick)]).chain(baseline).fold(1.0, f64::max);
     let mut chart = timeline(report, recorder, Axis::rates(max));
     chart.line("a", "succeeded", ticks.iter().map(|tick| Some((middle(tick), per_second(tick)))));
     if ticks.iter().any(|tick| 0 < tick.bad) {
         chart.line("b", "failed", ticks.iter().map(|tick| Some((middle(tick), failures(tick)))));
     }
-    if let Some(rate) = bare {
-        chart.level("c dashed", "bare machine, mean", rate);
+    if let Some(rate) = baseline {
+        chart.horizontal_line("c dashed", "bare machine, mean", rate);
     }
     let recovered =
         |fault: &FaultReport| Some((fault.at_ms + fault.recovery_ms.filter(|ms| 0.0 < *ms)?) / 1e3);
@@ -281,9 +283,10 @@ fn stages_by_node(details: &Details) -> String {
         Stage::names().enumerate().flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
     {
         let nanos = node.stages[stage].total();
-        let head = [name.into(), node.id.to_string(), grouped(nanos.len() as f64)];
+        let header = [name.into(), node.id.to_string(), grouped(nanos.len() as f64)];
         rows.extend((!nanos.is_empty()).then(|| {
-            head.into_iter()
+            header
+                .into_iter()
                 .chain([0.5, 0.9, 0.99, 0.999, 1.0].map(|it| duration(quantile(&nanos, it))))
                 .collect()
         }));
@@ -334,14 +337,14 @@ fn mark_events(chart: &mut Chart, recorder: &Recorder) {
             node.events.iter().filter(|it| it.0 == kind).map(|it| (node.id, it.1.start.clamp(0.0, end)))
         }) {
             if marked.iter().all(|it| end / 100.0 < (it.0 - at).abs()) {
-                let has_room = marked.iter().all(|it| !it.1 || end / 6.0 < (it.0 - at).abs());
+                let has_space = marked.iter().all(|it| !it.1 || end / 6.0 < (it.0 - at).abs());
                 chart.mark(
                     "c dashed",
                     at,
                     row,
-                    &if has_room { format!("{kind}, node {id}") } else { String::new() },
+                    &if has_space { format!("{kind}, node {id}") } else { String::new() },
                 );
-                marked.push((at, has_room));
+                marked.push((at, has_space));
             }
         }
     }

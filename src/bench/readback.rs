@@ -6,7 +6,7 @@ use super::generator::Setup;
 use super::plan::Plan;
 use super::reply::{Answer, Errors, ReplyReader};
 use super::workload::{Asked, Workload};
-use crate::history::{Testimony, Witness};
+use crate::history::{HistoryRecorder, Recording};
 use crate::node_info;
 use bytes::BytesMut;
 use quorate_runtime::io::clock;
@@ -29,14 +29,14 @@ pub(super) fn read_back(
     plan: &Plan,
     endpoints: &[String],
     keys: &[u64],
-    witness: &mut dyn Witness,
+    history: &mut dyn HistoryRecorder,
 ) -> Result<(), LoadError> {
     let mut reader = Reader {
         workload: Workload::over_groups(plan, 0, setup.infixes),
         relaxed_order: setup.relaxed_order || 1 < setup.infixes.len(),
         timeout: setup.timeout,
         // A client of its own: none of the load's connections.
-        testimony: Testimony::new(witness, plan.connections + 1),
+        recording: Recording::new(history, plan.connections + 1),
         client: plan.connections,
     };
     let mut endpoint = 0;
@@ -67,7 +67,7 @@ struct Reader<'a> {
     workload: Workload,
     relaxed_order: bool,
     timeout: Duration,
-    testimony: Testimony<'a>,
+    recording: Recording<'a>,
     client: usize,
 }
 
@@ -103,8 +103,8 @@ impl Reader<'_> {
                 again.push(*key);
                 continue;
             }
-            self.testimony.asks(self.client, start, Asked { key: *key, write: None });
-            self.testimony.answered(&self.workload, self.client, now, answer);
+            self.recording.asks(self.client, start, Asked { key: *key, write: None });
+            self.recording.answered(&self.workload, self.client, now, answer);
         }
         Ok(again)
     }

@@ -2,7 +2,7 @@
 
 use super::machine::Host;
 use super::record::{Recorder, Tick};
-use crate::host_stalls::Standstills;
+use crate::host_stalls::HostStalls;
 use crate::units::{duration, grouped, percent_change};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -100,15 +100,15 @@ pub struct Report {
     /// How far the cores are apart.
     pub core_round_trip_ns: RoundTrip,
     /// Of the nodes' disk during the load, its warm-up included; none where that cannot be seen.
-    pub disk_standstills: Option<Standstills>,
+    pub disk_standstills: Option<HostStalls>,
     /// The same of the cores, which the host of a virtual machine may take away.
-    pub core_standstills: Option<Standstills>,
+    pub core_standstills: Option<HostStalls>,
     /// Whether what clients saw is linearizable; none if it was not asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
     /// What was still done while nodes lied; none if none was told to.
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
-    pub endured: Option<Endured>,
+    pub endured: Option<AttackReport>,
     /// From the kill of the leader to the first answer to a command sent after it. With several busy groups, until all of them serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery_ms: Option<f64>,
@@ -530,7 +530,7 @@ impl Report {
             rows.push(("  idle groups", format!("{recovery:.0} ms until each had committed a write")));
         }
         if let Some(endured) = &self.endured {
-            let Endured { attack, liars, share, calm_per_s, .. } = endured;
+            let AttackReport { attack, liars, share, calm_per_s, .. } = endured;
             let calm = grouped(*calm_per_s);
             rows.push((
                 "attack",
@@ -545,7 +545,7 @@ impl Report {
             rows.push(("", format!("{count} x {text}")));
         }
         for (name, standstills) in [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)] {
-            if let Some(Standstills { count: count @ 1.., total_ms, longest_ms }) = standstills {
+            if let Some(HostStalls { count: count @ 1.., total_ms, longest_ms }) = standstills {
                 rows.push((
                     name,
                     format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms"),
@@ -672,7 +672,7 @@ pub(super) fn sample() -> Report {
 
 /// What a group still did.
 #[derive(Clone, Debug, Serialize, PartialEq)]
-pub struct Endured {
+pub struct AttackReport {
     /// The attack's name.
     pub attack: String,
     /// The number of Byzantine nodes that ran it.

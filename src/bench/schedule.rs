@@ -32,7 +32,7 @@ pub(super) struct Fault {
 pub(super) enum Action {
     Kill,
     Pause,
-    Partition,
+    Split,
     SlowDisk(Duration),
 }
 
@@ -74,7 +74,7 @@ impl Action {
         match self {
             Action::Kill => "kill",
             Action::Pause => "pause",
-            Action::Partition => "partition",
+            Action::Split => "partition",
             Action::SlowDisk(_) => "slow-disk",
         }
     }
@@ -82,7 +82,7 @@ impl Action {
     fn parse(text: &str) -> Result<Action, String> {
         let max = Duration::from_millis(FLUSH_DELAY_MS_MAX);
         let (name, delay) = text.split_once('=').map_or((text, None), |(name, delay)| (name, Some(delay)));
-        let all = [Action::Kill, Action::Pause, Action::Partition, Action::SlowDisk(SLOW_DISK)];
+        let all = [Action::Kill, Action::Pause, Action::Split, Action::SlowDisk(SLOW_DISK)];
         match (all.into_iter().find(|action| action.name() == name.trim()), delay) {
             (Some(action), None) => Ok(action),
             (Some(Action::SlowDisk(_)), Some(delay)) => {
@@ -134,10 +134,10 @@ impl Fault {
             (_, Victim::Node(index)) if nodes <= index => {
                 format!("names node {}, but the ids are 1 to {nodes}", index + 1)
             }
-            (Action::Partition, _) | (_, Victim::Follower) if nodes < 2 => {
+            (Action::Split, _) | (_, Victim::Follower) if nodes < 2 => {
                 "needs a second node; raise --nodes".to_string()
             }
-            (Action::Partition, _) if is_native => "does not work with --native; omit that".to_string(),
+            (Action::Split, _) if is_native => "does not work with --native; omit that".to_string(),
             _ => return Ok(()),
         };
         Err(format!("--fault {name} {problem}"))

@@ -5,10 +5,10 @@ use super::limit::node::{self, NodeOptions, Stop};
 use super::limit::pbft::MESSAGE_BYTES;
 use super::plan::{Distribution, Plan};
 use super::workload::{KEY_PREFIX, Workload};
-use crate::history::{Ended, Seen, Witness};
+use crate::history::{Ended, HistoryRecorder, Seen};
 use crate::workload::mix::Mix;
 use quorate_core::base::{GROUP_ONE, View};
-use quorate_core::wire::codec::{self, Heads};
+use quorate_core::wire::codec::{self, HeaderBuffer};
 use quorate_core::wire::{Message, frame, pbft};
 use quorate_runtime::io::{Uring, UringOptions};
 use std::collections::{HashMap, HashSet};
@@ -222,12 +222,12 @@ fn a_lost_connection_goes_to_the_next_endpoint_and_recovery_is_timed() {
 
 /// The operations that a history recorder received.
 #[derive(Default)]
-struct Heard {
+struct Recorded {
     ended: HashMap<Ended, u64>,
     reads: HashSet<Option<Vec<u8>>>,
 }
 
-impl Witness for Heard {
+impl HistoryRecorder for Recorded {
     fn ended(&mut self, operation: &Seen<'_>) {
         assert!(operation.start <= operation.end && operation.key.starts_with(KEY_PREFIX));
         assert!(operation.wrote.is_none() || operation.read.is_none());
@@ -251,20 +251,20 @@ fn a_witness_hears_of_every_command_however_it_ends() {
             _ => (number < 200).then(|| obey(name)),
         }
     });
-    let mut heard = Heard::default();
+    let mut recorded = Recorded::default();
     let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
     let endpoints = [responder(answer)];
     let mut phases = Phases::default();
     let measured =
-        generate(&mut driver, &plan(), &endpoints, Arc::default(), &mut phases, Some(&mut heard)).unwrap();
-    let count = |ended| heard.ended.get(&ended).copied().unwrap_or(0);
+        generate(&mut driver, &plan(), &endpoints, Arc::default(), &mut phases, Some(&mut recorded)).unwrap();
+    let count = |ended| recorded.ended.get(&ended).copied().unwrap_or(0);
     assert!(0 < measured.lost && 0 < count(Ended::Refused) && measured.lost <= count(Ended::Unknown));
     // Of what broke off with a connection the server has seen only the first command.
     let most = asked.load(Ordering::Relaxed) + measured.lost * 2;
-    let all = heard.ended.values().sum::<u64>();
+    let all = recorded.ended.values().sum::<u64>();
     assert!(asked.load(Ordering::Relaxed) <= all && all <= most, "{all} of at most {most}");
     assert_eq!(
-        heard.reads,
+        recorded.reads,
         HashSet::from([None, Some(b"value".to_vec())]),
         "no write of ours has that value"
     );
@@ -279,17 +279,17 @@ fn after_a_load_every_key_is_read_back_through_whoever_answers() {
         let first = refused.fetch_add(1, Ordering::Relaxed) < 3;
         Some(if first { b"-CLUSTERDOWN no leader\r\n".to_vec() } else { obey(name) })
     });
-    let mut heard = Heard::default();
+    let mut recorded = Recorded::default();
     let endpoints = ["/nonexistent/socket".to_string(), responder(answer)];
     super::readback::read_back(
         super::generator::Setup::PLAIN,
         &plan(),
         &endpoints,
         &[3, 5, 7, 9],
-        &mut heard,
+        &mut recorded,
     )
     .unwrap();
-    assert_eq!(heard.ended, HashMap::from([(Ended::Done, 4)]));
+    assert_eq!(recorded.ended, HashMap::from([(Ended::Done, 4)]));
 }
 
 #[test]
@@ -332,7 +332,7 @@ struct Thread {
 }
 
 /// A bare machine; the process that leads is the last.
-fn bare(
+fn baseline(
     nodes: usize,
     pbft: Option<usize>,
     dir: Option<&std::path::Path>,
@@ -340,7 +340,7 @@ fn bare(
 ) -> Vec<Thread> {
     let mut all: Vec<Thread> = Vec::new();
     for index in 0..nodes {
-        let (tell, told) = channel();
+        let (tell, receiver) = channel();
         let known = if pbft.is_some() || index + 1 == nodes { &all[..] } else { &[] };
         let options = NodeOptions {
             listen: "127.0.0.1:0".into(),
@@ -355,7 +355,7 @@ fn bare(
             let announce = move |address: &str, stop: Stop| tell.send((address.to_string(), stop)).unwrap();
             node::run(options, announce).unwrap();
         });
-        let (address, stop) = told.recv().unwrap();
+        let (address, stop) = receiver.recv().unwrap();
         all.push(Thread { address, stop, thread });
     }
     all
@@ -368,7 +368,7 @@ fn the_bare_machine_answers_every_command_once() {
     let command_bytes = Workload::new(&plan, 0).write_bytes();
     for (nodes, pbft) in [(3, None), (1, Some(7)), (4, Some(7)), (4, Some(4)), (7, Some(7))] {
         for dir in [None, Some(place.path())] {
-            let mut all = bare(nodes, pbft, dir, command_bytes);
+            let mut all = baseline(nodes, pbft, dir, command_bytes);
             let measured = run(&plan, &[all[nodes - 1].address.clone()], 0);
             assert!(0 < measured.ok, "{nodes} nodes, pbft: {pbft:?}, disk: {}", dir.is_some());
             assert_eq!((measured.errors, measured.indeterminate, measured.lost), (0, 0, 0));
@@ -383,9 +383,9 @@ fn the_bare_machine_answers_every_command_once() {
 #[test]
 fn a_vote_of_the_bare_machine_is_as_long_as_a_real_one() {
     let message = Message::Pbft(pbft::Message::Prepare { view: View(0), votes: vec![pbft::Vote::default()] });
-    let mut heads = Heads::new();
-    codec::encode(&mut heads, GROUP_ONE, &message);
-    assert_eq!(MESSAGE_BYTES, frame::HEADER_BYTES + heads.len());
+    let mut headers = HeaderBuffer::new();
+    codec::encode(&mut headers, GROUP_ONE, &message);
+    assert_eq!(MESSAGE_BYTES, frame::HEADER_BYTES + headers.len());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_node::admin::routes::audit::{entry_from_json, entry_to_json};
 use quorate_node::status::Client;
 use quorate_runtime::config::text_file;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_store::commands::system::audit::{self, ENTRIES_MAX, Entry, LISTED_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ impl Page {
 }
 
 fn page(address: &str, query: &str) -> Result<Page, Failure> {
-    let reply = Client::new(address, PATIENCE, None).get(&format!("/audit?{query}"))?;
+    let reply = Client::new(address, HTTP_TIMEOUT, None).get(&format!("/audit?{query}"))?;
     let foreign = |error| Failure::new(Exit::ServerError, format!("{address}: /audit: {error}"));
     serde_json::from_str(&reply.body).map_err(foreign)
 }
@@ -122,9 +122,9 @@ fn row(entry: &Value) -> Vec<String> {
 
 fn list(addresses: &[String], after: Option<u64>, limit: u64, output: Output) -> Result<(), Failure> {
     let Page { first, last, entries } = from_any(addresses, |address| fetch(address, after, limit))?;
-    let head = ["SEQ", "TIME", "BY", "KIND", "NAME", "NODE", "TEXT"].map(String::from).to_vec();
+    let header = ["SEQ", "TIME", "BY", "KIND", "NAME", "NODE", "TEXT"].map(String::from).to_vec();
     output.print(
-        || columns(&std::iter::once(head).chain(entries.iter().map(row)).collect::<Vec<_>>()),
+        || columns(&std::iter::once(header).chain(entries.iter().map(row)).collect::<Vec<_>>()),
         || json!({ "first": first, "last": last, "entries": entries }),
     );
     Ok(())

@@ -3,11 +3,11 @@
 use super::client;
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
-use super::verify::{Book, Judgement};
+use super::verify::{Book, CheckResult};
 use quorate_bench::LoadError;
 use quorate_bench::cli::{self, BenchArgs, LimitNodeArgs};
 use quorate_bench::generator::Measured;
-use quorate_bench::report::{Endured, Report};
+use quorate_bench::report::{AttackReport, Report};
 use quorate_bench::run::Outcome;
 use std::path::Path;
 
@@ -38,15 +38,15 @@ fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
     let (mut all, mut failures) = (Vec::new(), Vec::new());
     for args in each {
         match measure(args, None) {
-            Ok((outcome, judgement)) => {
+            Ok((outcome, checked)) => {
                 failures.extend(most_succeeded(&outcome.measured).err());
-                failures.extend(judgement.and_then(|judgement| judgement.outcome().err()));
+                failures.extend(checked.and_then(|checked| checked.outcome().err()));
                 let Report { endured, verified, .. } = outcome.report;
                 if let Some(endured) = endured {
-                    let endured = Endured { verified, ..endured };
+                    let endured = AttackReport { verified, ..endured };
                     if output == Output::Text {
-                        let head = if all.is_empty() { Endured::HEAD } else { "" };
-                        put(&format!("{head}{}", endured.row()));
+                        let header = if all.is_empty() { AttackReport::HEADER } else { "" };
+                        put(&format!("{header}{}", endured.row()));
                     }
                     all.push(endured);
                 }
@@ -66,7 +66,7 @@ fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
 
 fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     let results = (!args.no_results).then_some(args.results.as_path());
-    let (outcome, judgement) = measure(args, results)?;
+    let (outcome, checked) = measure(args, results)?;
     if let Some(dir) = results {
         cli::write_files(dir, &outcome)?;
     }
@@ -74,7 +74,7 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     results
         .into_iter()
         .for_each(|dir| output.progress()(&format!("the report is {}", dir.join("report.html").display())));
-    let verdict = judgement.and_then(|judgement| judgement.outcome().err());
+    let verdict = checked.and_then(|checked| checked.outcome().err());
     let missed =
         outcome.report.slo.and_then(|slo| Some(format!("{} was missed: {}", slo.objective, slo.missed?)));
     let missed = missed.map(|why| Failure::new(Exit::CheckFailed, why));
@@ -82,15 +82,15 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// One run, and with `--verify` what its history says, which goes to `results`.
-fn measure(args: &BenchArgs, results: Option<&Path>) -> Result<(Outcome, Option<Judgement>), Failure> {
+fn measure(args: &BenchArgs, results: Option<&Path>) -> Result<(Outcome, Option<CheckResult>), Failure> {
     if !args.verify {
         return Ok((cli::run(args, None, client::beside)?, None));
     }
     let mut book = Book::open(results)?;
     let mut outcome = cli::run(args, Some(&mut book), client::beside)?;
-    let judgement = book.judge()?;
-    outcome.report.verified = Some(judgement.verified.clone());
-    Ok((outcome, Some(judgement)))
+    let checked = book.check()?;
+    outcome.report.verified = Some(checked.verified.clone());
+    Ok((outcome, Some(checked)))
 }
 
 /// A run in which most commands fail does not measure the server's performance.

@@ -74,7 +74,7 @@ pub(crate) fn read(path: &Path, spool: &Path) -> Result<Vec<Entry>, Failure> {
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).map_err(|error| Failure::io(path, "read it", &error))?),
     };
-    let (mut archive, mut entries, mut room) = (tar::Archive::new(source), Vec::new(), MEMORY_BYTES_MAX);
+    let (mut archive, mut entries, mut space) = (tar::Archive::new(source), Vec::new(), MEMORY_BYTES_MAX);
     let invalid = |_| not_a_bundle(path);
     for entry in archive.entries().map_err(invalid)? {
         let mut entry = entry.map_err(invalid)?;
@@ -88,9 +88,9 @@ pub(crate) fn read(path: &Path, spool: &Path) -> Result<Vec<Entry>, Failure> {
         let (copied, content) = match () {
             _ if !is_plain => return Err(not_a_bundle(path)),
             _ if kind.is_dir() => (0, Content::Directory),
-            _ if size <= room || is_config(&name) && size <= CONFIG_BYTES_MAX => {
+            _ if size <= space || is_config(&name) && size <= CONFIG_BYTES_MAX => {
                 let mut bytes = Vec::new();
-                room = room.saturating_sub(size);
+                space = space.saturating_sub(size);
                 (entry.read_to_end(&mut bytes).map_err(invalid)? as u64, Content::Bytes(bytes))
             }
             _ => {

@@ -29,7 +29,7 @@ pub fn read(
     path: Option<&Path>,
     believe: impl FnOnce(&Resolved, &Path) -> Result<CertificateChain, String>,
 ) -> Result<CertificateChain, Failure> {
-    let Some(path) = path else { return Ok(members::lineage(config)) };
+    let Some(path) = path else { return Ok(members::initial_chain(config)) };
     believe(config, path).map_err(|why| {
         let message = format!(
             "{}: {why}; export the epoch certificate chain again with `quorate ctl members charter`",
@@ -54,7 +54,7 @@ pub fn write(
     let config = config.ok_or_else(|| {
         Failure::usage("the certificate chain is verified against the initial members; pass --config FILE")
     })?;
-    let charters = match members::has_learners(config) {
+    let certificates = match members::has_learners(config) {
         true => {
             let token = Token::read(&config.admin.token_file)
                 .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
@@ -63,11 +63,11 @@ pub fn write(
         }
         false => shown(config, nodes).charters().to_vec(),
     };
-    let Some(epoch) = charters.last().map(|last| last.membership.epoch) else {
+    let Some(epoch) = certificates.last().map(|last| last.membership.epoch) else {
         let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";
         return Err(Failure::new(Exit::Unhealthy, message));
     };
-    members::write(&charters, &args.to).map_err(|error| Failure::io(&args.to, "write it", &error))?;
+    members::write(&certificates, &args.to).map_err(|error| Failure::io(&args.to, "write it", &error))?;
 
     output.print(
         || format!("wrote the certificate chain up to epoch {epoch} to {}", args.to.display()),

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use quorate_runtime::config::units;
 use quorate_sim::history::{
-    self, Format, FormatError, History, Limits, Model, Offence, Report, Verdict, formats, timeline,
+    self, Counterexample, Format, FormatError, History, Limits, Model, Report, Verdict, formats, timeline,
 };
 use serde_json::{Value, json};
 use std::fs::File;
@@ -176,7 +176,7 @@ impl Limits for Watch {
     fn memory(&self) -> usize {
         self.memory
     }
-    fn judged(&mut self, operations: usize) {
+    fn key_checked(&mut self, operations: usize) {
         self.bar.inc(operations as u64);
     }
 }
@@ -192,13 +192,14 @@ fn to_text(history: &History, format: Format, report: &Report, seconds: f64) -> 
         report.model.name(),
         report.steps,
     );
-    text += &offences_text(history, report);
+    text += &counterexamples_text(history, report);
     text
 }
 
 /// The first few parts that contradict themselves, for people.
-pub fn offences_text(history: &History, report: &Report) -> String {
-    let mut text: String = report.offences.iter().map(|offence| offence_text(history, offence)).collect();
+pub fn counterexamples_text(history: &History, report: &Report) -> String {
+    let mut text: String =
+        report.offences.iter().map(|offence| counterexample_text(history, offence)).collect();
     if report.failed.len() > report.offences.len() {
         text += &format!("and {} more keys\n", report.failed.len() - report.offences.len());
     }
@@ -210,7 +211,7 @@ pub fn offences_text(history: &History, report: &Report) -> String {
     text
 }
 
-fn offence_text(history: &History, offence: &Offence) -> String {
+fn counterexample_text(history: &History, offence: &Counterexample) -> String {
     let key = &history.keys[offence.key as usize];
     let mut text = format!("\nkey {key:?}, initial value {}:\n", offence.before.join(" or "));
     let row = |place: &u32| {
@@ -239,7 +240,7 @@ fn to_json(file: &Path, history: &History, format: Format, report: &Report, seco
         let o = &history.operations[*place as usize];
         json!({"line": o.line, "client": o.client, "operation": timeline::cut(&o.to_string(), SHOWN_MAX), "start": o.start, "end": o.end})
     };
-    let offence = |offence: &Offence| {
+    let offence = |offence: &Counterexample| {
         json!({
             "key": name(&offence.key), "before": offence.before, "minimal": offence.minimal, "freed": offence.freed.len(),
             "operations": offence.core.iter().map(operation).collect::<Vec<_>>(),

@@ -5,7 +5,7 @@ use quorate_core::base::GroupId;
 use quorate_core::catalog::DEFAULT_CLASS;
 use quorate_core::catalog::change::check_name;
 use quorate_node::status::Client;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde::Deserialize;
 use std::ops::Range;
 
@@ -86,11 +86,11 @@ impl ChosenGroup {
 }
 
 fn first_group(address: &str, name_or_id: &str) -> Result<Option<Listed>, ClientError> {
-    let reply = match Client::new(address, PATIENCE, None).get(&format!("/groups?group={name_or_id}&limit=1"))
-    {
-        Err(ClientError::Refused { status: 404, .. }) => return Ok(None),
-        other => other?,
-    };
+    let reply =
+        match Client::new(address, HTTP_TIMEOUT, None).get(&format!("/groups?group={name_or_id}&limit=1")) {
+            Err(ClientError::Refused { status: 404, .. }) => return Ok(None),
+            other => other?,
+        };
     let foreign =
         |error| ClientError::Foreign { address: address.to_owned(), why: format!("/groups: {error}") };
     let list: List = serde_json::from_str(&reply.body).map_err(foreign)?;

@@ -12,7 +12,7 @@ use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
 use quorate_node::error::{CoreError, RunError};
 use quorate_node::identity::{keys, members};
-use quorate_node::native_client::Outside;
+use quorate_node::native_client::NativeClientSetup;
 use quorate_node::startup::reload::{Source, check_protected};
 use quorate_runtime::config::address;
 use quorate_runtime::io::clock::wall;
@@ -52,7 +52,7 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     config.tls.take_if(|_| !args.tls && quorate_runtime::config::is_local(&args.listen));
     let secret = read_key(&args.key_file)?;
     check_protected(&config, &args.listen).map_err(Failure::usage)?;
-    let lineage = certificate_chain::read(&config, args.charter.as_deref(), members::beginning_of)?;
+    let chain = certificate_chain::read(&config, args.charter.as_deref(), members::beginning_of)?;
     process::share_memory();
     if args.stop_with_stdin {
         stop_with_stdin()?;
@@ -64,9 +64,9 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
             || json!({"ready": true, "client": id.0, "clients": clients}),
         );
     };
-    let (listen, life) = (args.listen.clone(), next_life(&args.key_file));
+    let (listen, incarnation) = (args.listen.clone(), next_incarnation(&args.key_file));
     let read = || args.settings.layers().map_err(|failure| failure.message);
-    let client = Outside { config, secret, lineage, listen, life };
+    let client = NativeClientSetup { config, secret, chain, listen, incarnation };
     client.run(Some(Source { layers, read: &read }), announce).map_err(|error| match error {
         // It has no data that could be damaged, so its supervisor may start it again.
         RunError::Core(CoreError::Failed { why, .. }) => Failure::new(Exit::Error, why),
@@ -76,12 +76,12 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
 
 /// The time, unless the clock has been set back since the last life, of which a file beside the key tells. Where none can be written the clock
 /// has to do.
-fn next_life(key_file: &Path) -> u64 {
+fn next_incarnation(key_file: &Path) -> u64 {
     let file = key_file.with_extension("life");
     let last = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse::<u64>().ok());
-    let life = wall().0.max(last.map_or(0, |last| last.saturating_add(1)));
-    let _read_only = std::fs::write(&file, format!("{life}\n"));
-    life
+    let incarnation = wall().0.max(last.map_or(0, |last| last.saturating_add(1)));
+    let _read_only = std::fs::write(&file, format!("{incarnation}\n"));
+    incarnation
 }
 
 pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
@@ -95,10 +95,10 @@ pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
 pub(super) fn beside(client: &NativeClient) -> Result<Box<dyn Driver>, LoadError> {
     let begin = || -> Result<Box<dyn Driver>, Failure> {
         let config = Settings::of(&client.config, &client.set).resolve()?;
-        let (secret, lineage) = (read_key(&client.key_file)?, members::lineage(&config));
+        let (secret, chain) = (read_key(&client.key_file)?, members::initial_chain(&config));
         let listen = client.listen.display().to_string();
-        let life = next_life(&client.key_file);
-        Ok(Box::new(Outside { config, secret, lineage, listen, life }.beside()?))
+        let incarnation = next_incarnation(&client.key_file);
+        Ok(Box::new(NativeClientSetup { config, secret, chain, listen, incarnation }.beside()?))
     };
     begin().map_err(|failure| LoadError::Native { why: failure.message, exit: failure.exit as u8 })
 }
@@ -120,9 +120,12 @@ mod tests {
         let scratch = Scratch::new("life");
         let key_file = scratch.path().join("client-64.key");
         let now = wall().0;
-        let first = next_life(&key_file);
+        let first = next_incarnation(&key_file);
         assert!((now..now + (1 << 40)).contains(&first));
         std::fs::write(scratch.path().join("client-64.life"), (2 * first).to_string()).expect("a file");
-        assert_eq!((next_life(&key_file), next_life(&key_file)), (2 * first + 1, 2 * first + 2));
+        assert_eq!(
+            (next_incarnation(&key_file), next_incarnation(&key_file)),
+            (2 * first + 1, 2 * first + 2)
+        );
     }
 }

@@ -57,9 +57,9 @@ impl Children {
         self.nodes.iter().for_each(|(_, child)| _ = process::resume(child.id()));
     }
 
-    /// The next node that has ended by itself, waiting at most `patience`.
-    pub fn ended(&mut self, patience: Duration) -> Option<(NodeId, ExitStatus)> {
-        let deadline = clock::monotonic().after(patience);
+    /// The next node that has ended by itself, waiting at most `timeout`.
+    pub fn ended(&mut self, timeout: Duration) -> Option<(NodeId, ExitStatus)> {
+        let deadline = clock::monotonic().after(timeout);
         loop {
             for index in 0..self.nodes.len() {
                 if let Ok(Some(status)) = self.nodes[index].1.try_wait() {

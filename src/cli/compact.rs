@@ -6,7 +6,7 @@ use crate::output::Output;
 use clap::Args;
 use quorate_node::status::Client;
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::{ClientError, PATIENCE, in_parallel};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -97,7 +97,7 @@ impl Run<'_> {
         query: Option<&str>,
     ) -> Result<BTreeMap<String, State>, Failure> {
         let ask = |address: &str| {
-            let client = Client::new(address, PATIENCE, Some(self.token.clone()));
+            let client = Client::new(address, HTTP_TIMEOUT, Some(self.token.clone()));
             query.map_or_else(
                 || client.get("/compaction"),
                 |query| client.post(&format!("/compaction{query}")),

@@ -93,8 +93,8 @@ fn to_text(layers: &Layers) -> String {
             knob.help.to_owned(),
         ]
     };
-    let head = ["KEY", "VALUE", "LIMITS", "FROM", "MEANING"].map(String::from).to_vec();
-    let mut text = columns(&std::iter::once(head).chain(layers.all().map(row)).collect::<Vec<_>>());
+    let header = ["KEY", "VALUE", "LIMITS", "FROM", "MEANING"].map(String::from).to_vec();
+    let mut text = columns(&std::iter::once(header).chain(layers.all().map(row)).collect::<Vec<_>>());
     text.extend(automatic_placement(layers).map(|choice| format!("\n{}\n", choice.explain())));
     for (array, tables) in [(MEMBERS_KEY, &layers.members), (GROUPS_KEY, &layers.groups)] {
         if !tables.is_empty() {

@@ -13,8 +13,8 @@ use super::healing::{self, HealingAsk};
 use super::latency::{self, LatencyArgs};
 use super::members::drain::{self, DrainArgs};
 use super::members::{self, KeysAsk, MembersAsk, MembersCommand};
+use super::network_split::{self, MonitorArgs};
 use super::output::{Output, columns};
-use super::partition::{self, MonitorArgs};
 use super::redundancy::Redundancy;
 use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
@@ -26,7 +26,7 @@ use quorate_core::protocol::ProtocolKind;
 use quorate_node::status::health::{Finding, Health, State};
 use quorate_node::status::{Client, Facts};
 use quorate_runtime::config::{Resolved, address};
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -216,7 +216,7 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
             members::change_keys(what, &nodes.addresses, config, file, output)
         }
         Ask::Monitor(what) => {
-            partition::monitor(what, &nodes.addresses, &nodes.token(what.token_file.as_ref())?, output)
+            network_split::monitor(what, &nodes.addresses, &nodes.token(what.token_file.as_ref())?, output)
         }
         Ask::Suspects(what) => suspects::run(what, &nodes.addresses, output),
         Ask::Features { what } => features::run(what, &nodes.addresses, |file| nodes.token(file), output),
@@ -304,8 +304,10 @@ impl Nodes {
     fn ask(&self) -> Result<Vec<Answered>, Failure> {
         let id = self.group_id()?;
         let ask = |address: &String| {
-            let answer =
-                id.map_or_else(|| Client::new(address, PATIENCE, None).status(), |id| status_of(address, id));
+            let answer = id.map_or_else(
+                || Client::new(address, HTTP_TIMEOUT, None).status(),
+                |id| status_of(address, id),
+            );
             (address.clone(), answer)
         };
         let answers = self.addresses.iter().map(ask).collect();
@@ -317,18 +319,18 @@ impl Nodes {
 
     /// Who is in the group, as most of those say who answer; the first of them shows its links.
     fn members(&self, output: Output) -> Result<(), Failure> {
-        let (mut told, mut failed) = (Vec::new(), Vec::new());
+        let (mut reports, mut failed) = (Vec::new(), Vec::new());
         for address in &self.addresses {
-            match Told::by(address) {
-                Ok(one) => told.push(one),
+            match NodeReport::by(address) {
+                Ok(one) => reports.push(one),
                 Err(error) => failed.push(error),
             }
         }
-        let votes = |one: &&Told| told.iter().filter(|other| other.group == one.group).count();
-        let Some(shown) = told.iter().rev().max_by_key(votes) else {
+        let votes = |one: &&NodeReport| reports.iter().filter(|other| other.group == one.group).count();
+        let Some(shown) = reports.iter().rev().max_by_key(votes) else {
             return Err(failed.pop().expect("at least one address is known").into());
         };
-        let differ = told.iter().filter(|other| other.group != shown.group);
+        let differ = reports.iter().filter(|other| other.group != shown.group);
         let differ = differ.map(|other| format!("{} reports a different membership", other.address));
         let failed: Vec<String> = failed.iter().map(ClientError::to_string).chain(differ).collect();
         match self.group.as_ref().filter(|group| !group.includes(GROUP_ONE)) {
@@ -371,7 +373,7 @@ impl CtlArgs {
 }
 
 fn status_of(address: &str, group: GroupId) -> Result<Facts, ClientError> {
-    let reply = Client::new(address, PATIENCE, None).get(&format!("/statusz?group={}", group.0))?;
+    let reply = Client::new(address, HTTP_TIMEOUT, None).get(&format!("/statusz?group={}", group.0))?;
     serde_json::from_str(&reply.body).map_err(|error| ClientError::Foreign {
         address: address.to_owned(),
         why: format!("/statusz: {error}"),
@@ -411,7 +413,7 @@ fn admin_endpoints(typed: &[String]) -> Result<Vec<String>, Failure> {
 }
 
 /// What a node tells of its group.
-struct Told {
+struct NodeReport {
     address: String,
     facts: Facts,
     answer: Value,
@@ -419,9 +421,9 @@ struct Told {
     group: Value,
 }
 
-impl Told {
-    fn by(address: &str) -> Result<Told, ClientError> {
-        let client = Client::new(address, PATIENCE, None);
+impl NodeReport {
+    fn by(address: &str) -> Result<NodeReport, ClientError> {
+        let client = Client::new(address, HTTP_TIMEOUT, None);
         let (facts, reply) = (client.status()?, client.get("/members")?);
         let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
         let mut group = answer.clone();
@@ -430,11 +432,11 @@ impl Told {
                 !["node", "id", "boundary", "base_slot", "base_digest"].contains(&name.as_str())
             });
         }
-        Ok(Told { address: address.to_string(), facts, answer, group })
+        Ok(NodeReport { address: address.to_string(), facts, answer, group })
     }
 
     /// The same for a group other than group 1, which has no native clients.
-    fn within(&self, group: &Listed) -> Told {
+    fn within(&self, group: &Listed) -> NodeReport {
         let with_role = |member: &Value| {
             let position = member["position"].as_u64().or(member["id"].as_u64())? as u8;
             let (is_learner, is_witness) =
@@ -459,7 +461,7 @@ impl Told {
             "epoch": 0, "f": faulty, "operator": self.answer["operator"], "members": members, "clients": [], "retired": [], "base_slot": 0,
         });
         let facts = Facts { protocol: group.protocol.clone(), ..self.facts.clone() };
-        Told { address: self.address.clone(), facts, answer, group: Value::Null }
+        NodeReport { address: self.address.clone(), facts, answer, group: Value::Null }
     }
 }
 
@@ -475,8 +477,8 @@ pub(crate) fn present(config: &Resolved) -> Vec<String> {
     if config.cluster.operator.is_none() || !config.group.protocol.capabilities().is_reconfigurable() {
         return named;
     }
-    let lineage = certificate_chain::shown(config, &named);
-    let now = lineage.latest().members.iter().map(|member| member.admin.clone());
+    let chain = certificate_chain::shown(config, &named);
+    let now = chain.latest().members.iter().map(|member| member.admin.clone());
     // In the first epoch the configuration lists just these.
     let now: Vec<String> = now.filter(|admin| !admin.is_empty()).collect();
     if now.is_empty() { named } else { now }
@@ -536,8 +538,8 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     let warnings = Vec::from_iter(health.findings.iter().map(|finding| &finding.text));
     let sample = samples.first().cloned().unwrap_or_default();
     let text = format!("{}\n\n{text}", health.first_line());
-    let view = partition::merged(facts.iter().copied());
-    let text = text + &partition::section(view.as_ref()) + &redundancy.section();
+    let view = network_split::merged(facts.iter().copied());
+    let text = text + &network_split::section(view.as_ref()) + &redundancy.section();
     let text = text + &crate::usage::section(&sample, class);
     let unfinished = members::report::unfinished(addresses.iter().zip(facts));
     let text = text + &members::report::unfinished_section(&unfinished);
@@ -599,7 +601,7 @@ fn groups_table(answers: &[Answered]) -> Option<String> {
     let all = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     let newest =
         all().max_by_key(|facts| facts.catalog_version).filter(|f| 1 < f.groups.total || 1 < f.shards)?;
-    let head = ["NODE", "MEMBER OF", "LEADS", "AWAKE", "NO LEADER"].map(String::from).to_vec();
+    let header = ["NODE", "MEMBER OF", "LEADS", "AWAKE", "NO LEADER"].map(String::from).to_vec();
     let row = |Facts { node, groups, .. }: &Facts| {
         let counts =
             [groups.hosted, groups.led, groups.awake, groups.leaderless].map(|count| count.to_string());
@@ -609,7 +611,7 @@ fn groups_table(answers: &[Answered]) -> Option<String> {
     let (groups, shards) = (counted(newest.groups.total, "group"), counted(newest.shards.into(), "shard"));
     Some(format!(
         "{groups} on {shards}:\n{}",
-        columns(&std::iter::once(head).chain(all().map(row)).collect::<Vec<_>>())
+        columns(&std::iter::once(header).chain(all().map(row)).collect::<Vec<_>>())
     ))
 }
 
@@ -621,13 +623,15 @@ fn as_json((address, answer): &Answered) -> Value {
 }
 
 fn table(answers: &[Answered]) -> String {
-    let head =
+    let header =
         ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "PEERS UP", "LOG", "RESIDENT", "ADMIN"];
     let running = answers.iter().find(|(_, answer)| answer.is_ok());
     let members =
         running.filter(|_| answers.iter().any(|(_, answer)| answer.is_err())).and_then(|(address, _)| {
-            serde_json::from_str::<Value>(&Client::new(address, PATIENCE, None).get("/members").ok()?.body)
-                .ok()
+            serde_json::from_str::<Value>(
+                &Client::new(address, HTTP_TIMEOUT, None).get("/members").ok()?.body,
+            )
+            .ok()
         });
     let position_of = |address: &str| {
         let member = members.as_ref()?["members"].as_array()?.iter().find(|it| it["admin"] == address)?;
@@ -638,7 +642,7 @@ fn table(answers: &[Answered]) -> String {
         Ok(f) => vec![
             f.node.to_string(),
             if f.role.is_empty() { "recovering".into() } else { f.role.clone() },
-            reign(f),
+            epoch_term(f),
             f.leader.map_or("none".into(), |l| l.to_string()),
             f.commit.to_string(),
             f.applied.to_string(),
@@ -650,7 +654,7 @@ fn table(answers: &[Answered]) -> String {
     };
     let (good, bad): (Vec<_>, Vec<_>) = answers.iter().partition(|(_, a)| a.is_ok());
     let mut text = columns(
-        &std::iter::once(head.map(String::from).to_vec())
+        &std::iter::once(header.map(String::from).to_vec())
             .chain(good.into_iter().map(row))
             .collect::<Vec<_>>(),
     );
@@ -659,7 +663,7 @@ fn table(answers: &[Answered]) -> String {
 }
 
 /// The term; of a pbft group whose members have changed, epoch and view.
-fn reign(facts: &Facts) -> String {
+fn epoch_term(facts: &Facts) -> String {
     match facts.epoch {
         0 => facts.term.to_string(),
         epoch => format!("{epoch}.{}", facts.term),
@@ -671,7 +675,7 @@ fn mebibytes(bytes: u64) -> String {
 }
 
 fn members(
-    Told { facts, answer, .. }: &Told,
+    NodeReport { facts, answer, .. }: &NodeReport,
     spares: &[Value],
     failed: &[String],
     output: Output,
@@ -699,11 +703,11 @@ fn members(
         ["epoch", "f", "operator", "members", "clients", "retired", "next_id", "boundary", "base_slot"];
     output.print(
         || {
-            let head = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK", "ROLE"].map(String::from).to_vec();
+            let header = ["NODE", "PEERS", "CLIENTS", "ADMIN", "LINK", "ROLE"].map(String::from).to_vec();
             let rows = answer["members"].as_array().into_iter().flatten().map(row);
             let spare = |spare: &Value| [&row(spare)[..4], &["-".into(), "spare".into()]].concat();
             let mut text = columns(
-                &std::iter::once(head).chain(rows).chain(spares.iter().map(spare)).collect::<Vec<_>>(),
+                &std::iter::once(header).chain(rows).chain(spares.iter().map(spare)).collect::<Vec<_>>(),
             );
             if ProtocolKind::named(&facts.protocol)
                 .is_some_and(|protocol| protocol.capabilities().is_byzantine())
@@ -732,7 +736,7 @@ fn members(
 fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
     let leader = agreed(answers).ok_or_else(|| no_leader(answers))?;
     let named = answers.iter().filter_map(|(_, a)| a.as_ref().ok()).filter(|f| f.leader == Some(leader));
-    let newest = named.map(Facts::reign).max();
+    let newest = named.map(Facts::epoch_term).max();
     output.print(
         || format!("node {leader} leads {}", newest.unwrap_or_default()),
         || json!({"leader": leader, "term": newest.map(|r| r.term), "epoch": newest.map(|r| r.epoch)}),
@@ -753,7 +757,7 @@ fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Resu
             }
             None => has_majority && !is_leaderless(&answers),
         };
-        if !is_changing || PATIENCE <= begun.elapsed() {
+        if !is_changing || HTTP_TIMEOUT <= begun.elapsed() {
             return Err(failure);
         }
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -778,7 +782,7 @@ fn transfer_once(
     let group = nodes.group_id()?.map(|group| format!("group={}", group.0));
     let query: Vec<String> = to.map(|to| format!("to={to}")).into_iter().chain(group).collect();
     let path = format!("/leader/transfer{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"));
-    let reply = Client::new(address, PATIENCE, Some(token)).post(&path)?;
+    let reply = Client::new(address, HTTP_TIMEOUT, Some(token)).post(&path)?;
     let outcome: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     output.print(
         || outcome["outcome"].as_str().unwrap_or("done").to_string(),
@@ -856,7 +860,7 @@ mod tests {
     #[test]
     fn an_epoch_is_told_apart_from_its_views() {
         let facts = |epoch, term| Facts { epoch, term, ..Facts::default() };
-        assert_eq!([reign(&facts(3, 2)), reign(&facts(0, 7))], ["3.2", "7"]);
+        assert_eq!([epoch_term(&facts(3, 2)), epoch_term(&facts(0, 7))], ["3.2", "7"]);
     }
 
     #[test]

@@ -70,9 +70,9 @@ fn replay(files: &[PathBuf], f: Option<u8>, output: Output) -> Result<(), Failur
             format!("{:.1} s", (to_ms - from_ms) as f64 / 1e3),
         ]
     };
-    let head = ["DETECTOR", "OBSERVER", "SUSPECT", "CAUSE", "TIME_MS", "FOR"].map(String::from).to_vec();
+    let header = ["DETECTOR", "OBSERVER", "SUSPECT", "CAUSE", "TIME_MS", "FOR"].map(String::from).to_vec();
     output.print(
-        || columns(&Vec::from_iter([head].into_iter().chain(found.iter().map(row)))),
+        || columns(&Vec::from_iter([header].into_iter().chain(found.iter().map(row)))),
         || json!({"suspicions": found}),
     );
     Ok(())

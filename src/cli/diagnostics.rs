@@ -6,7 +6,7 @@ use crate::output::Output;
 use clap::Args;
 use quorate_node::status::Client;
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::{Access, PATIENCE, in_parallel};
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ pub(crate) fn profile(
     output: Output,
 ) -> Result<(), Failure> {
     let is_meant = |address: &str| {
-        let client = Client::new(address, PATIENCE, None);
+        let client = Client::new(address, HTTP_TIMEOUT, None);
         match args.node {
             Some(id) => client
                 .get("/host")
@@ -75,7 +75,7 @@ pub(crate) fn profile(
         return Err(answers.into_iter().find_map(Result::err).map_or(unknown, Failure::from));
     };
     output.progress()(&format!("Sampling {address} for {}.", units::show_duration(args.duration)));
-    let client = Client::new(address, args.duration.saturating_add(6 * PATIENCE), Some(token));
+    let client = Client::new(address, args.duration.saturating_add(6 * HTTP_TIMEOUT), Some(token));
     let stacks = client.post(&format!("/profile?ms={}", args.duration.as_millis()))?.body;
     let (graph, samples) = crate::flame_graph::draw(&format!("CPU of {address}"), &stacks);
     let content = if args.to.extension().is_some_and(|it| it == "folded") { stacks } else { graph };
@@ -104,7 +104,7 @@ pub(crate) fn collect(
     let access = Access { read_token: token.or(Access::current().read_token), ..Access::current() };
     let ask = |address: &str| {
         let (client, mut found) =
-            (Client::new(address, PATIENCE, None).with_access(access.clone()), Vec::new());
+            (Client::new(address, HTTP_TIMEOUT, None).with_access(access.clone()), Vec::new());
         for (path, name) in COLLECTED {
             match client.look(path) {
                 Ok(reply) if matches!(reply.status, 200 | 503) => {

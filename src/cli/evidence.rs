@@ -16,7 +16,7 @@ use quorate_node::identity::members;
 use quorate_node::snapshot_files::proofs;
 use quorate_node::status::Client;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -70,24 +70,26 @@ pub(super) fn run(
         ask(nodes, &mut all)?
     };
     all.retain(|proof, _| chosen.is_none_or(|chosen| chosen.includes(group_of(proof))));
-    let lineage = config.map(|config| lineage_of(args, config, nodes)).transpose()?;
+    let chain = config.map(|config| load_chain(args, config, nodes)).transpose()?;
     let catalog = OnceCell::new();
-    let judged = |proof: &Bytes| {
-        let (config, lineage) = config.zip(lineage.as_ref())?;
-        let catalog = || catalog.get_or_init(|| trusted_catalog(config, lineage, nodes));
+    let verify_proof = |proof: &Bytes| {
+        let (config, chain) = config.zip(chain.as_ref())?;
+        let catalog = || catalog.get_or_init(|| trusted_catalog(config, chain, nodes));
         Some(match group_of(proof) {
-            GROUP_ONE => registry::verify_evidence(&config.default_class_settings(), lineage, proof),
+            GROUP_ONE => registry::verify_evidence(&config.default_class_settings(), chain, proof),
             group => verify_in(catalog(), group, config, proof),
         })
     };
-    let exhibits: Vec<Exhibit> =
-        all.into_iter().map(|(proof, seen_by)| Exhibit { verdict: judged(&proof), proof, seen_by }).collect();
+    let exhibits: Vec<Exhibit> = all
+        .into_iter()
+        .map(|(proof, seen_by)| Exhibit { verdict: verify_proof(&proof), proof, seen_by })
+        .collect();
     output.print(
         || format!("{}\n{}", table(&exhibits).trim_end(), failed.join("\n")),
         || json!({ "evidence": exhibits.iter().map(as_json).collect::<Vec<_>>(), "failed": failed }),
     );
-    match lineage.filter(|_| args.verify) {
-        Some(lineage) => sum_up(&exhibits, lineage.latest().epoch),
+    match chain.filter(|_| args.verify) {
+        Some(chain) => sum_up(&exhibits, chain.latest().epoch),
         None => Ok(()),
     }
 }
@@ -99,13 +101,13 @@ fn group_of(proof: &[u8]) -> GroupId {
 
 /// The newest catalog that a node shows with the operator's signature, or else the one in the configuration. An unsigned catalog could
 /// give a node any key.
-fn trusted_catalog(config: &Resolved, lineage: &CertificateChain, nodes: &[String]) -> Catalog {
+fn trusted_catalog(config: &Resolved, chain: &CertificateChain, nodes: &[String]) -> Catalog {
     let shown = |address: &String| {
-        let reply = Client::new(address, PATIENCE, None).get("/catalog").ok()?;
+        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/catalog").ok()?;
         Catalog::decode(&from_hex(serde_json::from_str::<Value>(&reply.body).ok()?["catalog"].as_str()?)?)
     };
     let is_trusted = |catalog: &Catalog| {
-        catalog.cluster == config.cluster.id && catalog.is_signed_by(lineage.latest().operator)
+        catalog.cluster == config.cluster.id && catalog.is_signed_by(chain.latest().operator)
     };
     let newest = nodes.iter().filter_map(shown).filter(is_trusted).max_by_key(|catalog| catalog.version);
     newest.unwrap_or_else(|| config.catalog())
@@ -130,17 +132,17 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
             // Without the certificates, a slot does not show its epoch. So a proof that fails may be of one in between.
             let mut verdicts = [current, class.membership()].into_iter().map(verify);
             verdicts
-                .find(|verdict| matches!(verdict, Verdict::Convicts(_) | Verdict::Unsigned(_)))
+                .find(|verdict| matches!(verdict, Verdict::Valid(_) | Verdict::Unsigned(_)))
                 .unwrap_or(Verdict::Unknown)
         }
     }
 }
 
 /// How the members came about.
-fn lineage_of(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
+fn load_chain(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
     match &args.charter {
         None if !args.is_offline() => Ok(certificate_chain::shown(config, nodes)),
-        path => certificate_chain::read(config, path.as_deref(), members::lineage_of),
+        path => certificate_chain::read(config, path.as_deref(), members::read_chain),
     }
 }
 
@@ -215,7 +217,7 @@ fn ask(nodes: &[String], all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<Vec<S
 }
 
 fn kept_at(address: &str) -> Result<Vec<Bytes>, ClientError> {
-    let reply = Client::new(address, PATIENCE, None).get("/evidence")?;
+    let reply = Client::new(address, HTTP_TIMEOUT, None).get("/evidence")?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let proof = |one: &Value| one["proof"].as_str().and_then(from_hex).map(Bytes::from);
     let proofs = answer["evidence"].as_array().and_then(|all| all.iter().map(proof).collect());
@@ -225,8 +227,8 @@ fn kept_at(address: &str) -> Result<Vec<Bytes>, ClientError> {
 
 fn verdict(exhibit: &Exhibit) -> String {
     match exhibit.verdict {
-        Some(Verdict::Convicts(0)) => "valid".into(),
-        Some(Verdict::Convicts(epoch)) => format!("valid in epoch {epoch}"),
+        Some(Verdict::Valid(0)) => "valid".into(),
+        Some(Verdict::Valid(epoch)) => format!("valid in epoch {epoch}"),
         Some(Verdict::Fails(epoch)) => format!("invalid for the keys of epoch {epoch}"),
         Some(Verdict::Unsigned(_)) => "share is invalid; sender not provable".into(),
         Some(Verdict::Unknown) => "key unknown".into(),
@@ -246,7 +248,7 @@ fn table(exhibits: &[Exhibit]) -> String {
     if exhibits.is_empty() {
         return "no evidence of Byzantine behaviour".to_string();
     }
-    let head = ["ACCUSED", "KIND", "VERDICT", "DETAILS", "HELD BY"].map(String::from).to_vec();
+    let header = ["ACCUSED", "KIND", "VERDICT", "DETAILS", "HELD BY"].map(String::from).to_vec();
     let row = |exhibit: &Exhibit| {
         let (accused, kind, what) = claim(exhibit);
         let what = match group_of(&exhibit.proof) {
@@ -255,13 +257,13 @@ fn table(exhibits: &[Exhibit]) -> String {
         };
         vec![accused, kind.into(), verdict(exhibit), what, exhibit.seen_by.join(", ")]
     };
-    columns(&std::iter::once(head).chain(exhibits.iter().map(row)).collect::<Vec<_>>())
+    columns(&std::iter::once(header).chain(exhibits.iter().map(row)).collect::<Vec<_>>())
 }
 
 fn as_json(exhibit: &Exhibit) -> Value {
     let (accused, kind, what) = claim(exhibit);
     let (holds, epoch) = match exhibit.verdict {
-        Some(Verdict::Convicts(epoch)) => (Some(true), Some(epoch)),
+        Some(Verdict::Valid(epoch)) => (Some(true), Some(epoch)),
         Some(Verdict::Fails(epoch)) => (Some(false), Some(epoch)),
         Some(Verdict::Unsigned(epoch)) => (None, Some(epoch)),
         Some(Verdict::Unknown) | None => (None, None),
@@ -286,8 +288,9 @@ mod tests {
     use quorate_core::wire::pbft::{Accusation, Proof, Vote};
 
     fn proof() -> Bytes {
-        let word = |value| (Vote { slot: Slot(8), digest: Digest([value; 32]) }, Signature([value; 64]));
-        let proof = Proof::Checkpoints(word(1), word(2));
+        let signed_vote =
+            |value| (Vote { slot: Slot(8), digest: Digest([value; 32]) }, Signature([value; 64]));
+        let proof = Proof::Checkpoints(signed_vote(1), signed_vote(2));
         Accusation { group: GROUP_ONE, accused: NodeId(3), proof, cosignatures: Vec::new() }.encode()
     }
 
@@ -306,8 +309,8 @@ mod tests {
     #[test]
     fn a_proof_that_does_not_hold_and_one_that_cannot_be_judged_have_their_exit_codes() {
         let exhibit = |verdict| Exhibit { proof: proof(), seen_by: Vec::new(), verdict: Some(verdict) };
-        let (holds, fails) = (exhibit(Verdict::Convicts(2)), exhibit(Verdict::Fails(2)));
-        assert!(sum_up(&[exhibit(Verdict::Convicts(0))], 2).is_ok());
+        let (holds, fails) = (exhibit(Verdict::Valid(2)), exhibit(Verdict::Fails(2)));
+        assert!(sum_up(&[exhibit(Verdict::Valid(0))], 2).is_ok());
         assert_eq!(as_json(&holds)["epoch"], json!(2));
         let unknown = exhibit(Verdict::Unknown);
         let why = sum_up(&[holds, unknown], 2).unwrap_err();
@@ -330,7 +333,7 @@ mod tests {
         use quorate_core::base::View;
         use quorate_core::crypto::{SecretKey, SigningKey};
         use quorate_core::wire::bft::EpochCertificate;
-        use quorate_core::wire::pbft::{Words, signed_checkpoint, signed_proposals};
+        use quorate_core::wire::pbft::{SignedProposals, signed_checkpoint, signed_proposals};
         use quorate_runtime::config::Layers;
         let scratch = quorate_runtime::io::scratch::Scratch::new("judged");
         let args = InitArgs { protocol: "pbft".into(), ..InitArgs::of(scratch.path(), 4) };
@@ -343,41 +346,41 @@ mod tests {
         };
         let (config, keys) = (read(&made.nodes[0]), made.nodes.iter().map(key).collect::<Vec<_>>());
         let (early, late) = (&keys[3], SigningKey::from_entropy([9; 32]));
-        let first = quorate_node::identity::members::lineage(&config);
+        let first = quorate_node::identity::members::initial_chain(&config);
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
-        let mut charter = EpochCertificate::unsigned(vote, membership);
-        let signed = charter.signed(GROUP_ONE);
-        let word = |(id, key): (u8, &SigningKey)| (NodeId(id), key.sign(&signed));
-        charter.signatures = (1..).zip(&keys).take(3).map(word).collect();
+        let mut certificate = EpochCertificate::unsigned(vote, membership);
+        let signed = certificate.signed(GROUP_ONE);
+        let sign = |(id, key): (u8, &SigningKey)| (NodeId(id), key.sign(&signed));
+        certificate.signatures = (1..).zip(&keys).take(3).map(sign).collect();
         let mut both = first.clone();
-        assert!(both.follow(&charter));
+        assert!(both.follow(&certificate));
         let accuse =
             |proof| Accusation { group: GROUP_ONE, accused: NodeId(4), proof, cosignatures: Vec::new() };
         let vote = |slot, value| Vote { slot: Slot(slot), digest: Digest([value; 32]) };
         let checkpoints = |slot, key: &SigningKey| {
-            let word = |value| {
+            let signed_vote = |value| {
                 let vote = vote(slot, value);
                 (vote, key.sign(&signed_checkpoint(GROUP_ONE, &vote)))
             };
-            accuse(Proof::Checkpoints(word(1), word(2)))
+            accuse(Proof::Checkpoints(signed_vote(1), signed_vote(2)))
         };
         let proposals = |epoch, key: &SigningKey| {
-            let words = |value| {
+            let sign_proposals = |value| {
                 let (view, votes) = (View::first_of(epoch), vec![vote(70, value)]);
                 let signature = key.sign(&signed_proposals(GROUP_ONE, view, &votes));
-                Words { view, votes, signature, cosignature: Default::default() }
+                SignedProposals { view, votes, signature, cosignature: Default::default() }
             };
-            accuse(Proof::Proposals(words(1), words(2)))
+            accuse(Proof::Proposals(sign_proposals(1), sign_proposals(2)))
         };
         for (accusation, known, expected) in [
-            (checkpoints(64, early), &both, Verdict::Convicts(0)),
+            (checkpoints(64, early), &both, Verdict::Valid(0)),
             (checkpoints(72, early), &both, Verdict::Fails(1)),
-            (checkpoints(72, &late), &both, Verdict::Convicts(1)),
-            (proposals(0, early), &first, Verdict::Convicts(0)),
+            (checkpoints(72, &late), &both, Verdict::Valid(1)),
+            (proposals(0, early), &first, Verdict::Valid(0)),
             (proposals(0, &late), &both, Verdict::Fails(0)),
-            (proposals(1, &late), &both, Verdict::Convicts(1)),
+            (proposals(1, &late), &both, Verdict::Valid(1)),
             (proposals(1, early), &both, Verdict::Fails(1)),
             (proposals(1, &late), &first, Verdict::Unknown),
             (Accusation { accused: NodeId(5), ..checkpoints(72, &late) }, &both, Verdict::Unknown),
@@ -413,7 +416,7 @@ mod tests {
                     .encode();
             verify_in(&config.catalog(), group_of(&proof), &config, &proof)
         };
-        assert_eq!([verdict(2, 2), verdict(3, 3)], [Verdict::Convicts(0); 2]);
+        assert_eq!([verdict(2, 2), verdict(3, 3)], [Verdict::Valid(0); 2]);
         assert_eq!(
             [verdict(3, 2), verdict(4, 4), verdict(5, 5)],
             [Verdict::Fails(0), Verdict::Fails(0), Verdict::Unknown]

@@ -67,8 +67,8 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
     report.notes.extend(ambiguous.iter().map(|key| {
         format!("warning: Redis 8.8.0 and Valkey 9.1.0 crash on the stream {key}, which has a string of 16,378 or 2,097,146 bytes; load the file into an earlier release, or delete that entry.")
     }));
-    let line = |words: &Words| {
-        Vec::from_iter(words.iter().map(|word| format!("\"{}\"", word.escape_ascii()))).join(" ") + "\n"
+    let line = |argv: &Argv| {
+        Vec::from_iter(argv.iter().map(|arg| format!("\"{}\"", arg.escape_ascii()))).join(" ") + "\n"
     };
     if !indexes.is_empty() {
         let path = PathBuf::from(format!("{}.indexes", args.to.display()));
@@ -103,7 +103,7 @@ impl ExportArgs {
     }
 }
 
-type Words = Vec<Vec<u8>>;
+type Argv = Vec<Vec<u8>>;
 
 /// The one class that is converted.
 pub(crate) struct Selection<'a> {
@@ -118,7 +118,7 @@ pub(crate) fn convert_class<'a>(
     selection: Selection<'a>,
     to: &'a Path,
     output: Output,
-) -> Result<(Report, Vec<Words>), Failure> {
+) -> Result<(Report, Vec<Argv>), Failure> {
     let file = File::create_new(to).map_err(|error| Failure::io(to, "create it", &error))?;
     let mut converter = Converter::new(file, to)?;
     converter.selection = Some(selection);
@@ -148,7 +148,7 @@ struct Converter<'a> {
     directory: &'a Path,
     report: Report,
     /// The commands that create the indexes.
-    indexes: Vec<Words>,
+    indexes: Vec<Argv>,
     has_json: bool,
     has_field_deadlines: bool,
     /// The first keys with `write::Value::has_ambiguous_trailer`.
@@ -159,7 +159,7 @@ impl<'a> Converter<'a> {
     /// `path` is the name that `file` has in the end.
     fn new(file: File, path: &'a Path) -> Result<Converter<'a>, Failure> {
         let mut out = RdbFile { file: BufWriter::new(file), path, checksum: Some(CRC.digest()) };
-        out.put(write::FILE_HEAD)?;
+        out.put(write::FILE_HEADER)?;
         let (selection, report, indexes, has_json, has_field_deadlines, ambiguous) = Default::default();
         Ok(Converter {
             out,
@@ -175,7 +175,7 @@ impl<'a> Converter<'a> {
 
     fn finish(&mut self) -> Result<(), Failure> {
         // An alias needs its index.
-        self.indexes.sort_by_key(|words| !words[0].eq_ignore_ascii_case(b"FT.CREATE"));
+        self.indexes.sort_by_key(|argv| !argv[0].eq_ignore_ascii_case(b"FT.CREATE"));
         self.out.put(write::FILE_END)?;
         let checksum = self.out.checksum.take().map_or(0, |it| it.finalize());
         self.out.put(&checksum.to_le_bytes())?;
@@ -313,10 +313,10 @@ impl<'a> Converter<'a> {
             }
             Ok(())
         })?;
-        for words in state.index_commands() {
-            if !indexes.contains(&words) {
-                report.indexes += usize::from(words[0].eq_ignore_ascii_case(b"FT.CREATE"));
-                indexes.push(words);
+        for argv in state.index_commands() {
+            if !indexes.contains(&argv) {
+                report.indexes += usize::from(argv[0].eq_ignore_ascii_case(b"FT.CREATE"));
+                indexes.push(argv);
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_core::limits::NODES_MAX;
 use quorate_node::status::{Client, Facts};
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,12 +37,12 @@ pub(super) fn run(
     if !args.excuse.is_empty() && survey.level() < survey.newest() {
         let (token, level) = (token()?, survey.level());
         let ids: Vec<String> = args.excuse.iter().map(u8::to_string).collect();
-        let (begun, mut told) = (Instant::now(), BTreeSet::new());
+        let (begun, mut reported) = (Instant::now(), BTreeSet::new());
         // A node that is starting may answer late, and its level also rises while it replays its log.
         while survey.level() < survey.common(&args.excuse).max(level + 1) {
             // Every live member must agree, so that in a PBFT group no Byzantine member can excuse another.
-            for (address, _) in survey.nodes.iter().filter(|(address, _)| told.insert(address.clone())) {
-                let client = Client::new(address, PATIENCE, Some(token.clone()));
+            for (address, _) in survey.nodes.iter().filter(|(address, _)| reported.insert(address.clone())) {
+                let client = Client::new(address, HTTP_TIMEOUT, Some(token.clone()));
                 client.post(&format!("/feature-level?excuse={}", ids.join(",")))?;
             }
             if RISE_WAIT < begun.elapsed() {
@@ -72,7 +72,7 @@ impl Survey {
     fn of(addresses: &[String]) -> Result<Survey, ClientError> {
         let (mut nodes, mut failed) = (Vec::new(), None);
         for address in addresses {
-            match Client::new(address, PATIENCE, None).status() {
+            match Client::new(address, HTTP_TIMEOUT, None).status() {
                 Ok(facts) => nodes.push((address.clone(), facts)),
                 Err(error) => failed = Some(error),
             }

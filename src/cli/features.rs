@@ -5,7 +5,7 @@ use super::output::{Output, put};
 use super::suspects::ask_all;
 use clap::Subcommand;
 use quorate_node::status::Client;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ pub(super) fn run(
             let (body, token) =
                 (json!({ "scores": scores, "ttl_seconds": ttl }).to_string(), token(token_file.as_ref())?);
             let post = |address: &str| {
-                Client::new(address, PATIENCE, Some(token.clone()))
+                Client::new(address, HTTP_TIMEOUT, Some(token.clone()))
                     .post_body("/suspects/scores", body.as_bytes())
             };
             let (accepted, errors) = ask_all(addresses, post)?;
@@ -89,7 +89,7 @@ fn export(addresses: &[String], path: &str, out: Option<&PathBuf>, output: Outpu
     if output == Output::Json && out.is_none() {
         return Err(Failure::usage("the features are CSV; leave out `-o json`, or add --out FILE"));
     }
-    let (replies, errors) = ask_all(addresses, |address| Client::new(address, PATIENCE, None).get(path))?;
+    let (replies, errors) = ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, None).get(path))?;
     let mut rows: Vec<&str> = replies.iter().flat_map(|reply| reply.body.lines().skip(1)).collect();
     rows.sort_by_cached_key(|row| row.split(',').next().and_then(|time| time.parse::<u64>().ok()));
     let header = replies.iter().find_map(|reply| reply.body.lines().next());

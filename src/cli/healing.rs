@@ -8,7 +8,7 @@ use clap::builder::PossibleValuesParser;
 use quorate_node::status::Client;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ pub(super) enum HealingAsk {
 /// The answer to `GET /healing` of a node that can read the shared state, or else of any node.
 pub(super) fn state(addresses: &[String]) -> Result<Value, Failure> {
     let ask = |address: &str| {
-        let reply = Client::new(address, PATIENCE, None).get("/healing")?;
+        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/healing")?;
         Ok(serde_json::from_str::<Value>(&reply.body).unwrap_or_default())
     };
     let mut answers = addresses.iter().filter_map(|address| ask(address).ok());
@@ -94,7 +94,9 @@ pub(super) fn run(
         }
     };
     let token = token(token_file.as_ref())?;
-    from_any(addresses, |address| Ok(Client::new(address, 2 * PATIENCE, Some(token.clone())).post(&path)?))?;
+    from_any(addresses, |address| {
+        Ok(Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone())).post(&path)?)
+    })?;
     output.print(|| text, || json);
     Ok(())
 }
@@ -111,9 +113,9 @@ pub(super) fn cell(value: &Value) -> String {
 /// Empty without rows.
 pub(super) fn table(title: &str, rows: &Value, fields: &[&str]) -> String {
     let Some(rows) = rows.as_array().filter(|rows| !rows.is_empty()) else { return String::new() };
-    let head = fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect();
+    let header = fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect();
     let rows = rows.iter().map(|row| fields.iter().map(|field| cell(&row[*field])).collect());
-    format!("\n{title}:\n{}", columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>()))
+    format!("\n{title}:\n{}", columns(&std::iter::once(header).chain(rows).collect::<Vec<_>>()))
 }
 
 fn describe(state: &Value) -> String {

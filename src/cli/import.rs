@@ -11,9 +11,9 @@ use crate::output::Output;
 use crate::tls::ConnectArgs;
 use clap::Args;
 use quorate_import::commands::Statistics;
-use quorate_import::link::Server;
 use quorate_import::live::Live;
 use quorate_import::report::{NAMES_MAX, Report};
+use quorate_import::resp_client::Server;
 use quorate_import::target::Target;
 use quorate_import::values::{GEO_SET, Pass};
 use quorate_node::control::backup::Progress as _;
@@ -102,7 +102,7 @@ pub(crate) fn run(args: &ImportArgs, output: Output) -> Result<(), Failure> {
             output,
         );
     };
-    let fields = dry_run::judge(capacity, report);
+    let fields = dry_run::evaluate(capacity, report);
     print(report, &format!("Read {keys}, and changed nothing{indexes}."), fields, output);
     check(report, "the dry run found")
 }

@@ -140,15 +140,15 @@ fn unpack(entries: &[Entry]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn call(words: &[&str]) -> Result<(), Failure> {
-    let why = match Command::new(words[0]).args(&words[1..]).output() {
+fn call(argv: &[&str]) -> Result<(), Failure> {
+    let why = match Command::new(argv[0]).args(&argv[1..]).output() {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => error.to_string(),
     };
     Err(Failure::new(
         Exit::Io,
-        format!("`{}` failed: {why}\nCorrect that, and run the installation again", words.join(" ")),
+        format!("`{}` failed: {why}\nCorrect that, and run the installation again", argv.join(" ")),
     ))
 }
 

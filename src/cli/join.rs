@@ -309,7 +309,7 @@ mod tests {
     use super::*;
     use crate::init::topology;
     use quorate_core::base::NodeId;
-    use quorate_node::identity::members::{charters, joining};
+    use quorate_node::identity::members::{certificates, joining};
     use quorate_runtime::io::scratch::Scratch;
 
     fn args(dir: &Path, protocol: &str, id: Option<u8>) -> InitArgs {
@@ -346,7 +346,7 @@ mod tests {
                 Token::read(&config.admin.token_file).unwrap().reveal(),
                 Token::read(&first.token_file).unwrap().reveal()
             );
-            let why = charters(&config).unwrap_err().to_string();
+            let why = certificates(&config).unwrap_err().to_string();
             assert!(why.contains("`quorate ctl members add` writes"), "{why}");
             let again = create(&args(&dir, "raft", Some(5)), &first.nodes[0].config).unwrap_err();
             assert!(again.message.contains("never overwrites"), "{again}");

@@ -23,7 +23,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership};
-use quorate_node::control::members::blocking::{write_charter, write_charters};
+use quorate_node::control::members::blocking::{write_certificates, write_charter};
 use quorate_node::control::members::{Control, Edit, Joiner, Options, Outcome, Request, Signer};
 use quorate_node::identity::keys::{check_kind, generate, write};
 use quorate_node::identity::members::{self, joining};
@@ -316,10 +316,10 @@ fn add_client(session: &Session<'_>, args: &AddClientArgs) -> Result<(), Failure
     let outcome =
         session.submit(&Request::Edit(Edit::AddClient(NativeClient { id, key, signing_key })), None)?;
     let charter = args.key_file.with_extension("charter");
-    match &outcome.charters[..] {
+    match &outcome.certificates[..] {
         _ if is_dry_run => (),
         [] => write_charter(&outcome.membership, None, &charter)?,
-        charters => write_charters(charters, None, &charter)?,
+        certificates => write_certificates(certificates, None, &charter)?,
     }
     let charter = if outcome.membership.epoch == 0 {
         String::new()
@@ -445,9 +445,9 @@ impl<'a> Session<'a> {
                 new.charter.display()
             )));
         }
-        let write = |charters: &[EpochCertificate], catalog: Option<&Catalog>| {
+        let write = |certificates: &[EpochCertificate], catalog: Option<&Catalog>| {
             new.filter(|_| written.is_none())
-                .map_or(Ok(()), |new| write_charters(charters, catalog, &new.charter))
+                .map_or(Ok(()), |new| write_certificates(certificates, catalog, &new.charter))
         };
         let load = || load(&self.key_file);
         let control = Control { signer: Signer::Load(&load), admitted: Some(&write), ..self.control.clone() };

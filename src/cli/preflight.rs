@@ -42,7 +42,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
             .try_for_each(|file| Token::read(file).map(drop))
             .map_err(|error| quorate_runtime::http::token::about_read_token(&error)),
         crate::tls::check(config, &mut notes),
-        members::charters(config).map(drop).map_err(|error| error.to_string()),
+        members::certificates(config).map(drop).map_err(|error| error.to_string()),
         data(config, &mut notes),
         addresses(config, &mut notes),
         listener("client.listen", &config.client.listen),
@@ -110,7 +110,7 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
         ErrorKind::NotFound => SuperblockError::Missing { file: file.clone() }.to_string(),
         _ => no_access(&file, &error),
     })?;
-    let found = superblock::judge(&file, &bytes, Some(identity)).map_err(|error| error.to_string())?;
+    let found = superblock::validate(&file, &bytes, Some(identity)).map_err(|error| error.to_string())?;
     if found.membership != [0; 32] && found.membership != config.membership().0 {
         return Err(SuperblockError::Regrouped { file }.to_string());
     }

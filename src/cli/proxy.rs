@@ -5,7 +5,7 @@ use super::output::{Output, columns};
 use super::start::stop_with_stdin;
 use clap::{Args, Subcommand};
 use quorate_bench::proxy::control::{LINE_MAX, ask};
-use quorate_bench::proxy::{Detour, Pattern, Relay, RelayOptions, Shape};
+use quorate_bench::proxy::{Pattern, ProxyPort, Relay, RelayOptions, Shape};
 use quorate_runtime::config::address;
 use quorate_runtime::io::driver::Driver;
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
@@ -34,8 +34,8 @@ pub enum ProxyCommand {
 #[derive(Args, Debug)]
 pub struct RunArgs {
     /// Relay node FROM's connections to node TO: listen on LISTEN and forward to TARGET (repeatable). Return traffic is the link TO>FROM
-    #[arg(long = "detour", required = true, value_parser = Detour::parse, value_name = "FROM,TO=LISTEN,TARGET")]
-    detours: Vec<Detour>,
+    #[arg(long = "detour", required = true, value_parser = ProxyPort::parse, value_name = "FROM,TO=LISTEN,TARGET")]
+    detours: Vec<ProxyPort>,
     /// Initial link settings (repeatable; later ones win), such as '1>* latency=50ms,jitter=50ms', '* stall'
     #[arg(long = "shape", value_parser = parse_shape, value_name = "LINKS SHAPE")]
     shapes: Vec<(Pattern, Shape)>,
@@ -169,7 +169,8 @@ fn announce(relay: &Relay<'_>, output: Output) {
         lines.chain(ask).collect::<String>() + "ready"
     };
     let to_json = || {
-        let detour = |r: &Detour| json!({"from": r.from, "to": r.to, "listen": r.listen, "target": r.target});
+        let detour =
+            |r: &ProxyPort| json!({"from": r.from, "to": r.to, "listen": r.listen, "target": r.target});
         json!({"control": control, "detours": detours.iter().map(detour).collect::<Vec<_>>()})
     };
     output.print(to_text, to_json);

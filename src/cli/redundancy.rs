@@ -2,7 +2,7 @@
 
 use crate::healing::table;
 use quorate_node::status::Client;
-use quorate_runtime::http::client::{PATIENCE, in_parallel};
+use quorate_runtime::http::client::{HTTP_TIMEOUT, in_parallel};
 use serde_json::{Value, json};
 
 /// Empty if no node reports it, as in a cluster of an earlier release.
@@ -16,8 +16,10 @@ impl Redundancy {
     /// Asks the nodes at these addresses, about one class or all.
     pub fn ask(addresses: &[String], class: Option<&str>) -> Redundancy {
         let get = |address: &str| {
-            serde_json::from_str::<Value>(&Client::new(address, PATIENCE, None).get("/tolerance").ok()?.body)
-                .ok()
+            serde_json::from_str::<Value>(
+                &Client::new(address, HTTP_TIMEOUT, None).get("/tolerance").ok()?.body,
+            )
+            .ok()
         };
         let answers: Vec<Value> = in_parallel(addresses, get).into_iter().flatten().collect();
         // Each node counts those that it reaches, so the most common answer is that of the largest side.

@@ -87,11 +87,11 @@ fn copy(args: &ClassArgs, prefix: &str, output: Output) -> Result<(), Failure> {
     report.problems.append(&mut target.report.problems);
     (report.keys, report.indexes) = (target.report.keys, 0);
     report.notes.extend(describe_expired(target.report.expired_keys));
-    let created = indexes.iter().filter(|words| words[0].eq_ignore_ascii_case(b"FT.CREATE"));
-    report.notes.extend(created.map(|words| {
+    let created = indexes.iter().filter(|argv| argv[0].eq_ignore_ascii_case(b"FT.CREATE"));
+    report.notes.extend(created.map(|argv| {
         format!(
             "The index \"{}\" does not cover the new prefix; only --replace restores it.",
-            words[1].escape_ascii()
+            argv[1].escape_ascii()
         )
     }));
     report.notes.extend(source.warnings.iter().map(|warning| format!("Warning: {warning}.")));

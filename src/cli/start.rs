@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_core::base::canary::Canary;
 use quorate_core::protocol::Capabilities;
 use quorate_core::protocol::attacks::{all_attacks, attack_named};
-use quorate_node::byzantine::{Attack, Lies};
+use quorate_node::byzantine::{Attack, AttackPlan};
 use quorate_node::error::RunError;
 use quorate_node::startup::{self, Ready};
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
@@ -58,7 +58,7 @@ fn parse_attack(name: &str) -> Result<Attack, String> {
 }
 
 /// Whether this node lies, and may: in a group that endures it, and a binary that is made for it.
-fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
+fn attack_plan(args: &StartArgs, config: &Resolved) -> Result<Option<AttackPlan>, Failure> {
     let refuse = |why: &str| Err(Failure::usage(format!("--byzantine: {why}")));
     match &config.group {
         _ if args.byzantine.is_empty() => Ok(None),
@@ -75,7 +75,7 @@ fn lies(args: &StartArgs, config: &Resolved) -> Result<Option<Lies>, Failure> {
         group => {
             match args.byzantine.iter().map(|attack| attack_named(group.protocol, attack.name())).collect() {
                 Ok(attacks) => {
-                    Ok(Some(Lies { attacks, seed: args.byzantine_seed, waits: args.byzantine_waits }))
+                    Ok(Some(AttackPlan { attacks, seed: args.byzantine_seed, waits: args.byzantine_waits }))
                 }
                 Err(why) => refuse(&why),
             }
@@ -96,7 +96,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
     let (mut layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
     let (may_rejoin, file) = (layers.may_rejoin()? || args.rejoin, &args.settings.config);
-    let lies = lies(args, &config)?;
+    let attack_plan = attack_plan(args, &config)?;
     super::sim::may_run(args.canary, cfg!(feature = "canaries"))?;
     #[cfg(feature = "canaries")]
     args.canary.into_iter().for_each(quorate_core::base::canary::in_new_threads);
@@ -115,7 +115,8 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     let read = || args.settings.layers().map_err(|failure| failure.message);
     restart::allow();
     let source = quorate_node::startup::reload::Source { layers, read: &read };
-    let ended = startup::run(config.clone(), Some(source), lies, |ready| announce(ready, scheme, output));
+    let ended =
+        startup::run(config.clone(), Some(source), attack_plan, |ready| announce(ready, scheme, output));
     // A directory that looks new is known to be behind only once the peers have seen it.
     if may_rejoin && rejoin::prepare(&config, file, output)? {
         return Err(Failure::new(

@@ -14,7 +14,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use quorate_node::admin::guard::{TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
 use quorate_node::status::Client;
 use quorate_runtime::config::{Resolved, Tls, address};
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Authority, Certificate, Credentials, Issued, Subject, TlsError};
 use serde_json::{Value, json};
@@ -231,7 +231,7 @@ pub fn renew_node(
     else {
         return Ok(None);
     };
-    let client = Client::new(address, 2 * PATIENCE, Some(token.clone()));
+    let client = Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone()));
     // The names come from the verified handshake, so a Byzantine node cannot get a certificate for another node's host.
     let Some(current) = client.certificate()? else { return Ok(None) };
     let ask = |path: &str, body: &str, field: &str| -> Result<String, Failure> {

@@ -1,11 +1,13 @@
 //! `bench --verify`: the history of a real run, recorded while it is made and checked when it has ended.
 
-use super::check::{Watch, offences_text, read_at_most};
+use super::check::{Watch, counterexamples_text, read_at_most};
 use super::exit::{Exit, Failure};
-use quorate_bench::history::{Ended, Seen, Witness};
+use quorate_bench::history::{Ended, HistoryRecorder, Seen};
 use quorate_bench::report::Verified;
 use quorate_runtime::io::scratch::Scratch;
-use quorate_sim::history::{self, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, timeline};
+use quorate_sim::history::{
+    self, HistoryWriter, Model, Outcome, Record, Recorder, Verb, Verdict, WireValue, timeline,
+};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,14 +20,14 @@ const CHECK_MEMORY: u64 = 1024;
 /// Records a history: one line an operation.
 pub struct Book {
     recorder: Recorder,
-    pen: Pen,
+    writer: HistoryWriter,
     path: PathBuf,
     /// Holds the file while nobody wants to keep it.
     scratch: Option<Scratch>,
 }
 
 /// The result of a linearizability check.
-pub struct Judgement {
+pub struct CheckResult {
     /// The result in the form that the benchmark report includes.
     pub verified: Verified,
     /// The parts that contradict themselves, for people.
@@ -44,13 +46,13 @@ impl Book {
             Recorder::new(File::create(&path)?, Some(Model::Register))
         };
         let recorder = make().map_err(|error| Failure::io(&path, "write it", &error))?;
-        Ok(Book { pen: recorder.pen(), recorder, scratch, path })
+        Ok(Book { writer: recorder.writer(), recorder, scratch, path })
     }
 
     /// Ends the history and checks it. One that is not found linearizable is kept in any case.
-    pub fn judge(self) -> Result<Judgement, Failure> {
-        let Book { recorder, pen, path, scratch } = self;
-        drop(pen);
+    pub fn check(self) -> Result<CheckResult, Failure> {
+        let Book { recorder, writer, path, scratch } = self;
+        drop(writer);
         recorder.finish().map_err(|error| Failure::io(&path, "write it", &error))?;
         let started = Instant::now();
         // The run has been paid for, so its history is checked whatever its size.
@@ -82,11 +84,15 @@ impl Book {
             seconds: started.elapsed().as_secs_f64(),
             history: kept,
         };
-        Ok(Judgement { verified, offences: offences_text(&history, &report), verdict: report.verdict })
+        Ok(CheckResult {
+            verified,
+            offences: counterexamples_text(&history, &report),
+            verdict: report.verdict,
+        })
     }
 }
 
-impl Judgement {
+impl CheckResult {
     /// Converts the verdict into the command's result.
     pub fn outcome(&self) -> Result<(), Failure> {
         let file = self.verified.history.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
@@ -106,9 +112,9 @@ impl Judgement {
     }
 }
 
-impl Witness for Book {
+impl HistoryRecorder for Book {
     fn ended(&mut self, operation: &Seen<'_>) {
-        let args = [operation.wrote.map_or(Told::Nil, Told::Text)];
+        let args = [operation.wrote.map_or(WireValue::Nil, WireValue::Text)];
         let (verb, args) = match operation.wrote {
             Some(_) => (Verb::Write, &args[..]),
             None => (Verb::Read, &args[..0]),
@@ -118,9 +124,9 @@ impl Witness for Book {
             Ended::Refused => Outcome::Fail,
             Ended::Unknown => Outcome::Unknown,
         };
-        let read = || operation.read.map_or(Told::Nil, Told::Text);
+        let read = || operation.read.map_or(WireValue::Nil, WireValue::Text);
         let says = verb == Verb::Read && outcome == Outcome::Ok;
-        self.pen.record(&Record {
+        self.writer.record(&Record {
             client: operation.client,
             key: operation.key.as_bytes(),
             verb,
@@ -148,33 +154,33 @@ mod tests {
         Seen { client: 1, key, wrote: None, read: None, ended: Ended::Done, start: 0, end: 0 }
     }
 
-    fn judge(operations: &[Seen<'_>]) -> Judgement {
+    fn check_operations(operations: &[Seen<'_>]) -> CheckResult {
         let scratch = Scratch::new("verify");
         let mut book = Book::open(Some(scratch.path())).unwrap();
         operations.iter().for_each(|operation| book.ended(operation));
-        let judgement = book.judge().unwrap();
-        assert!(judgement.verified.history.as_ref().is_some_and(|path| path.exists()));
-        judgement
+        let checked = book.check().unwrap();
+        assert!(checked.verified.history.as_ref().is_some_and(|path| path.exists()));
+        checked
     }
 
     #[test]
     fn a_lost_write_is_found_with_exit_code_7() {
         let write = Seen { wrote: Some(b"new"), start: 1, end: 2, ..seen("k") };
         let read = |value| Seen { read: value, start: 3, end: 4, ..seen("k") };
-        let good = judge(&[write, read(Some(b"new"))]);
+        let good = check_operations(&[write, read(Some(b"new"))]);
         assert_eq!((good.verified.linearizable, good.verified.operations), (Some(true), 2));
         assert!(good.outcome().is_ok());
-        let lost = judge(&[write, read(None)]);
+        let lost = check_operations(&[write, read(None)]);
         assert_eq!(lost.verified.linearizable, Some(false));
         let failure = lost.outcome().unwrap_err();
         assert_eq!(failure.exit, Exit::CheckFailed);
         assert!(failure.message.contains("read -> nil"), "{failure}");
         // Whether an unknown write took effect may differ; a refused one never did.
         let unknown = Seen { ended: Ended::Unknown, ..write };
-        assert!(judge(&[unknown, read(None)]).outcome().is_ok());
+        assert!(check_operations(&[unknown, read(None)]).outcome().is_ok());
         let refused = Seen { ended: Ended::Refused, ..write };
-        assert!(judge(&[refused, read(None)]).outcome().is_ok());
-        assert_eq!(judge(&[refused, read(Some(b"new"))]).verified.linearizable, Some(false));
+        assert!(check_operations(&[refused, read(None)]).outcome().is_ok());
+        assert_eq!(check_operations(&[refused, read(Some(b"new"))]).verified.linearizable, Some(false));
     }
 
     #[test]
@@ -183,11 +189,11 @@ mod tests {
         let path = book.path.clone();
         let mut book = book;
         book.ended(&seen("k"));
-        let judgement = book.judge().unwrap();
-        assert!(judgement.verified.history.is_none() && !path.exists());
+        let checked = book.check().unwrap();
+        assert!(checked.verified.history.is_none() && !path.exists());
         let mut book = Book::open(None).unwrap();
         book.ended(&Seen { read: Some(b"nobody wrote this"), ..seen("k") });
-        let kept = book.judge().unwrap().verified.history.unwrap();
+        let kept = book.check().unwrap().verified.history.unwrap();
         assert!(kept.exists() && kept.with_extension("html").exists());
         std::fs::remove_file(kept.with_extension("html")).unwrap();
         std::fs::remove_file(kept).unwrap();

@@ -42,15 +42,15 @@ pub const BATCH_BYTES_MAX: usize =
 /// create must be valid in longer commands too.
 pub const ARGUMENT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 /// Bytes of a message's or record's flat heads, without the entries it lists.
-pub(crate) const HEAD_BYTES_MAX: usize = 128;
+pub(crate) const HEADER_BYTES_MAX: usize = 128;
 /// Bytes that an entry adds to a frame besides its body: a flat head and a line of the table of bodies.
 pub(crate) const ENTRY_BYTES_MAX: usize = 144;
 /// Bytes of a piece of a snapshot.
-pub const PIECE_BYTES_MAX: usize = 256 * KIB;
+pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 * KIB;
 /// Ranges of a snapshot in one question for them.
 pub const RANGES_MAX: usize = 1024;
 /// The bytes of a snapshot that Raft and Paxos send ahead until they know that the link carries more.
-pub(crate) const PIECE_WINDOW_BYTES_FIRST: u64 = 1 << 20;
+pub(crate) const CHUNK_WINDOW_BYTES_FIRST: u64 = 1 << 20;
 /// Bytes of bodies in one append past its first entry, whatever `raft.append_bytes_max` says.
 pub const APPEND_BYTES_MAX: usize = 768 * KIB;
 /// Largest frame in bytes; a receiver closes the link on a longer one.
@@ -71,7 +71,7 @@ pub const FRAME_BODIES_MAX: usize = 512;
 /// The longest message: an append of as many entries as a frame has bodies.
 const LARGEST_APPEND_BYTES: usize =
     // the frame's and the message's own heads
-    2 * HEAD_BYTES_MAX
+    2 * HEADER_BYTES_MAX
     // the entries' heads
     + FRAME_BODIES_MAX * ENTRY_BYTES_MAX
     // the first entry's body may be as large as it likes
@@ -86,7 +86,7 @@ pub const BLOCK_BYTES: usize = 4096;
 /// Bytes of one record on disk.
 pub(crate) const RECORD_BYTES_MAX: usize =
     // its local head and the entry's head
-    2 * HEAD_BYTES_MAX
+    2 * HEADER_BYTES_MAX
     // its body
     + BATCH_BYTES_MAX
     // padding at both ends of the write that holds it
@@ -131,7 +131,7 @@ pub(crate) const REGISTERED_BYTES_MAX: usize = 384 * KIB;
 // Relations. Each is a fact that some code relies on.
 const _: () = assert!(NODES_MAX < 64, "a set of nodes is one word");
 const _: () = assert!(LARGEST_APPEND_BYTES <= FRAME_BYTES_MAX, "any append fits a frame of its own");
-const _: () = assert!(PIECE_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any piece fits a frame of its own");
+const _: () = assert!(SNAPSHOT_CHUNK_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any piece fits a frame of its own");
 const _: () = assert!(FRAME_BYTES_AIM <= FRAME_BYTES_MAX, "a frame is closed before it is too long");
 const _: () = assert!(RECORD_BYTES_MAX <= SEGMENT_BYTES_MIN, "a record fits the smallest segment");
 const _: () = assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize, "a position in a segment is 32 bits");

@@ -31,7 +31,7 @@ pub struct Options {
     /// Most unanswered commands of a connection; it is not read from while it has more (and the client's writes wait).
     pub pipeline_max: u64,
     /// Most commands of a connection in one turn, so that a busy one does not starve the others.
-    pub burst_commands_max: usize,
+    pub turn_commands_max: usize,
     /// A batch is closed when it has so many bytes. One command may be longer.
     pub batch_bytes_max: usize,
     /// Most bytes of batches that are not answered; beyond it commands get `-OVERLOADED`.
@@ -45,7 +45,7 @@ pub struct Options {
     /// Most unsent bytes of all connections; while there are more, those that have a share wait, and are closed after a second in
     /// which they take none.
     pub unsent_bytes_total_max: u64,
-    /// Most bytes of commands buffered for a connection that writes on without reading its replies (`seat::backlog`).
+    /// Most bytes of commands buffered for a connection that writes on without reading its replies (`conn_id::backlog`).
     pub backlog_bytes_max: usize,
     /// The limit on the bytes of such commands over all connections.
     pub backlog_bytes_total_max: usize,
@@ -69,7 +69,7 @@ impl Options {
             limits: Limits { args_max: 1 << 16, bulk_bytes_max: 8 << 20, command_bytes_max: 16 << 20 },
             connections_max: 10_000,
             pipeline_max: 64 * 1024,
-            burst_commands_max: 1024,
+            turn_commands_max: 1024,
             batch_bytes_max: 256 << 10,
             pending_bytes_max: 64 << 20,
             partial_bytes_max: 64 << 20,

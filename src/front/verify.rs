@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::base::{Digest, Instant, NodeId, NodeSet, SortedMap};
 use quorate_core::protocol::bft::{Quorum, Tally, replies_needed};
 use quorate_core::wire::hop::Failure;
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use std::time::Duration;
 
 /// The settings for verifying replies against other replicas.
@@ -20,7 +20,7 @@ pub struct Verification {
     /// This node's id.
     pub me: NodeId,
     /// With whom the group began.
-    pub first: Voices,
+    pub first: VoterSet,
     /// Reads of native clients need not be ordered.
     pub fast_reads: bool,
     /// How long the own reply waits for the others; then its outcome is unknown to the client.
@@ -28,17 +28,17 @@ pub struct Verification {
 }
 
 /// In which epoch a batch took effect, and the digest of the replies.
-type Word = (u64, Digest);
+type ReplyDigest = (u64, Digest);
 
 /// What the own store replied.
 #[derive(Debug)]
 struct Own {
     replies: Bytes,
     ends: Vec<u32>,
-    word: Word,
+    digest: ReplyDigest,
     at: Instant,
     /// Who has a voice, and how many of them must agree.
-    voices: NodeSet,
+    voters: NodeSet,
     enough: usize,
 }
 
@@ -46,7 +46,7 @@ struct Own {
 #[derive(Debug, Default)]
 struct Unverified {
     own: Option<Own>,
-    tally: Tally<Word>,
+    tally: Tally<ReplyDigest>,
 }
 
 /// The batches of writes on their way to their clients.
@@ -70,25 +70,25 @@ impl Verifier {
         at: Instant,
         number: u64,
         (replies, ends): (Bytes, Vec<u32>),
-        voices: Option<Voices>,
+        voters: Option<VoterSet>,
     ) -> Option<Outcome> {
         let Verification { me, first, fast_reads, .. } = self.settings;
         // A state without members is in epoch 0, even if `first` comes from a catalog that has begun a switch of protocol.
-        let Voices { epoch, nodes: voices, faulty } = voices.unwrap_or(Voices { epoch: 0, ..first });
-        let quorum = Quorum::new(voices.len(), faulty.into()).expect("a membership bears its liars");
-        let (word, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
+        let VoterSet { epoch, nodes: voters, faulty } = voters.unwrap_or(VoterSet { epoch: 0, ..first });
+        let quorum = Quorum::new(voters.len(), faulty.into()).expect("a membership bears its liars");
+        let (digest, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
         let batch = self.open.entry(number).or_default();
-        batch.tally.hear(me, word);
-        batch.own = Some(Own { replies, ends, word, at, voices, enough });
-        self.judge(number)
+        batch.tally.hear(me, digest);
+        batch.own = Some(Own { replies, ends, digest, at, voters, enough });
+        self.try_decide(number)
     }
     /// Another replica's word about a batch that is not answered. Gives back what may be answered now.
-    pub fn vouched(&mut self, number: u64, from: NodeId, word: Word) -> Option<Outcome> {
+    pub fn attested(&mut self, number: u64, from: NodeId, digest: ReplyDigest) -> Option<Outcome> {
         if from == self.settings.me {
             return None;
         }
-        self.open.entry(number).or_default().tally.hear(from, word);
-        self.judge(number)
+        self.open.entry(number).or_default().tally.hear(from, digest);
+        self.try_decide(number)
     }
     /// A batch is answered by other means.
     pub fn forget(&mut self, number: u64) {
@@ -98,11 +98,11 @@ impl Verifier {
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
-    fn judge(&mut self, number: u64) -> Option<Outcome> {
+    fn try_decide(&mut self, number: u64) -> Option<Outcome> {
         let Unverified { own, tally } = self.open.get(&number)?;
-        let agreed = own.as_ref().and_then(|own| tally.agreed_among(own.voices, own.enough))?;
+        let agreed = own.as_ref().and_then(|own| tally.agreed_among(own.voters, own.enough))?;
         let own = self.open.remove(&number)?.own?;
-        if own.word == agreed {
+        if own.digest == agreed {
             return Some(Outcome::Replies(own.replies, own.ends));
         }
         self.contradicted += 1;
@@ -133,28 +133,28 @@ mod tests {
     const ME: NodeId = NodeId(1);
 
     /// An epoch of the nodes from 1 on.
-    fn voices(epoch: u64, nodes: u8, faulty: u8) -> Voices {
-        Voices { epoch, nodes: (1..=nodes).map(NodeId).collect(), faulty }
+    fn voter_set(epoch: u64, nodes: u8, faulty: u8) -> VoterSet {
+        VoterSet { epoch, nodes: (1..=nodes).map(NodeId).collect(), faulty }
     }
-    fn verifier_of(first: Voices, fast_reads: bool) -> Verifier {
+    fn verifier_of(first: VoterSet, fast_reads: bool) -> Verifier {
         Verifier::new(Verification { me: ME, first, fast_reads, within: WITHIN })
     }
     fn verifier() -> Verifier {
-        verifier_of(voices(0, 4, 1), false)
+        verifier_of(voter_set(0, 4, 1), false)
     }
-    fn reply_in(verifier: &mut Verifier, number: u64, epoch: Option<Voices>) -> Option<Outcome> {
+    fn reply_in(verifier: &mut Verifier, number: u64, epoch: Option<VoterSet>) -> Option<Outcome> {
         verifier.replied(Instant::ZERO, number, (Bytes::from_static(b"+OK\r\n"), vec![5]), epoch)
     }
     fn reply(verifier: &mut Verifier, number: u64) -> Option<Outcome> {
         reply_in(verifier, number, None)
     }
-    fn right() -> Word {
+    fn right() -> ReplyDigest {
         (0, Digest::of(b"+OK\r\n"))
     }
-    fn wrong() -> Word {
+    fn wrong() -> ReplyDigest {
         (0, Digest::of(b":7\r\n"))
     }
-    fn right_in(epoch: u64) -> Word {
+    fn right_in(epoch: u64) -> ReplyDigest {
         (epoch, right().1)
     }
     fn is_answered(outcome: Option<Outcome>) -> bool {
@@ -163,28 +163,28 @@ mod tests {
 
     #[test]
     fn a_reply_from_before_a_switch_is_confirmed_although_the_catalog_is_ahead() {
-        let mut verifier = verifier_of(voices(1, 4, 1), false);
+        let mut verifier = verifier_of(voter_set(1, 4, 1), false);
         assert!(reply(&mut verifier, 1).is_none());
-        assert!(is_answered(verifier.vouched(1, NodeId(4), right())));
+        assert!(is_answered(verifier.attested(1, NodeId(4), right())));
     }
 
     #[test]
     fn the_client_gets_the_right_answer_although_a_replica_lies() {
         let mut verifier = verifier();
-        assert!(verifier.vouched(1, NodeId(4), wrong()).is_none());
+        assert!(verifier.attested(1, NodeId(4), wrong()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
-        assert!(verifier.vouched(1, NodeId(4), right()).is_none(), "who has lied has spoken");
-        assert!(is_answered(verifier.vouched(1, NodeId(3), right())));
+        assert!(verifier.attested(1, NodeId(4), right()).is_none(), "who has lied has spoken");
+        assert!(is_answered(verifier.attested(1, NodeId(3), right())));
         assert_eq!((verifier.open.len(), verifier.contradicted), (0, 0));
         // The words may come before the own reply.
-        assert!(verifier.vouched(2, NodeId(2), right()).is_none());
+        assert!(verifier.attested(2, NodeId(2), right()).is_none());
         assert!(is_answered(reply(&mut verifier, 2)));
     }
 
     #[test]
     fn the_own_word_counts_once_and_nobody_can_speak_for_this_node() {
         let mut verifier = verifier();
-        assert!(verifier.vouched(1, ME, right()).is_none());
+        assert!(verifier.attested(1, ME, right()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
         assert_eq!(verifier.deadline(), Some(Instant::ZERO.after(WITHIN)));
     }
@@ -193,8 +193,8 @@ mod tests {
     fn a_reply_that_others_contradict_is_never_given() {
         let mut verifier = verifier();
         assert!(reply(&mut verifier, 1).is_none());
-        assert!(verifier.vouched(1, NodeId(2), wrong()).is_none());
-        let outcome = verifier.vouched(1, NodeId(3), wrong());
+        assert!(verifier.attested(1, NodeId(2), wrong()).is_none());
+        let outcome = verifier.attested(1, NodeId(3), wrong());
         assert!(matches!(outcome, Some(Outcome::Failed(Failure::Unverified))));
         assert_eq!(verifier.contradicted, 1);
     }
@@ -202,9 +202,9 @@ mod tests {
     #[test]
     fn a_reply_that_too_few_confirm_ends_as_unknown_and_what_is_answered_is_forgotten() {
         let mut verifier = verifier();
-        assert!(verifier.vouched(1, NodeId(2), wrong()).is_none());
+        assert!(verifier.attested(1, NodeId(2), wrong()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
-        assert!(verifier.vouched(5, NodeId(2), wrong()).is_none());
+        assert!(verifier.attested(5, NodeId(2), wrong()).is_none());
         assert!(verifier.expire(Instant(1)).is_none());
         let expired = verifier.expire(Instant::ZERO.after(WITHIN));
         assert!(matches!(expired, Some((1, Outcome::Failed(Failure::Indeterminate)))));
@@ -215,30 +215,30 @@ mod tests {
 
     #[test]
     fn words_of_two_epochs_do_not_add_up() {
-        let mut verifier = verifier_of(voices(0, 7, 2), false);
-        let next = voices(1, 7, 2);
+        let mut verifier = verifier_of(voter_set(0, 7, 2), false);
+        let next = voter_set(1, 7, 2);
         // Whoever names another epoch than the batch took effect in lies, though the replies are equal.
         assert!(reply_in(&mut verifier, 1, Some(next)).is_none());
-        assert!(verifier.vouched(1, NodeId(2), right_in(0)).is_none());
-        assert!(verifier.vouched(1, NodeId(3), right_in(1)).is_none());
-        assert!(is_answered(verifier.vouched(1, NodeId(4), right_in(1))));
+        assert!(verifier.attested(1, NodeId(2), right_in(0)).is_none());
+        assert!(verifier.attested(1, NodeId(3), right_in(1)).is_none());
+        assert!(is_answered(verifier.attested(1, NodeId(4), right_in(1))));
         // Others may be in the next epoch before this node.
-        assert!(verifier.vouched(2, NodeId(5), right_in(1)).is_none());
-        assert!(verifier.vouched(2, NodeId(6), right_in(1)).is_none());
+        assert!(verifier.attested(2, NodeId(5), right_in(1)).is_none());
+        assert!(verifier.attested(2, NodeId(6), right_in(1)).is_none());
         assert!(is_answered(reply_in(&mut verifier, 2, Some(next))));
     }
 
     #[test]
     fn a_batch_needs_as_many_as_its_own_epoch_asks_for_and_of_its_members() {
-        let (seven, four) = (voices(0, 7, 2), voices(1, 4, 1));
+        let (seven, four) = (voter_set(0, 7, 2), voter_set(1, 4, 1));
         for (fast_reads, needed, then) in [(false, 3, 2), (true, 5, 3)] {
             let mut verifier = verifier_of(seven, fast_reads);
             assert!(reply_in(&mut verifier, 1, None).is_none());
             // Fewer may lie in the next epoch, and there fewer are asked for.
             assert!(reply_in(&mut verifier, 2, Some(four)).is_none());
-            assert!(verifier.vouched(2, NodeId(7), right_in(1)).is_none(), "it has left");
+            assert!(verifier.attested(2, NodeId(7), right_in(1)).is_none(), "it has left");
             let confirmed = |verifier: &mut Verifier, number, epoch| {
-                (2..).find(|node| is_answered(verifier.vouched(number, NodeId(*node), right_in(epoch))))
+                (2..).find(|node| is_answered(verifier.attested(number, NodeId(*node), right_in(epoch))))
             };
             assert_eq!(confirmed(&mut verifier, 2, 1), Some(then));
             assert_eq!(confirmed(&mut verifier, 1, 0), Some(needed));
@@ -249,10 +249,10 @@ mod tests {
     fn a_batch_that_waits_over_a_boundary_is_answered_or_ends_as_unknown() {
         let mut verifier = verifier();
         assert!(reply(&mut verifier, 1).is_none() && reply(&mut verifier, 2).is_none());
-        assert!(is_answered(reply_in(&mut verifier, 3, Some(voices(1, 1, 0)))), "it is alone there");
-        assert!(is_answered(verifier.vouched(1, NodeId(2), right())));
+        assert!(is_answered(reply_in(&mut verifier, 3, Some(voter_set(1, 1, 0)))), "it is alone there");
+        assert!(is_answered(verifier.attested(1, NodeId(2), right())));
         // The others have left, or say what counts no more.
-        assert!(verifier.vouched(2, NodeId(2), right_in(1)).is_none());
+        assert!(verifier.attested(2, NodeId(2), right_in(1)).is_none());
         let expired = verifier.deadline().and_then(|at| verifier.expire(at));
         assert!(matches!(expired, Some((2, Outcome::Failed(Failure::Indeterminate)))));
         assert!(verifier.open.is_empty());

@@ -60,24 +60,26 @@ impl Capacity {
 }
 
 pub(crate) fn size(piece: &Piece) -> usize {
-    let bytes = |words: &[Vec<u8>]| words.iter().map(Vec::len).sum::<usize>();
+    let bytes = |elements: &[Vec<u8>]| elements.iter().map(Vec::len).sum::<usize>();
     match piece {
         Piece::String(value) => value.len(),
         Piece::Json(text) => FIELD_BYTES + text.len(),
-        Piece::Elements(Collection::Hash, words) if words.len() / 2 <= SMALL_HASH_FIELDS_MAX => {
-            bytes(words) + words.len() / 2 * FIELD_BYTES
+        Piece::Elements(Collection::Hash, elements) if elements.len() / 2 <= SMALL_HASH_FIELDS_MAX => {
+            bytes(elements) + elements.len() / 2 * FIELD_BYTES
         }
         // The name is in three trees.
         Piece::ExpiringFields(fields) => {
             fields.iter().map(|field| 3 * (ENTRY_BYTES + field.name.len()) + 8 + field.value.len()).sum()
         }
         // A member is in two trees, in one of them with its score.
-        Piece::Elements(Collection::SortedSet, words) => {
-            words.iter().skip(1).step_by(2).map(|member| 2 * (ENTRY_BYTES + member.len()) + 8).sum()
+        Piece::Elements(Collection::SortedSet, elements) => {
+            elements.iter().skip(1).step_by(2).map(|member| 2 * (ENTRY_BYTES + member.len()) + 8).sum()
         }
-        Piece::Elements(collection, words) => bytes(words) + words.len() / collection.width() * ENTRY_BYTES,
+        Piece::Elements(collection, elements) => {
+            bytes(elements) + elements.len() / collection.width() * ENTRY_BYTES
+        }
         Piece::Entries(entries) => {
-            entries.iter().map(|(_, words)| ENTRY_BYTES + 9 + 4 * words.len() + bytes(words)).sum()
+            entries.iter().map(|(_, elements)| ENTRY_BYTES + 9 + 4 * elements.len() + bytes(elements)).sum()
         }
         Piece::Counters(_) => 2 * KEY_BYTES,
         // A pending entry is listed by its group and by its consumer.

@@ -68,7 +68,7 @@ fn is_administrative(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::Reply;
+    use crate::resp_client::Reply;
 
     #[test]
     fn missing_commands_and_writes_are_told_from_the_rest() {

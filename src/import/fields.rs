@@ -1,7 +1,7 @@
 //! Copies and compares the fields of a hash, with their expiry times.
 
-use super::link::Reply;
 use super::replacement::Replacement;
+use super::resp_client::Reply;
 use super::target::{CLOCK_SKEW, Target, Tolerance, now_ms};
 use quorate_resp::rdb::{ExpiringField, Key, Piece};
 use std::cell::{OnceCell, RefCell};

@@ -2,8 +2,8 @@
 //!
 //! Those keys are copied again. Replaying the commands would fail on those that Quorate lacks, and could not be repeated after a failover.
 
-use super::link::{Link, Reply, Server, malformed};
 use super::live::Live;
+use super::resp_client::{Connection, Reply, Server, malformed};
 use super::target::Target;
 use super::values::Pass;
 use quorate_node::control::members::Failure;
@@ -132,10 +132,10 @@ impl Follower {
 }
 
 struct Reader {
-    link: Link,
+    connection: Connection,
     server: Server,
     /// For questions about commands.
-    second: Option<Link>,
+    second: Option<Connection>,
     /// The source's `COMMAND INFO` of each command.
     layouts: BTreeMap<Vec<u8>, Reply>,
     database: u64,
@@ -145,9 +145,9 @@ struct Reader {
 struct Snapshot {
     /// The line before it, with its length or its end mark.
     line: Vec<u8>,
-    /// `Link::bytes_read` at its first byte.
+    /// `Connection::bytes_read` at its first byte.
     start: u64,
-    head: Vec<u8>,
+    prefix: Vec<u8>,
     offset: u64,
 }
 
@@ -165,27 +165,28 @@ impl Reader {
                 "--follow needs {command}, or else stop the writers and import without it: {error}"
             ))
         };
-        let mut link = server.connect()?;
-        link.call(&[b"COMMAND", b"INFO", b"PING"]).map_err(|error| refused("COMMAND", &error))?;
-        link.ask(&[b"REPLCONF", b"capa", b"eof"])?;
+        let mut connection = server.connect()?;
+        connection.call(&[b"COMMAND", b"INFO", b"PING"]).map_err(|error| refused("COMMAND", &error))?;
+        connection.ask(&[b"REPLCONF", b"capa", b"eof"])?;
         // Valkey sends a snapshot only to a release that can read it.
-        link.ask(&[b"REPLCONF", b"version", b"99.0.0"])?;
+        connection.ask(&[b"REPLCONF", b"version", b"99.0.0"])?;
         let offset = if is_guarded {
-            link.send(b"*1\r\n$4\r\nSYNC\r\n").map(|()| None)?
+            connection.send(b"*1\r\n$4\r\nSYNC\r\n").map(|()| None)?
         } else {
-            let reply = link.call(&[b"PSYNC", b"?", b"-1"]).map_err(|error| refused("PSYNC", &error))?;
+            let reply =
+                connection.call(&[b"PSYNC", b"?", b"-1"]).map_err(|error| refused("PSYNC", &error))?;
             Some(reply.text().split(|byte| *byte == b' ').nth(2).and_then(number).ok_or_else(malformed)?)
         };
-        let (line, mut head) = (link.line()?, Vec::new());
+        let (line, mut prefix) = (connection.line()?, Vec::new());
         if let Some(error) = line.trim_ascii_end().strip_prefix(b"-") {
             return Err(refused(if is_guarded { "SYNC" } else { "PSYNC" }, &String::from_utf8_lossy(error)));
         }
-        let start = link.bytes_read();
-        link.input.by_ref().take(SNAPSHOT_HEAD_BYTES).read_to_end(&mut head)?;
-        let (database, server) = (stream_database(&head), server.clone());
-        let offset = offset.map_or_else(|| snapshot_offset(&mut link, &mut head), Ok)?;
-        let reader = Reader { link, server, second: None, layouts: BTreeMap::new(), database };
-        Ok((reader, Snapshot { line, start, head, offset }))
+        let start = connection.bytes_read();
+        connection.input.by_ref().take(SNAPSHOT_PREFIX_BYTES).read_to_end(&mut prefix)?;
+        let (database, server) = (stream_database(&prefix), server.clone());
+        let offset = offset.map_or_else(|| snapshot_offset(&mut connection, &mut prefix), Ok)?;
+        let reader = Reader { connection, server, second: None, layouts: BTreeMap::new(), database };
+        Ok((reader, Snapshot { line, start, prefix, offset }))
     }
 
     fn run(
@@ -197,19 +198,19 @@ impl Reader {
         let offset = snapshot.offset;
         self.skip_snapshot(snapshot)?;
         // Offset 0, so that `WAIT` on the source does not count this connection as a copy.
-        self.link.start_heartbeat(&[b"REPLCONF", b"ACK", b"0"]);
-        let (start, chosen) = (self.link.bytes_read(), self.server.database);
+        self.connection.start_heartbeat(&[b"REPLCONF", b"ACK", b"0"]);
+        let (start, chosen) = (self.connection.bytes_read(), self.server.database);
         let is_chosen = |database: u64| chosen.is_none_or(|chosen| chosen == database);
         while let Some(changes) = changes.upgrade() {
             if BACKLOG_BYTES_MAX < lock(&changes).bytes {
                 std::thread::sleep(Duration::from_millis(10));
                 continue;
             }
-            let command = self.link.reply()?;
+            let command = self.connection.reply()?;
             let effect = self.effect(&command)?;
             let mut changes = lock(&changes);
             if is_guarded && changes.acknowledged_at.is_none() {
-                self.link.stop_heartbeat();
+                self.connection.stop_heartbeat();
                 changes.acknowledged_at = Some(Instant::now());
             }
             match effect {
@@ -225,39 +226,39 @@ impl Reader {
                     changes.gaps.extend(database.is_none_or(is_chosen).then_some((database, name)))
                 }
             }
-            changes.offset = offset.saturating_add(self.link.bytes_read() - start);
+            changes.offset = offset.saturating_add(self.connection.bytes_read() - start);
         }
         Ok(())
     }
 
     /// Importing it instead would make the source buffer all changes until the whole copy is done.
     fn skip_snapshot(&mut self, snapshot: Snapshot) -> io::Result<()> {
-        let Snapshot { line, start, head, .. } = snapshot;
+        let Snapshot { line, start, prefix, .. } = snapshot;
         let Some(mark) = line.trim_ascii_end().strip_prefix(b"$EOF:") else {
-            let read = (self.link.bytes_read() - start) as usize;
+            let read = (self.connection.bytes_read() - start) as usize;
             let len = Item::header(&line).and_then(|it| it.1?.checked_sub(read)).ok_or_else(malformed)?;
-            return io::copy(&mut self.link.input.by_ref().take(len as u64), &mut io::sink()).map(drop);
+            return io::copy(&mut self.connection.input.by_ref().take(len as u64), &mut io::sink()).map(drop);
         };
         // Nothing follows the mark before the first acknowledgement.
-        let mut tail = head;
+        let mut tail = prefix;
         while !tail.ends_with(mark) {
             tail.drain(..tail.len().saturating_sub(mark.len()));
-            tail.extend(self.link.input.fill_buf()?);
-            self.link.input.consume(self.link.input.buffer().len());
+            tail.extend(self.connection.input.fill_buf()?);
+            self.connection.input.consume(self.connection.input.buffer().len());
         }
         Ok(())
     }
 
     /// The source may have closed the connection while it was idle.
-    fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
-        match self.second.as_mut().map(|link| link.ask(words)) {
+    fn ask(&mut self, argv: &[&[u8]]) -> io::Result<Reply> {
+        match self.second.as_mut().map(|connection| connection.ask(argv)) {
             Some(Ok(reply)) => Ok(reply),
-            _ => self.second.insert(self.server.connect()?).ask(words),
+            _ => self.second.insert(self.server.connect()?).ask(argv),
         }
     }
 
     fn effect(&mut self, command: &Reply) -> io::Result<Effect> {
-        let (sent, words) = (
+        let (sent, argv) = (
             command.at(0).text().to_ascii_uppercase(),
             Vec::from_iter(command.items().iter().map(Reply::text)),
         );
@@ -287,24 +288,23 @@ impl Reader {
                 return Ok(Effect::Keys(Vec::new()));
             }
             "MOVE" => command.at(2).number(),
-            "COPY" => words.iter().skip(3).rev().find_map(|word| number(word)),
+            "COPY" => argv.iter().skip(3).rev().find_map(|arg| number(arg)),
             _ => None,
         };
         let names: Vec<Vec<u8>> = match [3, 4, 5].map(|at| layout.at(at).number::<i16>().unwrap_or(0)) {
             [first @ (1..), last, step @ (1..)]
                 if !layout.at(2).items().iter().any(|flag| flag.is("movablekeys")) =>
             {
-                let end = (if last < 0 { words.len() + 1 } else { 1 }).saturating_add_signed(last.into());
-                words
-                    .iter()
+                let end = (if last < 0 { argv.len() + 1 } else { 1 }).saturating_add_signed(last.into());
+                argv.iter()
                     .take(end)
                     .skip(first as usize)
                     .step_by(step as usize)
-                    .map(|word| word.to_vec())
+                    .map(|arg| arg.to_vec())
                     .collect()
             }
             _ => self
-                .ask(&[&[&b"COMMAND"[..], b"GETKEYS"], &words[..]].concat())?
+                .ask(&[&[&b"COMMAND"[..], b"GETKEYS"], &argv[..]].concat())?
                 .items()
                 .iter()
                 .map(|it| it.text().into())
@@ -322,22 +322,22 @@ impl Reader {
 }
 
 /// Every snapshot for a replica is longer, and has the property below within it.
-const SNAPSHOT_HEAD_BYTES: u64 = 128;
+const SNAPSHOT_PREFIX_BYTES: u64 = 128;
 
-/// `SYNC` does not reply with the offset, but the snapshot has it in a property that ends soon after `head`.
-fn snapshot_offset(link: &mut Link, head: &mut Vec<u8>) -> io::Result<u64> {
-    for _ in 0..SNAPSHOT_HEAD_BYTES {
-        if head.ends_with(b"repl-offset") {
-            let text = Input::new(&mut link.input, SNAPSHOT_HEAD_BYTES).string();
+/// `SYNC` does not reply with the offset, but the snapshot has it in a property that ends soon after `prefix`.
+fn snapshot_offset(connection: &mut Connection, prefix: &mut Vec<u8>) -> io::Result<u64> {
+    for _ in 0..SNAPSHOT_PREFIX_BYTES {
+        if prefix.ends_with(b"repl-offset") {
+            let text = Input::new(&mut connection.input, SNAPSHOT_PREFIX_BYTES).string();
             return text.ok().and_then(|text| number(&text)).ok_or_else(malformed);
         }
-        link.input.by_ref().take(1).read_to_end(head)?;
+        connection.input.by_ref().take(1).read_to_end(prefix)?;
     }
     Err(malformed())
 }
 
 /// A source that is itself a replica begins its stream without `SELECT`.
-fn stream_database(head: &[u8]) -> u64 {
-    let found = (0..head.len()).find_map(|at| head[at..].strip_prefix(b"repl-stream-db\xc0")?.first());
+fn stream_database(prefix: &[u8]) -> u64 {
+    let found = (0..prefix.len()).find_map(|at| prefix[at..].strip_prefix(b"repl-stream-db\xc0")?.first());
     found.map_or(0, |database| u64::from(*database))
 }

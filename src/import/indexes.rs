@@ -1,7 +1,7 @@
 //! Makes `FT.CREATE` of what `FT.INFO` says.
 
-use super::link::Reply;
 use super::live::Live;
+use super::resp_client::Reply;
 use super::target::Target;
 use quorate_node::control::members::Failure;
 

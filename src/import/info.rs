@@ -1,6 +1,6 @@
 //! [`Info`]: what a server says about itself.
 
-use super::link::Reply;
+use super::resp_client::Reply;
 use std::collections::BTreeMap;
 
 /// The fields of a reply to `INFO`. A module has the field `module:NAME`.

@@ -18,4 +18,4 @@ pub mod source;
 pub mod target;
 pub mod values;
 
-pub use quorate_node::control::link;
+pub use quorate_node::control::resp_client;

@@ -1,7 +1,7 @@
 //! [`Live`]: reads a running server with `SCAN` and `DUMP`, which managed services allow too.
 
 use super::info::Info;
-use super::link::{Link, Reply, Server, encode, malformed};
+use super::resp_client::{Connection, Reply, Server, encode, malformed};
 use super::target::next_cursor;
 use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
@@ -25,7 +25,7 @@ pub type Found<'a> = &'a mut dyn FnMut(&mut Target, Rc<Key>, Option<&str>);
 pub struct Live {
     pub server: Server,
     pub at_start: Info,
-    link: Link,
+    connection: Connection,
     /// Whether `DUMP` counts as a use of its key, as it does before Redis 7.2.
     touches_keys: bool,
     /// Redis 6 lacks `PEXPIRETIME`.
@@ -36,13 +36,13 @@ pub struct Live {
 impl Live {
     /// Fails if the server is of a kind, or in a state, in which it may lack data.
     pub fn connect(server: Server) -> Result<Live, Failure> {
-        let link = server.connect().map_err(|error| server.failure(&error))?;
+        let connection = server.connect().map_err(|error| server.failure(&error))?;
         let at_start = Info::default();
         let mut live =
-            Live { server, at_start, link, touches_keys: true, has_deadlines: false, batch_keys: 1 };
+            Live { server, at_start, connection, touches_keys: true, has_deadlines: false, batch_keys: 1 };
         live.at_start = live.check_health()?;
         if live.at_start.text("cluster_enabled") == "1" && live.at_start.is_replica() {
-            live.with(|link| link.call(&[b"READONLY"]))?;
+            live.with(|connection| connection.call(&[b"READONLY"]))?;
         }
         live.touches_keys = live.ask(&[b"CLIENT", b"NO-TOUCH", b"ON"])?.ok().is_err();
         live.has_deadlines = live.refusal(&[b"PEXPIRETIME", b""])?.is_none();
@@ -50,8 +50,8 @@ impl Live {
     }
 
     /// Why the command fails for every key, if it does.
-    fn refusal(&mut self, words: &[&[u8]]) -> Result<Option<String>, Failure> {
-        Ok(match self.ask(words)? {
+    fn refusal(&mut self, argv: &[&[u8]]) -> Result<Option<String>, Failure> {
+        Ok(match self.ask(argv)? {
             // The slot of this key need not have a master.
             Reply::Error(text) if !concerns_key(&text) && !text.contains("slot not served") => Some(text),
             _ => None,
@@ -67,22 +67,22 @@ impl Live {
         })
     }
 
-    fn with<T>(&mut self, work: impl FnOnce(&mut Link) -> io::Result<T>) -> Result<T, Failure> {
-        work(&mut self.link).map_err(|error| self.server.failure(&error))
+    fn with<T>(&mut self, work: impl FnOnce(&mut Connection) -> io::Result<T>) -> Result<T, Failure> {
+        work(&mut self.connection).map_err(|error| self.server.failure(&error))
     }
 
     /// In database 0.
-    pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
-        self.ask_in(0, words)
+    pub(crate) fn ask(&mut self, argv: &[&[u8]]) -> Result<Reply, Failure> {
+        self.ask_in(0, argv)
     }
 
-    pub(crate) fn ask_in(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
-        self.with(|link| link.select(database).and_then(|()| link.ask(words)))
+    pub(crate) fn ask_in(&mut self, database: u64, argv: &[&[u8]]) -> Result<Reply, Failure> {
+        self.with(|connection| connection.select(database).and_then(|()| connection.ask(argv)))
     }
 
     pub fn info(&mut self, section: Option<&str>) -> Result<Info, Failure> {
-        let words = Vec::from_iter(["INFO"].into_iter().chain(section).map(str::as_bytes));
-        self.with(|link| link.call(&words)).map(|reply| Info::parse(&reply))
+        let argv = Vec::from_iter(["INFO"].into_iter().chain(section).map(str::as_bytes));
+        self.with(|connection| connection.call(&argv)).map(|reply| Info::parse(&reply))
     }
 
     pub(crate) fn is_chosen(&self, database: u64) -> bool {
@@ -102,9 +102,9 @@ impl Live {
         let mut sizes = BTreeMap::from_iter(self.info(Some("keyspace"))?.0.into_iter().filter_map(parse));
         if sizes.is_empty() || self.at_start.has("quorate_version") {
             for database in 0..database::COUNT as u64 {
-                let size = self.with(|link| match link.select(database) {
+                let size = self.with(|connection| match connection.select(database) {
                     Err(error) if error.kind() == io::ErrorKind::Other => Ok(Reply::Null),
-                    selected => selected.and_then(|()| link.ask(&[b"DBSIZE"])),
+                    selected => selected.and_then(|()| connection.ask(&[b"DBSIZE"])),
                 })?;
                 sizes.extend(size.number().filter(|size: &usize| 0 < *size).map(|size| (database, size)));
             }
@@ -115,8 +115,8 @@ impl Live {
     }
 
     fn page(&mut self, database: u64, cursor: &[u8]) -> Result<Reply, Failure> {
-        self.with(|link| {
-            link.select(database).and_then(|()| link.call(&[b"SCAN", cursor, b"COUNT", b"1000"]))
+        self.with(|connection| {
+            connection.select(database).and_then(|()| connection.call(&[b"SCAN", cursor, b"COUNT", b"1000"]))
         })
     }
 
@@ -142,9 +142,9 @@ impl Live {
             return Ok(());
         }
         let commands: [&[&[u8]]; 4] = [&[b"DUMP", b""], &[b"EXISTS", b""], &[b"PTTL", b""], &[b"TIME"]];
-        for words in &commands[..if self.has_deadlines { 2 } else { 4 }] {
-            if let Some(text) = self.refusal(words)? {
-                let name = words[0].escape_ascii();
+        for argv in &commands[..if self.has_deadlines { 2 } else { 4 }] {
+            if let Some(text) = self.refusal(argv)? {
+                let name = argv[0].escape_ascii();
                 return Err(self
                     .server
                     .failure(&io::Error::other(format!("the import needs {name}: {text}"))));
@@ -169,10 +169,12 @@ impl Live {
             let mut cursor = Some(b"0".to_vec());
             while let Some(at) = cursor {
                 let page = self.page(database, &at)?;
-                let (names, start) =
-                    (Vec::from_iter(page.at(1).items().iter().map(Reply::text)), self.link.bytes_read());
+                let (names, start) = (
+                    Vec::from_iter(page.at(1).items().iter().map(Reply::text)),
+                    self.connection.bytes_read(),
+                );
                 self.visit(pass, target, database, &names)?;
-                progress(total, names.len(), self.link.bytes_read() - start);
+                progress(total, names.len(), self.connection.bytes_read() - start);
                 between(self, target)?;
                 cursor = next_cursor(&page);
             }
@@ -190,7 +192,7 @@ impl Live {
         while let Some(batch) =
             names.split_off(..self.batch_keys.min(names.len())).filter(|it| !it.is_empty())
         {
-            let (mut bytes, start) = (Vec::new(), self.link.bytes_read());
+            let (mut bytes, start) = (Vec::new(), self.connection.bytes_read());
             for name in batch {
                 encode(&mut bytes, &[if self.has_deadlines { b"PEXPIRETIME" } else { b"PTTL" }, name]);
                 if !self.has_deadlines {
@@ -198,18 +200,18 @@ impl Live {
                 }
                 encode(&mut bytes, &[b"DUMP", name]);
             }
-            self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
+            self.with(|connection| connection.select(database).and_then(|()| connection.send(&bytes)))?;
             for name in batch {
                 let key = Key { database, name: name.to_vec(), deadline: None };
                 match self.read_deadline()? {
                     Ok(deadline) => self.read_value(pass, target, Key { deadline, ..key })?,
                     Err(text) => {
-                        self.with(Link::reply)?;
+                        self.with(Connection::reply)?;
                         target.reject(&Rc::new(key), &format!("the source refuses to read it: {text}"));
                     }
                 }
             }
-            let fitting = BATCH_BYTES * batch.len() / (self.link.bytes_read() - start) as usize;
+            let fitting = BATCH_BYTES * batch.len() / (self.connection.bytes_read() - start) as usize;
             self.batch_keys = fitting.clamp(1, BATCH_KEYS.min(2 * self.batch_keys));
         }
         Ok(())
@@ -217,7 +219,7 @@ impl Live {
 
     /// The inner error concerns only the command's key.
     fn key_reply(&mut self) -> Result<Result<Reply, String>, Failure> {
-        self.with(|link| match link.reply()? {
+        self.with(|connection| match connection.reply()? {
             Reply::Error(text) if concerns_key(&text) => Ok(Err(text)),
             reply => reply.ok().map(Ok),
         })
@@ -228,13 +230,13 @@ impl Live {
         if self.has_deadlines {
             return Ok(time);
         }
-        let now = self.with(|link| link.reply()?.ok())?;
+        let now = self.with(|connection| connection.reply()?.ok())?;
         let [seconds, micros] = [0, 1].map(|at| now.at(at).number::<u32>().map_or(0, u64::from));
         Ok(time.map(|time| time.map(|left| left.saturating_add(1000 * seconds + micros / 1000))))
     }
 
     fn read_value(&mut self, pass: Pass, target: &mut Target, key: Key) -> Result<(), Failure> {
-        let line = self.with(Link::line)?;
+        let line = self.with(Connection::line)?;
         let (item, len) = self.with(|_| Item::header(&line).ok_or_else(malformed))?;
         if item.kind == Kind::Error {
             target.reject(
@@ -246,8 +248,8 @@ impl Live {
         let absent = Rc::new(Key { database: key.database, name: key.name.clone(), deadline: None });
         let exists = pass.visit(target, key, &mut |sink| {
             let Some(len) = len else { return Ok(()) };
-            self.with(|link| {
-                let mut payload = link.input.by_ref().take(len as u64 + 2);
+            self.with(|connection| {
+                let mut payload = connection.input.by_ref().take(len as u64 + 2);
                 let mut input = Input::new(&mut payload, u64::MAX);
                 input.now = Some(now_ms());
                 let outcome = input.payload(sink);
@@ -282,7 +284,7 @@ impl Live {
             let (mut bytes, is_used) = (Vec::new(), sizes.contains_key(&database));
             if is_used {
                 names.iter().for_each(|name| encode(&mut bytes, &[b"EXISTS", name.text()]));
-                self.with(|link| link.select(database).and_then(|()| link.send(&bytes)))?;
+                self.with(|connection| connection.select(database).and_then(|()| connection.send(&bytes)))?;
             }
             for name in names {
                 let key = || Rc::new(Key { database, name: name.text().into(), deadline: None });

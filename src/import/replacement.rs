@@ -3,7 +3,7 @@
 //! A small value is one transaction, which deletes the old one. A large one is built under another name and renamed, unless the key
 //! is new. Where the class or the user's rules lack `RENAME`, it is one transaction too.
 
-use super::link::Reply;
+use super::resp_client::Reply;
 use super::target::{Command, Target};
 use quorate_core::catalog::key_slot;
 use quorate_core::limits::STAGED_COMMAND_BYTES_MAX;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 /// A larger value is not written in one transaction, which would hold up other clients.
 const TRANSACTION_BYTES_AIM: usize = 256 << 10;
 /// What a word takes in a transaction besides its bytes.
-const WORD_BYTES: usize = 16;
+const ARG_BYTES: usize = 16;
 const SUFFIX: &[u8] = b".quorate-import";
 
 enum Way {
@@ -56,8 +56,8 @@ impl Replacement {
             Way::Direct(name) => target.write_as(&self.key, name, command, args),
             Way::Refused => {}
             &Way::Transaction(bytes_max) => {
-                let words = args.iter().copied().chain([&self.key.name[..]]);
-                self.bytes += words.map(|word| word.len() + WORD_BYTES).sum::<usize>();
+                let argv = args.iter().copied().chain([&self.key.name[..]]);
+                self.bytes += argv.map(|arg| arg.len() + ARG_BYTES).sum::<usize>();
                 self.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
                 if bytes_max < self.bytes {
                     self.failure = self.choose_way(target, true).err();

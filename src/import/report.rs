@@ -28,9 +28,9 @@ pub fn show(key: &Key) -> String {
 impl Report {
     /// Returns whether the reason is new.
     pub fn add(&mut self, reason: &str, name: String) -> bool {
-        let has_room = self.problems.len() < REASONS_MAX || self.problems.contains_key(reason);
+        let has_space = self.problems.len() < REASONS_MAX || self.problems.contains_key(reason);
         let (count, names) =
-            self.problems.entry(if has_room { reason } else { "other reasons" }.into()).or_default();
+            self.problems.entry(if has_space { reason } else { "other reasons" }.into()).or_default();
         *count += 1;
         names.extend((*count <= NAMES_MAX).then_some(name));
         *count == 1

@@ -2,8 +2,8 @@
 
 use super::commands::Statistics;
 use super::info::Info;
-use super::link::Reply;
 use super::live::Live;
+use super::resp_client::Reply;
 use super::target::Target;
 use quorate_core::catalog::SLOTS;
 use quorate_node::control::members::{Failure, Kind};

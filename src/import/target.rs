@@ -1,8 +1,8 @@
 //! [`Target`]: sends commands to the cluster in batches, and repeats them through failovers. Each must be idempotent.
 
 use super::capacity::Capacity;
-use super::link::{Link, Reply, Server, TIMEOUT, encode};
 use super::report::{Report, show};
+use super::resp_client::{Connection, Reply, Server, TIMEOUT, encode};
 use quorate_node::control::members::{Failure, Kind};
 use quorate_resp::rdb::Key;
 use std::cell::OnceCell;
@@ -69,7 +69,7 @@ struct Step {
 pub struct Target {
     /// The first is in use.
     servers: Vec<Server>,
-    link: Option<Link>,
+    connection: Option<Connection>,
     bytes: Vec<u8>,
     steps: Vec<Step>,
     /// The size of the replies that the steps expect.
@@ -94,7 +94,7 @@ impl Target {
     pub fn connect(servers: Vec<Server>, warn: fn(&str)) -> Result<Target, Failure> {
         let mut target = Target { servers, warn: Some(warn), ..Target::default() };
         for left in (0..target.servers.len()).rev() {
-            match target.link(0).map(drop) {
+            match target.connection(0).map(drop) {
                 Err(error) if error.kind() != ErrorKind::Other && 0 < left => target.servers.rotate_left(1),
                 Err(error) if !is_transient(&error.to_string()) => {
                     return Err(target.servers[0].failure(&error));
@@ -105,20 +105,20 @@ impl Target {
         Ok(target)
     }
 
-    fn link(&mut self, database: u64) -> io::Result<&mut Link> {
-        let link = match self.link.take() {
-            Some(link) => link,
+    fn connection(&mut self, database: u64) -> io::Result<&mut Connection> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
             None => {
-                let mut link = self.servers[0].connect()?;
-                match link.ask(&[b"CLIENT", b"ORDER", b"RELAXED"])? {
+                let mut connection = self.servers[0].connect()?;
+                match connection.ask(&[b"CLIENT", b"ORDER", b"RELAXED"])? {
                     Reply::Error(text) if text.starts_with("NOAUTH") => return Err(io::Error::other(text)),
                     // Strict order is only slower.
-                    _ => link,
+                    _ => connection,
                 }
             }
         };
-        let link = self.link.insert(link);
-        link.select(database).map(|()| link)
+        let connection = self.connection.insert(connection);
+        connection.select(database).map(|()| connection)
     }
 
     /// Changes to the next node, unless the error is final.
@@ -130,7 +130,7 @@ impl Target {
         }
         // An eventual class has the latest writes only on the node that took them, so a busy node is kept.
         if error.kind() != ErrorKind::Other || 30 * PAUSE < progress_at.elapsed() {
-            self.link = None;
+            self.connection = None;
             self.servers.rotate_left(1);
         }
         std::thread::sleep(PAUSE);
@@ -138,11 +138,11 @@ impl Target {
     }
 
     /// Runs one command after all earlier ones.
-    pub fn ask(&mut self, database: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
+    pub fn ask(&mut self, database: u64, argv: &[&[u8]]) -> Result<Reply, Failure> {
         self.flush()?;
         let start = Instant::now();
         loop {
-            match self.link(database).and_then(|link| link.ask(words)) {
+            match self.connection(database).and_then(|connection| connection.ask(argv)) {
                 Ok(Reply::Error(text)) if is_transient(&text) => {
                     self.recover(&io::Error::other(text), start)?
                 }
@@ -188,7 +188,7 @@ impl Target {
     pub(crate) fn has_transactions(&mut self) -> Result<bool, Failure> {
         if self.has_transactions.is_none() {
             let works = self.ask(0, &[b"MULTI"])?.ok().is_ok() && self.ask(0, &[b"EXEC"])?.ok().is_ok();
-            self.link = self.link.take().filter(|_| works);
+            self.connection = self.connection.take().filter(|_| works);
             self.has_transactions = Some(works);
         }
         Ok(self.has_transactions == Some(true))
@@ -196,7 +196,7 @@ impl Target {
 
     /// Queues a transaction that deletes the key and runs these commands on it.
     pub(crate) fn replace(&mut self, key: &Rc<Key>, commands: &[Command]) {
-        let mut push = |words: &[&[u8]]| self.push(Tolerance::None, key, words, Box::new(|_| true));
+        let mut push = |argv: &[&[u8]]| self.push(Tolerance::None, key, argv, Box::new(|_| true));
         push(&[b"MULTI"]);
         push(&[b"UNLINK", &key.name]);
         for (command, args) in commands {
@@ -211,9 +211,9 @@ impl Target {
     /// Tries once to delete a key, also after a failure.
     pub(crate) fn discard(&mut self, database: u64, name: &[u8]) {
         // Replies may be left unread.
-        self.link = None;
-        if self.link(database).and_then(|link| link.ask(&[b"UNLINK", name])).is_err() {
-            self.link = None;
+        self.connection = None;
+        if self.connection(database).and_then(|connection| connection.ask(&[b"UNLINK", name])).is_err() {
+            self.connection = None;
         }
     }
 
@@ -236,8 +236,8 @@ impl Target {
         args: &[&[u8]],
         accepts: impl Fn(&Reply) -> bool + 'static,
     ) {
-        let words = command.split(' ').map(str::as_bytes).chain([&key.name[..]]).chain(args.iter().copied());
-        self.push(tolerance, key, &Vec::from_iter(words), Box::new(accepts));
+        let argv = command.split(' ').map(str::as_bytes).chain([&key.name[..]]).chain(args.iter().copied());
+        self.push(tolerance, key, &Vec::from_iter(argv), Box::new(accepts));
         self.flush_if_full();
     }
 
@@ -245,12 +245,12 @@ impl Target {
         &mut self,
         tolerance: Tolerance,
         key: &Rc<Key>,
-        words: &[&[u8]],
+        argv: &[&[u8]],
         accepts: Box<dyn Fn(&Reply) -> bool>,
     ) {
         if self.failure.is_none() {
             let start = self.bytes.len();
-            encode(&mut self.bytes, words);
+            encode(&mut self.bytes, argv);
             self.steps.push(Step { tolerance, key: key.clone(), bytes: start..self.bytes.len(), accepts });
         }
     }
@@ -289,11 +289,11 @@ impl Target {
         let commands =
             Vec::from_iter(keys.iter().copied().flatten().map(|step| &self.bytes[step.bytes.clone()]));
         let (count, bytes) = (commands.len(), commands.concat());
-        let link = self.link(keys[0][0].key.database)?;
-        link.send(&bytes)?;
+        let connection = self.connection(keys[0][0].key.database)?;
+        connection.send(&bytes)?;
         // After a protocol error the node closes the connection, and would do so again.
         let read = |_| {
-            let reply = link.reply()?;
+            let reply = connection.reply()?;
             match error_in(&reply)
                 .filter(|text| ["OOM", "ERR Protocol"].iter().any(|code| text.starts_with(code)))
             {

@@ -2,9 +2,9 @@
 
 use super::capacity;
 use super::fields::{self, Deadlines};
-use super::link::Reply;
 use super::replacement::Replacement;
 use super::report::show;
+use super::resp_client::Reply;
 use super::target::{Target, now_ms};
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 use quorate_node::control::members::Failure;
@@ -100,7 +100,7 @@ impl Pass {
 impl Position {
     fn after(&self, piece: &Piece) -> Position {
         let (collection, added) = match piece {
-            Piece::Elements(collection, words) => (Some(*collection), words.len() / collection.width()),
+            Piece::Elements(collection, elements) => (Some(*collection), elements.len() / collection.width()),
             Piece::ExpiringFields(fields) => (Some(Collection::Hash), fields.len()),
             Piece::Entries(entries) => (None, entries.len()),
             _ => (None, 0),
@@ -139,23 +139,23 @@ fn disguise(piece: &Piece) -> Option<&'static str> {
             matches!(value[..], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, _, _, _, _, _, _, _, _, ..])
                 .then_some(HYPERLOGLOG)
         }
-        Piece::Elements(Collection::SortedSet, words) => {
-            words.iter().step_by(2).all(|score| number(score).is_some_and(is_geohash)).then_some(GEO_SET)
+        Piece::Elements(Collection::SortedSet, elements) => {
+            elements.iter().step_by(2).all(|score| number(score).is_some_and(is_geohash)).then_some(GEO_SET)
         }
         _ => None,
     }
 }
 
 fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
-    let (words, entries): (&[_], &[_]) = match piece {
+    let (elements, entries): (&[_], &[_]) = match piece {
         Piece::String(bytes) | Piece::Json(bytes) => (std::slice::from_ref(bytes), &[]),
-        Piece::Elements(_, words) => (words, &[]),
+        Piece::Elements(_, elements) => (elements, &[]),
         Piece::Entries(entries) => (&[], entries),
         _ => (&[], &[]),
     };
     let fields = if let Piece::ExpiringFields(fields) = piece { &fields[..] } else { &[] };
     let fields = fields.iter().flat_map(|field| [&field.name, &field.value]);
-    words.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
+    elements.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
 }
 
 /// A node would close the connection on a larger value. The refusal of a document would not undo its transaction.
@@ -177,8 +177,8 @@ fn id(id: u128) -> Vec<u8> {
     format!("{}-{}", id >> 64, id as u64).into()
 }
 
-pub(crate) fn slices(words: &[Vec<u8>]) -> Vec<&[u8]> {
-    words.iter().map(Vec::as_slice).collect()
+pub(crate) fn slices(elements: &[Vec<u8>]) -> Vec<&[u8]> {
+    elements.iter().map(Vec::as_slice).collect()
 }
 
 fn copy(target: &mut Target, key: &Rc<Key>, value: &mut Replacement, at: &Position, piece: Piece) {
@@ -189,12 +189,12 @@ fn copy(target: &mut Target, key: &Rc<Key>, value: &mut Replacement, at: &Positi
             return target.write(key, "SET", &[&text, b"PXAT", &digits(deadline)]);
         }
         (Piece::Json(text), _) => return value.write(target, "JSON.SET", &[b"$", &text]),
-        (Piece::Elements(collection, words), _) => {
+        (Piece::Elements(collection, elements), _) => {
             if collection == Collection::List && 0 < at.elements {
                 // Undoes an earlier attempt.
                 value.write(target, "LTRIM", &[b"0", &digits(at.elements - 1)]);
             }
-            return value.write(target, collection.command().name(), &slices(&words));
+            return value.write(target, collection.command().name(), &slices(&elements));
         }
         (Piece::ExpiringFields(expiring), _) => return fields::copy(target, value, expiring),
         (Piece::Entries(some), _) => {
@@ -213,15 +213,15 @@ fn each<T>(reply: &Reply, expected: &[T], matches: impl Fn(&Reply, &T) -> bool) 
         && reply.items().iter().zip(expected).all(|(item, it)| matches(item, it))
 }
 
-fn lists(reply: &Reply, words: &[Vec<u8>]) -> bool {
-    each(reply, words, |item, word| item.is(word))
+fn lists(reply: &Reply, elements: &[Vec<u8>]) -> bool {
+    each(reply, elements, |item, element| item.is(element))
 }
 
 fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tolerance: u64) {
     let parse = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
-    let columns = |words: Vec<Vec<u8>>| -> (Vec<_>, Vec<_>) {
-        let mut words = words.into_iter();
-        std::iter::from_fn(|| words.next().zip(words.next())).unzip()
+    let columns = |elements: Vec<Vec<u8>>| -> (Vec<_>, Vec<_>) {
+        let mut elements = elements.into_iter();
+        std::iter::from_fn(|| elements.next().zip(elements.next())).unzip()
     };
     target.reply_bytes += sizes(&piece).map(|len| len + size_of::<Reply>()).sum::<usize>();
     let before = at.elements;
@@ -230,12 +230,12 @@ fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tole
         Piece::Json(text) => target.expect(key, "JSON.GET", &[], move |reply| {
             reply.is(&text) || parse(&text).is_some_and(|value| parse(reply.text()) == Some(value))
         }),
-        Piece::Elements(Collection::List, words) => {
+        Piece::Elements(Collection::List, elements) => {
             target.expect(
                 key,
                 "LRANGE",
-                &[&digits(before), &digits(before + words.len() - 1)],
-                move |reply| lists(reply, &words),
+                &[&digits(before), &digits(before + elements.len() - 1)],
+                move |reply| lists(reply, &elements),
             );
         }
         Piece::Elements(Collection::Set, members) => {
@@ -244,14 +244,14 @@ fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tole
                 reply.items().iter().filter(|it| it.is("1")).count() == count
             });
         }
-        Piece::Elements(Collection::Hash, words) => {
-            let (names, values) = columns(words);
+        Piece::Elements(Collection::Hash, elements) => {
+            let (names, values) = columns(elements);
             target.expect(key, "HMGET", &slices(&names), move |reply| lists(reply, &values));
             fields::compare_lasting(target, key, &slices(&names));
         }
         Piece::ExpiringFields(expiring) => fields::compare(target, key, expiring, tolerance),
-        Piece::Elements(Collection::SortedSet, words) => {
-            let (scores, members) = columns(words);
+        Piece::Elements(Collection::SortedSet, elements) => {
+            let (scores, members) = columns(elements);
             target.expect(key, "ZMSCORE", &slices(&members), move |reply| {
                 each(reply, &scores, |item, score| item.number::<f64>() == number(score))
             });

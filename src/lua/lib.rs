@@ -1,4 +1,4 @@
-//! The Lua 5.1 that `mlua` links to, its [`Meter`], and the [`Checkpoint`] of a state.
+//! The Lua 5.1 that `mlua` links to, its [`Meter`], and the [`RestorePoint`] of a state.
 //!
 //! Lua's hook counts instructions, but one instruction can walk a long hash chain, rehash a table or compare megabytes. `meter.patch` makes
 //! each such loop count its work, at the prices in `meter.h`. The counts depend on neither addresses nor the host. The patch changes the
@@ -7,9 +7,9 @@
 //! To change the patch, edit a copy of `patched` in the build's output directory, and compare it with the original by `diff -U1 a b`.
 //! A change to what is counted needs a new feature level.
 
-mod checkpoint;
+mod restore_point;
 
-pub use checkpoint::Checkpoint;
+pub use restore_point::RestorePoint;
 
 use std::marker::PhantomData;
 

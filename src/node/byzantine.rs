@@ -1,6 +1,6 @@
 //! A node that lies, for tests: the attacks of [`quorate_core::protocol::pbft::attacks`] stand between its replica and store, and everybody else, as
 //! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
-//! such a `Mouth` too where others lie, and says all as it is: so they see what correct nodes tell each other.
+//! such a `Interceptor` too where others lie, and says all as it is: so they see what correct nodes tell each other.
 //!
 //! A HoneyBadger group gets the attacks of [`quorate_core::protocol::honeybadger::attacks`] in the same way. Each group in which the
 //! nodes are a tolerated minority is attacked, except hierarchical ones: `quorate_sim` makes whole regions attack those.
@@ -14,13 +14,15 @@ use super::sizes::Sizes;
 use crate::groups::{Directory, Group};
 use crate::identity::members::genesis;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Prng, SortedMap, lock};
+use quorate_core::base::{
+    GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, SharedCounter, SortedMap, lock,
+};
 use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::crypto::{ClusterId, Keyring, SecretKey, SigningKey};
 use quorate_core::protocol::attacks::attacks_on;
 use quorate_core::protocol::honeybadger::attacks::{Attackers, Target};
 use quorate_core::protocol::pbft;
-use quorate_core::protocol::pbft::attacks::{Fate, Liars, Word};
+use quorate_core::protocol::pbft::attacks::{MessageFate, Outbound, PbftAttackers};
 use quorate_core::wire::Opened;
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::config::Resolved;
@@ -34,7 +36,7 @@ use std::time::Duration;
 
 /// What a node is to do to its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Lies {
+pub struct AttackPlan {
     /// The attacks to run, one after another.
     pub attacks: Vec<Attack>,
     /// Of the attacks' dice: in which of its ways each goes about it.
@@ -43,38 +45,38 @@ pub struct Lies {
     pub waits: bool,
 }
 
-impl Lies {
+impl AttackPlan {
     /// Each attack as one node plays it.
-    pub(crate) fn liars(&self, config: &Resolved, secret: &SecretKey) -> Vec<Gang> {
+    pub(crate) fn attackers(&self, config: &Resolved, secret: &SecretKey) -> Vec<Coalition> {
         let alone = [(config.node.id, secret)];
         self.attacks
             .iter()
-            .map(|attack| Gang::playing(config, &Sizes::NODE, &alone, self.seed, &[*attack]))
+            .map(|attack| Coalition::playing(config, &Sizes::NODE, &alone, self.seed, &[*attack]))
             .collect()
     }
 }
 
 /// What these nodes say when they play these attacks together, with their own keys and nobody else's.
-pub(crate) fn liars(
+pub(crate) fn attackers(
     config: &Resolved,
     sizes: &Sizes,
     secrets: &[(NodeId, &SecretKey)],
     seed: u64,
     attacks: &[Attack],
-) -> Liars {
+) -> PbftAttackers {
     let first = genesis(config);
     let ring = |secret: &SecretKey| Keyring::new(secret.signing(), first.signing_keys());
     let keys = secrets.iter().map(|(id, secret)| (*id, ring(secret))).collect();
     let (dice, nodes) = (Prng::from_seed(seed), config.cluster.members.len());
     let settings =
         sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
-    Liars::new(dice, nodes, pbft::Options::from_settings(&settings), keys, attacks)
+    PbftAttackers::new(dice, nodes, pbft::Options::from_settings(&settings), keys, attacks)
 }
 
 /// Nodes that lie with one mind: what any of them hears all know, and each may think of what another is to say. In a process of its own a
 /// node is alone.
 #[derive(Clone)]
-pub struct Gang(Arc<Mutex<Mind>>);
+pub struct Coalition(Arc<Mutex<Mind>>);
 
 struct Mind {
     /// By the id that messages carry, which includes the era. `None` for a group that is not attacked.
@@ -82,7 +84,7 @@ struct Mind {
     /// Without it, only group 1 is attacked.
     plan: Option<Plan>,
     /// Words of others than whoever thought of them.
-    errands: Vec<(GroupId, Word)>,
+    delegated: Vec<(GroupId, Outbound)>,
 }
 
 /// What it takes to attack a further group.
@@ -116,14 +118,16 @@ impl Plan {
                 let keys = own()
                     .map(|(id, key)| (*id, Keyring::new(key.clone(), membership.signing_keys())))
                     .collect();
-                let liars = Liars::among(
+                let attackers = PbftAttackers::among(
                     Prng::from_seed(seed),
                     membership.nodes(),
                     pbft::Options::from_settings(&settings),
                     keys,
                     &attacks,
                 );
-                Faulty::Pbft(Box::new(liars.in_group(group.id).with_leader_offset(settings.leader_offset)))
+                Faulty::Pbft(Box::new(
+                    attackers.in_group(group.id).with_leader_offset(settings.leader_offset),
+                ))
             }
         };
         if self.is_calm {
@@ -135,39 +139,39 @@ impl Plan {
 
 /// The fault injection of a group's protocol.
 enum Faulty {
-    Pbft(Box<Liars>),
+    Pbft(Box<PbftAttackers>),
     HoneyBadger(Box<Attackers>),
 }
 
 impl Faulty {
     fn corrupted(&self) -> NodeSet {
         match self {
-            Faulty::Pbft(liars) => liars.corrupted(),
+            Faulty::Pbft(attackers) => attackers.corrupted(),
             Faulty::HoneyBadger(attackers) => attackers.corrupted(),
         }
     }
-    fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
+    fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
         match self {
-            Faulty::Pbft(liars) => liars.instead(now, word, out),
-            Faulty::HoneyBadger(attackers) => attackers.instead(word, out),
+            Faulty::Pbft(attackers) => attackers.instead(now, send, out),
+            Faulty::HoneyBadger(attackers) => attackers.instead(send, out),
         }
     }
     fn calm(&mut self) {
         match self {
-            Faulty::Pbft(liars) => liars.calm(),
+            Faulty::Pbft(attackers) => attackers.calm(),
             Faulty::HoneyBadger(attackers) => attackers.calm(),
         }
     }
     /// Only the attacks on PBFT react to what other nodes send.
-    fn reacting(&mut self) -> Option<&mut Liars> {
-        if let Faulty::Pbft(liars) = self { Some(liars) } else { None }
+    fn reacting(&mut self) -> Option<&mut PbftAttackers> {
+        if let Faulty::Pbft(attackers) = self { Some(attackers) } else { None }
     }
 }
 
-impl Gang {
-    /// Those nodes whose keys `liars` have.
-    pub(crate) fn new(liars: Liars) -> Gang {
-        Gang::of(Faulty::Pbft(Box::new(liars)))
+impl Coalition {
+    /// Those nodes whose keys `attackers` have.
+    pub(crate) fn new(attackers: PbftAttackers) -> Coalition {
+        Coalition::of(Faulty::Pbft(Box::new(attackers)))
     }
     /// These nodes play these attacks together, whichever Byzantine protocol a group runs.
     pub fn playing(
@@ -176,19 +180,19 @@ impl Gang {
         secrets: &[(NodeId, &SecretKey)],
         seed: u64,
         attacks: &[Attack],
-    ) -> Gang {
+    ) -> Coalition {
         // Only HoneyBadger has threshold keys.
-        let gang = match Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) {
-            None => Gang::new(liars(config, sizes, secrets, seed, attacks)),
+        let coalition = match Target::new(config.cluster.id, GROUP_ONE, &genesis(config)) {
+            None => Coalition::new(attackers(config, sizes, secrets, seed, attacks)),
             Some(target) => {
                 let corrupted = secrets.iter().map(|(id, _)| *id).collect();
-                Gang::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
+                Coalition::of(Faulty::HoneyBadger(Box::new(Attackers::new(seed, target, corrupted, attacks))))
             }
         };
         let keys = secrets.iter().map(|(id, secret)| (*id, secret.signing())).collect();
-        gang.mind().plan =
+        coalition.mind().plan =
             Some(Plan { cluster: config.cluster.id, keys, seed, attacks: attacks.to_vec(), is_calm: false });
-        gang
+        coalition
     }
     /// Ends the attacks that give correct nodes work without end.
     pub fn calm(&self) {
@@ -196,9 +200,9 @@ impl Gang {
         mind.plan.iter_mut().for_each(|plan| plan.is_calm = true);
         mind.groups.values_mut().flatten().for_each(Faulty::calm);
     }
-    fn of(first: Faulty) -> Gang {
+    fn of(first: Faulty) -> Coalition {
         let groups = [(GROUP_ONE, Some(first))].into_iter().collect();
-        Gang(Arc::new(Mutex::new(Mind { groups, plan: None, errands: Vec::new() })))
+        Coalition(Arc::new(Mutex::new(Mind { groups, plan: None, delegated: Vec::new() })))
     }
     fn mind(&self) -> MutexGuard<'_, Mind> {
         lock(&self.0)
@@ -223,37 +227,46 @@ impl Mind {
         }
     }
     /// A peer has said something to `me`. What that one's replica hears of it.
-    fn hears(&mut self, now: Instant, me: NodeId, Opened { from, message, group, .. }: &Opened) -> Fate {
-        let Some(liars) = self.faulty(*group).and_then(Faulty::reacting) else { return Fate::Pass };
-        let heard = liars.hears(now, *from, message);
-        if heard == Fate::Pass && !liars.corrupted().contains(*from) {
-            liars.fate(now, *from, me, message);
+    fn hears(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        Opened { from, message, group, .. }: &Opened,
+    ) -> MessageFate {
+        let Some(attackers) = self.faulty(*group).and_then(Faulty::reacting) else {
+            return MessageFate::Pass;
+        };
+        let fate = attackers.hears(now, *from, message);
+        if fate == MessageFate::Pass && !attackers.corrupted().contains(*from) {
+            attackers.fate(now, *from, me, message);
         }
-        heard
+        fate
     }
     /// A correct node says something. If it is to one of the liars, that one will hear it.
     fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, group }: &Outgoing) {
-        if let Some(liars) =
-            self.faulty(*group).and_then(Faulty::reacting).filter(|liars| !liars.corrupted().contains(*to))
+        if let Some(attackers) = self
+            .faulty(*group)
+            .and_then(Faulty::reacting)
+            .filter(|attackers| !attackers.corrupted().contains(*to))
         {
-            liars.fate(now, from, *to, message);
+            attackers.fate(now, from, *to, message);
         }
     }
 }
 
 /// Lets a process say when this node lies: from each SIGUSR1 on it plays the next attack, from SIGUSR2 on none. The number is 0 while it
 /// is honest, else the place of the attack, counted from 1.
-pub(crate) fn watch(lies: &Lies) -> std::io::Result<Number> {
-    let (turn, last) = (Number::default(), lies.attacks.len() as u64);
-    let mut begun = u64::from(!lies.waits);
+pub(crate) fn watch(plan: &AttackPlan) -> std::io::Result<SharedCounter> {
+    let (turn, last) = (SharedCounter::default(), plan.attacks.len() as u64);
+    let mut begun = u64::from(!plan.waits);
     turn.set(begun);
     let mut signals = Signals::new([SIGUSR1, SIGUSR2])?;
-    let told = turn.clone();
+    let shared_turn = turn.clone();
     let obey = move || {
         for signal in signals.forever() {
             let begins = signal == SIGUSR1;
             begun = if begins { (begun + 1).min(last) } else { begun };
-            told.set(if begins { begun } else { 0 });
+            shared_turn.set(if begins { begun } else { 0 });
         }
     };
     std::thread::Builder::new().name("lies".into()).stack_size(128 * 1024).spawn(obey)?;
@@ -261,7 +274,7 @@ pub(crate) fn watch(lies: &Lies) -> std::io::Result<Number> {
 }
 
 /// Most messages of peers in a turn.
-const BURST_MAX: usize = 256;
+const TURN_INPUTS_MAX: usize = 256;
 /// Most words that are held back; what comes beyond that is said at once.
 const HELD_MAX: usize = 1 << 14;
 
@@ -279,7 +292,7 @@ impl Way {
     }
     /// What is to be said next, if there is room for it: the store keeps what has none.
     fn next(&mut self) -> Option<Outgoing> {
-        if self.outgoing.room() == 0 { None } else { self.said.pop() }
+        if self.outgoing.space() == 0 { None } else { self.said.pop() }
     }
     fn send(&mut self, outgoing: Outgoing) {
         // Delivery is weak by contract, a liar's too.
@@ -288,81 +301,94 @@ impl Way {
 }
 
 /// What stands between a node's replica and store, and the rings that connect them with its peers.
-pub(crate) struct Mouth {
-    gangs: Vec<Gang>,
+pub(crate) struct Interceptor {
+    coalitions: Vec<Coalition>,
     /// Which of them it is in; see [`watch`].
-    turn: Number,
+    turn: SharedCounter,
     me: NodeId,
     opened: Consumer<Opened>,
-    heard: Producer<Opened>,
+    inbound: Producer<Opened>,
     /// What the replica hears later, in order of its time.
     late: VecDeque<(Instant, Opened)>,
     /// The replica's, and the store's, which tells what it replied.
     ways: [Way; 2],
     /// Said later, and which way, in order of their time.
     held: VecDeque<(Instant, usize, Outgoing)>,
-    words: Vec<Word>,
-    lies: u64,
+    sends: Vec<Outbound>,
+    faulty_actions: u64,
     directory: Option<Directory>,
 }
 
-impl Mouth {
+impl Interceptor {
     /// Takes the replica's and the store's ends of these rings, and leaves them the ends of its own.
     pub fn between(
         me: NodeId,
-        gangs: Vec<Gang>,
-        turn: Number,
+        coalitions: Vec<Coalition>,
+        turn: SharedCounter,
         opened: &mut Consumer<Opened>,
         [replica, store]: [&mut Producer<Outgoing>; 2],
-    ) -> Mouth {
-        let (heard, to_replica) = ring(replica.capacity());
+    ) -> Interceptor {
+        let (inbound, to_replica) = ring(replica.capacity());
         let opened = std::mem::replace(opened, to_replica);
         let ways = [replica, store].map(Way::tap);
-        let (late, held, words) = (VecDeque::new(), VecDeque::new(), Vec::new());
-        Mouth { gangs, turn, me, opened, heard, late, ways, held, words, lies: 0, directory: None }
+        let (late, held, sends) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        Interceptor {
+            coalitions,
+            turn,
+            me,
+            opened,
+            inbound,
+            late,
+            ways,
+            held,
+            sends,
+            faulty_actions: 0,
+            directory: None,
+        }
     }
 
     /// Attacks the other groups too.
-    pub(crate) fn in_all_groups(self, directory: &Directory) -> Mouth {
-        Mouth { directory: Some(directory.clone()), ..self }
+    pub(crate) fn in_all_groups(self, directory: &Directory) -> Interceptor {
+        Interceptor { directory: Some(directory.clone()), ..self }
     }
 
     /// Returns the Byzantine behaviour that is currently active, if any.
-    fn liars(&self) -> Option<&Gang> {
+    fn attackers(&self) -> Option<&Coalition> {
         let turn = self.turn.get() as usize;
-        turn.checked_sub(1).and_then(|place| self.gangs.get(place))
+        turn.checked_sub(1).and_then(|place| self.coalitions.get(place))
     }
     /// With whom it lies in this group now, if it does.
-    fn gang(&self, group: GroupId) -> Option<Gang> {
-        let lies = |gang: &&Gang| {
-            let mut mind = gang.mind();
+    fn coalition(&self, group: GroupId) -> Option<Coalition> {
+        let is_attacking = |coalition: &&Coalition| {
+            let mut mind = coalition.mind();
             mind.meet(group, self.directory.as_ref());
             mind.faulty(group).is_some_and(|faulty| faulty.corrupted().contains(self.me))
         };
-        self.liars().filter(lies).cloned()
+        self.attackers().filter(is_attacking).cloned()
     }
 
     /// What peers said goes to the replica, if it is to hear of it.
     fn listen(&mut self, now: Instant) -> usize {
         let mut count = 0;
-        while count < BURST_MAX && self.heard.room() != 0 {
+        while count < TURN_INPUTS_MAX && self.inbound.space() != 0 {
             count += 1;
             if self.late.front().is_some_and(|(at, _)| *at <= now) {
                 let (_, opened) = self.late.pop_front().expect("it was there");
-                assert!(self.heard.push(opened).is_ok(), "there is room");
+                assert!(self.inbound.push(opened).is_ok(), "there is room");
                 continue;
             }
             let Some(opened) = self.opened.pop() else { return count - 1 };
-            let (group, gang) = (opened.group, self.gang(opened.group));
-            let heard = gang.map_or(Fate::Pass, |gang| gang.mind().hears(now, self.me, &opened));
-            self.lies += u64::from(heard != Fate::Pass);
-            match heard {
-                Fate::Pass => assert!(self.heard.push(opened).is_ok(), "there is room"),
+            let (group, coalition) = (opened.group, self.coalition(opened.group));
+            let fate = coalition
+                .map_or(MessageFate::Pass, |coalition| coalition.mind().hears(now, self.me, &opened));
+            self.faulty_actions += u64::from(fate != MessageFate::Pass);
+            match fate {
+                MessageFate::Pass => assert!(self.inbound.push(opened).is_ok(), "there is room"),
                 // One attack holds everything back for as long: they are in order.
-                Fate::Hold(after) if self.late.len() < HELD_MAX => {
+                MessageFate::Hold(after) if self.late.len() < HELD_MAX => {
                     self.late.push_back((now.after(after), opened));
                 }
-                Fate::Hold(_) | Fate::Lose => (),
+                MessageFate::Hold(_) | MessageFate::Lose => (),
             }
             self.blurt(now, group);
         }
@@ -388,48 +414,53 @@ impl Mouth {
 
     fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
         let group = outgoing.group;
-        let Some(gang) = self.gang(group) else {
-            if let Some(liars) = self.liars() {
-                liars.mind().overhears(now, self.me, &outgoing);
+        let Some(coalition) = self.coalition(group) else {
+            if let Some(attackers) = self.attackers() {
+                attackers.mind().overhears(now, self.me, &outgoing);
             }
             return self.ways[way].send(outgoing);
         };
-        let (from, mut words) = (self.me, std::mem::take(&mut self.words));
+        let (from, mut sends) = (self.me, std::mem::take(&mut self.sends));
         let Outgoing { to, message, .. } = outgoing;
-        let wanted = Word { from, to, message, after: Duration::ZERO };
-        gang.mind().faulty(group).expect("the gang attacks it").instead(now, wanted.clone(), &mut words);
-        self.lies += u64::from(words != [wanted]);
-        words.drain(..).for_each(|word| self.say(now, (way, group), word));
-        self.words = words;
+        let wanted = Outbound { from, to, message, after: Duration::ZERO };
+        coalition.mind().faulty(group).expect("the gang attacks it").instead(now, wanted.clone(), &mut sends);
+        self.faulty_actions += u64::from(sends != [wanted]);
+        sends.drain(..).for_each(|send| self.say(now, (way, group), send));
+        self.sends = sends;
         self.blurt(now, group);
     }
 
     /// What the attacks say of their own accord, and what others have thought of for this node.
     fn blurt(&mut self, now: Instant, group: GroupId) {
-        let mut words = std::mem::take(&mut self.words);
-        if let Some(gang) = self.gang(group) {
-            let mut mind = gang.mind();
-            if let Some(liars) = mind.faulty(group).and_then(Faulty::reacting) {
-                liars.unasked(&mut words);
+        let mut sends = std::mem::take(&mut self.sends);
+        if let Some(coalition) = self.coalition(group) {
+            let mut mind = coalition.mind();
+            if let Some(attackers) = mind.faulty(group).and_then(Faulty::reacting) {
+                attackers.unasked(&mut sends);
             }
-            words.extend(
-                mind.errands
-                    .extract_if(.., |(id, word)| (*id, word.from) == (group, self.me))
-                    .map(|(_, word)| word),
+            sends.extend(
+                mind.delegated
+                    .extract_if(.., |(id, send)| (*id, send.from) == (group, self.me))
+                    .map(|(_, send)| send),
             );
         }
-        self.lies += words.len() as u64;
-        words.drain(..).for_each(|word| self.say(now, (0, group), word));
-        self.words = words;
+        self.faulty_actions += sends.len() as u64;
+        sends.drain(..).for_each(|send| self.say(now, (0, group), send));
+        self.sends = sends;
     }
 
-    fn say(&mut self, now: Instant, (way, group): (usize, GroupId), Word { from, to, message, after }: Word) {
+    fn say(
+        &mut self,
+        now: Instant,
+        (way, group): (usize, GroupId),
+        Outbound { from, to, message, after }: Outbound,
+    ) {
         if from != self.me {
             // Links are authentic: nobody speaks as another.
-            if let Some(gang) = self.gang(group) {
-                let errands = &mut gang.mind().errands;
-                if errands.len() < HELD_MAX {
-                    errands.push((group, Word { from, to, message, after }));
+            if let Some(coalition) = self.coalition(group) {
+                let delegated = &mut coalition.mind().delegated;
+                if delegated.len() < HELD_MAX {
+                    delegated.push((group, Outbound { from, to, message, after }));
                 }
             }
             return;
@@ -448,20 +479,23 @@ impl Mouth {
 }
 
 /// A replica, and what stands between it and its peers.
-struct Liar<R> {
+struct ByzantineAgent<R> {
     replica: R,
-    mouth: Mouth,
+    interceptor: Interceptor,
 }
 
 /// The replica, behind the mouth if there is one.
-pub(crate) fn behind<R: NodeAgent + 'static>(mouth: Option<Mouth>, replica: R) -> Box<dyn NodeAgent> {
-    match mouth {
+pub(crate) fn behind<R: NodeAgent + 'static>(
+    interceptor: Option<Interceptor>,
+    replica: R,
+) -> Box<dyn NodeAgent> {
+    match interceptor {
         None => Box::new(replica),
-        Some(mouth) => Box::new(Liar { replica, mouth }),
+        Some(interceptor) => Box::new(ByzantineAgent { replica, interceptor }),
     }
 }
 
-impl<R: NodeAgent> Agent for Liar<R> {
+impl<R: NodeAgent> Agent for ByzantineAgent<R> {
     fn name(&self) -> &'static str {
         self.replica.name()
     }
@@ -473,11 +507,11 @@ impl<R: NodeAgent> Agent for Liar<R> {
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let now = driver.now();
-        self.mouth.listen(now) + self.replica.work(driver) + self.mouth.speak(now)
+        self.interceptor.listen(now) + self.replica.work(driver) + self.interceptor.speak(now)
     }
     fn deadline(&self) -> Option<Instant> {
-        let held = self.mouth.held.front().map(|(at, ..)| *at);
-        let late = self.mouth.late.front().map(|(at, _)| *at);
+        let held = self.interceptor.held.front().map(|(at, ..)| *at);
+        let late = self.interceptor.late.front().map(|(at, _)| *at);
         [held, late, self.replica.deadline()].into_iter().flatten().min()
     }
     fn failure(&self) -> Option<String> {
@@ -485,11 +519,11 @@ impl<R: NodeAgent> Agent for Liar<R> {
     }
 }
 
-impl<R: NodeAgent> Metered for Liar<R> {
+impl<R: NodeAgent> Metered for ByzantineAgent<R> {
     fn report(&self, to: &mut dyn Report) {
         self.replica.report(to);
         let help = "Messages that this node forged, withheld or ignored because of --byzantine.";
-        to.counter("quorate_lies_total", help, &[], self.mouth.lies);
+        to.counter("quorate_lies_total", help, &[], self.interceptor.faulty_actions);
     }
 }
 
@@ -505,37 +539,43 @@ mod tests {
     const ME: NodeId = NodeId(2);
 
     struct Rig {
-        mouth: Mouth,
-        turn: Number,
+        interceptor: Interceptor,
+        turn: SharedCounter,
         open: Producer<Opened>,
         to_replica: Consumer<Opened>,
         from_replica: Producer<Outgoing>,
         from_store: Producer<Outgoing>,
         seal: Consumer<Outgoing>,
-        vouched: Consumer<Outgoing>,
+        store_outgoing: Consumer<Outgoing>,
     }
 
-    fn gang(ids: &[NodeId], nodes: u8, seed: u64, attacks: &[Attack]) -> Gang {
+    fn coalition(ids: &[NodeId], nodes: u8, seed: u64, attacks: &[Attack]) -> Coalition {
         let members: NodeSet = (1..=nodes).map(NodeId).collect();
         let keys = ids.iter().map(|id| (*id, Keyring::modelled(*id, members))).collect();
-        Gang::new(Liars::new(Prng::from_seed(seed), nodes.into(), Options::default(), keys, attacks))
+        Coalition::new(PbftAttackers::new(
+            Prng::from_seed(seed),
+            nodes.into(),
+            Options::default(),
+            keys,
+            attacks,
+        ))
     }
     fn rig(attacks: &[Attack]) -> Rig {
-        rig_in(ME, gang(&[ME], 4, 1, attacks))
+        rig_in(ME, coalition(&[ME], 4, 1, attacks))
     }
-    fn rig_in(me: NodeId, gang: Gang) -> Rig {
+    fn rig_in(me: NodeId, coalition: Coalition) -> Rig {
         let ((open, mut to_replica), (mut from_replica, seal)) = (ring(8), ring(8));
-        let (mut from_store, vouched) = ring(8);
-        let turn = Number::default();
+        let (mut from_store, store_outgoing) = ring(8);
+        let turn = SharedCounter::default();
         turn.set(1);
-        let mouth = Mouth::between(
+        let interceptor = Interceptor::between(
             me,
-            vec![gang],
+            vec![coalition],
             turn.clone(),
             &mut to_replica,
             [&mut from_replica, &mut from_store],
         );
-        Rig { mouth, turn, open, to_replica, from_replica, from_store, seal, vouched }
+        Rig { interceptor, turn, open, to_replica, from_replica, from_store, seal, store_outgoing }
     }
     fn pre_prepare() -> Message {
         let (view, proposals) = (View(1), Vec::new());
@@ -552,28 +592,28 @@ mod tests {
         rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
         let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() };
         rig.from_replica.push(wanted).expect("room");
-        assert_eq!(rig.mouth.listen(Instant::ZERO), 1);
-        assert_eq!(rig.mouth.speak(Instant::ZERO), 1);
+        assert_eq!(rig.interceptor.listen(Instant::ZERO), 1);
+        assert_eq!(rig.interceptor.speak(Instant::ZERO), 1);
         assert_eq!(rig.to_replica.pop().map(|opened| opened.from), Some(NodeId(1)));
-        assert_eq!((rig.seal.pop(), rig.mouth.lies), (None, 1));
+        assert_eq!((rig.seal.pop(), rig.interceptor.faulty_actions), (None, 1));
         // An honest turn: it goes as it is.
         rig.turn.set(0);
         rig.from_replica
             .push(Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() })
             .expect("room");
-        rig.mouth.speak(Instant::ZERO);
-        assert_eq!((rig.seal.pop().map(|o| o.message), rig.mouth.lies), (Some(prepare()), 1));
+        rig.interceptor.speak(Instant::ZERO);
+        assert_eq!((rig.seal.pop().map(|o| o.message), rig.interceptor.faulty_actions), (Some(prepare()), 1));
     }
 
     #[test]
     fn what_one_liar_hears_another_speaks_of() {
         let other = NodeId(3);
         let speaks = |seed| {
-            let gang = gang(&[ME, other], 7, seed, &[Attack::TwoFaced]);
-            let (mut hears, mut speaks) = (rig_in(ME, gang.clone()), rig_in(other, gang));
+            let coalition = coalition(&[ME, other], 7, seed, &[Attack::TwoFaced]);
+            let (mut hears, mut speaks) = (rig_in(ME, coalition.clone()), rig_in(other, coalition));
             hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
-            hears.mouth.listen(Instant::ZERO);
-            speaks.mouth.blurt(Instant::ZERO, GROUP_ONE);
+            hears.interceptor.listen(Instant::ZERO);
+            speaks.interceptor.blurt(Instant::ZERO, GROUP_ONE);
             speaks.seal.pop().is_some()
         };
         // Some dice have it that they say nothing of their own accord.
@@ -583,14 +623,17 @@ mod tests {
     #[test]
     fn what_a_correct_node_says_to_another_it_says_as_it_is_and_a_liar_speaks_of() {
         let speaks = |seed| {
-            let gang = gang(&[ME], 4, seed, &[Attack::TwoFaced]);
-            let (mut correct, mut liar) = (rig_in(NodeId(1), gang.clone()), rig_in(ME, gang));
+            let coalition = coalition(&[ME], 4, seed, &[Attack::TwoFaced]);
+            let (mut correct, mut attacker) = (rig_in(NodeId(1), coalition.clone()), rig_in(ME, coalition));
             let said = Outgoing { to: NodeId(3), group: GROUP_ONE, message: prepare() };
             correct.from_replica.push(said.clone()).expect("room");
-            correct.mouth.speak(Instant::ZERO);
-            assert_eq!((correct.seal.pop(), correct.seal.pop(), correct.mouth.lies), (Some(said), None, 0));
-            liar.mouth.blurt(Instant::ZERO, GROUP_ONE);
-            liar.seal.pop().is_some()
+            correct.interceptor.speak(Instant::ZERO);
+            assert_eq!(
+                (correct.seal.pop(), correct.seal.pop(), correct.interceptor.faulty_actions),
+                (Some(said), None, 0)
+            );
+            attacker.interceptor.blurt(Instant::ZERO, GROUP_ONE);
+            attacker.seal.pop().is_some()
         };
         assert!((1..20).any(speaks));
     }
@@ -605,10 +648,10 @@ mod tests {
             let message = forward::Message::Replied(reply).into();
             rig.from_store.push(Outgoing { to: NodeId(64), group: GROUP_ONE, message }).expect("room");
         }
-        assert_eq!(rig.mouth.speak(Instant::ZERO), 8);
-        let mut told = 0;
+        assert_eq!(rig.interceptor.speak(Instant::ZERO), 8);
+        let mut delivered = 0;
         while let Some(Outgoing { to, message: Message::Forward(forward::Message::Replied(reply)), .. }) =
-            rig.vouched.pop()
+            rig.store_outgoing.pop()
         {
             assert_eq!(
                 (to, reply.digest),
@@ -616,9 +659,9 @@ mod tests {
                 "a link lets nothing else through"
             );
             assert!(reply.digest != digest || reply.epoch != 0, "{reply:?}");
-            told += 1;
+            delivered += 1;
         }
-        assert_eq!((told, rig.mouth.lies, rig.seal.pop()), (6, 8, None));
+        assert_eq!((delivered, rig.interceptor.faulty_actions, rig.seal.pop()), (6, 8, None));
     }
 
     #[test]
@@ -630,7 +673,7 @@ mod tests {
             rig.open.push(Opened::assumed(node, GROUP_ONE, message)).expect("room");
         }
         let mut heard_at = |now| {
-            rig.mouth.listen(now);
+            rig.interceptor.listen(now);
             std::iter::from_fn(|| rig.to_replica.pop().map(|opened| opened.from.0)).collect::<Vec<u8>>()
         };
         assert_eq!(heard_at(Instant::ZERO), [1]);
@@ -644,11 +687,11 @@ mod tests {
             let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message };
             rig.from_replica.push(wanted).expect("room");
         }
-        assert_eq!(rig.mouth.speak(Instant::ZERO), 2);
+        assert_eq!(rig.interceptor.speak(Instant::ZERO), 2);
         assert_eq!(rig.seal.pop().map(|o| o.message), Some(prepare()), "only assignments are late");
-        let (at, ..) = *rig.mouth.held.front().expect("it is held back");
+        let (at, ..) = *rig.interceptor.held.front().expect("it is held back");
         assert!(Instant::ZERO < at);
-        rig.mouth.speak(at);
+        rig.interceptor.speak(at);
         assert_eq!(rig.seal.pop().map(|o| o.message), Some(pre_prepare()));
     }
 }

@@ -8,9 +8,9 @@ use crate::replica::agent::Question;
 use crate::sync::bell::{Give, once};
 use crate::sync::env;
 use quorate_core::base::NodeSet;
-use quorate_core::wire::roster::Roster;
+use quorate_core::wire::current_membership::SharedMembership;
 use quorate_runtime::http::token::Token;
-use quorate_runtime::meter::{Board, Metered};
+use quorate_runtime::meter::{Metered, MetricsBoard};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ pub(crate) struct Context {
     /// What the node says of itself.
     pub status: Arc<Status>,
     /// The metrics that the cores publish.
-    pub board: Arc<Board>,
+    pub board: Arc<MetricsBoard>,
     /// The way to the data plane.
     pub probe: Arc<dyn Probe>,
     /// Who is in the group.
-    pub roster: Roster,
+    pub membership: SharedMembership,
     /// Makes this node's next keys.
     pub keys: Arc<dyn KeyMaker>,
     /// What a request that changes something must show; without one, none may.

@@ -1,7 +1,7 @@
 //! Why a node does not start, or fails.
 
 use quorate_core::base::{GroupId, NodeId, Slot};
-use quorate_core::protocol::Hole;
+use quorate_core::protocol::RecoveryError;
 use quorate_runtime::io::DriverError;
 use quorate_runtime::log::LogError;
 use quorate_runtime::log::error::REPLACE;
@@ -37,7 +37,7 @@ pub enum RunError {
     Log(#[from] LogError),
     /// Log and snapshot do not fit together.
     #[error(transparent)]
-    Hole(#[from] Hole),
+    Hole(#[from] RecoveryError),
     /// A record is whole, and says nothing that this version knows.
     #[error(
         "cannot read the log record at index {slot}: {why}; start the release that wrote it, or replace this node"

@@ -18,7 +18,7 @@ pub enum Ask {
         to: Option<NodeId>,
     },
     /// Have an operator's amendment ordered.
-    Amend {
+    ReconfigureSigned {
         /// The signed batch that carries the reconfiguration request.
         batch: Batch,
     },

@@ -13,7 +13,7 @@ pub struct Sizes {
     /// Values that fit between two agents: several bursts, so that a full ring means that the other side is behind.
     pub ring_values: usize,
     /// Errands that wait for disk.
-    pub errands_max: usize,
+    pub disk_requests_max: usize,
     /// Values of rings of rare values.
     pub few: usize,
     /// Largest body of a log record, so of a batch of commands.
@@ -32,7 +32,7 @@ impl Sizes {
     /// The sizes that a real node uses.
     pub const NODE: Sizes = Sizes {
         ring_values: 4096,
-        errands_max: 256,
+        disk_requests_max: 256,
         few: 256,
         body_max: BATCH_BYTES_MAX,
         log_batch_bytes: 64 << 10,

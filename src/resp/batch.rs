@@ -22,7 +22,7 @@ pub const FLAGS_DATABASE: u8 = 0xf0;
 /// The flags that describe the client's connection, which the parts of a command keep.
 pub const FLAGS_CONNECTION: u8 = FLAG_RESP3 | FLAGS_DATABASE;
 
-const HEAD: usize = 8;
+const HEADER: usize = 8;
 
 /// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
 pub const FLOAT_BYTES_MAX: usize = 5 * 1024;
@@ -85,7 +85,7 @@ pub fn write_frame<'a>(out: &mut Vec<u8>, opcode: u8, flags: u8, args: impl Iter
         out.extend_from_slice(arg);
         count += 1;
     }
-    let length = (out.len() - start - HEAD) as u32;
+    let length = (out.len() - start - HEADER) as u32;
     let count = u16::try_from(count).unwrap_or_else(|_| {
         out[start + 1] |= FLAG_WIDE;
         u16::MAX
@@ -167,7 +167,7 @@ impl<'a> Command<'a> {
             return 0;
         }
         let offset = if self.op == Op::Setrange { self.args().nth(1) } else { None };
-        let growth = growth_max(HEAD + self.args.len(), 1 + self.argument_count(), offset);
+        let growth = growth_max(HEADER + self.args.len(), 1 + self.argument_count(), offset);
         match self.op {
             Op::Rename | Op::Renamenx => rename_growth(self.args()),
             Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
@@ -290,12 +290,12 @@ impl<'a> Iterator for Frames<'a> {
     type Item = Frame<'a>;
     #[inline]
     fn next(&mut self) -> Option<Frame<'a>> {
-        let (head, rest) = self.rest.split_first_chunk::<HEAD>()?;
-        let count = u16::from_le_bytes([head[2], head[3]]);
+        let (header, rest) = self.rest.split_first_chunk::<HEADER>()?;
+        let count = u16::from_le_bytes([header[2], header[3]]);
         let (args, rest) =
-            rest.split_at_checked(u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize)?;
+            rest.split_at_checked(u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize)?;
         self.rest = rest;
-        Some(Frame { opcode: head[0], flags: head[1], count, args })
+        Some(Frame { opcode: header[0], flags: header[1], count, args })
     }
 }
 

@@ -188,8 +188,8 @@ impl<'a> Window<'a> {
         out.put_slice(self.reference.0.as_flattened());
     }
     pub fn parse(bytes: &'a [u8]) -> Option<Window<'a>> {
-        let (mut head, reference) = bytes.split_at_checked(8)?;
-        let (skip, len) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
+        let (mut header, reference) = bytes.split_at_checked(8)?;
+        let (skip, len) = (header.get_u32_le() as usize, header.get_u32_le() as usize);
         let reference = Reference::parse(reference).filter(|reference| skip + len <= reference.len())?;
         Some(Window { skip, len, reference })
     }

@@ -18,9 +18,9 @@ use quorate_core::base::GroupId;
 pub const BATCH_WRITES_MAX: usize = 64;
 /// The longest write that can be queued, in its batch encoding.
 pub const WRITE_BYTES_MAX: usize = 256 << 10;
-/// Set in `Head::floor` when a member submits the write of a removed node. It counts from feature level 5 on.
+/// Set in `DeferredHeader::min_pending` when a member submits the write of a removed node. It counts from feature level 5 on.
 pub const HANDED_OVER: u64 = 1 << 63;
-const HEAD_BYTES: usize = 41;
+const HEADER_BYTES: usize = 41;
 
 /// What decides whether a queued write runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,13 +37,13 @@ pub enum Condition {
 
 /// The first argument of a `DEFERRED`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct DeferredHeader {
     /// Tells a node's queue from that of an earlier node at the same position.
     pub queue: u64,
     /// Rises within the queue.
     pub sequence: u64,
     /// The node has stored the results of its writes to this group below this sequence.
-    pub floor: u64,
+    pub min_pending: u64,
     /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it.
     pub quota: u64,
     /// Whether the write runs.
@@ -52,7 +52,7 @@ pub struct Head {
     pub origin: Option<GroupId>,
 }
 
-impl Head {
+impl DeferredHeader {
     /// Appends a `DEFERRED` with this head to `batch`.
     pub fn write(&self, batch: &mut Vec<u8>, command: &[u8]) {
         let (version, condition) = match self.condition {
@@ -61,20 +61,20 @@ impl Head {
             Condition::Denied => (0, 2),
             Condition::Claim => (0, 3),
         };
-        let mut head = Vec::with_capacity(HEAD_BYTES);
-        [self.queue, self.sequence, self.floor, self.quota, version]
+        let mut header = Vec::with_capacity(HEADER_BYTES);
+        [self.queue, self.sequence, self.min_pending, self.quota, version]
             .into_iter()
-            .for_each(|n| head.put_u64_le(n));
-        head.push(condition);
-        self.origin.into_iter().for_each(|origin| head.put_u32_le(origin.0));
-        write(batch, Op::Deferred, 0, [&head[..], command].into_iter());
+            .for_each(|n| header.put_u64_le(n));
+        header.push(condition);
+        self.origin.into_iter().for_each(|origin| header.put_u32_le(origin.0));
+        write(batch, Op::Deferred, 0, [&header[..], command].into_iter());
     }
 
-    pub fn decode(mut bytes: &[u8]) -> Option<Head> {
-        if ![HEAD_BYTES, HEAD_BYTES + 4].contains(&bytes.len()) {
+    pub fn decode(mut bytes: &[u8]) -> Option<DeferredHeader> {
+        if ![HEADER_BYTES, HEADER_BYTES + 4].contains(&bytes.len()) {
             return None;
         }
-        let [queue, sequence, floor, quota, version] = [(); 5].map(|()| bytes.get_u64_le());
+        let [queue, sequence, min_pending, quota, version] = [(); 5].map(|()| bytes.get_u64_le());
         let (condition, origin) = (bytes.get_u8(), bytes.try_get_u32_le().ok().map(GroupId));
         let condition = match condition {
             0 => Condition::Always,
@@ -83,7 +83,7 @@ impl Head {
             3 if origin.is_some() => Condition::Claim,
             _ => return None,
         };
-        Some(Head { queue, sequence, floor, quota, condition, origin })
+        Some(DeferredHeader { queue, sequence, min_pending, quota, condition, origin })
     }
 }
 
@@ -161,9 +161,9 @@ impl Outcome {
     }
     /// `None` for bytes that `encode` cannot have written.
     pub fn decode(bytes: &[u8]) -> Option<Outcome> {
-        let (mut head, replies) = bytes.split_at_checked(5)?;
-        let status = *Status::ALL.get(usize::from(head.get_u8()))?;
-        let (resp2, resp3) = replies.split_at_checked(head.get_u32_le() as usize)?;
+        let (mut header, replies) = bytes.split_at_checked(5)?;
+        let status = *Status::ALL.get(usize::from(header.get_u8()))?;
+        let (resp2, resp3) = replies.split_at_checked(header.get_u32_le() as usize)?;
         Some(Outcome { status, replies: [resp2.to_vec(), resp3.to_vec()] })
     }
     /// Reads the reply to a `DEFERRED`. `None` if the group has not executed it.

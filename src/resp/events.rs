@@ -11,7 +11,7 @@
 //! ```
 
 use bytes::{Buf, BufMut};
-use quorate_core::base::{GroupId, Number, Slot, Stamp};
+use quorate_core::base::{GroupId, SharedCounter, Slot, Stamp};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -69,14 +69,14 @@ pub enum Class {
 
 /// The entry that relayed messages come from, and which part of its messages they are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RelayHead {
+pub struct RelayHeader {
     pub group: GroupId,
     pub slot: Slot,
     pub part: u32,
-    pub stamp: Stamp,
+    pub timestamp: Stamp,
 }
 
-impl RelayHead {
+impl RelayHeader {
     const BYTES: usize = 24;
 
     pub fn encode(self) -> Vec<u8> {
@@ -84,15 +84,15 @@ impl RelayHead {
         out.put_u32_le(self.group.0);
         out.put_u64_le(self.slot.0);
         out.put_u32_le(self.part);
-        out.put_u64_le(self.stamp.0);
+        out.put_u64_le(self.timestamp.0);
         out
     }
-    pub fn decode(mut bytes: &[u8]) -> Option<RelayHead> {
-        (bytes.len() == Self::BYTES).then(|| RelayHead {
+    pub fn decode(mut bytes: &[u8]) -> Option<RelayHeader> {
+        (bytes.len() == Self::BYTES).then(|| RelayHeader {
             group: GroupId(bytes.get_u32_le()),
             slot: Slot(bytes.get_u64_le()),
             part: bytes.get_u32_le(),
-            stamp: Stamp(bytes.get_u64_le()),
+            timestamp: Stamp(bytes.get_u64_le()),
         })
     }
 }
@@ -112,7 +112,7 @@ pub struct Event<'a> {
 #[derive(Debug, Default)]
 pub struct Events {
     /// The classes that are recorded. The front ends change it.
-    wanted: Number,
+    wanted: SharedCounter,
     items: Vec<(Class, Range<usize>, Range<usize>)>,
     bytes: Vec<u8>,
     has_lost: bool,
@@ -122,7 +122,7 @@ pub struct Events {
 
 impl Events {
     /// From now on, records the classes whose bits are set in `wanted`.
-    pub fn listen(&mut self, wanted: Number) {
+    pub fn listen(&mut self, wanted: SharedCounter) {
         self.wanted = wanted;
     }
     /// Whether events of this class are recorded.

@@ -73,12 +73,12 @@ impl<'a> Writer<'a> {
     }
     /// Writes an integer reply.
     pub fn integer(&mut self, number: i64) {
-        self.head(b':', number);
+        self.header(b':', number);
     }
     /// A byte string.
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.out.reserve(bytes.len() + 16);
-        self.head(b'$', bytes.len() as i64);
+        self.header(b'$', bytes.len() as i64);
         self.out.extend_from_slice(bytes);
         self.out.extend_from_slice(b"\r\n");
     }
@@ -105,19 +105,19 @@ impl<'a> Writer<'a> {
     }
     /// `len` elements follow.
     pub fn array(&mut self, len: usize) {
-        self.head(b'*', len as i64);
+        self.header(b'*', len as i64);
     }
     /// `pairs` keys follow, each with its value behind it.
     pub fn map(&mut self, pairs: usize) {
-        if self.is_resp3() { self.head(b'%', pairs as i64) } else { self.head(b'*', 2 * pairs as i64) }
+        if self.is_resp3() { self.header(b'%', pairs as i64) } else { self.header(b'*', 2 * pairs as i64) }
     }
     /// `len` different elements follow, in no order.
     pub fn set(&mut self, len: usize) {
-        self.head(if self.is_resp3() { b'~' } else { b'*' }, len as i64);
+        self.header(if self.is_resp3() { b'~' } else { b'*' }, len as i64);
     }
     /// `len` elements follow, which no command asked for.
     pub fn push(&mut self, len: usize) {
-        self.head(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
+        self.header(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
     }
     /// True or false.
     pub fn boolean(&mut self, value: bool) {
@@ -137,7 +137,7 @@ impl<'a> Writer<'a> {
         if !self.is_resp3() {
             return self.bulk(text.as_bytes());
         }
-        self.head(b'=', text.len() as i64 + 4);
+        self.header(b'=', text.len() as i64 + 4);
         self.out.extend_from_slice(b"txt:");
         self.out.extend_from_slice(text.as_bytes());
         self.out.extend_from_slice(b"\r\n");
@@ -166,7 +166,7 @@ impl<'a> Writer<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    fn head(&mut self, kind: u8, number: i64) {
+    fn header(&mut self, kind: u8, number: i64) {
         if let 0..=9 = number {
             return self.out.extend_from_slice(&[kind, b'0' + number as u8, b'\r', b'\n']);
         }

@@ -20,15 +20,15 @@ pub fn skip(batch: &[u8], is_skipped: impl Fn(usize) -> bool) -> Vec<u8> {
     let (mut out, mut replacement, text) = (Vec::new(), Vec::new(), SKIPPED.as_bytes());
     write(&mut replacement, Op::Set, 0, [text].into_iter());
     for (frame, number) in Frames::new(batch).zip(1..) {
-        let (op, head) = (Op::from_u8(frame.opcode), frame.args().next().unwrap_or_default());
+        let (op, header) = (Op::from_u8(frame.opcode), frame.args().next().unwrap_or_default());
         let flags = frame.flags & FLAG_RESP3;
         // Without its scope, the next command would run without its user's rules.
         if !is_skipped(number) || op == Some(Op::Scope) {
             write_frame(&mut out, frame.opcode, frame.flags, frame.args());
         // Queued and named commands are retried automatically, so their numbers must be used up.
         } else if op == Some(Op::Deferred) {
-            write(&mut out, Op::Deferred, flags, [head, &replacement].into_iter());
-        } else if let Some(name) = Name::decode(head).filter(|_| op == Some(Op::Once)) {
+            write(&mut out, Op::Deferred, flags, [header, &replacement].into_iter());
+        } else if let Some(name) = Name::decode(header).filter(|_| op == Some(Op::Once)) {
             let buffer = &mut [0; NAME_BYTES_MAX];
             write(&mut out, Op::Once, flags, [Name { op: Op::Set, ..name }.encode(buffer), text].into_iter());
         } else {
@@ -77,7 +77,7 @@ fn line(command: &Command<'_>, bytes_max: usize, is_outer: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deferred::{Condition, Head};
+    use crate::deferred::{Condition, DeferredHeader};
 
     fn frame(op: Op, args: &[&[u8]]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -89,8 +89,15 @@ mod tests {
     fn only_the_chosen_commands_are_replaced_and_wrappers_stay() {
         let incr = frame(Op::Incr, &[b"a\n"]);
         let mut batch = [incr.clone(), frame(Op::Scope, &[b"hash"]), frame(Op::Exec, &[b"", &incr])].concat();
-        Head { queue: 1, sequence: 2, floor: 0, quota: 0, condition: Condition::Always, origin: None }
-            .write(&mut batch, &incr);
+        DeferredHeader {
+            queue: 1,
+            sequence: 2,
+            min_pending: 0,
+            quota: 0,
+            condition: Condition::Always,
+            origin: None,
+        }
+        .write(&mut batch, &incr);
         let (incr, scope) = (r#"INCR "a\n""#, "SCOPE (the rules of users)");
         let wrapped = |name, inner| format!("{name} {{ {inner} }}");
         assert_eq!(describe(&batch, 3), [incr, scope, &wrapped("EXEC", incr), &wrapped("DEFERRED", incr)]);

@@ -1,6 +1,6 @@
 //! [`Notice`]: tells every replica's node, in log order, who waits in a blocking pop. It only affects timing.
 //!
-//! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEAD`]. The store makes one for each attempt of a blocked
+//! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEADER`]. The store makes one for each attempt of a blocked
 //! client. A front end sends one with `RELAY` when its client gives up, and every `RENEW_MS` while it waits.
 //! Older releases ignore it, because there is no group 0.
 //!
@@ -10,14 +10,14 @@
 
 use super::Op;
 use super::command::Group;
-use super::events::RelayHead;
+use super::events::RelayHeader;
 use super::named::Name;
 use bytes::{Buf, BufMut};
 use quorate_core::base::{GroupId, Slot, Stamp};
 use siphasher::sip::SipHasher13;
 
-pub const NOTICE_HEAD: RelayHead =
-    RelayHead { group: GroupId(0), slot: Slot(0), part: 0, stamp: Stamp(u64::MAX) };
+pub const NOTICE_HEADER: RelayHeader =
+    RelayHeader { group: GroupId(0), slot: Slot(0), part: 0, timestamp: Stamp(u64::MAX) };
 
 /// Sequences that differ by a multiple of this replace each other's replies, so the store keeps one reply per connection.
 pub const SEQUENCE_STEP: u64 = 128;
@@ -130,12 +130,12 @@ impl Notice {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Notice> {
-        let (mut head, keys) = bytes.split_at_checked(18)?;
+        let (mut header, keys) = bytes.split_at_checked(18)?;
         Some(Notice {
-            connection: head.get_u64_le(),
-            status: *[Status::Waits, Status::WrongType, Status::Done].get(usize::from(head.get_u8()))?,
-            takes_many: head.get_u8() != 0,
-            kind: head.get_u64_le(),
+            connection: header.get_u64_le(),
+            status: *[Status::Waits, Status::WrongType, Status::Done].get(usize::from(header.get_u8()))?,
+            takes_many: header.get_u8() != 0,
+            kind: header.get_u64_le(),
             keys: keys
                 .as_chunks::<9>()
                 .0

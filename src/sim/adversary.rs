@@ -2,7 +2,7 @@
 //! what anyone sends, and never forges. Nodes that it has corrupted, where a protocol endures such, say what it wants them to say
 //! ([`crate::byzantine`]).
 
-pub use quorate_core::protocol::pbft::attacks::{Fate, Word};
+pub use quorate_core::protocol::pbft::attacks::{MessageFate, Outbound};
 
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
 use quorate_core::wire::{Message, paxos, raft};
@@ -18,24 +18,24 @@ pub trait Adversary {
     fn corrupted(&self) -> NodeSet {
         NodeSet::default()
     }
-    /// A corrupted node's replica wants to say `word`. What is said instead goes into `out`.
-    fn instead(&mut self, _now: Instant, word: Word, out: &mut Vec<Word>) {
-        out.push(word);
+    /// A corrupted node's replica wants to say `send`. What is said instead goes into `out`.
+    fn instead(&mut self, _now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
+        out.push(send);
     }
     /// Whether and when a corrupted node's replica is to hear of this.
-    fn hears(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> Fate {
-        Fate::Pass
+    fn hears(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> MessageFate {
+        MessageFate::Pass
     }
     /// What corrupted nodes say of their own accord: asked after each message that leaves any node.
-    fn unasked(&mut self, _now: Instant, _out: &mut Vec<Word>) {}
+    fn unasked(&mut self, _now: Instant, _out: &mut Vec<Outbound>) {}
     /// A message of a correct node is leaving.
-    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate;
+    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate;
     /// Whether it takes a leaving message of any node out of the network, to return it through [`Adversary::release`].
     fn keeps(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> bool {
         false
     }
     /// Returns the kept messages that may go on now. It is asked after each message that leaves, and at the time that it returns.
-    fn release(&mut self, _now: Instant, _out: &mut Vec<Word>) -> Option<Instant> {
+    fn release(&mut self, _now: Instant, _out: &mut Vec<Outbound>) -> Option<Instant> {
         None
     }
     /// From now on the network obeys nobody. Lies go on; work that has no end does not.
@@ -44,7 +44,7 @@ pub trait Adversary {
 
 /// Goes after leaders: as soon as one has something to replicate, all but a few nodes hear it late, so that its entries reach a
 /// minority and another leader comes (thesis, figure 3.7 is such a story).
-pub(crate) struct Hunter {
+pub(crate) struct LeaderDelayer {
     prng: Prng,
     nodes: u64,
     /// The newest term that it has seen anyone lead in.
@@ -54,21 +54,27 @@ pub(crate) struct Hunter {
     until: Instant,
 }
 
-impl Hunter {
+impl LeaderDelayer {
     /// Against a cluster of so many nodes.
-    pub fn new(prng: Prng, nodes: usize) -> Hunter {
-        Hunter { prng, nodes: nodes as u64, term: Term::default(), hears: u64::MAX, until: Instant::ZERO }
+    pub fn new(prng: Prng, nodes: usize) -> LeaderDelayer {
+        LeaderDelayer {
+            prng,
+            nodes: nodes as u64,
+            term: Term::default(),
+            hears: u64::MAX,
+            until: Instant::ZERO,
+        }
     }
 }
 
-impl Adversary for Hunter {
-    fn fate(&mut self, now: Instant, _: NodeId, to: NodeId, message: &Message) -> Fate {
+impl Adversary for LeaderDelayer {
+    fn fate(&mut self, now: Instant, _: NodeId, to: NodeId, message: &Message) -> MessageFate {
         let (term, entries) = match message {
             Message::Raft(raft::Message::Append { term, entries, .. }) => (*term, entries),
             Message::Paxos(paxos::Message { ballot, kind: paxos::Kind::Accept { entries }, .. }) => {
                 (ballot.term(), entries)
             }
-            _ => return Fate::Pass,
+            _ => return MessageFate::Pass,
         };
         if self.term < term && !entries.is_empty() {
             self.term = term;
@@ -77,7 +83,7 @@ impl Adversary for Hunter {
             self.until = now.after(Duration::from_millis(self.prng.below(3000)));
         }
         let is_deaf = term == self.term && now < self.until && self.hears >> (to.0 - 1) & 1 == 0;
-        if is_deaf { Fate::Hold(self.until.since(now)) } else { Fate::Pass }
+        if is_deaf { MessageFate::Hold(self.until.since(now)) } else { MessageFate::Pass }
     }
 }
 
@@ -101,12 +107,13 @@ mod tests {
                 round: 0,
             })
         };
-        let mut hunter = Hunter::new(Prng::from_seed(1), 5);
-        let held = |hunter: &mut Hunter, term| {
-            let fates = (2..=5).map(|to| hunter.fate(Instant::ZERO, NodeId(1), NodeId(to), &append(term)));
-            fates.filter(|fate| matches!(fate, Fate::Hold(_))).count()
+        let mut leader_delayer = LeaderDelayer::new(Prng::from_seed(1), 5);
+        let held = |leader_delayer: &mut LeaderDelayer, term| {
+            let fates =
+                (2..=5).map(|to| leader_delayer.fate(Instant::ZERO, NodeId(1), NodeId(to), &append(term)));
+            fates.filter(|fate| matches!(fate, MessageFate::Hold(_))).count()
         };
-        let counts: Vec<usize> = (1..40).map(|term| held(&mut hunter, term)).collect();
+        let counts: Vec<usize> = (1..40).map(|term| held(&mut leader_delayer, term)).collect();
         assert!(counts.contains(&0) && counts.iter().any(|held| 3 <= *held), "{counts:?}");
     }
 }

@@ -1,9 +1,9 @@
 //! Liars in the simulated world: which nodes of a cluster lie, and how, as a seed draws it or a test says. The attacks themselves are
 //! those of [`quorate_core::protocol::pbft::attacks`], which real nodes can play too.
 
-pub use quorate_core::protocol::pbft::attacks::{Attack, Liars, mutate, sign};
+pub use quorate_core::protocol::pbft::attacks::{Attack, PbftAttackers, mutate, sign};
 
-use super::adversary::{Adversary, Fate, Word};
+use super::adversary::{Adversary, MessageFate, Outbound};
 use super::host::{Common, keys};
 use super::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, Prng};
@@ -13,15 +13,15 @@ use quorate_core::wire::Message;
 ///
 /// # Panics
 /// When more are corrupted than the group endures, or none.
-pub(crate) fn among(prng: Prng, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> Liars {
+pub(crate) fn among(prng: Prng, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> PbftAttackers {
     let keys = corrupted.iter().map(|node| (node, keys(node, common.nodes))).collect();
-    Liars::new(prng, common.nodes, common.pbft.clone(), keys, attacks)
+    PbftAttackers::new(prng, common.nodes, common.pbft.clone(), keys, attacks)
 }
 
 /// Those that a seed stands for, if any.
-pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Liars> {
+pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<PbftAttackers> {
     let f = common.pbft.faulty_max.unwrap_or((common.nodes.max(1) - 1) / 3);
-    let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
+    let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Byzantine);
     if !is_drawn || f == 0 || common.protocol != ProtocolName::Pbft {
         return None;
     }
@@ -42,20 +42,20 @@ pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option
     Some(among(Prng::from_seed(seed), common, corrupted, &attacks))
 }
 
-impl Adversary for Liars {
+impl Adversary for PbftAttackers {
     fn corrupted(&self) -> NodeSet {
         self.corrupted()
     }
-    fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
-        self.instead(now, word, out);
+    fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
+        self.instead(now, send, out);
     }
-    fn hears(&mut self, now: Instant, from: NodeId, _: NodeId, message: &Message) -> Fate {
+    fn hears(&mut self, now: Instant, from: NodeId, _: NodeId, message: &Message) -> MessageFate {
         self.hears(now, from, message)
     }
-    fn unasked(&mut self, _: Instant, out: &mut Vec<Word>) {
+    fn unasked(&mut self, _: Instant, out: &mut Vec<Outbound>) {
         self.unasked(out);
     }
-    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
+    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate {
         self.fate(now, from, to, message)
     }
     fn calm(&mut self) {

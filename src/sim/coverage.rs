@@ -2,7 +2,7 @@
 //! holds says nothing about what was never reached (Antithesis and FoundationDB call these "sometimes assertions").
 
 use super::network::Break;
-use super::options::{Level, Options, ProtocolName};
+use super::options::{Options, ProtocolName, SimLevel};
 
 /// Makes the enum and its names from one list.
 macro_rules! reached {
@@ -58,7 +58,7 @@ reached! {
     /// Of the unfinished writes of a crashed node some survived and some did not.
     Torn = "writes torn by a crash";
     /// A group came to another epoch.
-    Amended = "members changed";
+    Reconfigured = "members changed";
     /// A node came to a group that was there.
     Joined = "newcomer joined";
     /// A node crashed again as soon as it was back.
@@ -90,11 +90,11 @@ reached! {
     /// A message was held back on purpose.
     Held = "message held back";
     /// A corrupted node said, or kept from its replica, what a correct one would not. PBFT's, like what follows.
-    Lied = "lie";
+    FaultyAction = "lie";
     /// A correct node accused a liar.
     Accused = "liar accused";
     /// A correct node has proof against a liar.
-    Convicted = "liar convicted";
+    ProvenFault = "liar convicted";
     /// While healing, a side without a majority ended everything that was asked of it.
     RightToWait = "minority ends what it cannot do";
     /// While healing, a side with a majority made progress without the rest.
@@ -134,7 +134,7 @@ reached! {
     /// A snapshot was made durable.
     Snapshotted = "snapshot made";
     /// Signatures were checked before the replica saw them. PBFT's.
-    Judged = "signature checked ahead";
+    VerifiedAhead = "signature checked ahead";
     /// A node's disks went back to an older copy.
     RolledBack = "disks rolled back";
     /// A joint configuration was committed. This and the next six need `Options::members`.
@@ -171,11 +171,11 @@ reached! {
 
 impl Reached {
     /// What a sweep of this level should meet with.
-    pub(crate) fn of(level: Level) -> &'static [Reached] {
+    pub(crate) fn of(level: SimLevel) -> &'static [Reached] {
         let first_of_two = Reached::WriteFailed as usize;
         match level {
-            Level::One => &Reached::ALL[..first_of_two],
-            Level::Two => OF_LEVEL_TWO,
+            SimLevel::One => &Reached::ALL[..first_of_two],
+            SimLevel::Two => OF_LEVEL_TWO,
         }
     }
     /// What a sweep with these options reports.
@@ -206,13 +206,13 @@ impl Reached {
             true => &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize],
             false => &[Reached::JointCommitted, Reached::ChangeRefused],
         };
-        if options.members && options.level == Level::One { all } else { &[] }
+        if options.members && options.level == SimLevel::One { all } else { &[] }
     }
     fn of_groups(options: &Options) -> &'static [Reached] {
         match options.level {
             _ if !options.groups => &[],
-            Level::One => &Reached::ALL[Reached::GroupCreated as usize..],
-            Level::Two => &[Reached::GroupCreated, Reached::GroupDropped, Reached::BesideStalled],
+            SimLevel::One => &Reached::ALL[Reached::GroupCreated as usize..],
+            SimLevel::Two => &[Reached::GroupCreated, Reached::GroupDropped, Reached::BesideStalled],
         }
     }
 }
@@ -262,14 +262,14 @@ const OF_LEVEL_TWO: &[Reached] = {
         HalfOpen,
         Tampered,
         Replayed,
-        Lied,
+        FaultyAction,
         Accused,
-        Convicted,
+        ProvenFault,
         CutStart,
         Ended,
         Refused,
         Snapshotted,
-        Judged,
+        VerifiedAhead,
     ]
 };
 const OF_OPERATIONS: &[Reached] = {
@@ -283,7 +283,7 @@ const OF_OPERATIONS: &[Reached] = {
         Blackout,
         Drained,
         Split,
-        Amended,
+        Reconfigured,
         Joined,
         ChangeRefused,
     ]
@@ -292,12 +292,12 @@ const OF_OPERATIONS: &[Reached] = {
 const OF_RAFT: &[Reached] = &[Reached::Cut, Reached::OlderTerm, Reached::Conflict];
 /// What only a Byzantine-tolerant protocol can meet with.
 const OF_BYZANTINE: &[Reached] = &[
-    Reached::Lied,
+    Reached::FaultyAction,
     Reached::Accused,
-    Reached::Convicted,
-    Reached::Amended,
+    Reached::ProvenFault,
+    Reached::Reconfigured,
     Reached::Joined,
-    Reached::Judged,
+    Reached::VerifiedAhead,
 ];
 
 /// How often each was met with.
@@ -333,7 +333,7 @@ impl Coverage {
         self.0.iter_mut().zip(other.0).for_each(|(sum, count)| *sum += count);
     }
     /// What has never happened, and should in a sweep of this level and protocol.
-    pub fn missing(&self, level: Level, protocol: ProtocolName) -> Vec<Reached> {
+    pub fn missing(&self, level: SimLevel, protocol: ProtocolName) -> Vec<Reached> {
         let is_missing = |what: &Reached| self.count(*what) == 0 && what.occurs_in(protocol);
         Reached::of(level).iter().copied().filter(is_missing).collect()
     }
@@ -343,7 +343,7 @@ impl Coverage {
             return Reached::with(options).filter(|what| self.count(*what) == 0).collect();
         }
         let mut missing = self.missing(options.level, options.protocol);
-        missing.retain(|what| !options.groups || !matches!(what, Reached::Amended | Reached::Joined));
+        missing.retain(|what| !options.groups || !matches!(what, Reached::Reconfigured | Reached::Joined));
         let more = Reached::of_members(options).iter().chain(Reached::of_groups(options));
         missing.extend(more.filter(|what| self.count(**what) == 0));
         missing
@@ -361,7 +361,7 @@ mod tests {
         one.saw(Reached::Torn);
         all.add(&one);
         assert_eq!(all.count(Reached::Torn), 2);
-        for level in [Level::One, Level::Two] {
+        for level in [SimLevel::One, SimLevel::Two] {
             let missing = all.missing(level, ProtocolName::Raft);
             let of_raft = Reached::of(level).iter().filter(|what| what.occurs_in(ProtocolName::Raft)).count();
             assert_eq!(missing.len(), of_raft - 1);
@@ -369,7 +369,7 @@ mod tests {
         }
         let with_groups =
             |level| Reached::with(&Options { level, groups: true, members: true, ..Options::of(1) });
-        let reported: Vec<Reached> = with_groups(Level::One).chain(with_groups(Level::Two)).collect();
+        let reported: Vec<Reached> = with_groups(SimLevel::One).chain(with_groups(SimLevel::Two)).collect();
         let of_any = Reached::ALL.iter().filter(|what| reported.contains(what));
         assert_eq!(of_any.count(), Reached::ALL.len(), "what no level should meet with is never missed");
     }

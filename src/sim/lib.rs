@@ -46,12 +46,12 @@ pub mod world;
 pub use adversary::Adversary;
 pub use coverage::{Coverage, Reached};
 pub use full::directed::{absences, eventual, operations, reads, regions, restores};
-pub use options::{Fault, Faults, Level, Options, ProtocolName};
+pub use options::{Fault, Faults, Options, ProtocolName, SimLevel};
 pub use script::Script;
 pub use seeded::{run, run_traced};
 pub use swarm::Swarm;
 pub use violation::Violation;
-pub use world::{Outcome, Siege, World};
+pub use world::{AttackOutcome, Outcome, World};
 
 #[cfg(test)]
 #[global_allocator]

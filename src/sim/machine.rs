@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, SortedMap, Stamp, Term};
 use quorate_core::crypto::sign::OPERATOR;
-use quorate_core::wire::hop::{SnapshotId, StateHead};
+use quorate_core::wire::hop::{SnapshotId, SnapshotMeta};
 use quorate_core::wire::members::Members;
-use quorate_core::wire::sequence::{Verdict, judge};
+use quorate_core::wire::sequence::{Verdict, classify};
 use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeMap;
 
@@ -44,8 +44,8 @@ impl Machine {
 
     fn batch(&mut self, entry: &Entry) -> Verdict {
         if entry.origin.node == OPERATOR {
-            let is_amended = self.members.amend(entry.slot, entry.body.bytes());
-            return if is_amended { Verdict::Applied } else { Verdict::Duplicate };
+            let is_accepted = self.members.reconfigure(entry.slot, entry.body.bytes());
+            return if is_accepted { Verdict::Applied } else { Verdict::Duplicate };
         }
         let Origin { node, lane, boot } = entry.origin;
         let session = self.sessions.entry((node.0, lane)).or_default();
@@ -55,7 +55,7 @@ impl Machine {
         if session.0 < boot {
             *session = (boot, 0);
         }
-        let verdict = judge(session.1, entry.sequence, entry.floor);
+        let verdict = classify(session.1, entry.sequence, entry.min_pending);
         if verdict == Verdict::Applied {
             session.1 = entry.sequence;
             self.keys.insert(entry.body.bytes().first().copied().unwrap_or(0), entry.slot.0);
@@ -70,12 +70,12 @@ impl Machine {
     }
 
     /// What a core must know of it.
-    pub(crate) fn head(&self) -> StateHead {
+    pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         let settled = |(&(node, lane), &(boot, last)): (&(u8, u8), &(u64, u64))| {
             (Origin { node: NodeId(node), lane, boot }, last)
         };
         let settled = self.sessions.iter().map(settled).collect();
-        StateHead { members: Body::new(self.members.bytes().into()), settled }
+        SnapshotMeta { members: Body::new(self.members.bytes().into()), settled }
     }
 
     /// Names a snapshot of it.
@@ -85,24 +85,24 @@ impl Machine {
 
     /// Stands for the whole state.
     pub(crate) fn digest(&self) -> u64 {
-        let head = [self.applied.0, self.term.0, self.stamp.0, self.chain].into_iter().fold(0, mix);
+        let header = [self.applied.0, self.term.0, self.stamp.0, self.chain].into_iter().fold(0, mix);
         let sessions =
             self.sessions.iter().flat_map(|(k, v)| [u64::from(k.0) << 8 | u64::from(k.1), v.0, v.1]);
         let keys = self.keys.iter().flat_map(|(k, v)| [u64::from(*k), *v]);
         let members = self.members.bytes();
-        sessions.chain(keys).chain(members.into_iter().map(u64::from)).fold(head, mix)
+        sessions.chain(keys).chain(members.into_iter().map(u64::from)).fold(header, mix)
     }
 
     /// The whole state as bytes.
     pub(crate) fn save(&self) -> Bytes {
-        let head = [self.applied.0, self.term.0, self.stamp.0, self.chain, self.sessions.len() as u64];
+        let header = [self.applied.0, self.term.0, self.stamp.0, self.chain, self.sessions.len() as u64];
         let sessions = self.sessions.iter().flat_map(|(k, v)| [u64::from(k.0), u64::from(k.1), v.0, v.1]);
         let keys = self.keys.iter().flat_map(|(k, v)| [u64::from(*k), *v]);
         let mut members = self.members.bytes();
         let length = members.len();
         members.resize(length.next_multiple_of(8), 0);
         let mark = [MEMBERS, length as u64].into_iter().filter(|_| 0 < length);
-        let words = head.into_iter().chain(sessions).chain(keys).chain(mark);
+        let words = header.into_iter().chain(sessions).chain(keys).chain(mark);
         words.flat_map(u64::to_le_bytes).chain(members).collect()
     }
 
@@ -129,7 +129,7 @@ impl Machine {
 
 /// Stands for an entry's whole content.
 pub fn digest(entry: &Entry) -> u64 {
-    let Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body } = entry;
+    let Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body } = entry;
     let words = [
         term.0,
         slot.0,
@@ -138,10 +138,10 @@ pub fn digest(entry: &Entry) -> u64 {
         u64::from(*memory_mib_max) << 16 | u64::from(origin.node.0) << 8 | u64::from(origin.lane),
         origin.boot,
         *sequence,
-        *floor,
+        *min_pending,
     ];
-    let head = words.into_iter().fold(0, mix);
-    body.bytes().iter().fold(head, |hash, byte| mix(hash, u64::from(*byte)))
+    let header = words.into_iter().fold(0, mix);
+    body.bytes().iter().fold(header, |hash, byte| mix(hash, u64::from(*byte)))
 }
 
 /// One step of a hash: not for enemies.
@@ -167,7 +167,7 @@ mod tests {
                 kind: EntryKind::Batch,
                 origin,
                 sequence: 1,
-                floor: 1,
+                min_pending: 1,
                 body: body.clone(),
                 ..Entry::default()
             };

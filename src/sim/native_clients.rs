@@ -8,14 +8,14 @@
 
 use quorate_core::base::ring::{Consumer, ring};
 use quorate_core::base::{
-    Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Number, Origin, Prng, Slot, SortedMap, Stamp, Term,
-    View,
+    Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Prng, SharedCounter, Slot, SortedMap, Stamp,
+    Term, View,
 };
 use quorate_core::crypto::{ClusterId, SigningKey};
 use quorate_core::protocol::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Outgoing};
-use quorate_core::wire::members::{Amendment, Member, Membership};
+use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
 use quorate_core::wire::pbft::{self, EpochCertificate, Vote};
 use quorate_core::wire::{self, Entry, EntryKind};
 use quorate_front::native::{Auth, Core, Settings};
@@ -31,7 +31,7 @@ const READER: NodeId = NodeId(65);
 const STEPS: u64 = 4_000;
 const STEPS_TO_HEAL: u64 = 40_000;
 /// Demands of a client that are not answered.
-const DEMANDS_MAX: usize = 3;
+const REQUESTS_MAX: usize = 3;
 
 /// The distance of checkpoints, and half the window: an amendment is in force a few slots after its own.
 const CHECKPOINT_EVERY: u64 = 4;
@@ -41,7 +41,7 @@ const CHANGE_EVERY: u64 = 500;
 
 /// What a run came to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tale {
+pub struct RunSummary {
     /// Increments that were answered.
     pub written: u64,
     /// Reads that were answered.
@@ -59,9 +59,9 @@ pub struct Tale {
 struct Replica {
     id: NodeId,
     store: Store,
-    vouching: ReplySender,
+    reply_sender: ReplySender,
     out: Consumer<Outgoing>,
-    is_liar: bool,
+    is_byzantine: bool,
     is_slow: bool,
 }
 
@@ -76,7 +76,7 @@ struct Book {
     /// By id: what had been shown when the read began.
     reads: SortedMap<u64, u64>,
     last_read: u64,
-    tale: Tale,
+    summary: RunSummary,
 }
 
 /// Replicas of one time, and the last slot before it.
@@ -101,7 +101,7 @@ struct World {
 }
 
 /// Runs a seed. What does not hold is said in a sentence.
-pub fn run(seed: u64, fast_reads: bool) -> Result<Tale, String> {
+pub fn run(seed: u64, fast_reads: bool) -> Result<RunSummary, String> {
     let mut world = World::new(seed, fast_reads);
     for _ in 0..STEPS {
         world.step()?;
@@ -110,7 +110,7 @@ pub fn run(seed: u64, fast_reads: bool) -> Result<Tale, String> {
     for _ in 0..STEPS_TO_HEAL {
         world.step()?;
         if world.clients.iter().all(Core::is_empty) {
-            return Ok(world.tale());
+            return Ok(world.summary());
         }
     }
     let [writer, reader] = world.clients.each_ref().map(Core::len);
@@ -131,8 +131,16 @@ fn member(id: NodeId) -> Member {
 fn replica(id: NodeId, first: NodeSet, prng: &mut Prng) -> Replica {
     let options = store::Options { group: GROUP_ONE, key: HashKey::derive(&[1]), bucket_bits: 4 };
     let (to_clients, out) = ring(1024);
-    let vouching = ReplySender::new(GROUP_ONE, to_clients, Number::new(1), (id, first), [].into_iter());
-    Replica { id, store: Store::new(options), vouching, out, is_liar: false, is_slow: prng.chance(1, 3) }
+    let reply_sender =
+        ReplySender::new(GROUP_ONE, to_clients, SharedCounter::new(1), (id, first), [].into_iter());
+    Replica {
+        id,
+        store: Store::new(options),
+        reply_sender,
+        out,
+        is_byzantine: false,
+        is_slow: prng.chance(1, 3),
+    }
 }
 
 fn commands(op: Op) -> Body {
@@ -160,7 +168,7 @@ impl World {
         let faulty = quorum.f() as u8;
         let membership = Membership { epoch: 0, faulty, members, ..Membership::default() };
         let first = prng.below(quorum.n() as u64) as usize;
-        (0..quorum.f()).for_each(|liar| replicas[(first + liar) % quorum.n()].is_liar = true);
+        (0..quorum.f()).for_each(|attacker| replicas[(first + attacker) % quorum.n()].is_byzantine = true);
         let client = |me: NodeId| {
             let settings = Settings {
                 group: GROUP_ONE,
@@ -180,11 +188,11 @@ impl World {
         World { prng, now, replicas, epochs, changes_left, clients, log, network, is_healing, book }
     }
 
-    fn tale(&self) -> Tale {
+    fn summary(&self) -> RunSummary {
         let again = self.clients.iter().map(|client| client.counters().again).sum();
         let unknown = self.clients.iter().map(|client| client.counters().indeterminate).sum();
         let epoch = self.clients[1].lineage().latest().epoch;
-        Tale { fast: self.clients[1].counters().fast, again, unknown, epoch, ..self.book.tale }
+        RunSummary { fast: self.clients[1].counters().fast, again, unknown, epoch, ..self.book.summary }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -213,11 +221,11 @@ impl World {
     fn want(&mut self) {
         let is_write = self.prng.chance(1, 2);
         let client = &mut self.clients[usize::from(!is_write)];
-        if DEMANDS_MAX <= client.len() {
+        if REQUESTS_MAX <= client.len() {
             return;
         }
         self.book.issued += u64::from(is_write);
-        let demand = if is_write {
+        let request = if is_write {
             let (sequence, body) = (self.book.issued, commands(Op::Incr));
             Demand::Write { sequence, body, growth: 1, left: self.now }
         } else {
@@ -225,7 +233,7 @@ impl World {
             self.book.reads.insert(self.book.last_read, self.book.shown);
             Demand::Read { id: self.book.last_read, body: commands(Op::Get).bytes().clone() }
         };
-        client.demand(self.now, demand);
+        client.demand(self.now, request);
     }
 
     /// A message arrives, or is lost, or arrives and comes again.
@@ -246,8 +254,8 @@ impl World {
             (Some(client), wire::Message::Forward(message)) => {
                 self.clients[client].receive(self.now, from, message);
             }
-            (Some(client), wire::Message::Pbft(pbft::Message::Charter(charter))) => {
-                self.clients[client].chartered(self.now, &charter);
+            (Some(client), wire::Message::Pbft(pbft::Message::EpochCertificate(certificate))) => {
+                self.clients[client].chartered(self.now, &certificate);
             }
             (None, wire::Message::Forward(message)) => {
                 self.asked(usize::from(outgoing.to.0) - 1, from, message);
@@ -278,15 +286,15 @@ impl World {
         if comes {
             let first = self.epochs[0].membership.nodes();
             let mut newcomer = replica(NodeId(self.replicas.len() as u8 + 1), first, &mut self.prng);
-            let was_liar = goes && self.replicas[usize::from(leaver.0) - 1].is_liar;
-            newcomer.is_liar = was_liar && self.prng.chance(1, 2);
+            let was_byzantine = goes && self.replicas[usize::from(leaver.0) - 1].is_byzantine;
+            newcomer.is_byzantine = was_byzantine && self.prng.chance(1, 2);
             next.members.push(member(newcomer.id));
             self.replicas.push(newcomer);
         }
         let (cluster, window) = (ClusterId([1; 16]), 2 * CHECKPOINT_EVERY);
-        let amendment =
-            Amendment { cluster, window, checkpoint_every: CHECKPOINT_EVERY, membership: next.clone() };
-        let batch = amendment.batch(1);
+        let reconfig =
+            ReconfigRequest { cluster, window, checkpoint_every: CHECKPOINT_EVERY, membership: next.clone() };
+        let batch = reconfig.batch(1);
         self.order(EntryKind::Batch, batch);
         let since = Slot((self.log.len() as u64 + window).next_multiple_of(CHECKPOINT_EVERY));
         while (self.log.len() as u64) < since.0 {
@@ -298,9 +306,19 @@ impl World {
     /// The next entry of the log.
     fn order(&mut self, kind: EntryKind, batch: wire::Batch) {
         let slot = Slot(self.log.len() as u64 + 1);
-        let wire::Batch { origin, sequence, floor, body, .. } = batch;
+        let wire::Batch { origin, sequence, min_pending, body, .. } = batch;
         let (term, stamp) = (Term(0), Stamp(slot.0));
-        self.log.push(Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max: 0, body });
+        self.log.push(Entry {
+            term,
+            slot,
+            stamp,
+            kind,
+            origin,
+            sequence,
+            min_pending,
+            memory_mib_max: 0,
+            body,
+        });
     }
 
     /// Who of an epoch's members is at its end: a quorum of them makes the next one's charter.
@@ -312,15 +330,15 @@ impl World {
     }
 
     /// How an epoch began, once a quorum of the last one's members has said so.
-    fn charter(&self, epoch: usize) -> Option<EpochCertificate> {
+    fn certificate(&self, epoch: usize) -> Option<EpochCertificate> {
         let Epoch { since, membership } = &self.epochs[epoch];
         let strong = quorum_of(&self.epochs[epoch - 1].membership).strong();
         let vote = Vote { slot: *since, digest: Digest([epoch as u8; 32]) };
-        let mut charter = EpochCertificate::unsigned(vote, membership.clone());
-        let signed = charter.signed(GROUP_ONE);
+        let mut certificate = EpochCertificate::unsigned(vote, membership.clone());
+        let signed = certificate.signed(GROUP_ONE);
         let signers = self.ended(epoch - 1, *since).take(strong);
-        charter.signatures = signers.map(|signer| (signer.id, key(signer.id).sign(&signed))).collect();
-        (charter.signatures.len() == strong).then_some(charter)
+        certificate.signatures = signers.map(|signer| (signer.id, key(signer.id).sign(&signed))).collect();
+        (certificate.signatures.len() == strong).then_some(certificate)
     }
 
     /// A replica that has come to later epochs shows how they began.
@@ -328,9 +346,10 @@ impl World {
         let applied = self.replicas[at].store.applied();
         let later = (1..self.epochs.len()).filter(|epoch| view.epoch() < *epoch as u64);
         let come_to = later.filter(|epoch| self.epochs[*epoch].since <= applied);
-        let charters: Vec<EpochCertificate> = come_to.map_while(|epoch| self.charter(epoch)).collect();
-        for charter in charters {
-            let message = pbft::Message::Charter(charter).into();
+        let certificates: Vec<EpochCertificate> =
+            come_to.map_while(|epoch| self.certificate(epoch)).collect();
+        for certificate in certificates {
+            let message = pbft::Message::EpochCertificate(certificate).into();
             let outgoing = Outgoing { to: client, group: GROUP_ONE, message };
             self.network.push((self.replicas[at].id, outgoing));
         }
@@ -341,14 +360,14 @@ impl World {
         let (id, applied) = (self.replicas[at].id, self.replicas[at].store.applied());
         let begins = (1..self.epochs.len()).find(|epoch| self.epochs[*epoch].since == applied);
         begins.is_none_or(|epoch| {
-            !self.epochs[epoch].membership.retired.contains(id) && self.charter(epoch).is_some()
+            !self.epochs[epoch].membership.retired.contains(id) && self.certificate(epoch).is_some()
         })
     }
 
     /// A replica hears a client. What is to be ordered is ordered, again if it is heard again: the stores know what has taken effect.
     fn asked(&mut self, at: usize, client: NodeId, message: Message) {
         let replica = &mut self.replicas[at];
-        replica.vouching.heed(replica.store.sessions().members());
+        replica.reply_sender.heed(replica.store.sessions().members());
         match message {
             Message::Compare { .. } => unreachable!("a client compares no state"),
             Message::StaleRead { .. } => unreachable!("a native client has no read modes"),
@@ -358,14 +377,14 @@ impl World {
             Message::Batch { batch, attempt } => {
                 if 1 < attempt {
                     let kept = replica.store.sessions().reply(batch.origin, batch.sequence);
-                    replica.vouching.again(batch.origin, batch.sequence, kept);
+                    replica.reply_sender.again(batch.origin, batch.sequence, kept);
                 }
                 self.order(EntryKind::Batch, batch);
             }
             Message::Read { boot, lane, id, body } => {
                 let mut replies = Replies::default();
                 replica.store.read(body.bytes(), &mut replies);
-                replica.vouching.answered(Origin { node: client, lane, boot }, id, replies);
+                replica.reply_sender.answered(Origin { node: client, lane, boot }, id, replies);
             }
             Message::Refused { .. } | Message::Report { .. } | Message::Replied(_) => (),
         }
@@ -381,10 +400,10 @@ impl World {
             return;
         }
         let Some(entry) = self.log.get(replica.store.applied().0 as usize) else { return };
-        replica.vouching.heed(replica.store.sessions().members());
+        replica.reply_sender.heed(replica.store.sessions().members());
         let mut replies = Replies::default();
         if replica.store.apply(entry, Some(&mut replies)) == Admission::Applied {
-            replica.vouching.replied(entry.origin, entry.sequence, replies.bytes.into());
+            replica.reply_sender.replied(entry.origin, entry.sequence, replies.bytes.into());
         }
         self.say(at);
     }
@@ -392,19 +411,19 @@ impl World {
     /// What a replica says to clients. All liars tell one lie: the number as it was long ago.
     fn say(&mut self, at: usize) {
         let replica = &mut self.replicas[at];
-        replica.vouching.say();
+        replica.reply_sender.say();
         while let Some(mut outgoing) = replica.out.pop() {
-            if replica.is_liar
+            if replica.is_byzantine
                 && let wire::Message::Forward(Message::Replied(reply)) = &mut outgoing.message
             {
-                *reply = lie(reply, self.book.shown);
+                *reply = falsify(reply, self.book.shown);
             }
             self.network.push((replica.id, outgoing));
         }
     }
 }
 
-fn lie(reply: &Reply, shown: u64) -> Reply {
+fn falsify(reply: &Reply, shown: u64) -> Reply {
     let text = (shown / 2).to_string();
     let is_write = reply.body.bytes().first() == Some(&b':');
     let text = if is_write { format!(":{text}\r\n") } else { format!("${}\r\n{text}\r\n", text.len()) };
@@ -426,7 +445,7 @@ impl Book {
                 }
                 self.written.insert(sequence, count);
                 self.shown = self.shown.max(count);
-                self.tale.written += 1;
+                self.summary.written += 1;
             }
             Answer::Read { id, replies, .. } => {
                 let count = number(&replies).ok_or("a read was answered with no number")?;
@@ -436,7 +455,7 @@ impl Book {
                     return Err(format!("linearizability: read {id} shows {count}, not {least} to {issued}"));
                 }
                 self.shown = self.shown.max(count);
-                self.tale.read += 1;
+                self.summary.read += 1;
             }
             // The outcome is unknown, and that is all that is said.
             _ => (),
@@ -452,14 +471,14 @@ mod tests {
     #[test]
     fn clients_are_right_among_liars_laggards_and_lost_messages() {
         for fast_reads in [false, true] {
-            let mut all = Tale::default();
+            let mut all = RunSummary::default();
             for seed in 1..=80 {
-                let tale = run(seed, fast_reads).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-                all.epoch = all.epoch.max(tale.epoch);
-                all.written += tale.written;
-                all.read += tale.read;
-                all.fast += tale.fast;
-                all.again += tale.again;
+                let summary = run(seed, fast_reads).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+                all.epoch = all.epoch.max(summary.epoch);
+                all.written += summary.written;
+                all.read += summary.read;
+                all.fast += summary.fast;
+                all.again += summary.again;
             }
             assert!(0 < all.written && 0 < all.read && 0 < all.again, "{all:?}");
             assert!(3 < all.epoch, "clients follow their group: {all:?}");

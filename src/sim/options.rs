@@ -19,11 +19,11 @@ macro_rules! faults {
                 match self { $(Fault::$variant => $name),+ }
             }
             /// Whether it happens at this level. At level 1 disks and bytes are models; at level 2 links are streams that lose and reorder nothing.
-            pub fn happens_at(self, level: Level) -> bool {
+            pub fn happens_at(self, level: SimLevel) -> bool {
                 use Fault::*;
                 match level {
-                    Level::One => self < WriteError,
-                    Level::Two => {
+                    SimLevel::One => self < WriteError,
+                    SimLevel::Two => {
                         !matches!(self, Drop | Duplicate | Reorder | Hunt | Flap | Queue | BigMac)
                     }
                 }
@@ -48,7 +48,7 @@ faults! {
     /// Someone who sees all messages holds back those of a new leader.
     Hunt = "hunt";
     /// Links are cut: in two sides, around one node, to a bridge, to a ring, in single directions.
-    Partition = "partition";
+    Split = "partition";
     /// A cut comes and goes many times a second.
     Flap = "flap";
     /// A link holds only so many messages; what comes on top is lost, and the sender hears of it.
@@ -70,7 +70,7 @@ faults! {
     /// A node is told to go down in order.
     Drain = "drain";
     /// As many nodes lie as the protocol endures. Byzantine protocols only.
-    Liars = "liars";
+    Byzantine = "liars";
     /// The operator changes members and keys. Byzantine protocols at level 1 only, and the others only with `Options::members`.
     Reconfigure = "reconfigure";
     /// A client vouches for its batches by tags that hold for some nodes only. PBFT at level 1 only.
@@ -123,7 +123,7 @@ impl Faults {
     }
     /// Those of them that happen at `level`.
     #[must_use]
-    pub(crate) fn at(self, level: Level) -> Faults {
+    pub(crate) fn at(self, level: SimLevel) -> Faults {
         self.iter().filter(|fault| !fault.happens_at(level)).fold(self, Faults::without)
     }
     /// Those in the set, in the order of the list.
@@ -187,7 +187,7 @@ pub enum ProtocolName {
 
 /// How much of a node is real.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
-pub enum Level {
+pub enum SimLevel {
     /// Only the protocol and replica logic; the store, log, network and client front end are models.
     #[default]
     #[value(name = "1")]
@@ -203,7 +203,7 @@ pub struct Options {
     /// The consensus protocol that the simulated nodes run.
     pub protocol: ProtocolName,
     /// How much of a node is real.
-    pub level: Level,
+    pub level: SimLevel,
     /// How many events happen under faults, before everything is healed.
     pub events: u64,
     /// The kinds of fault that may be injected.
@@ -250,12 +250,12 @@ impl ProtocolName {
     }
 }
 
-impl Level {
+impl SimLevel {
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Level::One => "1",
-            Level::Two => "2",
+            SimLevel::One => "1",
+            SimLevel::Two => "2",
         }
     }
 }
@@ -268,7 +268,7 @@ impl Options {
     pub fn of(events: u64) -> Options {
         Options {
             protocol: ProtocolName::Raft,
-            level: Level::One,
+            level: SimLevel::One,
             events,
             faults: Faults::ALL,
             nodes: None,
@@ -283,7 +283,7 @@ impl Options {
     /// `--operations`: whole nodes with several groups, whose members, protocols and keys all change.
     #[must_use]
     pub fn with_operations(self) -> Options {
-        Options { level: Level::Two, groups: true, switches: true, members: true, ..self }
+        Options { level: SimLevel::Two, groups: true, switches: true, members: true, ..self }
     }
     /// Whether these are the options of [`Options::with_operations`].
     pub fn has_operations(&self) -> bool {
@@ -302,7 +302,7 @@ impl Options {
             text += " --operations";
         } else {
             let flags = [
-                (level == Level::Two, " --level 2"),
+                (level == SimLevel::Two, " --level 2"),
                 (groups, " --groups"),
                 (switches, " --switch"),
                 (members, " --members"),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, SortedMap, Stamp, Ticket,
 };
-use quorate_core::protocol::pbft::{Anchor, Options, Pbft, Replay, Setup};
+use quorate_core::protocol::pbft::{Options, Pbft, Replay, Setup, StartEpoch};
 use quorate_core::protocol::{Fault, Fetched, Input, Outbox, Protocol, Target};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::{Message, Note, Vote};
@@ -23,7 +23,7 @@ const SNAPSHOTS_MAX: usize = 2;
 
 /// A letter between two replicas.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Letter {
+pub struct Envelope {
     /// The sending replica.
     pub from: NodeId,
     /// The receiving replica.
@@ -34,7 +34,7 @@ pub struct Letter {
 
 /// A replica with what it needs.
 #[derive(Clone)]
-pub struct Seat {
+pub struct SimReplica {
     /// The replica's protocol core.
     pub core: Pbft,
     /// What it has executed, from the first slot that it did itself.
@@ -42,7 +42,7 @@ pub struct Seat {
     /// The protocol violations that the replica has reported.
     pub faults: Vec<Fault>,
     /// What it wants to send.
-    pub mail: Vec<Letter>,
+    pub mail: Vec<Envelope>,
     /// The replica's state machine.
     pub machine: Machine,
     setup: Setup,
@@ -65,16 +65,16 @@ pub struct Seat {
 pub fn setup(me: NodeId, nodes: usize, boot: u64, options: &Options) -> Setup {
     let members: NodeSet = (1..=nodes as u8).map(NodeId).collect();
     let (options, keys) = (options.clone(), keys(me, nodes));
-    let (cluster, anchor, state) = Default::default();
-    Setup { cluster, group: GROUP_ONE, me, members, anchor, state, boot, options, keys }
+    let (cluster, start_epoch, state) = Default::default();
+    Setup { cluster, group: GROUP_ONE, me, members, start_epoch, state, boot, options, keys }
 }
 
-impl Seat {
+impl SimReplica {
     /// A replica that has never run.
-    pub fn new(setup: Setup, now: Instant) -> Seat {
+    pub fn new(setup: Setup, now: Instant) -> SimReplica {
         let mut out = Outbox::default();
         out.enter(setup.group);
-        Seat {
+        SimReplica {
             core: Pbft::new(setup.clone(), now),
             history: Vec::new(),
             faults: Vec::new(),
@@ -118,14 +118,14 @@ impl Seat {
     pub fn restart(&mut self, now: Instant) {
         self.setup.boot += 1;
         let newest = self.snapshots.back().cloned();
-        let (slot, stamp) =
-            newest.as_ref().map_or((Slot::ZERO, Stamp::ZERO), |(slot, stamp, _)| (*slot, *stamp));
+        let (slot, timestamp) =
+            newest.as_ref().map_or((Slot::ZERO, Stamp::ZERO), |(slot, timestamp, _)| (*slot, *timestamp));
         self.machine = newest.map_or_else(Machine::default, |(_, _, bytes)| Machine::load(&bytes));
         self.setup.state = self.machine.members.clone();
         self.compact();
         let mut replay = Replay::new(&self.setup.options);
         self.disk.iter().cloned().for_each(|record| replay.record(record).expect("what it wrote itself"));
-        let core = Pbft::recover(self.setup.clone(), now, (slot, stamp), replay);
+        let core = Pbft::recover(self.setup.clone(), now, (slot, timestamp), replay);
         self.core = core.expect("what it wrote itself");
         self.out = Outbox::default();
         self.out.enter(self.setup.group);
@@ -136,13 +136,13 @@ impl Seat {
 
     /// Drops what the newest floor has made superfluous.
     fn compact(&mut self) {
-        let floor = self.disk.iter().rev().find_map(|record| match record {
-            Record::Floor { slot, .. } => Some(*slot),
+        let compacted = self.disk.iter().rev().find_map(|record| match record {
+            Record::Compaction { slot, .. } => Some(*slot),
             _ => None,
         });
         self.disk.retain(|record| match record {
             Record::Pbft { note: Note::View { .. }, .. } => true,
-            Record::Pbft { note, .. } => floor.is_none_or(|floor| floor < note.place()),
+            Record::Pbft { note, .. } => compacted.is_none_or(|compacted| compacted < note.place()),
             _ => true,
         });
     }
@@ -153,8 +153,8 @@ impl Seat {
     }
 
     /// Somebody's words reach the replica, all in one burst.
-    pub fn hear_at_once(&mut self, now: Instant, letters: Vec<Letter>) {
-        for Letter { from, message, .. } in letters {
+    pub fn hear_at_once(&mut self, now: Instant, envelopes: Vec<Envelope>) {
+        for Envelope { from, message, .. } in envelopes {
             self.core.step(now, Input::Receive { from, message }, &mut self.out);
         }
         self.settle(now);
@@ -194,8 +194,8 @@ impl Seat {
         let origin = Origin { node: self.id(), lane: 0, boot: 1 };
         let body = Body::new(Bytes::copy_from_slice(text));
         // Whatever came before it is settled or given up.
-        let mut batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
-        self.core.vouch(&mut batch);
+        let mut batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
+        self.core.sign_batch(&mut batch);
         batch
     }
 
@@ -214,7 +214,7 @@ impl Seat {
     fn drain(&mut self, now: Instant) -> bool {
         self.faults.append(&mut self.out.faults);
         self.out.refuse.clear();
-        self.out.convictions.clear();
+        self.out.fault_proofs.clear();
         self.out.reads.clear();
         self.writes.append(&mut self.out.records);
         let durable = if self.writes_wait { self.durable() } else { self.out.last_ticket() };
@@ -242,11 +242,11 @@ impl Seat {
     fn post(&mut self, to: Target, message: Message) {
         let me = self.id();
         match to {
-            Target::One(to) => self.mail.push(Letter { from: me, to, message }),
+            Target::One(to) => self.mail.push(Envelope { from: me, to, message }),
             Target::Others => {
                 let members = self.core.member_set();
                 let others = members.iter().filter(|node| *node != me);
-                self.mail.extend(others.map(|to| Letter { from: me, to, message: message.clone() }));
+                self.mail.extend(others.map(|to| Envelope { from: me, to, message: message.clone() }));
             }
         }
     }
@@ -257,13 +257,13 @@ impl Seat {
         let again = digests.peek().is_some();
         // What is asked after a slot is answered before the next is executed.
         let mut states: Vec<(Slot, Digest)> = Vec::new();
-        let mut answer = |seat: &mut Seat, upto: Slot| {
+        let mut answer = |replica: &mut SimReplica, upto: Slot| {
             while let Some(asked) = digests.next_if(|asked| asked.slot <= upto) {
-                if asked.slot == seat.machine.applied {
-                    let bytes = seat.machine.save();
+                if asked.slot == replica.machine.applied {
+                    let bytes = replica.machine.save();
                     states.push((asked.slot, Digest::of(&bytes)));
-                    if asked.keep && !seat.snapshots_wait {
-                        seat.keep(asked.slot, bytes);
+                    if asked.keep && !replica.snapshots_wait {
+                        replica.keep(asked.slot, bytes);
                     }
                 }
             }
@@ -308,24 +308,24 @@ impl Seat {
 }
 
 /// Most letters that are read before everything must be quiet.
-const LETTERS_MAX: usize = 200_000;
+const MESSAGES_MAX: usize = 200_000;
 
 /// Replicas and the letters between them, in the order of their writing.
 #[derive(Clone)]
 pub struct Table {
     /// The replicas. Several may have one id.
-    pub seats: Vec<Seat>,
+    pub replicas: Vec<SimReplica>,
     /// The time, everywhere.
     pub now: Instant,
-    post: VecDeque<(usize, Letter)>,
+    post: VecDeque<(usize, Envelope)>,
 }
 
 impl Table {
     /// One replica for each of these ids, of a group of `nodes`.
     pub(crate) fn new(ids: &[NodeId], nodes: usize, options: &Options) -> Table {
         let now = Instant(1_000_000);
-        let seats = ids.iter().map(|id| Seat::new(setup(*id, nodes, 1, options), now)).collect();
-        Table { seats, now, post: VecDeque::new() }
+        let replicas = ids.iter().map(|id| SimReplica::new(setup(*id, nodes, 1, options), now)).collect();
+        Table { replicas, now, post: VecDeque::new() }
     }
 
     /// Creates a group of `nodes` replicas.
@@ -336,19 +336,19 @@ impl Table {
     /// A replica sits down that comes to a group with these members above that state.
     pub fn join(&mut self, me: NodeId, nodes: usize, options: &Options, (base, of): (Vote, &Membership)) {
         let mut setup = setup(me, nodes, 1, options);
-        setup.anchor = Anchor { epoch: of.epoch, base };
+        setup.start_epoch = StartEpoch { epoch: of.epoch, base };
         setup.keys = setup.keys.renewed(me, of.signing_keys());
         setup.options.faulty_max = Some(of.faulty.into());
         setup.members = of.nodes();
-        self.seats.push(Seat::new(setup, self.now));
+        self.replicas.push(SimReplica::new(setup, self.now));
     }
 
     /// Somebody wants this batch ordered, and tells these replicas.
-    pub fn ask(&mut self, batch: &Batch, seats: impl IntoIterator<Item = usize>) {
+    pub fn ask(&mut self, batch: &Batch, replicas: impl IntoIterator<Item = usize>) {
         let now = self.now;
-        for at in seats {
+        for at in replicas {
             let from = batch.origin.node;
-            self.seats[at].step(now, Input::Heard { from, batch: batch.clone() });
+            self.replicas[at].step(now, Input::Request { from, batch: batch.clone() });
         }
     }
 
@@ -357,15 +357,15 @@ impl Table {
     pub fn run_with(
         &mut self,
         may: impl Fn(usize, usize) -> bool,
-        mut read: impl FnMut(usize, Letter) -> Option<Letter>,
+        mut read: impl FnMut(usize, Envelope) -> Option<Envelope>,
     ) {
         self.collect();
-        for _ in 0..LETTERS_MAX {
-            let Some((from, letter)) = self.post.pop_front() else { return };
-            let Some(letter) = read(from, letter) else { continue };
-            for at in 0..self.seats.len() {
-                if self.seats[at].id() == letter.to && at != from && may(from, at) {
-                    self.seats[at].hear(self.now, letter.from, letter.message.clone());
+        for _ in 0..MESSAGES_MAX {
+            let Some((from, envelope)) = self.post.pop_front() else { return };
+            let Some(envelope) = read(from, envelope) else { continue };
+            for at in 0..self.replicas.len() {
+                if self.replicas[at].id() == envelope.to && at != from && may(from, at) {
+                    self.replicas[at].hear(self.now, envelope.from, envelope.message.clone());
                 }
             }
             self.collect();
@@ -375,15 +375,15 @@ impl Table {
 
     /// The same, with nobody who reads others' letters.
     pub fn run(&mut self, may: impl Fn(usize, usize) -> bool) {
-        self.run_with(may, |_, letter| Some(letter));
+        self.run_with(may, |_, envelope| Some(envelope));
     }
 
     /// Time passes until the next deadline of anybody, at least a moment.
     pub fn pass(&mut self) {
-        let next = self.seats.iter().filter_map(|seat| seat.core.deadline()).min();
+        let next = self.replicas.iter().filter_map(|replica| replica.core.deadline()).min();
         self.now = next.unwrap_or(self.now).max(Instant(self.now.0 + 1_000));
         let now = self.now;
-        self.seats.iter_mut().for_each(|seat| seat.tick(now));
+        self.replicas.iter_mut().for_each(|replica| replica.tick(now));
     }
 
     /// Lets so much time pass, with letters read as they are written.
@@ -402,23 +402,23 @@ impl Table {
     }
 
     fn collect(&mut self) {
-        for (at, seat) in self.seats.iter_mut().enumerate() {
-            self.post.extend(seat.mail.drain(..).map(|letter| (at, letter)));
+        for (at, replica) in self.replicas.iter_mut().enumerate() {
+            self.post.extend(replica.mail.drain(..).map(|envelope| (at, envelope)));
         }
     }
 
     /// Panics unless these replicas have executed the same, as far as they have come.
-    pub fn agree(&self, seats: impl IntoIterator<Item = usize>) {
+    pub fn agree(&self, replicas: impl IntoIterator<Item = usize>) {
         let mut known: SortedMap<Slot, &Entry> = SortedMap::new();
         let mut states: SortedMap<Slot, u64> = SortedMap::new();
-        for at in seats {
-            let seat = &self.seats[at];
-            for entry in &seat.history {
+        for at in replicas {
+            let replica = &self.replicas[at];
+            for entry in &replica.history {
                 let first = known.entry(entry.slot).or_insert(entry);
                 hold!(AGREEMENT, *first == entry, "two values at slot {}", entry.slot);
             }
-            let state = *states.entry(seat.machine.applied).or_insert(seat.machine.chain);
-            let (slot, is_same) = (seat.machine.applied, state == seat.machine.chain);
+            let state = *states.entry(replica.machine.applied).or_insert(replica.machine.chain);
+            let (slot, is_same) = (replica.machine.applied, state == replica.machine.chain);
             hold!(AGREEMENT, is_same, "two states at slot {slot}");
         }
     }
@@ -435,14 +435,17 @@ mod tests {
         let options = Options { window: 8, checkpoint_every: 2, snapshot_every: 16, ..Options::default() };
         let mut table = Table::of(4, &options);
         for round in 1..=12 {
-            let batch = table.seats[1].batch(round, &[round as u8]);
+            let batch = table.replicas[1].batch(round, &[round as u8]);
             table.ask(&batch, 0..4);
             table.run(|_, _| true);
             table.pass_for(Duration::from_millis(300), |_, _| true);
-            assert!(table.seats.iter().all(|seat| seat.machine.applied == Slot(round)), "round {round}");
+            assert!(
+                table.replicas.iter().all(|replica| replica.machine.applied == Slot(round)),
+                "round {round}"
+            );
             table.agree(0..4);
             let now = table.now;
-            table.seats[round as usize % 4].restart(now);
+            table.replicas[round as usize % 4].restart(now);
         }
     }
 
@@ -454,12 +457,12 @@ mod tests {
             ..Entry::default()
         };
         let mut table = Table::of(4, &Options::default());
-        table.seats[..2].iter_mut().for_each(|seat| seat.history.push(value(b"x")));
+        table.replicas[..2].iter_mut().for_each(|replica| replica.history.push(value(b"x")));
         table.agree(0..4);
-        table.seats[2].history.push(value(b"y"));
+        table.replicas[2].history.push(value(b"y"));
         table.agree([0, 1, 3]);
         violates("agreement", || table.agree(0..4));
-        table.seats[3].machine.chain = 1;
+        table.replicas[3].machine.chain = 1;
         violates("agreement", || table.agree([0, 1, 3]));
     }
 }

@@ -7,7 +7,8 @@ use quorate_core::protocol::raft::Role;
 use quorate_core::wire::forward::Message as Forward;
 use quorate_core::wire::hop::Answer;
 use quorate_core::wire::pbft::{
-    Accusation, Ballot, Certificate, Collected, Message as Pbft, Note, Proposal, Status, Vote, Words, digest,
+    Accusation, Certificate, Collected, MacVotes, Message as Pbft, Note, Proposal, SignedProposals, Status,
+    Vote, digest,
 };
 use quorate_core::wire::raft::{AppendOutcome, Message as Raft};
 use quorate_core::wire::{Entry, Message, Record};
@@ -41,7 +42,10 @@ pub fn brief(message: &Message) -> String {
         Message::Raft(message) => raft_text(message),
         Message::Pbft(message) => pbft_text(message),
         Message::Forward(Forward::Batch { batch, attempt }) => {
-            format!("Forward {}/{} floor {} attempt {attempt}", batch.origin, batch.sequence, batch.floor)
+            format!(
+                "Forward {}/{} floor {} attempt {attempt}",
+                batch.origin, batch.sequence, batch.min_pending
+            )
         }
         Message::Forward(Forward::Refused { boot, sequence, attempt, why, .. }) => {
             format!("Refused boot {boot} {sequence} attempt {attempt}: {why:?}")
@@ -95,10 +99,10 @@ fn raft_text(message: &Raft) -> String {
             let lags = if *lags { " lags" } else { "" };
             format!("HeartbeatReply term {term}{round}{lags}")
         }
-        Raft::Piece { term, slot, offset, total, body, .. } => {
+        Raft::Chunk { term, slot, offset, total, body, .. } => {
             format!("Piece term {term} of {slot}: {offset}..{} of {total}", offset + body.len() as u64)
         }
-        Raft::PieceReply { term, slot, next, installed } => {
+        Raft::ChunkReply { term, slot, next, installed } => {
             let what = if *installed { "installed".to_string() } else { format!("next {next}") };
             format!("PieceReply term {term} of {slot}: {what}")
         }
@@ -119,12 +123,12 @@ fn votes_text(votes: &[Vote]) -> String {
 }
 
 fn status_text(status: Status) -> String {
-    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs } = status;
     let changing = if active { "" } else { " changing" };
     let flags = [(bodies, " bodies"), (complains, " complains"), (directly, " directly"), (moves, " moves")];
     let flags: String = flags.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)).collect();
-    let spoilt: String = spoilt.iter().map(|node| format!(" spoilt-by-{node}")).collect();
-    format!("Status view {view}{changing} stable {stable} executed {executed}{flags}{spoilt}")
+    let bad_macs: String = bad_macs.iter().map(|node| format!(" spoilt-by-{node}")).collect();
+    format!("Status view {view}{changing} stable {stable} executed {executed}{flags}{bad_macs}")
 }
 
 fn pbft_text(message: &Pbft) -> String {
@@ -145,7 +149,7 @@ fn pbft_text(message: &Pbft) -> String {
             format!("ViewChange view {} stable {} P [{}]", change.view, change.stable, votes_text(&prepared))
         }
         Pbft::NewView(view) => format!("NewView view {} of {}", view.view, view.changes.len()),
-        Pbft::Ballot(Ballot { phase, view, votes, .. }) => {
+        Pbft::MacVotes(MacVotes { phase, view, votes, .. }) => {
             format!("Ballot: {phase:?} view {view} [{}]", votes_text(votes))
         }
         Pbft::Collected(Collected { phase, view, certificates }) => {
@@ -166,27 +170,31 @@ fn pbft_text(message: &Pbft) -> String {
         Pbft::Want { votes } => format!("Want [{}]", votes_text(votes)),
         Pbft::Have { entries } => format!("Have {:?}", entries.iter().map(|e| e.slot.0).collect::<Vec<_>>()),
         Pbft::Request { batch } => format!("Request {}/{}", batch.origin, batch.sequence),
-        Pbft::Shown { words } => match Words::decode(words.bytes()) {
-            Some(words) => format!("Shown view {} [{}]", words.view, votes_text(&words.votes)),
+        Pbft::Shown { proposals } => match SignedProposals::decode(proposals.bytes()) {
+            Some(proposals) => format!("Shown view {} [{}]", proposals.view, votes_text(&proposals.votes)),
             None => "Shown nothing".to_string(),
         },
         Pbft::Accuse { proof } => match Accusation::decode(proof.bytes()) {
             Some(Accusation { accused, proof, .. }) => format!("Accuse {accused}: {}", proof.describe()),
             None => "Accuse of nothing".to_string(),
         },
-        Pbft::Succession(word) | Pbft::CosignedSuccession(word, _) => {
-            format!("Succession epoch {} after {}", word.epoch, votes_text(&[word.vote]))
+        Pbft::EpochVote(statement) | Pbft::CosignedEpochVote(statement, _) => {
+            format!("Succession epoch {} after {}", statement.epoch, votes_text(&[statement.vote]))
         }
-        Pbft::Charter(charter) => {
-            format!("Charter of epoch {} after {}", charter.membership.epoch, votes_text(&[charter.vote]))
+        Pbft::EpochCertificate(certificate) => {
+            format!(
+                "Charter of epoch {} after {}",
+                certificate.membership.epoch,
+                votes_text(&[certificate.vote])
+            )
         }
-        Pbft::PieceWant { slot, offset, ranges, .. } if ranges.is_empty() => {
+        Pbft::ChunkRequest { slot, offset, ranges, .. } if ranges.is_empty() => {
             format!("PieceWant of the outline of {slot} at {offset}")
         }
-        Pbft::PieceWant { slot, offset, ranges, .. } => {
+        Pbft::ChunkRequest { slot, offset, ranges, .. } => {
             format!("PieceWant of {} ranges of {slot} at {offset}", ranges.len() / 4)
         }
-        Pbft::Piece { slot, offset, total, body, .. } => {
+        Pbft::Chunk { slot, offset, total, body, .. } => {
             format!("Piece of {slot}: {offset}..{} of {total}", offset + body.len() as u64)
         }
     }
@@ -222,7 +230,9 @@ pub fn record_text(record: &Record) -> String {
         },
         Record::Entry { entry, .. } => format!("{}={}", entry.slot, entry_text(entry)),
         Record::Marker { slot, reset, .. } => format!("marker {slot}{}", if *reset { " reset" } else { "" }),
-        Record::Floor { slot, reset, .. } => format!("floor {slot}{}", if *reset { " reset" } else { "" }),
+        Record::Compaction { slot, reset, .. } => {
+            format!("floor {slot}{}", if *reset { " reset" } else { "" })
+        }
         Record::Paxos { note, .. } => paxos::note_text(note),
         Record::HoneyBadger { note, .. } => honeybadger::note_text(note),
     }

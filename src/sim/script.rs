@@ -28,7 +28,7 @@ use super::host::{Common, Effect, Host, bare_membership};
 use super::options::ProtocolName;
 use super::render::{brief, entry_text, role_name};
 use crate::host::disk::Snapshot;
-use crate::host::ranges::Brought;
+use crate::host::ranges::ChunkResult;
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, SortedMap, Stamp};
 use quorate_core::protocol::raft::{Options, Role};
@@ -60,7 +60,7 @@ pub struct Script {
     reads: Vec<u64>,
     answered: Vec<(u64, u64)>,
     /// What was told last of each node.
-    told: Vec<(Role, u64)>,
+    reported: Vec<(Role, u64)>,
     checks: Checks,
     is_running: bool,
     text: String,
@@ -103,7 +103,7 @@ impl Script {
                 "window" => raft.window_appends_max = value as usize,
                 "cache" => raft.cache_entries_max = value as usize,
                 "trailing" => raft.trailing_entries = value,
-                "piece" => raft.piece_bytes_max = value as usize,
+                "piece" => raft.chunk_bytes_max = value as usize,
                 "pre_vote" => raft.pre_vote = value == 1,
                 "check_quorum" => raft.check_quorum = value == 1,
                 "witness_bytes" => raft.witness_bytes_max = value,
@@ -112,14 +112,14 @@ impl Script {
             }
         }
         // The routes are patient: a scenario tells a story of cores.
-        let patient = Duration::from_secs(3600);
+        let long_wait = Duration::from_secs(3600);
         let route = route::Options {
-            write_wait: patient,
-            answer_within: patient,
-            retry_after: patient,
+            write_wait: long_wait,
+            answer_within: long_wait,
+            retry_after: long_wait,
             ..route::Options::default()
         };
-        let reads = reads::Options { wait: patient, retry_after: patient, ..reads::Options::default() };
+        let reads = reads::Options { wait: long_wait, retry_after: long_wait, ..reads::Options::default() };
         let common = Common { raft, route, reads, ..Common::new(voters, ProtocolName::Raft) };
         let hosts = (0..nodes).map(|n| Host::new(n, &common, Instant::ZERO, n as u64 + 1)).collect();
         let checks = Checks::of(&common);
@@ -132,7 +132,7 @@ impl Script {
             sequence: vec![0; nodes],
             reads: vec![0; nodes],
             answered: vec![(0, 0); nodes],
-            told: vec![(Role::Follower, 0); nodes],
+            reported: vec![(Role::Follower, 0); nodes],
             checks,
             is_running: false,
             text,
@@ -185,13 +185,13 @@ impl Script {
         self.settle(node);
     }
 
-    fn stamp(&self, node: usize) -> Stamp {
+    fn timestamp(&self, node: usize) -> Stamp {
         Stamp(self.clocks[node].0 / 1_000_000)
     }
 
     fn core_deadline(&self, node: usize) -> Option<Instant> {
-        let seat = self.hosts[node].shard.seat(GROUP_ONE).expect("the group is hosted");
-        let engine: &Engine = &seat.engine;
+        let replica = self.hosts[node].shard.replica(GROUP_ONE).expect("the group is hosted");
+        let engine: &Engine = &replica.engine;
         engine.deadline()
     }
 
@@ -205,9 +205,9 @@ impl Script {
         self.sequence[node] += 1;
         let body = Body::new(Bytes::from(text.to_string()));
         self.checks.validity.asked(self.hosts[node].origin(), body.digest());
-        let demand =
+        let request =
             Demand::Write { sequence: self.sequence[node], body, growth: 0, left: self.clocks[node] };
-        self.touch(node, |host, now| host.shard.demand(now, GROUP_ONE, demand));
+        self.touch(node, |host, now| host.shard.submit(now, GROUP_ONE, request));
     }
 
     fn change(&mut self, node: usize, edits: &[&str]) {
@@ -232,17 +232,17 @@ impl Script {
         let next = now.change_to(target);
         // A canary skips the joint configuration. It must be caught by the harm that it does.
         self.checks.reconfiguration(Membership { epoch: next.epoch, ..next.target() });
-        let (batch, stamp) = (self.checks.reconfiguration(next), self.stamp(node));
-        if let Err(why) = self.hosts[node].raft().judge(&batch) {
+        let (batch, timestamp) = (self.checks.reconfiguration(next), self.timestamp(node));
+        if let Err(why) = self.hosts[node].raft().validate_reconfig(&batch) {
             self.say(format_args!("{} refuses: {why}", node + 1));
         }
-        self.touch(node, |host, now| host.shard.amend(now, stamp, GROUP_ONE, batch));
+        self.touch(node, |host, now| host.shard.reconfigure(now, timestamp, GROUP_ONE, batch));
     }
 
     fn read(&mut self, node: usize) {
         self.reads[node] += 1;
-        let demand = Demand::Read { id: self.reads[node], body: Bytes::new() };
-        self.touch(node, |host, now| host.shard.demand(now, GROUP_ONE, demand));
+        let request = Demand::Read { id: self.reads[node], body: Bytes::new() };
+        self.touch(node, |host, now| host.shard.submit(now, GROUP_ONE, request));
     }
 
     fn durable(&mut self, node: usize) {
@@ -266,12 +266,12 @@ impl Script {
         if !self.hosts[to].is_up || messages.is_empty() {
             return;
         }
-        let (now, stamp, id) = (self.clocks[to], self.stamp(to), self.hosts[from].id());
+        let (now, timestamp, id) = (self.clocks[to], self.timestamp(to), self.hosts[from].id());
         for message in messages {
             if !self.is_running {
                 self.say(format_args!("{}>{} {}", from + 1, to + 1, brief(&message)));
             }
-            self.hosts[to].shard.receive(now, stamp, Opened::assumed(id, GROUP_ONE, message));
+            self.hosts[to].shard.receive(now, timestamp, Opened::assumed(id, GROUP_ONE, message));
         }
         self.settle(to);
     }
@@ -298,9 +298,9 @@ impl Script {
     }
 
     fn restart(&mut self, node: usize) {
-        let seed = (node + 1) as u64 + 100 * self.hosts[node].boot;
+        let seed = (node + 1) as u64 + 100 * self.hosts[node].incarnation;
         self.hosts[node].start(&self.common, self.clocks[node], seed);
-        (self.sequence[node], self.reads[node], self.told[node]) = (0, 0, (Role::Follower, 0));
+        (self.sequence[node], self.reads[node], self.reported[node]) = (0, 0, (Role::Follower, 0));
         self.settle(node);
     }
 
@@ -366,10 +366,10 @@ impl Script {
 
     /// Ends a burst and does what takes no time here: applying, fetching, keeping.
     fn settle(&mut self, node: usize) {
-        let (now, stamp) = (self.clocks[node], self.stamp(node));
+        let (now, timestamp) = (self.clocks[node], self.timestamp(node));
         let mut effects = Effects::default();
-        self.hosts[node].shard.settle(now, stamp, &mut effects);
-        self.checks.burst(&self.hosts, node, &effects);
+        self.hosts[node].shard.settle(now, timestamp, &mut effects);
+        self.checks.check_turn(&self.hosts, node, &effects);
         self.tell(node);
         for Outgoing { to, message, .. } in effects.outgoing {
             self.mail.entry((node, to.0 as usize - 1)).or_default().push(message);
@@ -397,16 +397,16 @@ impl Script {
         match keep {
             Keep::Group(_) | Keep::Drop(_) => unreachable!("a scenario has one group"),
             Keep::Fetch { job, slot, offset, bytes, .. } => {
-                let found = host.disk.piece(slot, offset, bytes);
+                let found = host.disk.chunk(slot, offset, bytes);
                 host.shard.fetched(now, GROUP_ONE, job, found);
                 true
             }
-            Keep::Piece { id, offset, total, body, .. } => {
+            Keep::PeerChunk { id, offset, total, body, .. } => {
                 match host.stage(id, offset, total, body.bytes()) {
                     Some(snapshot) => {
                         host.install(&snapshot);
                         let last = host.machine.last_of(host.origin());
-                        host.shard.installed(now, id, total, host.machine.head(), last);
+                        host.shard.installed(now, id, total, host.machine.snapshot_meta(), last);
                         self.say(format_args!("{} installs a snapshot at {}", node + 1, id.slot));
                         true
                     }
@@ -415,20 +415,26 @@ impl Script {
             }
             Keep::Range { id, offset, total, body, certified } => {
                 match host.gather(id, (offset, total, body.bytes()), &certified) {
-                    Brought::Nothing => return false,
-                    Brought::Wanted(ranges) => host.shard.wanted(now, id, ranges),
-                    Brought::Poisoned => host.shard.poisoned(now, id),
-                    Brought::Whole(snapshot) => {
+                    ChunkResult::Nothing => return false,
+                    ChunkResult::Wanted(ranges) => host.shard.wanted(now, id, ranges),
+                    ChunkResult::Poisoned => host.shard.poisoned(now, id),
+                    ChunkResult::Whole(snapshot) => {
                         host.install(&snapshot);
                         let last = host.machine.last_of(host.origin());
-                        host.shard.installed(now, id, snapshot.bytes.len() as u64, host.machine.head(), last);
+                        host.shard.installed(
+                            now,
+                            id,
+                            snapshot.bytes.len() as u64,
+                            host.machine.snapshot_meta(),
+                            last,
+                        );
                         self.say(format_args!("{} gathers the state at {}", node + 1, id.slot));
                     }
                 }
                 true
             }
             Keep::FetchRange { job, slot, ranges, offset, bytes, .. } => {
-                let found = host.disk.range_piece(slot, ranges.bytes(), offset, bytes);
+                let found = host.disk.range_chunk(slot, ranges.bytes(), offset, bytes);
                 host.shard.fetched(now, GROUP_ONE, job, found);
                 true
             }
@@ -476,7 +482,7 @@ impl Script {
     fn tell(&mut self, node: usize) {
         let raft = self.hosts[node].raft();
         let seen = (raft.role(), raft.term().0);
-        let (was, _) = std::mem::replace(&mut self.told[node], seen);
+        let (was, _) = std::mem::replace(&mut self.reported[node], seen);
         if seen.0 != was {
             let (role, term) = (role_name(seen.0), seen.1);
             self.say(format_args!("{} is {role} in term {term}", node + 1));
@@ -485,9 +491,9 @@ impl Script {
 
     fn log(&mut self, node: usize) {
         let (raft, machine) = (self.hosts[node].raft(), &self.hosts[node].machine);
-        let tail = raft.tail();
-        let entries: Vec<String> = (tail.floor().slot.0 + 1..=raft.last().0)
-            .map(|slot| match (tail.get(Slot(slot)), tail.term_at(Slot(slot))) {
+        let raft_log = raft.log();
+        let entries: Vec<String> = (raft_log.compacted().slot.0 + 1..=raft.last().0)
+            .map(|slot| match (raft_log.get(Slot(slot)), raft_log.term_at(Slot(slot))) {
                 (Some(entry), _) => entry_text(entry),
                 (None, term) => format!("{}:-", term.unwrap_or_default()),
             })
@@ -497,7 +503,7 @@ impl Script {
             node + 1,
             role_name(raft.role()),
             raft.term(),
-            tail.floor().slot,
+            raft_log.compacted().slot,
             entries.join(" "),
             raft.durable(),
             raft.commit(),

@@ -1,6 +1,6 @@
 //! Runs one seed in the world that the options select.
 
-use crate::{Level, Options, Outcome, Violation, World, full, twins, violation};
+use crate::{Options, Outcome, SimLevel, Violation, World, full, twins, violation};
 #[cfg(feature = "canaries")]
 use quorate_core::base::canary;
 use quorate_core::base::canary::Canary;
@@ -13,9 +13,9 @@ use std::time::Duration;
 /// When a canary is asked for in a build without the feature `canaries`.
 pub fn run(seed: u64, options: &Options) -> Result<Outcome, Violation> {
     catch(seed, options, || match options.level {
-        Level::One if options.twins => a_story_of_twins(seed, options),
-        Level::One => World::run(seed, options),
-        Level::Two => whole_nodes(seed, options),
+        SimLevel::One if options.twins => run_twins(seed, options),
+        SimLevel::One => World::run(seed, options),
+        SimLevel::Two => whole_nodes(seed, options),
     })
 }
 
@@ -25,12 +25,12 @@ pub(crate) fn uses_real_pairings(seed: u64) -> bool {
 }
 
 /// The scenario of this number.
-fn a_story_of_twins(number: u64, options: &Options) -> Outcome {
-    let story = twins::Scenario::numbered(number, options.nodes.unwrap_or(twins::NODES)).run();
+fn run_twins(number: u64, options: &Options) -> Outcome {
+    let outcome = twins::Scenario::numbered(number, options.nodes.unwrap_or(twins::NODES)).run();
     Outcome {
-        transcript: story.transcript,
-        events: story.letters,
-        committed: story.executed,
+        transcript: outcome.transcript,
+        events: outcome.messages,
+        committed: outcome.executed,
         ..Outcome::default()
     }
 }
@@ -48,7 +48,7 @@ fn outcome_of(came_to: &full::Outcome) -> Outcome {
         committed: came_to.committed,
         acknowledged: came_to.acknowledged,
         reads: came_to.reads,
-        lives: came_to.lives,
+        starts: came_to.starts,
         coverage: came_to.coverage,
         ..Outcome::default()
     }
@@ -61,8 +61,8 @@ pub fn run_traced(
     line: impl FnMut(&str) + 'static,
 ) -> Result<Outcome, Violation> {
     catch(seed, options, || match options.level {
-        Level::One => World::run_traced(seed, options, line),
-        Level::Two => {
+        SimLevel::One => World::run_traced(seed, options, line),
+        SimLevel::Two => {
             let swarm = full::Swarm::of(seed, options);
             outcome_of(&full::World::run_traced(seed, swarm, options.events, line))
         }

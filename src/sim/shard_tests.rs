@@ -3,7 +3,7 @@
 use crate::ProtocolName;
 use crate::host::{Common, Host};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
-use quorate_core::protocol::{Lead, pbft};
+use quorate_core::protocol::{ProtocolExt, pbft};
 use quorate_core::wire::hop::{Decided, Demand, Opened, Outgoing};
 use quorate_core::wire::{Message, forward};
 use quorate_node::replica::shard::Effects;
@@ -41,8 +41,8 @@ impl Group {
             let mut effects = Effects::default();
             host.shard.settle(now, Stamp(1), &mut effects);
             let from = host.id();
-            let letter = |said: Outgoing| (from, usize::from(said.to.0) - 1, said.message);
-            self.mail.extend(effects.outgoing.into_iter().map(letter));
+            let envelope = |said: Outgoing| (from, usize::from(said.to.0) - 1, said.message);
+            self.mail.extend(effects.outgoing.into_iter().map(envelope));
             host.decided.extend(effects.decided);
             host.disk.write(effects.records);
             let Some(ticket) = host.disk.finish_all() else { return };
@@ -96,7 +96,7 @@ fn shown_after_a_power_cut() -> [Vec<Slot>; 2] {
     let (mut group, quorum, others) = (Group::new(), [0, 1, 2], [1, 2, 3]);
     let body = Body::new(bytes::Bytes::from_static(b"x"));
     let write = Demand::Write { sequence: 1, body, growth: 1, left: group.now };
-    group.hosts[0].shard.demand(group.now, GROUP_ONE, write);
+    group.hosts[0].shard.submit(group.now, GROUP_ONE, write);
     group.settle(0);
     group.talk(&quorum);
     assert_eq!(quorum.map(|at| group.hosts[at].engine().commit()), [Slot(1); 3]);

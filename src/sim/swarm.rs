@@ -57,7 +57,7 @@ pub struct Swarm {
     /// A disk drops what is superfluous.
     pub compact: u64,
     /// Clients want something, per 1,000 events.
-    pub demand_per_mille: u64,
+    pub request_per_mille: u64,
     /// Of 10 demands, so many are reads.
     pub reads_of_ten: u64,
     /// Slots between snapshots.
@@ -65,9 +65,9 @@ pub struct Swarm {
     /// Clocks run between this much slower and faster, per 1,000.
     pub drift_per_mille: u64,
     /// The operator asks for other members.
-    pub amend: u64,
+    pub reconfigure: u64,
     /// That happens in this run.
-    pub amends: bool,
+    pub reconfigures: bool,
     /// The same for a crash-tolerant group.
     pub changes_members: bool,
     /// A client says something that only some nodes can believe.
@@ -104,12 +104,12 @@ impl Swarm {
             drain: often(&[0, 0, 20]),
             jump: often(&[0, 0, 30]),
             compact: often(&[100, 1_000]),
-            demand_per_mille: often(&[20, 100, 300]),
+            request_per_mille: often(&[20, 100, 300]),
             reads_of_ten: often(&[0, 3, 8]),
             snapshot_every: often(&[1, 7, 40, 200, 10_000]),
             drift_per_mille: often(&[0, 0, 50]),
-            amend: 0,
-            amends: false,
+            reconfigure: 0,
+            reconfigures: false,
             changes_members: options.members && options.protocol.capabilities().has_learners(),
             big_mac: 0,
             common: Swarm::common(nodes, prng, options),
@@ -117,21 +117,21 @@ impl Swarm {
         if options.protocol.capabilities().is_byzantine() {
             // Aside, so that the rest stays as it was.
             let mut aside = prng.clone();
-            swarm.amend = self::often(&mut aside, &[0, 0, 60, 200]);
+            swarm.reconfigure = self::often(&mut aside, &[0, 0, 60, 200]);
             if options.protocol == ProtocolName::Pbft {
                 swarm.big_mac = self::often(&mut aside, &[0, 0, 300, 2_000]);
             }
         }
         if swarm.changes_members {
             let mut aside = prng.clone();
-            swarm.amend = self::often(&mut aside, &[200, 600, 3_000]);
+            swarm.reconfigure = self::often(&mut aside, &[200, 600, 3_000]);
             swarm.common.raft.witness_bytes_max = self::often(&mut aside, &[1, 1_000, 1 << 30, 1 << 30]);
             // With neither guard, a removed member deposes each leader through a member that lags (thesis 4.2.3). A node has both.
             swarm.common.raft.check_quorum |= !swarm.common.raft.pre_vote;
         }
         swarm.forbid(options);
-        swarm.amends = swarm.amend != 0 && !swarm.changes_members;
-        swarm.common.pbft.client_tags = swarm.big_mac != 0;
+        swarm.reconfigures = swarm.reconfigure != 0 && !swarm.changes_members;
+        swarm.common.pbft.client_macs = swarm.big_mac != 0;
         swarm
     }
 
@@ -149,8 +149,8 @@ impl Swarm {
             catch_up_entries_max: often(&[1, 3, 1024]) as usize,
             catch_up_bytes_max: often(&[1, 64, 1 << 20]) as usize,
             trailing_entries: often(&[1, 3, 20, 1024]),
-            piece_bytes_max: often(&[8, 33, 4096]) as usize,
-            piece_window_bytes_max: often(&[1, 64, 1 << 20]),
+            chunk_bytes_max: often(&[8, 33, 4096]) as usize,
+            chunk_window_bytes_max: often(&[1, 64, 1 << 20]),
             uncommitted_entries_max: often(&[1, 8, 200]),
             reads_max: often(&[1, 5, 100]) as usize,
             read_rounds_max: often(&[1, 2, 8]) as usize,
@@ -165,7 +165,7 @@ impl Swarm {
             batches_max: often(&[1, 4, 32]) as usize,
             ..route::Options::default()
         };
-        let reads = reads::Options { demands_max: often(&[1, 16]) as usize, ..reads::Options::default() };
+        let reads = reads::Options { pending_max: often(&[1, 16]) as usize, ..reads::Options::default() };
         let unapplied_bytes_max = often(&[16, 100, 256 << 20]) as usize;
         let guards = group::Guards { unapplied_bytes_max, ..group::Guards::default() };
         let mut common = Common { raft, route, reads, guards, ..Common::new(nodes, options.protocol) };
@@ -189,7 +189,8 @@ impl Swarm {
         // decided that it is told.
         let mut apart = Prng::from_seed(aside.next_u64());
         let fewer = |most: usize| most.min(apart.below(most as u64 + 2) as usize);
-        let faulty_max = if options.faults.has(Fault::Liars) { faulty_max.map(fewer) } else { faulty_max };
+        let faulty_max =
+            if options.faults.has(Fault::Byzantine) { faulty_max.map(fewer) } else { faulty_max };
         // With one of each state a replica outside the view would have no other way to follow, and its clients no replies.
         let snapshot_bytes = self::often(&mut apart, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
         let early_pre_prepares = self::often(&mut apart, &[0, 1, 1]) == 1;
@@ -212,7 +213,7 @@ impl Swarm {
             origin_batches_max: often(&[2, 40, 512]) as usize,
             // Whoever is behind the newest snapshot but one is given a state, whoever is not is given values.
             cache_entries_max: 10 * window as usize,
-            piece_bytes_max: often(&[8, 33, 4096]) as usize,
+            chunk_bytes_max: often(&[8, 33, 4096]) as usize,
             note_pause: Duration::from_micros(often(&[0, 5_000, 100_000])),
             cache_bytes_max: often(&[0, 100, 64 << 20]) as usize,
             collect_from: often(&[1, usize::MAX as u64]) as usize,
@@ -235,17 +236,17 @@ impl Swarm {
         zero(Fault::Storm, &mut self.storm_of_ten);
         zero(Fault::Blackout, &mut self.blackout);
         zero(Fault::Pause, &mut self.pause);
-        zero(Fault::Partition, &mut self.split);
+        zero(Fault::Split, &mut self.split);
         zero(Fault::Flap, &mut self.flap_of_ten);
         zero(Fault::Relink, &mut self.relink);
         zero(Fault::Drain, &mut self.drain);
         zero(Fault::Jump, &mut self.jump);
         zero(Fault::Drift, &mut self.drift_per_mille);
-        zero(Fault::Reconfigure, &mut self.amend);
+        zero(Fault::Reconfigure, &mut self.reconfigure);
         zero(Fault::BigMac, &mut self.big_mac);
         if options.groups && !self.changes_members {
             // PBFT's operator knows only one group.
-            self.amend = 0;
+            self.reconfigure = 0;
         }
         self.keeps_order |= !options.faults.has(Fault::Reorder);
         self.hunt &= options.faults.has(Fault::Hunt);
@@ -259,7 +260,7 @@ impl Swarm {
         (self.drop_per_mille, self.repeat_per_mille, self.late_per_mille) = (0, 0, 0);
         (self.crash, self.storm_of_ten, self.blackout, self.pause) = (0, 0, 0, 0);
         (self.split, self.flap_of_ten, self.relink, self.drain, self.jump) = (0, 0, 0, 0, 0);
-        (self.amend, self.big_mac) = (0, 0);
+        (self.reconfigure, self.big_mac) = (0, 0);
         (self.hunt, self.queue_max) = (false, usize::MAX);
         self.delay_us_max = self.delay_us_max.min(5_000);
         self.write_us_max = self.write_us_max.min(10_000);

@@ -13,7 +13,7 @@
 //! a function of its number.
 
 use super::violation::hold;
-use crate::pbft_cluster::{Letter, Seat, Table};
+use crate::pbft_cluster::{Envelope, SimReplica, Table};
 use quorate_core::base::{NodeId, NodeSet, Prng, View};
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::Options;
@@ -71,23 +71,23 @@ pub struct Scenario {
 
 /// What a story came to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Story {
+pub struct Outcome {
     /// Stands for what everybody executed, and when.
     pub transcript: u64,
     /// Letters that were read.
-    pub letters: u64,
+    pub messages: u64,
     /// Slots that the correct replicas have executed.
     pub executed: u64,
     /// The highest view.
     pub view: u64,
     /// Who was convicted by a correct replica.
-    pub convicted: NodeSet,
+    pub proven_faulty: NodeSet,
 }
 
-/// Every way of parting `seats` into at most three parts, as restricted growth strings: each has one form.
-fn partings(seats: usize) -> Vec<Vec<u8>> {
+/// Every way of parting `replicas` into at most three parts, as restricted growth strings: each has one form.
+fn partings(replicas: usize) -> Vec<Vec<u8>> {
     let mut all = vec![vec![0]];
-    for _ in 1..seats {
+    for _ in 1..replicas {
         let longer = |parts: Vec<u8>| {
             let next = parts.iter().max().copied().unwrap_or(0) + 1;
             (0..=next.min(2)).map(move |part| [parts.clone(), vec![part]].concat())
@@ -139,9 +139,9 @@ impl Scenario {
     }
 
     /// Plays it. Panics when a property does not hold.
-    pub fn run(&self) -> Story {
-        let (table, correct, letters) = self.table();
-        self.judge(&table, &correct, letters)
+    pub fn run(&self) -> Outcome {
+        let (table, correct, messages) = self.table();
+        self.evaluate(&table, &correct, messages)
     }
 
     /// The table at the end, the seats of correct replicas, and how many letters were read.
@@ -149,13 +149,13 @@ impl Scenario {
         let mut table = self.sit();
         let correct: Vec<usize> =
             (0..self.nodes).filter(|at| !self.twinned.contains(&NodeId(*at as u8 + 1))).collect();
-        let mut letters = 0;
+        let mut messages = 0;
         for (number, round) in (1..).zip(&self.rounds) {
-            self.play(&mut table, number, round, &mut letters);
+            self.play(&mut table, number, round, &mut messages);
             table.agree(correct.iter().copied());
         }
-        self.end(&mut table, &correct, &mut letters);
-        (table, correct, letters)
+        self.end(&mut table, &correct, &mut messages);
+        (table, correct, messages)
     }
 
     /// Everybody sits down.
@@ -165,103 +165,106 @@ impl Scenario {
         Table::new(&ids, self.nodes, &self.options())
     }
 
-    fn play(&self, table: &mut Table, number: u64, round: &Round, letters: &mut u64) {
+    fn play(&self, table: &mut Table, number: u64, round: &Round, messages: &mut u64) {
         let parts = &round.parts;
         // Each part wants something else, so that a primary that is in two of them says two things.
         for part in 0..=parts.iter().max().copied().unwrap_or(0) {
             let members: Vec<usize> = (0..parts.len()).filter(|at| parts[*at] == part).collect();
-            let batch = table.seats[members[0]].batch(number, &[part, number as u8]);
+            let batch = table.replicas[members[0]].batch(number, &[part, number as u8]);
             table.ask(&batch, members);
         }
-        self.read(table, Some(round), letters);
+        self.read(table, Some(round), messages);
         for _ in 0..WAIT_MAX {
             if leads(table, round.leader) {
                 break;
             }
             table.pass();
-            self.read(table, Some(round), letters);
+            self.read(table, Some(round), messages);
         }
         for _ in 0..round.length {
             table.pass();
-            self.read(table, Some(round), letters);
+            self.read(table, Some(round), messages);
         }
         // What was for somebody else is lost.
         table.burn();
     }
 
     /// Letters are read as the round has it, or by everybody.
-    fn read(&self, table: &mut Table, round: Option<&Round>, letters: &mut u64) {
+    fn read(&self, table: &mut Table, round: Option<&Round>, messages: &mut u64) {
         let may = |from: usize, to: usize| round.is_none_or(|round| round.parts[from] == round.parts[to]);
         let may_lead = |view: View| {
             round.is_none_or(|round| view.number() % self.nodes as u64 + 1 == u64::from(round.leader.0))
         };
-        let is_heard = |letter: &Letter| match &letter.message {
+        let is_heard = |envelope: &Envelope| match &envelope.message {
             Message::PrePrepare { view, .. } => may_lead(*view),
             Message::NewView(new_view) => may_lead(new_view.view),
             _ => true,
         };
-        table.run_with(may, |_, letter| {
-            *letters += 1;
-            Some(letter).filter(is_heard)
+        table.run_with(may, |_, envelope| {
+            *messages += 1;
+            Some(envelope).filter(is_heard)
         });
     }
 
     /// Everybody hears everybody. Twins go on as they are.
-    fn end(&self, table: &mut Table, correct: &[usize], letters: &mut u64) {
+    fn end(&self, table: &mut Table, correct: &[usize], messages: &mut u64) {
         let number = self.rounds.len() as u64 + 1;
-        let wishes: Vec<_> = correct.iter().map(|at| table.seats[*at].batch(number, b"end")).collect();
+        let wishes: Vec<_> = correct.iter().map(|at| table.replicas[*at].batch(number, b"end")).collect();
         let is_done = |table: &Table| {
-            let done = |seat: usize| wishes.iter().all(|wish| has(table, seat, wish.origin.node, number));
-            correct.iter().all(|seat| done(*seat))
+            let done =
+                |replica: usize| wishes.iter().all(|wish| has(table, replica, wish.origin.node, number));
+            correct.iter().all(|replica| done(*replica))
         };
         for passed in 0..END_MAX {
             if is_done(table) {
                 return;
             }
             if passed % 40 == 0 {
-                wishes.iter().for_each(|wish| table.ask(wish, 0..table.seats.len()));
+                wishes.iter().for_each(|wish| table.ask(wish, 0..table.replicas.len()));
             }
-            self.read(table, None, letters);
+            self.read(table, None, messages);
             table.pass();
         }
         let seen: Vec<String> =
-            table.seats.iter().map(|seat| format!("\n  {:?}", seat.core.standing())).collect();
+            table.replicas.iter().map(|replica| format!("\n  {:?}", replica.core.standing())).collect();
         hold!(LIVENESS, false, "{self:?}: what was asked for at the end is not executed{}", seen.concat());
     }
 
-    fn judge(&self, table: &Table, correct: &[usize], letters: u64) -> Story {
+    fn evaluate(&self, table: &Table, correct: &[usize], messages: u64) -> Outcome {
         table.agree(correct.iter().copied());
-        let mut convicted = NodeSet::default();
-        for seat in correct.iter().map(|at| &table.seats[*at]) {
-            for (node, kind, _) in seat.core.proofs() {
+        let mut proven_faulty = NodeSet::default();
+        for replica in correct.iter().map(|at| &table.replicas[*at]) {
+            for (node, kind, _) in replica.core.proofs() {
                 let is_twin = self.twinned.contains(&node);
-                hold!(ACCOUNTABLE, is_twin, "node {} convicts {node} by {kind}", seat.id());
-                convicted.insert(node);
+                hold!(ACCOUNTABLE, is_twin, "node {} convicts {node} by {kind}", replica.id());
+                proven_faulty.insert(node);
             }
         }
-        let seats = || correct.iter().map(|at| &table.seats[*at]);
-        let words = seats().flat_map(|seat| [seat.machine.digest(), seat.core.view().0]);
-        Story {
-            transcript: words.chain([table.now.0, letters]).fold(0, super::machine::mix),
-            letters,
-            executed: seats().map(|seat| seat.machine.applied.0).max().unwrap_or(0),
-            view: seats().map(|seat| seat.core.view().0).max().unwrap_or(0),
-            convicted,
+        let replicas = || correct.iter().map(|at| &table.replicas[*at]);
+        let words = replicas().flat_map(|replica| [replica.machine.digest(), replica.core.view().0]);
+        Outcome {
+            transcript: words.chain([table.now.0, messages]).fold(0, super::machine::mix),
+            messages,
+            executed: replicas().map(|replica| replica.machine.applied.0).max().unwrap_or(0),
+            view: replicas().map(|replica| replica.core.view().0).max().unwrap_or(0),
+            proven_faulty,
         }
     }
 }
 
 /// Whether a seat's machine has applied a batch of this number of `origin`'s, in whatever way it came to it.
-fn has(table: &Table, seat: usize, origin: NodeId, number: u64) -> bool {
+fn has(table: &Table, replica: usize, origin: NodeId, number: u64) -> bool {
     let origin = quorate_core::base::Origin { node: origin, lane: 0, boot: 1 };
-    number <= table.seats[seat].machine.last_of(origin)
+    number <= table.replicas[replica].machine.last_of(origin)
 }
 
 /// Whether the newest view that anybody wants has begun with this leader.
 fn leads(table: &Table, leader: NodeId) -> bool {
-    let newest = table.seats.iter().map(|seat| seat.core.view()).max();
-    let does = |seat: &Seat| seat.id() == leader && seat.core.is_leader() && Some(seat.core.view()) == newest;
-    table.seats.iter().any(does)
+    let newest = table.replicas.iter().map(|replica| replica.core.view()).max();
+    let does = |replica: &SimReplica| {
+        replica.id() == leader && replica.core.is_leader() && Some(replica.core.view()) == newest
+    };
+    table.replicas.iter().any(does)
 }
 
 #[cfg(test)]
@@ -280,8 +283,8 @@ mod tests {
 
     #[test]
     fn a_story_is_a_function_of_its_number() {
-        let story = |number| Scenario::numbered(number, NODES);
-        assert_eq!(story(7).run(), story(7).run());
+        let scenario = |number| Scenario::numbered(number, NODES);
+        assert_eq!(scenario(7).run(), scenario(7).run());
     }
 
     #[test]
@@ -300,12 +303,12 @@ mod tests {
         for (leader, parts) in
             (1..=4).flat_map(|id| partings(NODES + 1).into_iter().map(move |parts| (NodeId(id), parts)))
         {
-            let story = Scenario { twinned: vec![NodeId(1)], ..Scenario::numbered(0, NODES) };
-            let (mut table, round) = (story.sit(), Round { parts, leader, length: 0 });
-            story.play(&mut table, 1, &round, &mut 0);
+            let scenario = Scenario { twinned: vec![NodeId(1)], ..Scenario::numbered(0, NODES) };
+            let (mut table, round) = (scenario.sit(), Round { parts, leader, length: 0 });
+            scenario.play(&mut table, 1, &round, &mut 0);
             let ids = |part: u8| -> NodeSet {
-                let seats = table.seats.iter().zip(&round.parts).filter(|(_, of)| **of == part);
-                seats.map(|(seat, _)| seat.id()).collect()
+                let replicas = table.replicas.iter().zip(&round.parts).filter(|(_, of)| **of == part);
+                replicas.map(|(replica, _)| replica.id()).collect()
             };
             let may = (0..3).map(ids).any(|ids| 3 <= ids.len() && ids.contains(leader));
             // The first view needs no quorum to begin.
@@ -315,24 +318,25 @@ mod tests {
 
     #[test]
     fn proof_against_a_correct_replica_is_told() {
-        let mut tables =
-            (0..).map(|number| Scenario::numbered(number, NODES)).map(|story| (story.table(), story));
-        let ((table, correct, letters), mut story) = tables
-            .find(|((table, correct, letters), story)| {
-                !story.judge(table, correct, *letters).convicted.is_empty()
+        let mut tables = (0..)
+            .map(|number| Scenario::numbered(number, NODES))
+            .map(|scenario| (scenario.table(), scenario));
+        let ((table, correct, messages), mut scenario) = tables
+            .find(|((table, correct, messages), scenario)| {
+                !scenario.evaluate(table, correct, *messages).proven_faulty.is_empty()
             })
             .expect("twins are convicted sooner or later");
-        story.twinned.clear();
+        scenario.twinned.clear();
         violates("twins-no-correct-replica-is-convicted", || {
-            story.judge(&table, &correct, letters);
+            scenario.evaluate(&table, &correct, messages);
         });
     }
 
     #[test]
     fn correct_replicas_that_do_not_go_on_are_told() {
-        let story = Scenario::numbered(0, NODES);
+        let scenario = Scenario::numbered(0, NODES);
         // Two of four are no quorum.
-        let mut table = Table::new(&[NodeId(1), NodeId(2)], NODES, &story.options());
-        violates("twins-liveness", || story.end(&mut table, &[0, 1], &mut 0));
+        let mut table = Table::new(&[NodeId(1), NodeId(2)], NODES, &scenario.options());
+        violates("twins-liveness", || scenario.end(&mut table, &[0, 1], &mut 0));
     }
 }

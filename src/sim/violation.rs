@@ -1,5 +1,5 @@
 //! A property that does not hold ends its run by a panic, so that a checker may look from anywhere. [`catch`] makes a value of it.
-//! `quorate sim` reports it from the panic hook instead ([`last_words`]), and exits before anything unwinds.
+//! `quorate sim` reports it from the panic hook instead ([`set_abort_hook`]), and exits before anything unwinds.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -47,13 +47,13 @@ thread_local! {
 }
 
 /// What ends the process, given a violation.
-pub type LastWords = Box<dyn Fn(&Violation) + Send + Sync>;
+pub type AbortHook = Box<dyn Fn(&Violation) + Send + Sync>;
 
-static LAST_WORDS: OnceLock<LastWords> = OnceLock::new();
+static ABORT_HOOK: OnceLock<AbortHook> = OnceLock::new();
 
-/// From now on a violation is told by `words` at once, on the thread that it is seen on. The first to set them does.
-pub fn last_words(words: LastWords) {
-    LAST_WORDS.get_or_init(|| words);
+/// From now on a violation is told by `hook` at once, on the thread that it is seen on. The first to set them does.
+pub fn set_abort_hook(hook: AbortHook) {
+    ABORT_HOOK.get_or_init(|| hook);
 }
 
 /// How far the run of this thread has come, for whoever asks after a violation.
@@ -89,8 +89,8 @@ fn quiet() {
         std::panic::set_hook(Box::new(move |info| {
             if IS_CAUGHT.get() && !quorate_store::is_panic_contained() {
                 PLACE.set(info.location().map(ToString::to_string).unwrap_or_default());
-                if let Some(words) = LAST_WORDS.get() {
-                    words(&Violation::of(info.payload()));
+                if let Some(hook) = ABORT_HOOK.get() {
+                    hook(&Violation::of(info.payload()));
                 }
             } else {
                 before(info);

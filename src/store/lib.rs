@@ -30,7 +30,7 @@ pub use commands::system::catalog::FaultModel;
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;
-pub use keyspace::compaction::Remains;
+pub use keyspace::compaction::CompactionBlockers;
 pub use keyspace::storage::SnapshotPurpose;
 pub use options::Options;
 pub use quorate_core::machine::{Admission, Replies, Sessions};

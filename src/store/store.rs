@@ -90,8 +90,8 @@ impl Store {
         self.0.applied()
     }
     /// The log's time at that slot. Keys that have expired by then are invisible.
-    pub fn stamp(&self) -> Stamp {
-        self.0.stamp()
+    pub fn timestamp(&self) -> Stamp {
+        self.0.timestamp()
     }
     /// The number of keys, including expired ones that are not yet purged.
     pub fn len(&self) -> usize {

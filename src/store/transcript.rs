@@ -27,7 +27,7 @@ pub fn parse(text: &str) -> Vec<Line<'_>> {
             "resp3" => Line::Resp3(true),
             "resp2" => Line::Resp3(false),
             _ => match line.split_once(' ') {
-                Some((">", call)) => Line::Call(words(call), lines.next().expect("a reply follows")),
+                Some((">", call)) => Line::Call(argv(call), lines.next().expect("a reply follows")),
                 Some(("@", clock)) => Line::Clock(clock.parse().expect("milliseconds")),
                 _ => {
                     assert!(line.is_empty() || line.starts_with('#'), "what is {line:?}?");
@@ -40,18 +40,18 @@ pub fn parse(text: &str) -> Vec<Line<'_>> {
 }
 
 /// Splits at spaces; quoted words may hold `\"`, `\\` and `\x00`.
-pub fn words(line: &str) -> Vec<Vec<u8>> {
+pub fn argv(line: &str) -> Vec<Vec<u8>> {
     let mut bytes = line.bytes().peekable();
-    let mut words = Vec::new();
+    let mut argv = Vec::new();
     loop {
         while bytes.next_if_eq(&b' ').is_some() {}
         if bytes.peek().is_none() {
-            return words;
+            return argv;
         }
         let quoted = bytes.next_if_eq(&b'"').is_some();
-        let mut word = Vec::new();
+        let mut arg = Vec::new();
         while let Some(byte) = bytes.next_if(|b| *b != if quoted { b'"' } else { b' ' }) {
-            word.push(match byte {
+            arg.push(match byte {
                 b'\\' if bytes.next_if_eq(&b'x').is_some() => {
                     let digits = [bytes.next(), bytes.next()].map(|d| d.expect("two digits") as char);
                     u8::from_str_radix(&String::from_iter(digits), 16).expect("hexadecimal")
@@ -63,7 +63,7 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
         if quoted {
             assert_eq!(bytes.next(), Some(b'"'));
         }
-        words.push(word);
+        argv.push(arg);
     }
 }
 

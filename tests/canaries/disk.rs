@@ -16,27 +16,27 @@ use std::rc::Rc;
 const BODY: usize = 3800;
 
 /// A node's disk and its log.
-struct Shelf {
+struct Fixture {
     disk: Rc<RefCell<Disk>>,
     driver: MemoryDriver,
     log: Log,
     written: u64,
 }
 
-impl Shelf {
+impl Fixture {
     /// With three entries, all durable.
-    fn with_three() -> Shelf {
+    fn with_three() -> Fixture {
         let disk = Disk::shared();
         let mut driver = MemoryDriver::new(disk.clone());
         let mut log = Log::recover(&mut driver, options(1), &mut |_| panic!("nothing is stored")).unwrap();
         log.start(9, &mut driver).unwrap();
-        let mut shelf = Shelf { disk, driver, log, written: 0 };
+        let mut fixture = Fixture { disk, driver, log, written: 0 };
         for _ in 0..3 {
-            shelf.append();
-            shelf.reap();
+            fixture.append();
+            fixture.reap();
         }
-        assert_eq!(shelf.log.durable(), Ticket(3));
-        shelf
+        assert_eq!(fixture.log.durable(), Ticket(3));
+        fixture
     }
     /// Hands the next entry over.
     fn append(&mut self) {
@@ -83,45 +83,45 @@ fn entry(place: u64) -> Stored {
 
 /// Power is lost just after three entries were called durable.
 pub fn what_is_called_durable_outlives_the_power() {
-    let shelf = Shelf::with_three();
-    shelf.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
-    assert_eq!(shelf.restart().unwrap(), [1, 2, 3]);
+    let fixture = Fixture::with_three();
+    fixture.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
+    assert_eq!(fixture.restart().unwrap(), [1, 2, 3]);
 }
 
 /// A device reports an error once, and works again afterwards.
 pub fn a_write_that_failed_is_not_durable() {
-    let mut shelf = Shelf::with_three();
-    shelf.disk.borrow_mut().fail_next_write(5);
-    shelf.append();
-    shelf.reap();
-    shelf.append();
-    shelf.reap();
-    let durable = shelf.log.durable().0;
-    shelf.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
-    let found = shelf.restart().unwrap().len() as u64;
+    let mut fixture = Fixture::with_three();
+    fixture.disk.borrow_mut().fail_next_write(5);
+    fixture.append();
+    fixture.reap();
+    fixture.append();
+    fixture.reap();
+    let durable = fixture.log.durable().0;
+    fixture.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
+    let found = fixture.restart().unwrap().len() as u64;
     assert!(durable <= found, "{durable} entries were called durable, {found} are there");
 }
 
 /// Power is lost during a write: its first sectors arrive, the rest becomes what the device makes of it.
 pub fn a_torn_write_is_cut() {
-    let mut shelf = Shelf::with_three();
-    shelf.driver.set_order(Order::Held);
-    shelf.append();
+    let mut fixture = Fixture::with_three();
+    fixture.driver.set_order(Order::Held);
+    fixture.append();
     let fate = |index: usize| if index < 4 { Survival::New } else { Survival::Garbage };
-    shelf.disk.borrow_mut().lose_power(&mut |sector| fate(sector.index));
-    assert_eq!(shelf.restart().unwrap(), [1, 2, 3]);
+    fixture.disk.borrow_mut().lose_power(&mut |sector| fate(sector.index));
+    assert_eq!(fixture.restart().unwrap(), [1, 2, 3]);
 }
 
 /// A bit rots below the end: a majority may have committed by counting this copy.
 pub fn damage_below_the_end_refuses_the_start() {
-    let shelf = Shelf::with_three();
+    let fixture = Fixture::with_three();
     let body = entry(2).body;
     let rot = |content: &mut Vec<u8>| {
         let at = content.windows(BODY).position(|bytes| bytes == body.bytes()).expect("entry 2 is there");
         // Its batch is one block; the header is at the start.
         content[at / ALIGN * ALIGN + 100] ^= 1;
     };
-    shelf.disk.borrow_mut().tamper(&segment::path(Path::new("wal"), 1), &mut |content| rot(content));
-    let found = shelf.restart();
+    fixture.disk.borrow_mut().tamper(&segment::path(Path::new("wal"), 1), &mut |content| rot(content));
+    let found = fixture.restart();
     assert!(matches!(found, Err(LogError::Damaged { .. })), "a damaged log started with {found:?}");
 }

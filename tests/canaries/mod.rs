@@ -1,7 +1,7 @@
 //! Every canary is found: switched on, its finder fails; switched off, it passes. A canary without a finder fails here.
 
 mod disk;
-mod rooms;
+mod modules;
 mod table;
 
 use crate::scenario;
@@ -24,7 +24,7 @@ use table::{BY_WHOLE_NODES, FINDERS, FOUND_AT_HOME};
 const EVENTS: u64 = 4000;
 /// So many times the seeds that it typically takes are tried: a bug that is found by one seed in `n` is missed by `20 n` with a chance
 /// of two in a thousand million.
-const PATIENCE: u64 = 20;
+const SEARCH_FACTOR: u64 = 20;
 
 /// How a canary is found.
 enum Finder {
@@ -33,7 +33,7 @@ enum Finder {
     /// The same in a Raft group that changes its members.
     Members { typical: u64, property: &'static str },
     /// The same in a group of PBFT replicas, some of which may lie.
-    Liars { typical: u64, property: &'static str },
+    Byzantine { typical: u64, property: &'static str },
     /// The same in a Paxos group, which may change its members. The seeds are the same for every commit.
     Ballots { protocol: ProtocolName, members: bool, typical: u64, property: &'static str },
     /// Likewise, by whole nodes (level 2); where a seed's mixture of faults is too mild, a harsher one.
@@ -44,8 +44,8 @@ enum Finder {
     Scheduled(Strategy, &'static [Attack], &'static str),
     /// By a story of `tests/scenario`.
     Scenario(&'static str),
-    /// By a directed test of a room here in this folder, or by a story of replicas at a table (`tests/pbft/stories.rs`).
-    Room(&'static str, fn()),
+    /// By a directed test of a room here in this folder, or by a story of replicas at a table (`tests/pbft/cases.rs`).
+    Directed(&'static str, fn()),
 }
 
 /// Looks for `canary`. Gives back what told of it.
@@ -62,14 +62,14 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             harsher(&mut swarm);
             violation::catch(|| World::run_swarm(seed, swarm, EVENTS)).map(|_| ())
         }),
-        Finder::Liars { typical, property } => {
+        Finder::Byzantine { typical, property } => {
             let run = |seed| {
                 let faults = Faults::ALL.without(Fault::Reconfigure);
                 let options = Options { protocol: ProtocolName::Pbft, faults, ..Options::of(EVENTS) };
                 quorate_sim::run(seed, &options).map(|_| ())
             };
             // The same seeds for every commit.
-            search(canary, 1..1 + typical * PATIENCE, property, run)
+            search(canary, 1..1 + typical * SEARCH_FACTOR, property, run)
         }
         &Finder::Epochs(strategy, attacks, property) => search(canary, 0..200, property, |seed| {
             violation::catch(|| with_stand_in(|| Trial { nodes: 4, strategy, attacks }.run(seed))).map(|_| ())
@@ -81,17 +81,17 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             let run = |seed| {
                 quorate_sim::run(seed, &Options { protocol, members, ..Options::of(EVENTS) }).map(|_| ())
             };
-            search(canary, 1..1 + typical * PATIENCE, property, run)
+            search(canary, 1..1 + typical * SEARCH_FACTOR, property, run)
         }
         Finder::Scenario(name) => both(canary, || scenario::play(name)),
-        Finder::Room(name, test) => both(canary, test).map_err(|why| format!("{name}: {why}")),
+        Finder::Directed(name, test) => both(canary, test).map_err(|why| format!("{name}: {why}")),
     }
 }
 
 /// The seeds that a finder may try: others for every commit.
 fn seeds(typical: u64) -> std::ops::Range<u64> {
     let first = crate::first_seed();
-    first..first + typical * PATIENCE
+    first..first + typical * SEARCH_FACTOR
 }
 
 /// Looks for a seed whose run says that `property` does not hold with the canary (or one of several, with " or " between them), and
@@ -148,12 +148,12 @@ fn every_canary_has_one_finder() {
 /// The hazards of PBFT, B1 to B18, each have a canary that says so; B13 is tentative execution, of which there is none here.
 #[test]
 fn every_hazard_of_pbft_has_a_canary() {
-    let told = |number: &u32| {
+    let is_covered = |number: &u32| {
         let word = format!("B{number}: ");
         Canary::ALL.iter().any(|canary| canary.description().starts_with(&word))
     };
-    let untold: Vec<u32> = (1..=18).filter(|number| !told(number)).collect();
-    assert_eq!(untold, [13]);
+    let uncovered: Vec<u32> = (1..=18).filter(|number| !is_covered(number)).collect();
+    assert_eq!(uncovered, [13]);
 }
 
 #[test]

@@ -117,13 +117,13 @@ fn queued_writes_follow_their_keys_through_resizes_but_not_a_drop() {
     let mut cluster = Cluster::init_flags("absent-resized", 3, &["--group", "old:raft:old:"]).serving();
     let lines = ["APPEND a 1", "MSET b 2 c 2 d 2", "APPEND a 2", "RENAME b e", "INCR e", "SET old:k 1"];
     let receipts = write_alone(&mut cluster, &lines);
-    for words in [
+    for args in [
         "groups resize --name default --partitions 8",
         "groups resize --name default --partitions 5",
         "groups drop --name old",
         "groups create --name old --protocol raft --prefix old:",
     ] {
-        cluster.await_ctl(words);
+        cluster.await_ctl(args);
     }
     cluster.start_node(3);
     let mut client = cluster.client(3);

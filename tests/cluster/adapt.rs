@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Sets `[adapt]` on every node. Healing is off, so that only adaptation moves leaders.
 fn adapting(cluster: Cluster, settings: &[(&str, toml::Value)]) -> Cluster {
     settings.iter().for_each(|(key, value)| cluster.set_all("adapt", key, value.clone()));
-    cluster.with("healing", "mode", "off").patient()
+    cluster.with("healing", "mode", "off").with_long_timeouts()
 }
 
 fn leader(cluster: &Cluster, node: usize, class: &str) -> Option<usize> {
@@ -207,7 +207,7 @@ fn a_permitted_class_runs_honeybadger_while_primaries_fail_and_returns_when_calm
 #[cfg(feature = "byzantine")]
 #[test]
 fn a_permitted_raft_class_runs_pbft_once_a_node_is_convicted() {
-    let cluster = super::healing::with_conviction(|flags| {
+    let cluster = super::healing::with_proven_fault(|flags| {
         let cluster =
             Cluster::init_flags("adapt-threat", 4, &["--protocol", "pbft", "--group", "chat:raft:chat:"]);
         let mut cluster = adapting(cluster, &[("protocol", true.into())]);

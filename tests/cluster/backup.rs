@@ -19,16 +19,16 @@ const FIXTURE: &[u8] = include_bytes!("../../src/cli/backup/backup-1");
 const FAR_DEADLINE_MS: i64 = 4_000_000_000_123;
 
 #[track_caller]
-fn json(dir: &Path, words: &str) -> Value {
-    let (code, said) = quorate_in(dir, format!("{words} -o json")).printed();
-    assert_eq!(code, Some(0), "{words}: {said}");
+fn json(dir: &Path, args: &str) -> Value {
+    let (code, said) = quorate_in(dir, format!("{args} -o json")).printed();
+    assert_eq!(code, Some(0), "{args}: {said}");
     serde_json::from_str(&said).expect("JSON")
 }
 
 #[track_caller]
-fn refused(dir: &Path, words: &str, exit: i32, expected: &str) {
-    let (code, said) = quorate_in(dir, words).printed();
-    assert!(code == Some(exit) && said.contains(expected), "{words}: exit code {code:?}: {said}");
+fn refused(dir: &Path, args: &str, exit: i32, expected: &str) {
+    let (code, said) = quorate_in(dir, args).printed();
+    assert!(code == Some(exit) && said.contains(expected), "{args}: exit code {code:?}: {said}");
 }
 
 /// Increments a counter by a named command, so that a repetition has no effect.
@@ -67,7 +67,7 @@ fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
 
 fn serve(mut cluster: Cluster, layout: &Value) -> Cluster {
     cluster.nodes.truncate(layout["nodes"].as_array().expect("a list").len());
-    cluster.patient().serving()
+    cluster.with_long_timeouts().serving()
 }
 
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -108,7 +108,7 @@ fn check_writes(cluster: &Cluster, acknowledged: i64) {
 #[test]
 fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     let (scratch, mut cluster) =
-        (Scratch::new("backup-raft"), Cluster::init("backup-raft", 3).patient().serving());
+        (Scratch::new("backup-raft"), Cluster::init("backup-raft", 3).with_long_timeouts().serving());
     let (here, backup) =
         (scratch.path(), format!("ctl backup --config {} --to b", cluster.config_path(1).display()));
     fill(&cluster, "k");
@@ -169,7 +169,7 @@ fn replaying_relay(admin: String) -> String {
 #[test]
 fn one_faulty_node_cannot_forge_the_backup_of_a_pbft_cluster() {
     let (scratch, mut cluster) =
-        (Scratch::new("backup-pbft"), Cluster::init_pbft("backup-pbft", 4, 1).patient().serving());
+        (Scratch::new("backup-pbft"), Cluster::init_pbft("backup-pbft", 4, 1).with_long_timeouts().serving());
     let (here, token) = (scratch.path(), cluster.dir.join("admin.token"));
     let endpoints =
         format!("{},{}", replaying_relay(cluster.admins[0].clone()), cluster.admins[1..].join(","));
@@ -194,7 +194,8 @@ fn one_faulty_node_cannot_forge_the_backup_of_a_pbft_cluster() {
 
 /// Four nodes with two shards, a PBFT class, a class that node 1 is no member of, and the gap in the ids that a dropped class leaves.
 fn with_groups(name: &str) -> Cluster {
-    let cluster = Cluster::init_flags(name, 4, &["--partitions", "3", "--shards", "2"]).patient().serving();
+    let cluster =
+        Cluster::init_flags(name, 4, &["--partitions", "3", "--shards", "2"]).with_long_timeouts().serving();
     for change in [
         "create --name gone --protocol raft --prefix gone:",
         "create --name rules --protocol pbft --prefix rules:",
@@ -353,7 +354,8 @@ fn a_damaged_backup_is_refused_before_anything_is_written_and_the_fixture_is_res
 
 #[test]
 fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
-    let (scratch, cluster) = (Scratch::new("force-raft"), Cluster::init("force-raft", 3).patient());
+    let (scratch, cluster) =
+        (Scratch::new("force-raft"), Cluster::init("force-raft", 3).with_long_timeouts());
     cluster.set_all("raft", "snapshot_threshold", 25);
     let (here, mut cluster) = (scratch.path(), cluster.serving());
     fill(&cluster, "k");
@@ -409,7 +411,8 @@ fn add(cluster: &mut Cluster, node: usize, role: &str) {
 #[test]
 fn a_cluster_whose_members_changed_is_backed_up_through_its_witness_and_forced_from_a_later_node() {
     let scratch = Scratch::new("backup-witness");
-    let mut cluster = Cluster::init_flags("backup-witness", 1, &["--partitions", "2"]).patient().serving();
+    let mut cluster =
+        Cluster::init_flags("backup-witness", 1, &["--partitions", "2"]).with_long_timeouts().serving();
     add(&mut cluster, 2, "voter");
     add(&mut cluster, 3, "witness");
     fill(&cluster, "k");
@@ -433,7 +436,7 @@ fn without_a_quorum_the_other_classes_are_saved_and_eventual_replicas_are_merged
     let mut cluster = Cluster::init("backup-partial", 4)
         .with_group("name = 'e'\nprotocol = 'eventual'\nprefix = 'e:'\npartitions = 2")
         .with_group("name = 'solo'\nprotocol = 'raft'\nprefix = 'solo:'\nnodes = [2]")
-        .patient()
+        .with_long_timeouts()
         .serving();
     assert_eq!(cluster.ask(1, "SET lost v"), Reply::ok());
     assert_eq!(cluster.ask(2, "SET solo:k v"), Reply::ok());

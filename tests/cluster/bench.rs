@@ -161,7 +161,7 @@ fn the_measure_script_passes_its_tests() {
 }
 
 #[test]
-fn a_verified_bench_of_busy_and_idle_groups_outlives_a_node() {
+fn full_tier_a_verified_bench_of_busy_and_idle_groups_outlives_a_node() {
     let turn = Cluster::init("bench-groups", 3);
     let args = "bench --nodes 3 --groups 2 --partitions 3 --idle-groups 50 --shards 2 --verify --reads 40 --kill-leader-at 500ms \
                 --duration 1500ms --warm-up 300ms -c 12 -P 4 --keys 2000 --no-results -o json";

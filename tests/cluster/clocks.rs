@@ -6,15 +6,15 @@ use super::load::Load;
 /// Writes after a fault that show that it is overcome.
 const ENOUGH: usize = 200;
 
-fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
+fn ask(cluster: &Cluster, node: usize, argv: &[&str]) -> Reply {
     // A refusal or an unknown outcome is asked again: what is asked here may happen twice.
-    cluster.ask_until(node, words, |reply| !reply.is_error(""))
+    cluster.ask_until(node, argv, |reply| !reply.is_error(""))
 }
 
 /// What all nodes say, which must be the same.
-fn all_say(cluster: &Cluster, words: &[&str]) -> Reply {
-    let said: Vec<Reply> = cluster.running().into_iter().map(|node| ask(cluster, node, words)).collect();
-    assert!(said.iter().all(|reply| *reply == said[0]), "{words:?}: {said:?}");
+fn all_say(cluster: &Cluster, argv: &[&str]) -> Reply {
+    let said: Vec<Reply> = cluster.running().into_iter().map(|node| ask(cluster, node, argv)).collect();
+    assert!(said.iter().all(|reply| *reply == said[0]), "{argv:?}: {said:?}");
     said[0].clone()
 }
 

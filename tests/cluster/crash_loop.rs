@@ -80,7 +80,7 @@ fn byzantine_tolerant_groups_skip_one_command_and_keep_all_others() {
 }
 
 #[test]
-fn other_classes_and_shards_skip_one_command_and_keep_all_others() {
+fn full_tier_other_classes_and_shards_skip_one_command_and_keep_all_others() {
     recovers("--shards 2 --partitions 2 --tls", "{a}");
     recovers("--group recs:eventual:recs:", "recs:");
     recovers("--regions 4", "global:");

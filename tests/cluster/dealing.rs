@@ -12,7 +12,9 @@ use serde_json::json;
 const ENOUGH: usize = 20;
 
 fn start(name: &str, flags: &[&str]) -> Cluster {
-    Cluster::init_flags(name, 4, &[&["--protocol", "honeybadger"], flags].concat()).patient().serving()
+    Cluster::init_flags(name, 4, &[&["--protocol", "honeybadger"], flags].concat())
+        .with_long_timeouts()
+        .serving()
 }
 
 /// The dealing of group 1 after its first change.
@@ -73,8 +75,9 @@ fn each_key_rotation_deals_anew_and_a_replica_that_missed_two_gets_a_snapshot() 
 
 #[test]
 fn a_class_is_created_at_run_time_and_moves_to_another_node() {
-    let mut cluster =
-        Cluster::init_flags("dealing-class", 5, &["--group", "first:honeybadger:first:"]).patient().serving();
+    let mut cluster = Cluster::init_flags("dealing-class", 5, &["--group", "first:honeybadger:first:"])
+        .with_long_timeouts()
+        .serving();
     ctl_json(
         &cluster,
         "groups create --name rules --protocol honeybadger --prefix rules: --nodes 1,2,3,4 --partitions 2",
@@ -109,7 +112,7 @@ fn a_restored_or_forced_cluster_gets_new_threshold_keys() {
         let place = cluster.retire(&scratch.path().join(format!("old-{round}")));
         quorate_in(scratch.path(), format!("{command} {place}")).succeed();
         assert_ne!(cluster.config(1)["cluster"]["dealings"], before);
-        cluster = cluster.patient().serving();
+        cluster = cluster.with_long_timeouts().serving();
         assert_eq!(cluster.ask(4, format!("GET {round}")), Reply::bulk("v"));
     }
     assert_eq!(cluster.ask(2, "GET a"), Reply::bulk("v"));

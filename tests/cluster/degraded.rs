@@ -53,8 +53,8 @@ fn await_whole(cluster: &Cluster) {
     cluster.running().into_iter().for_each(|node| await_view(cluster, node, &whole));
 }
 
-fn ctl(cluster: &Cluster, words: &[&str]) -> String {
-    cluster.configured(1, "ctl").args(words).printed().1
+fn ctl(cluster: &Cluster, args: &[&str]) -> String {
+    cluster.configured(1, "ctl").args(args).printed().1
 }
 
 fn await_status(cluster: &Cluster, lines: &str) {
@@ -242,7 +242,7 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     assert_eq!(insist(&mut admin, "ACL SETUSER default >hidden"), Reply::ok());
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     cluster.start_node(1);
-    let stranger = defer(&mut deferring(&cluster, 1), "SET c:1 v");
+    let foreign_receipt = defer(&mut deferring(&cluster, 1), "SET c:1 v");
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     let log_in = |line| {
         let mut client = cluster.client(1);
@@ -251,7 +251,7 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     };
     let (mut ann, mut admin) = (log_in("AUTH ann secret"), log_in("AUTH default hidden"));
     assert_eq!(outcome(&mut ann, &receipts[0]).1, Reply::ok());
-    for (status, reply) in [outcome(&mut ann, &receipts[1]), outcome(&mut admin, &stranger)] {
+    for (status, reply) in [outcome(&mut ann, &receipts[1]), outcome(&mut admin, &foreign_receipt)] {
         assert!(status == "failed" && reply.is_error("NOPERM"), "{reply:?}");
     }
     assert_eq!(insist(&mut admin, "EXISTS a:1 b:1 c:1"), Reply::Integer(1));

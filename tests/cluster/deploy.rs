@@ -42,7 +42,7 @@ fn the_containers_keep_their_data_without_io_uring_and_without_root() {
 #[test]
 fn install_refuses_a_cut_bundle_and_another_cluster_and_keeps_what_is_there() {
     let turn = Cluster::init("install", 1);
-    let run = |words: &str| quorate_in(&turn.dir, words).printed();
+    let run = |args: &str| quorate_in(&turn.dir, args).printed();
     for name in ["one", "two"] {
         assert!(run(&format!("init --dir {name} --hosts 127.0.0.1")).1.contains("client.password"));
     }

@@ -109,7 +109,7 @@ fn a_slow_link_is_told_from_a_slow_node() {
 fn a_poisoning_worker_and_a_password_guesser_are_named() {
     let cluster = Cluster::init("detect-worker", 1);
     cluster.set(1, "client", "password", "secret");
-    let mut cluster = cluster.patient();
+    let mut cluster = cluster.with_long_timeouts();
     cluster.start_node(1);
     await_true(|| view(&cluster, 1)["active"] == true, || "detection runs".into());
     let mut client = cluster.client(1);

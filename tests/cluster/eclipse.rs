@@ -4,7 +4,7 @@ use super::harness::{Cluster, Reply, await_true};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SecretKey;
 use quorate_runtime::config::Layers;
-use quorate_runtime::net::handshake::{Handshake, Identity, Lives};
+use quorate_runtime::net::handshake::{Handshake, Identity, Incarnations};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
@@ -49,7 +49,7 @@ fn identity(cluster: &Cluster, is_member: bool) -> Identity {
     let own = std::fs::read_to_string(&config.node.key_file).unwrap();
     Identity {
         node: NodeId(3),
-        boot: 1,
+        incarnation: 1,
         cluster: config.cluster.id,
         fingerprint: config.fingerprint(),
         secret: if is_member {
@@ -84,8 +84,12 @@ impl<'a> Dialer<'a> {
         while self.to_send.is_empty() {
             let mut bytes = [0; 1024];
             let length = self.stream.read(&mut bytes).ok().filter(|length| 0 < *length)?;
-            let outcome =
-                self.handshake.receive(self.identity, &Lives::new(), &bytes[..length], &mut self.to_send);
+            let outcome = self.handshake.receive(
+                self.identity,
+                &Incarnations::new(),
+                &bytes[..length],
+                &mut self.to_send,
+            );
             if outcome.ok()?.is_some() {
                 return Some(true);
             }
@@ -95,8 +99,8 @@ impl<'a> Dialer<'a> {
 }
 
 /// A connection that stalls after `rounds` round trips, in the middle of its next packet.
-fn stalled(target: SocketAddrV4, stranger: &Identity, host: u8, rounds: usize) -> Option<TcpStream> {
-    let mut dialer = Dialer::connect(target, stranger, host)?;
+fn stalled(target: SocketAddrV4, non_member: &Identity, host: u8, rounds: usize) -> Option<TcpStream> {
+    let mut dialer = Dialer::connect(target, non_member, host)?;
     for _ in 0..rounds {
         dialer.advance()?;
     }
@@ -108,7 +112,7 @@ fn stalled(target: SocketAddrV4, stranger: &Identity, host: u8, rounds: usize) -
 fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
     let mut cluster = Cluster::init("eclipse-slow", 3).alone();
     cluster.start_node(1);
-    let (member, stranger) = (identity(&cluster, true), identity(&cluster, false));
+    let (member, non_member) = (identity(&cluster, true), identity(&cluster, false));
     let target = peer_port(&cluster);
     // The member is at 127.0.0.1, and stalls after one round trip.
     let floods: [(&str, HostOf, usize); 3] = [
@@ -121,9 +125,9 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
             let mut dialer = Dialer::connect(target, &member, 1)?;
             dialer.advance()?;
             let held: Vec<_> =
-                (0..FLOOD).filter_map(|number| stalled(target, &stranger, host(number), rounds)).collect();
+                (0..FLOOD).filter_map(|number| stalled(target, &non_member, host(number), rounds)).collect();
             // The node has answered a later connection, so it has seen them all.
-            let _last = stalled(target, &stranger, 2, 1)?;
+            let _last = stalled(target, &non_member, 2, 1)?;
             dialer.advance()?;
             (dialer.advance()? && held.len() == FLOOD).then_some(())
         };
@@ -135,9 +139,9 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
 
 #[test]
 fn a_quorum_forms_while_strangers_keep_the_peer_port_full() {
-    let mut cluster = Cluster::init("eclipse-quorum", 3).patient();
+    let mut cluster = Cluster::init("eclipse-quorum", 3).with_long_timeouts();
     cluster.start_node(1);
-    let (stranger, target) = (identity(&cluster, false), peer_port(&cluster));
+    let (non_member, target) = (identity(&cluster, false), peer_port(&cluster));
     // The flood ends when the sender is dropped, also by a panic.
     let (_running, is_running) = std::sync::mpsc::channel::<()>();
     std::thread::spawn(move || {
@@ -145,7 +149,7 @@ fn a_quorum_forms_while_strangers_keep_the_peer_port_full() {
         let goes_on =
             |_: &usize| is_running.recv_timeout(Duration::from_millis(1)) == Err(RecvTimeoutError::Timeout);
         for number in (0..).take_while(goes_on) {
-            held.extend(stalled(target, &stranger, 1 + (number % 2) as u8, number % 3));
+            held.extend(stalled(target, &non_member, 1 + (number % 2) as u8, number % 3));
             if FLOOD < held.len() {
                 held.pop_front();
             }

@@ -193,15 +193,17 @@ fn data_of_every_type_is_erased_under_every_protocol() {
 
 #[test]
 fn data_of_every_type_is_erased_in_a_hierarchical_class() {
-    let cluster = Cluster::init_flags("erase-regions", 4, &["--regions", "4"]).patient().serving();
+    let cluster = Cluster::init_flags("erase-regions", 4, &["--regions", "4"]).with_long_timeouts().serving();
     erase_everything(cluster, &["global:"]);
 }
 
 #[test]
 fn nothing_stays_of_groups_that_were_dropped_resized_or_switched() {
     let flags = ["--group=a:raft:a:", "--group=b:raft:b:", "--group=c:raft:c:"];
-    let cluster =
-        Cluster::init_flags("erase-groups", 3, &flags).with("store", "cache_bytes", 0).patient().serving();
+    let cluster = Cluster::init_flags("erase-groups", 3, &flags)
+        .with("store", "cache_bytes", 0)
+        .with_long_timeouts()
+        .serving();
     let (script, prefixes) = (Script::basic(), ["a:", "b:", "c:"]);
     prefixes.iter().for_each(|prefix| run(&cluster, prefix, &script.writes));
     cluster.ctl_ok("groups resize --name b --partitions 2");
@@ -213,7 +215,7 @@ fn nothing_stays_of_groups_that_were_dropped_resized_or_switched() {
 
 #[test]
 fn a_witness_erases_the_entries_that_it_has_held() {
-    let mut cluster = Cluster::init("erase-witness", 2).patient().serving();
+    let mut cluster = Cluster::init("erase-witness", 2).with_long_timeouts().serving();
     cluster.start_new(3);
     cluster.await_ctl([
         "members",
@@ -289,7 +291,8 @@ fn it_fails_while_a_node_is_down_or_a_file_may_hold_deleted_data() {
 
 #[test]
 fn a_damaged_page_of_an_only_replica_fails_the_command_and_stops_no_write() {
-    let mut cluster = Cluster::init("erase-damaged", 1).with("store", "cache_bytes", 0).patient().serving();
+    let mut cluster =
+        Cluster::init("erase-damaged", 1).with("store", "cache_bytes", 0).with_long_timeouts().serving();
     run(&cluster, "", &[format!("ZADD z 0 {}", runs("page", 2).0.join(" 0 "))]);
     cluster.ctl_ok("compact --wait 200");
     cluster.kill(1);

@@ -31,7 +31,8 @@ fn await_everywhere(cluster: &Cluster, command: &str, expected: &Reply) {
 
 #[test]
 fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
-    let cluster = Cluster::init_flags("eventual-alone", 3, &[CLASS[0], CLASS[1], "--shards", "2"]).patient();
+    let cluster =
+        Cluster::init_flags("eventual-alone", 3, &[CLASS[0], CLASS[1], "--shards", "2"]).with_long_timeouts();
     // Low enough that the restart reads a snapshot as well as the log.
     cluster.set_all("raft", "snapshot_threshold", 20);
     // An eventual replica overrides this, or the crash would lose the last increments.
@@ -68,7 +69,7 @@ fn a_node_writes_alone_and_after_a_restart_alone_and_the_others_catch_up() {
 
 #[test]
 fn a_class_that_is_created_later_serves_non_members_refuses_what_needs_consensus_and_moves() {
-    let mut cluster = Cluster::init("eventual-created", 3).patient().serving();
+    let mut cluster = Cluster::init("eventual-created", 3).with_long_timeouts().serving();
     let create = |name, protocol, prefix| {
         cluster
             .ctl(format!("groups create --name {name} --protocol {protocol} --prefix {prefix} --nodes 1,2"))
@@ -92,8 +93,8 @@ fn a_class_that_is_created_later_serves_non_members_refuses_what_needs_consensus
         client.served(read);
         assert_eq!(client.call("CLIENT STALENESS"), staleness);
     }
-    for words in [&["MULTI"][..], &["INCR", "recs:a"], &["SADD", "recs:b", "m"]] {
-        client.call(words);
+    for argv in [&["MULTI"][..], &["INCR", "recs:a"], &["SADD", "recs:b", "m"]] {
+        client.call(argv);
     }
     assert_eq!(client.command(&["EXEC"]).ok(), Some(Reply::Array(vec![Reply::Integer(1); 2])));
     await_everywhere(&cluster, "EXISTS recs:a recs:b recs:hash", &Reply::Integer(3));
@@ -109,8 +110,8 @@ fn a_class_that_is_created_later_serves_non_members_refuses_what_needs_consensus
 /// Takes the class from nodes 1 and 2 to node 3 alone, and back. Every increment must count once.
 fn move_members(cluster: &mut Cluster) {
     let mut count = 0;
-    let mut change = |cluster: &Cluster, words: &str| {
-        cluster.await_ctl(format!("members {words} --group recs"));
+    let mut change = |cluster: &Cluster, args: &str| {
+        cluster.await_ctl(format!("members {args} --group recs"));
         for node in cluster.running() {
             write(cluster, node, &["INCR recs:count"]);
             count += 1;
@@ -118,8 +119,8 @@ fn move_members(cluster: &mut Cluster) {
         await_everywhere(cluster, "MGET recs:a recs:count", &Reply::bulks(&["1", &count.to_string()]));
     };
     cluster.kill(2);
-    for words in ["add --id 3", "remove --id 2", "remove --id 1", "add --id 1"] {
-        change(cluster, words);
+    for args in ["add --id 3", "remove --id 2", "remove --id 1", "add --id 1"] {
+        change(cluster, args);
     }
     cluster.start_node(2);
     change(cluster, "add --id 2");

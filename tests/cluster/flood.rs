@@ -42,7 +42,7 @@ impl Flooder {
         let members = &config.cluster.members;
         let identity = Identity {
             node: CLIENT,
-            boot: 1,
+            incarnation: 1,
             cluster: config.cluster.id,
             fingerprint: config.fingerprint(),
             secret,
@@ -66,7 +66,7 @@ impl Flooder {
         self.sequence += 1;
         let (origin, sequence) = (Origin { node: CLIENT, lane: 0, boot: 1 }, self.sequence);
         let (body, signature) = (Body::new(vec![1].into()), Signature([7; 64]));
-        let mut request = Batch { origin, sequence, floor: 1, body, signature, ..Batch::default() };
+        let mut request = Batch { origin, sequence, min_pending: 1, body, signature, ..Batch::default() };
         if let Some(key) = &self.key {
             request.signature = key.sign(&pbft::signed_batch(GROUP_ONE, &request));
         }
@@ -83,7 +83,7 @@ impl Flooder {
 
     /// What every node has got at least, in bytes.
     fn sent(&self) -> u64 {
-        (1..=NODES).map(|to| self.node.numbers[&NodeId(to)].left.get()).min().expect("four")
+        (1..=NODES).map(|to| self.node.peer_counters[&NodeId(to)].left.get()).min().expect("four")
     }
 }
 

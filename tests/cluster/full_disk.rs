@@ -156,10 +156,10 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
                 .is_some_and(|it| it.0 == 200 && it.1.contains("disk: full"))
         };
         let others = Vec::from_iter((1..=4).filter(|node| !is_ready_and_full(node)));
-        let has_room = |node: &&usize| {
+        let has_space = |node: &&usize| {
             cluster.poll(**node, "/statusz")["capacity"]["disk_available_bytes"].as_u64() > Some(0)
         };
-        for node in others.iter().filter(has_room) {
+        for node in others.iter().filter(has_space) {
             let filler = cluster.dir.join(format!("small-{node}/filler"));
             let mut filler = std::fs::File::options().create(true).append(true).open(filler).expect("ours");
             std::io::Write::write_all(&mut filler, &[1; 64 << 10]).expect("there is a reserve");

@@ -152,7 +152,7 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
 fn an_idle_group_does_not_pin_the_shared_log() {
     const WRITTEN_MIB: usize = 96;
     let mut cluster = Cluster::init_flags("groups-wal", 3, &["--group", "idle:raft:idle:"])
-        .patient()
+        .with_long_timeouts()
         .with("raft", "snapshot_threshold_bytes", "2MiB")
         .with("raft", "snapshot_keep", 1)
         .serving();
@@ -190,15 +190,15 @@ fn ctl_addresses_a_group_by_name_partition_or_id() {
     cluster.await_ctl(["leader", "transfer", "--group", "chat/1", "--to", &to]);
     await_true(|| before < term(), || "the group has a new term".into());
 
-    for (words, cause) in [
+    for (args, cause) in [
         (&["status", "--group", "chat"][..], "chat/0 to chat/1"),
         (&["status", "--group", "chat/2"], "chat/0 to chat/1"),
         (&["status", "--group", "chats"], "ctl groups list"),
         (&["status", "--group", "4"], "ctl groups list"),
         (&["feature-level", "--group", "chat"], "whole cluster"),
     ] {
-        let (code, _, error) = cluster.ctl(words);
-        assert!(code == Some(2) && error.contains(cause), "{words:?}: {code:?} {error}");
+        let (code, _, error) = cluster.ctl(args);
+        assert!(code == Some(2) && error.contains(cause), "{args:?}: {code:?} {error}");
     }
     let (_, text, _) = quorate().args(["ctl", "status", "--endpoints", &cluster.admins[0]]).run();
     assert!(text.contains("3 groups on 1 shard"), "{text}");

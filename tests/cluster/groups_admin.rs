@@ -6,22 +6,22 @@ use quorate_core::catalog::Catalog;
 use serde_json::{Value, json};
 
 /// The exit code and the output of `ctl`.
-pub(super) fn ctl(cluster: &Cluster, words: &str) -> (i32, String) {
-    let (code, said) = cluster.ctl_command(words).printed();
+pub(super) fn ctl(cluster: &Cluster, args: &str) -> (i32, String) {
+    let (code, said) = cluster.ctl_command(args).printed();
     (code.expect("it exits"), said)
 }
 
 #[track_caller]
-pub(super) fn ctl_json(cluster: &Cluster, words: &str) -> Value {
-    let (code, said) = ctl(cluster, &format!("{words} -o json"));
-    assert_eq!(code, 0, "{words}: {said}");
+pub(super) fn ctl_json(cluster: &Cluster, args: &str) -> Value {
+    let (code, said) = ctl(cluster, &format!("{args} -o json"));
+    assert_eq!(code, 0, "{args}: {said}");
     serde_json::from_str(&said).expect("JSON")
 }
 
 #[track_caller]
-pub(super) fn refused(cluster: &Cluster, words: &str, expected: &str) {
-    let (code, said) = ctl(cluster, words);
-    assert!(code != 0 && said.contains(expected), "{words}: exit code {code}: {said}");
+pub(super) fn refused(cluster: &Cluster, args: &str, expected: &str) {
+    let (code, said) = ctl(cluster, args);
+    assert!(code != 0 && said.contains(expected), "{args}: exit code {code}: {said}");
 }
 
 fn http_with(cluster: &Cluster, token: &str, request: &str, body: &[u8]) -> (u16, String) {

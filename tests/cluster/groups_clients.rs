@@ -43,7 +43,7 @@ fn keys() -> Vec<String> {
 
 #[test]
 fn every_node_serves_every_key_and_commands_span_groups() {
-    let cluster = start(init("groups-span", "2", "[1, 2]").patient());
+    let cluster = start(init("groups-span", "2", "[1, 2]").with_long_timeouts());
     let (mut clients, keys) = ([1, 2, 3].map(|node| cluster.client(node)), keys());
     for (round, (client, order)) in clients.iter_mut().zip(["STRICT", "RELAXED", "RELAXED"]).enumerate() {
         let pipeline: String = keys.iter().map(|key| format!("INCR {key}\r\nGET {key}\r\n")).collect();
@@ -80,7 +80,7 @@ fn every_node_serves_every_key_and_commands_span_groups() {
 
 #[test]
 fn with_a_single_master_a_client_that_asks_every_master_counts_each_key_once() {
-    let mut cluster = start(init("groups-master", "1", "[1, 2]").patient());
+    let mut cluster = start(init("groups-master", "1", "[1, 2]").with_long_timeouts());
     let (mut client, keys) = (cluster.client(1), keys());
     keys.iter().for_each(|key| _ = client.ask_until(format!("SET {key} 1"), Reply::is_ok));
     cluster.set(3, "client", "single_master", true);
@@ -98,7 +98,7 @@ fn with_a_single_master_a_client_that_asks_every_master_counts_each_key_once() {
 
 #[test]
 fn connections_of_all_shards_have_their_own_ids_and_watches() {
-    let cluster = start(init("groups-watch", "2", "[1, 2]").patient());
+    let cluster = start(init("groups-watch", "2", "[1, 2]").with_long_timeouts());
     for node in [1, 3] {
         let mut clients: Vec<_> = (0..12).map(|_| cluster.client(node)).collect();
         let ids: BTreeSet<_> =
@@ -135,7 +135,7 @@ fn a_group_without_a_quorum_fails_only_the_commands_that_need_it() {
 
 #[test]
 fn stock_cluster_clients_work_without_redirects() {
-    let cluster = start(init("groups-stock", "1", "[1, 2]").patient());
+    let cluster = start(init("groups-stock", "1", "[1, 2]").with_long_timeouts());
     let (host, port) = cluster.clients[2].rsplit_once(':').expect("host and port");
     let run = |program: &str, arguments: &[&str]| Command::new(program).args(arguments).printed().1;
     if has("python3") && run("python3", &["-c", "import redis"]).is_empty() {

@@ -5,7 +5,7 @@ mod program;
 mod resp;
 
 pub use admin::{http_exchange, http_get};
-pub use program::{Run, Words, copy_directory, quorate, quorate_in};
+pub use program::{Argv, Run, copy_directory, quorate, quorate_in};
 pub use resp::{Client, Reply};
 
 use super::root::Network;
@@ -22,7 +22,7 @@ use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 /// Waits are generous: they end on a condition, and only a broken node meets this bound.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A leader answers within this time, or is asked again.
 const LEADER_ANSWERS: Duration = Duration::from_secs(3);
@@ -233,7 +233,7 @@ impl Cluster {
         self.with("healing", "rebalance_after", "0s")
     }
     /// Commands outwait any stall of a busy machine. Only for tests of what commands return: a test of availability keeps the defaults.
-    pub fn patient(self) -> Cluster {
+    pub fn with_long_timeouts(self) -> Cluster {
         self.with("times", "write_wait", "30s").with("times", "answer_within", "30s")
     }
     /// Routes the links between all nodes through a proxy, before the first start.
@@ -354,7 +354,7 @@ impl Cluster {
     }
 
     /// Starts a native client and waits for its ready line.
-    pub fn start_client(&self, id: u8) -> Outside {
+    pub fn start_client(&self, id: u8) -> ClientProcess {
         self.start_client_with(id, &[])
     }
     /// Where a native client listens: between the ports of clients and those of peers.
@@ -372,14 +372,14 @@ impl Cluster {
         command
     }
     /// The same with flags of its own.
-    pub fn start_client_with(&self, id: u8, flags: &[&str]) -> Outside {
+    pub fn start_client_with(&self, id: u8, flags: &[&str]) -> ClientProcess {
         let address = self.client_address(id);
         let mut command = self.client_command(id, flags);
         command.stdin(Stdio::null()).stderr(Stdio::null());
         let mut process = Process::spawn(command).expect("quorate runs");
         let line = process.wait_ready().unwrap_or_default();
         assert!(line.contains("ready"), "client {id} said {line:?}");
-        Outside { process, address }
+        ClientProcess { process, address }
     }
 
     /// `kill -9`.
@@ -456,7 +456,7 @@ impl Cluster {
         (!self.has_user || client.command(&["AUTH", "app", "secret"]).ok()? == Reply::ok()).then_some(client)
     }
     pub fn client(&self, node: usize) -> Client {
-        await_some(|| self.connect(node, PATIENCE), || format!("node {node} takes connections"))
+        await_some(|| self.connect(node, TIMEOUT), || format!("node {node} takes connections"))
     }
 
     /// Waits until a running node, as seen by the majority of those that run, leads and writes.
@@ -495,12 +495,12 @@ impl Cluster {
 }
 
 /// A native client of a cluster.
-pub struct Outside {
+pub struct ClientProcess {
     process: Process,
     pub address: String,
 }
 
-impl Outside {
+impl ClientProcess {
     pub fn client(&self) -> Client {
         await_some(|| Client::connect(&self.address).ok(), || "the client takes connections".to_string())
     }
@@ -530,7 +530,7 @@ pub fn await_some<T>(mut ask: impl FnMut() -> Option<T>, what: impl Fn() -> Stri
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {}", what());
+        assert!(begun.elapsed() < TIMEOUT, "waited in vain: {}", what());
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -17,7 +17,7 @@ fn with(cluster: Cluster, settings: &[(&str, &str)]) -> Cluster {
     for (key, value) in [("replace_after", "3s"), ("cooldown", "500ms")].iter().chain(settings) {
         cluster.set_all("healing", key, *value);
     }
-    cluster.patient()
+    cluster.with_long_timeouts()
 }
 
 fn post(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Result<String, ClientError> {
@@ -277,23 +277,23 @@ fn a_mixed_cluster_keeps_a_drained_node_and_then_replaces_it_without_the_operato
 ///
 /// It signs false checkpoints, which leaves proof whichever node is the primary.
 #[cfg(feature = "byzantine")]
-pub fn with_conviction(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster {
+pub fn with_proven_fault(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster {
     let flags = ["--byzantine", "false-checkpoints", "--byzantine-waits", "--byzantine-seed", "1"];
     let cluster = start(flags.map(String::from).to_vec());
     cluster.signal(1, libc::SIGUSR1);
     let mut client = cluster.client(2);
-    let convicted = || {
+    let proven_faulty = || {
         (0..16).for_each(|_| drop(client.command(&["INCR", "n"])));
         cluster.poll(2, "/statusz")["convicted"][0]["node"].as_u64()
     };
-    assert_eq!(await_some(convicted, || "a conviction at the next checkpoint".into()), 1);
+    assert_eq!(await_some(proven_faulty, || "a conviction at the next checkpoint".into()), 1);
     cluster
 }
 
 #[test]
 #[cfg(feature = "byzantine")]
 fn a_convicted_node_is_replaced() {
-    let cluster = with_conviction(|flags| {
+    let cluster = with_proven_fault(|flags| {
         let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
         cluster.flags[0] = flags;
         let mut cluster = cluster.serving();

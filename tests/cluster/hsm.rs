@@ -52,14 +52,14 @@ impl Hsm {
     }
 
     /// The exit code and the output of `quorate`, run in `dir`.
-    fn run(&self, dir: &Path, words: &str) -> (Option<i32>, String) {
-        Command::new(self.path("quorate")).current_dir(dir).args(words.split(' ')).printed()
+    fn run(&self, dir: &Path, args: &str) -> (Option<i32>, String) {
+        Command::new(self.path("quorate")).current_dir(dir).args(args.split(' ')).printed()
     }
 
     #[track_caller]
-    fn succeed(&self, dir: &Path, words: &str) {
-        let (code, said) = self.run(dir, words);
-        assert_eq!(code, Some(0), "{words}: {said}");
+    fn succeed(&self, dir: &Path, args: &str) {
+        let (code, said) = self.run(dir, args);
+        assert_eq!(code, Some(0), "{args}: {said}");
     }
 
     /// A cluster whose operator key is in the token.
@@ -67,15 +67,15 @@ impl Hsm {
         self.succeed(self.0.path(), &format!("keygen operator.key{} --pkcs11 {}", self.1, self.uri()));
         let flags = format!("{flags}{} --operator-key {}", self.1, self.path("operator.key").display());
         Cluster::init_by(&self.path("quorate"), name, nodes, &flags.split(' ').collect::<Vec<_>>())
-            .patient()
+            .with_long_timeouts()
             .serving()
     }
 
-    fn rotate(&self, cluster: &Cluster, words: &str) {
+    fn rotate(&self, cluster: &Cluster, args: &str) {
         let key = self.path("operator.key");
         self.succeed(
             &cluster.dir,
-            &format!("ctl --config node-1.toml keys {words} --wait 5m --operator-key {}", key.display()),
+            &format!("ctl --config node-1.toml keys {args} --wait 5m --operator-key {}", key.display()),
         );
     }
 

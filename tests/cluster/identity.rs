@@ -36,7 +36,7 @@ fn anothers_disk_is_refused() {
 
 #[test]
 fn damage_in_the_middle_of_the_log_and_without_its_mirror_is_refused_with_its_place() {
-    let mut cluster = Cluster::init("damage", 3).patient().serving();
+    let mut cluster = Cluster::init("damage", 3).with_long_timeouts().serving();
     let mut client = cluster.client(1);
     for i in 0..200 {
         assert_eq!(client.call(["SET", &format!("k{i}"), &"v".repeat(500)]), Reply::ok());

@@ -14,9 +14,9 @@ fn value(seed: usize, len: usize) -> String {
 
 /// Fails without printing megabytes.
 #[track_caller]
-fn expect(client: &mut Client, words: &[&str], expected: Reply) {
-    let reply = client.served(words);
-    assert!(reply == expected, "{} {}: {:.200}", words[0], words[1], format!("{reply:?}"));
+fn expect(client: &mut Client, argv: &[&str], expected: Reply) {
+    let reply = client.served(argv);
+    assert!(reply == expected, "{} {}: {:.200}", argv[0], argv[1], format!("{reply:?}"));
 }
 
 fn used_memory(client: &mut Client) -> usize {
@@ -56,23 +56,23 @@ fn survives_state_transfer_and_kill(mut cluster: Cluster, padding_mib: usize) {
 
 #[test]
 fn a_large_value_survives_state_transfer_and_kill_in_raft() {
-    let cluster = Cluster::init("large-raft", 3).patient();
+    let cluster = Cluster::init("large-raft", 3).with_long_timeouts();
     cluster.set_all("raft", "snapshot_threshold", 50);
     cluster.set_all("raft", "snapshot_keep", 0);
     survives_state_transfer_and_kill(cluster.serving(), 16);
 }
 
 #[test]
-fn a_large_value_survives_state_transfer_and_kill_in_pbft() {
+fn full_tier_a_large_value_survives_state_transfer_and_kill_in_pbft() {
     // A snapshot follows the first checkpoint after 256 MiB, and there is a checkpoint every 512 slots.
-    let cluster = Cluster::init_pbft("large-pbft", 4, 0).patient();
+    let cluster = Cluster::init_pbft("large-pbft", 4, 0).with_long_timeouts();
     cluster.set_all("group", "request_timeout", "10s");
     survives_state_transfer_and_kill(cluster.serving(), 232);
 }
 
 #[test]
 fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
-    let mut cluster = Cluster::init("large-abandoned", 3).patient().serving();
+    let mut cluster = Cluster::init("large-abandoned", 3).with_long_timeouts().serving();
     let leader = cluster.await_leader();
     let (mut client, follower) = (cluster.client(leader), cluster.others(leader)[0]);
     let big = value(1, 200 * MIB);
@@ -89,10 +89,10 @@ fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
     let before = client.served(["DBSIZE"]);
     let Reply::Integer(before) = before else { panic!("{before:?}") };
     let pairs: Vec<String> = (0..100_000).flat_map(|n| [format!("key:{n}"), format!("value:{n}")]).collect();
-    let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+    let argv: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
     let mut writer = cluster.client(leader);
     std::thread::scope(|scope| {
-        scope.spawn(|| expect(&mut writer, &words, Reply::ok()));
+        scope.spawn(|| expect(&mut writer, &argv, Reply::ok()));
         let is_complete = || match client.served(["DBSIZE"]) {
             Reply::Integer(size) if size == before => None,
             size => Some(size),
@@ -106,7 +106,8 @@ fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
 fn large_values_pass_through_shards_and_a_node_that_is_not_a_member() {
     let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
     let flags = ["--partitions", "4", "--shards", "2"];
-    let cluster = Cluster::init_flags("large-groups", 3, &flags).with_group(class).patient().serving();
+    let cluster =
+        Cluster::init_flags("large-groups", 3, &flags).with_group(class).with_long_timeouts().serving();
     let (keys, values) = (["a:1", "k1", "k2"], [1, 2, 3].map(|seed| value(seed, 5 * MIB + seed)));
     let mut client = cluster.client(3);
     keys.iter().zip(&values).for_each(|(key, value)| expect(&mut client, &["SET", key, value], Reply::ok()));
@@ -123,8 +124,10 @@ fn large_values_pass_through_shards_and_a_node_that_is_not_a_member() {
 
 #[test]
 fn large_values_are_verified_and_reach_a_native_client() {
-    let cluster =
-        Cluster::init_pbft("large-verified", 4, 1).patient().with("group", "verify", true).serving();
+    let cluster = Cluster::init_pbft("large-verified", 4, 1)
+        .with_long_timeouts()
+        .with("group", "verify", true)
+        .serving();
     let (native, values) = (cluster.start_client(64), [1, 2].map(|seed| value(seed, 5 * MIB)));
     let mut clients = [cluster.client(2), native.client()];
     for (writer, value) in values.iter().enumerate() {

@@ -38,12 +38,12 @@ fn give_to_nobody(path: &Path) {
 }
 
 #[test]
-fn twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
+fn full_tier_twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
     const NODES: usize = 20;
     if !is_root() {
         return crate::skip("another user's processes need root");
     }
-    let mut cluster = Cluster::init("twenty", NODES).patient();
+    let mut cluster = Cluster::init("twenty", NODES).with_long_timeouts();
     // The build directory may be closed to other users. `cp` writes the copy, so that no child of ours inherits it open for writing.
     let program = cluster.dir.join("quorate");
     Command::new("cp").arg(quorate().get_program()).arg(&program).succeed();
@@ -224,7 +224,7 @@ fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
 fn the_slow_log_and_the_latency_histogram_show_a_clients_commands() {
     let cluster = Cluster::init("slowlog", 1).serving();
     let mut client = cluster.client(1);
-    let mut ask = |words: &[&str]| format!("{:?}", client.call(words));
+    let mut ask = |argv: &[&str]| format!("{:?}", client.call(argv));
     ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
     ask(&["SLOWLOG", "RESET"]);
     ask(&["INCR", "visits"]);

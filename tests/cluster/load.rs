@@ -7,7 +7,7 @@ use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use quorate_core::base::Prng;
 use quorate_core::limits::NODES_MAX;
 use quorate_sim::history::{
-    self, Limits, Model, Outcome, Pen, Record, Recorder, Told, Verb, Verdict, formats,
+    self, HistoryWriter, Limits, Model, Outcome, Record, Recorder, Verb, Verdict, WireValue, formats,
 };
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -51,7 +51,7 @@ pub struct Load {
     _stop: Stop,
     shared: Arc<Shared>,
     recorder: Recorder,
-    history: Shelf,
+    history: SharedBuffer,
     clients: Vec<JoinHandle<()>>,
     /// Who takes it, and where.
     places: Vec<(usize, String)>,
@@ -68,9 +68,9 @@ impl Drop for Stop {
 
 /// A history in memory.
 #[derive(Clone, Default)]
-struct Shelf(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Shelf {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().expect("nobody panics in it").write(bytes)
     }
@@ -102,7 +102,7 @@ impl Load {
 
     fn of(places: Vec<(usize, String)>, prefixes: &'static [&'static str]) -> Load {
         let addresses: Vec<String> = places.iter().map(|(_, address)| address.clone()).collect();
-        let history = Shelf::default();
+        let history = SharedBuffer::default();
         let recorder = Recorder::new(history.clone(), Some(Model::Any)).expect("memory takes everything");
         let shared = Arc::new(Shared {
             begun: Instant::now(),
@@ -119,7 +119,7 @@ impl Load {
                 client: None,
                 random: Prng::from_seed(number as u64),
                 writes: 0,
-                pen: recorder.pen(),
+                writer: recorder.writer(),
                 shared: shared.clone(),
             };
             std::thread::spawn(move || worker.run())
@@ -180,10 +180,10 @@ impl Load {
         let running = cluster.running();
         let is_there = |id: &usize| NODES_MAX < *id || running.contains(id);
         for (id, address) in self.places.iter().filter(|(id, _)| is_there(id)) {
-            read_all((*id, address), &keys, begun, self.recorder.pen());
+            read_all((*id, address), &keys, begun, self.recorder.writer());
         }
         self.recorder.finish().expect("memory takes everything");
-        judge(&self.history.0.lock().expect("nobody panics in it"));
+        check_history(&self.history.0.lock().expect("nobody panics in it"));
     }
 }
 
@@ -225,7 +225,7 @@ struct Worker {
     client: Option<Client>,
     random: Prng,
     writes: u64,
-    pen: Pen,
+    writer: HistoryWriter,
     shared: Arc<Shared>,
 }
 
@@ -255,33 +255,42 @@ impl Worker {
         let is_read = self.random.chance(1, 2);
         self.writes += 1;
         let value = format!("{}-{} {}", self.number, self.writes, "x".repeat(PADDING));
-        let (verb, words) = match (is_read, counts) {
+        let (verb, argv) = match (is_read, counts) {
             (true, _) => (Verb::Read, vec!["GET", key]),
             (false, true) => (Verb::Add, vec!["INCR", key]),
             (false, false) => (Verb::Write, vec!["SET", key, &value]),
         };
         let asked = Instant::now();
         let client = self.client.as_mut().expect("checked by `run`");
-        let reply = client.command(&words);
+        let reply = client.command(&argv);
         let answered = Instant::now();
         let (outcome, result) = match &reply {
             Ok(Reply::Error(text)) => (refused_or_unknown(text), None),
-            Ok(Reply::Bulk(Some(value))) => (Outcome::Ok, Some(Told::Text(value))),
-            Ok(Reply::Bulk(None)) => (Outcome::Ok, Some(Told::Nil)),
-            Ok(Reply::Integer(sum)) => (Outcome::Ok, Some(Told::Integer(*sum))),
+            Ok(Reply::Bulk(Some(value))) => (Outcome::Ok, Some(WireValue::Text(value))),
+            Ok(Reply::Bulk(None)) => (Outcome::Ok, Some(WireValue::Nil)),
+            Ok(Reply::Integer(sum)) => (Outcome::Ok, Some(WireValue::Integer(*sum))),
             Ok(Reply::Simple(_)) => (Outcome::Ok, None),
-            Ok(Reply::Array(_)) => panic!("{words:?} is answered with {reply:?}"),
+            Ok(Reply::Array(_)) => panic!("{argv:?} is answered with {reply:?}"),
             Err(_) => (Outcome::Unknown, None),
         };
         let args = match verb {
-            Verb::Add => vec![Told::Integer(1)],
-            Verb::Write => vec![Told::Text(value.as_bytes())],
+            Verb::Add => vec![WireValue::Integer(1)],
+            Verb::Write => vec![WireValue::Text(value.as_bytes())],
             _ => vec![],
         };
         let nanos = |at: Instant| (at - self.shared.begun).as_nanos() as u64;
         let (start, end) = (nanos(asked), nanos(answered));
         let key = key.as_bytes();
-        self.pen.record(&Record { client: self.number, key, verb, args: &args, outcome, result, start, end });
+        self.writer.record(&Record {
+            client: self.number,
+            key,
+            verb,
+            args: &args,
+            outcome,
+            result,
+            start,
+            end,
+        });
         if outcome == Outcome::Ok && !is_read {
             let written = Written { client: self.number, asked, answered };
             self.shared.written.lock().expect("nobody panics in it").push(written);
@@ -305,7 +314,7 @@ fn refused_or_unknown(text: &str) -> Outcome {
 }
 
 /// Reads all keys through one of those who take load, asking again what was refused.
-fn read_all((id, address): (usize, &str), keys: &[String], begun: Instant, mut pen: Pen) {
+fn read_all((id, address): (usize, &str), keys: &[String], begun: Instant, mut writer: HistoryWriter) {
     for chunk in keys.chunks(200) {
         let read = || {
             let mut client = Client::connect(address).ok()?;
@@ -318,10 +327,10 @@ fn read_all((id, address): (usize, &str), keys: &[String], begun: Instant, mut p
         let (start, end, replies) = await_some(read, || format!("{id} reads"));
         for (key, reply) in chunk.iter().zip(&replies) {
             let result = match reply {
-                Reply::Bulk(Some(value)) => Told::Text(value),
-                _ => Told::Nil,
+                Reply::Bulk(Some(value)) => WireValue::Text(value),
+                _ => WireValue::Nil,
             };
-            pen.record(&Record {
+            writer.record(&Record {
                 client: 1_000 + id as u64,
                 key: key.as_bytes(),
                 verb: Verb::Read,
@@ -347,7 +356,7 @@ impl Limits for Bounded {
     }
 }
 
-fn judge(bytes: &[u8]) {
+fn check_history(bytes: &[u8]) {
     let (history, _) = formats::read(bytes, None, &mut |_| ()).expect("what was recorded is read again");
     let report = history::check(&history, None, &mut Bounded(Instant::now())).expect("verbs of the model");
     if report.verdict != Verdict::Linearizable {

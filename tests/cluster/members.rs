@@ -3,12 +3,12 @@
 pub mod lifecycle;
 mod raft;
 
-use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate};
+use super::harness::{ClientProcess, Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
 use quorate_core::base::GROUP_ONE;
 use quorate_core::base::hex::from_hex;
 use quorate_core::crypto::{ClusterId, SigningKey};
-use quorate_core::wire::members::{Amendment, Membership, Signed};
+use quorate_core::wire::members::{Membership, ReconfigRequest, Signed};
 use quorate_runtime::http::client::ClientError;
 use serde_json::Value;
 use std::time::Duration;
@@ -18,12 +18,12 @@ const ENOUGH: usize = 200;
 const WAIT: Duration = Duration::from_secs(20);
 
 /// A change that comes into force: who is in the group then. `ctl` waits for enough of them, this for all that run.
-pub fn change(cluster: &Cluster, words: &[&str]) -> Vec<u64> {
-    let told = cluster.ctl_ok(words);
+pub fn change(cluster: &Cluster, args: &[&str]) -> Vec<u64> {
+    let output = cluster.ctl_ok(args);
     let now: Vec<u64> =
-        told["members"].as_array().expect("members").iter().filter_map(Value::as_u64).collect();
+        output["members"].as_array().expect("members").iter().filter_map(Value::as_u64).collect();
     let running = cluster.running().into_iter().filter(|node| now.contains(&(*node as u64)));
-    await_epoch(cluster, running, &told["epoch"]);
+    await_epoch(cluster, running, &output["epoch"]);
     now
 }
 
@@ -35,9 +35,9 @@ fn await_epoch(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, epoch:
 }
 
 /// Why a change does not come into force.
-fn refusal(cluster: &Cluster, words: &[&str]) -> String {
-    let (code, told, why) = cluster.ctl(words);
-    assert!(code != Some(0), "{words:?}: {told}");
+fn refusal(cluster: &Cluster, args: &[&str]) -> String {
+    let (code, output, why) = cluster.ctl(args);
+    assert!(code != Some(0), "{args:?}: {output}");
     why
 }
 
@@ -150,8 +150,8 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     await_epoch(&cluster, [1, 2, 5, 6], &4.into());
     cluster.await_all();
     let stands = || {
-        let (code, told, _) = cluster.ctl(["status"]);
-        let all = told["nodes"].as_array()?.iter().map(|one| &one["status"]);
+        let (code, output, _) = cluster.ctl(["status"]);
+        let all = output["nodes"].as_array()?.iter().map(|one| &one["status"]);
         let said: Vec<_> = all.map(|one| (one["node"].as_u64(), one["epoch"].as_u64())).collect();
         (code == Some(0) && said == [1, 2, 5, 6].map(|node| (Some(node), Some(4)))).then_some(())
     };
@@ -194,8 +194,11 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         below.contains("3 members tolerate at most 0 Byzantine nodes, but f is 1; add another node first"),
         "{below}"
     );
-    let stranger = refusal(&cluster, &["members", "remove", "--id", "9"]);
-    assert!(stranger.contains("node 9 is not a member; the members of epoch 0 are 1, 2, 3, 4"), "{stranger}");
+    let non_member = refusal(&cluster, &["members", "remove", "--id", "9"]);
+    assert!(
+        non_member.contains("node 9 is not a member; the members of epoch 0 are 1, 2, 3, 4"),
+        "{non_member}"
+    );
     // Others may come to lead meanwhile.
     let out_of_turn = || {
         let leader = cluster.await_leader();
@@ -224,32 +227,32 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     let operator = SigningKey::parse(text.trim()).expect("digits");
     let cluster_id = ClusterId::parse(now["cluster"].as_str().expect("digits")).expect("digits");
     let number = |name: &str| now[name].as_u64().expect("a number");
-    let amendment = |epoch: u64, cluster: ClusterId| Amendment {
+    let reconfig = |epoch: u64, cluster: ClusterId| ReconfigRequest {
         cluster,
         window: number("window"),
         checkpoint_every: number("checkpoint_every"),
         membership: Membership { epoch, ..now_in.clone() },
     };
-    let plane = cluster.operator(2, WAIT);
-    let hand_in = |amendment: &Amendment, number: u64, key: &SigningKey| {
-        plane.post_body("/members", &Signed::new(amendment, number, GROUP_ONE, key).bytes())
+    let admin = cluster.operator(2, WAIT);
+    let hand_in = |reconfig: &ReconfigRequest, number: u64, key: &SigningKey| {
+        admin.post_body("/members", &Signed::new(reconfig, number, GROUP_ONE, key).bytes())
     };
-    let why = |amendment: &Amendment, key: &SigningKey| match hand_in(amendment, 1, key) {
+    let why = |reconfig: &ReconfigRequest, key: &SigningKey| match hand_in(reconfig, 1, key) {
         Err(ClientError::Refused { status: 409, body, .. }) => body,
         other => panic!("{other:?}"),
     };
-    let forged = why(&amendment(2, cluster_id), &key_of(7));
+    let forged = why(&reconfig(2, cluster_id), &key_of(7));
     assert!(forged.contains("not signed with the operator key of epoch 1"), "{forged}");
-    let early = why(&amendment(3, cluster_id), &operator);
+    let early = why(&reconfig(3, cluster_id), &operator);
     assert!(early.contains("is for epoch 3, but the cluster is in epoch 1 and the next is 2"), "{early}");
-    let repeated = hand_in(&amendment(1, cluster_id), 1, &operator).expect("nothing is left to do");
+    let repeated = hand_in(&reconfig(1, cluster_id), 1, &operator).expect("nothing is left to do");
     assert!(repeated.body.contains("the requested epoch 1 is in effect"), "{}", repeated.body);
-    let elsewhere = why(&amendment(2, ClusterId([9; 16])), &operator);
+    let elsewhere = why(&reconfig(2, ClusterId([9; 16])), &operator);
     assert!(elsewhere.contains("the request is for cluster"), "{elsewhere}");
 
     // Handed in until it is in force, it is never refused for its own sake.
     let again = || {
-        if let Err(why) = hand_in(&amendment(2, cluster_id), 1, &operator) {
+        if let Err(why) = hand_in(&reconfig(2, cluster_id), 1, &operator) {
             assert!(why.to_string().contains("no answer within"), "{why}");
         }
         members(&cluster, 2)["epoch"] == 2
@@ -259,11 +262,11 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     cluster.await_all();
 
     // Of two at once one comes into force.
-    let other = Amendment {
-        membership: Membership { faulty: 0, ..amendment(3, cluster_id).membership },
-        ..amendment(3, cluster_id)
+    let other = ReconfigRequest {
+        membership: Membership { faulty: 0, ..reconfig(3, cluster_id).membership },
+        ..reconfig(3, cluster_id)
     };
-    let both = [hand_in(&amendment(3, cluster_id), 1, &operator), hand_in(&other, 2, &operator)];
+    let both = [hand_in(&reconfig(3, cluster_id), 1, &operator), hand_in(&other, 2, &operator)];
     assert!(both.iter().any(Result::is_ok), "{both:?}");
     await_epoch(&cluster, 1..=4, &3.into());
     let faulty: Vec<Value> = (1..=4).map(|node| members(&cluster, node)["f"].clone()).collect();
@@ -274,15 +277,15 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
 }
 
 /// The native clients of a cluster, and where they take load.
-pub fn native(cluster: &Cluster, ids: &[u8]) -> (Vec<Outside>, Vec<(usize, String)>) {
-    let clients: Vec<Outside> = ids.iter().map(|id| cluster.start_client(*id)).collect();
+pub fn native(cluster: &Cluster, ids: &[u8]) -> (Vec<ClientProcess>, Vec<(usize, String)>) {
+    let clients: Vec<ClientProcess> = ids.iter().map(|id| cluster.start_client(*id)).collect();
     let places = ids.iter().zip(&clients).map(|(id, client)| (usize::from(*id), client.address.clone()));
     let places = places.collect();
     (clients, places)
 }
 
 #[test]
-fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
+fn full_tier_native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
     let mut cluster = Cluster::init_pbft("members-native", 4, 2).elected();
     let (clients, places) = native(&cluster, &[64, 65]);
     let load = Load::at(places);
@@ -290,8 +293,8 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
     for (leaves, comes) in [(1, 5), (2, 6), (3, 7), (4, 8)] {
         let newcomer = cluster.join(comes);
         let fault = load.fault(&format!("native clients: first member {leaves} is replaced by {comes}"));
-        let words = ["members", "replace", "--id", &leaves.to_string(), "--member", &newcomer];
-        let now = change(&cluster, &words);
+        let args = ["members", "replace", "--id", &leaves.to_string(), "--member", &newcomer];
+        let now = change(&cluster, &args);
         assert!(now.contains(&(comes as u64)) && !now.contains(&(leaves as u64)), "{now:?}");
         cluster.start_node(comes);
         assert_eq!(cluster.stop(leaves), Some(0));
@@ -310,8 +313,8 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
 
     // Nobody is left whom a configuration names. Those who came later have handed on how they came about, and it needs no trust.
     let charter = cluster.dir.join("members.charter").display().to_string();
-    let (code, told, why) = cluster.ctl(["members", "charter", "--to", &charter]);
-    assert_eq!((code, &told["epoch"]), (Some(0), &5.into()), "{why}");
+    let (code, output, why) = cluster.ctl(["members", "charter", "--to", &charter]);
+    assert_eq!((code, &output["epoch"]), (Some(0), &5.into()), "{why}");
     let later = cluster.start_client_with(64, &["--charter", &charter]);
     let written = || later.client().command(&["SET", "key", "value"]).ok().filter(|r| *r == Reply::ok());
     await_some(written, || "a client that begins now".to_string());
@@ -333,7 +336,7 @@ fn native_clients_go_on_while_the_first_members_are_replaced_to_the_last() {
 }
 
 #[test]
-fn verified_answers_and_fast_reads_follow_how_many_may_lie() {
+fn full_tier_verified_answers_and_fast_reads_follow_how_many_may_lie() {
     let mut cluster = Cluster::init_pbft("members-verify", 4, 1)
         .with("group", "verify", true)
         .with("group", "fast_reads", true)

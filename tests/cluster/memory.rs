@@ -29,7 +29,7 @@ fn pipelines_of_long_replies_take_bounded_memory_and_are_answered_whole() {
 
 /// Replies are held back until other nodes have confirmed them.
 #[test]
-fn so_they_do_in_a_pbft_group_that_verifies_them() {
+fn full_tier_so_they_do_in_a_pbft_group_that_verifies_them() {
     let cluster = Cluster::init_pbft("long-verified", 4, 0);
     cluster.set_all("group", "verify", true);
     ask_for_long_replies(cluster);
@@ -39,7 +39,7 @@ fn so_they_do_in_a_pbft_group_that_verifies_them() {
 /// returns what was there), and by clients that take nothing for as long as somebody else is served.
 fn ask_for_long_replies(cluster: Cluster) {
     const EACH: usize = 200;
-    let cluster = cluster.patient().serving();
+    let cluster = cluster.with_long_timeouts().serving();
     let leader = cluster.await_leader();
     let mut other = cluster.client(leader);
     assert_eq!(other.call(["SET", "k", &"v".repeat(VALUE_BYTES)]), Reply::ok());
@@ -83,7 +83,7 @@ fn the_memory_of_small_values_returns_too() {
 }
 
 fn fill_and_delete(name: &str, count: usize) {
-    let cluster = Cluster::init(name, 1).patient();
+    let cluster = Cluster::init(name, 1).with_long_timeouts();
     cluster.set(1, "raft", "tail_bytes", "1MiB");
     let cluster = cluster.serving();
     let (mut client, value) = (cluster.client(1), "v".repeat(90_000_000 / count));
@@ -118,14 +118,14 @@ fn pipeline_before_reading(cluster: &Cluster, count: usize) -> Vec<Reply> {
 
 #[test]
 fn a_long_pipeline_written_before_reading_is_answered() {
-    let cluster = Cluster::init("long-pipeline", 1).patient().serving();
+    let cluster = Cluster::init("long-pipeline", 1).with_long_timeouts().serving();
     let value = Reply::bulk(&"v".repeat(300));
     assert!(pipeline_before_reading(&cluster, 150_000).iter().all(|reply| *reply == value));
 }
 
 #[test]
 fn a_pipeline_beyond_the_limit_gets_errors_that_name_the_setting() {
-    let cluster = Cluster::init("too-long-pipeline", 1).patient();
+    let cluster = Cluster::init("too-long-pipeline", 1).with_long_timeouts();
     cluster.set(1, "client", "input_bytes_max", "1MiB");
     cluster.set(1, "client", "output_bytes_max", "64KiB");
     let cluster = cluster.serving();

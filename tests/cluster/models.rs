@@ -9,8 +9,8 @@ const WORKERS: usize = 7;
 const NNM_TRIMMED_MEAN: Method = Method { rule: Rule::TrimmedMean, faulty: 2, nnm: true, clip: None };
 
 fn send(client: &mut Client, line: &str, vector: Option<&[f32]>) {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)).collect();
-    client.send(&words).expect("the node runs");
+    let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)).collect();
+    client.send(&argv).expect("the node runs");
 }
 
 /// Repeats a command until it has a result. A repeated push is harmless.
@@ -96,7 +96,7 @@ fn converges_despite_attackers_and_crashes(cluster: Cluster, force_snapshot: fn(
     cluster.set_all("raft", "snapshot_keep", 0);
     cluster.set_all("store", "compare_interval", "1s");
     // A vector has two chunks.
-    let (mut cluster, mut parameters) = (cluster.patient().serving(), vec![0.0; 17_000]);
+    let (mut cluster, mut parameters) = (cluster.with_long_timeouts().serving(), vec![0.0; 17_000]);
     create(&mut cluster.client(1), parameters.len(), "");
     run_round(&cluster, 0, &mut parameters);
     cluster.kill(behind);
@@ -132,7 +132,7 @@ fn pbft_converges_despite_attackers_and_crashes() {
 }
 
 fn aggregates_a_million_values(cluster: Cluster) {
-    let (cluster, mut parameters) = (cluster.patient().serving(), vec![0.0; 1_000_000]);
+    let (cluster, mut parameters) = (cluster.with_long_timeouts().serving(), vec![0.0; 1_000_000]);
     create(&mut cluster.client(1), parameters.len(), "");
     check_parameters(&cluster, 2, 0, &parameters);
     run_round(&cluster, 0, &mut parameters);
@@ -185,7 +185,7 @@ fn a_deadline_closes_a_round_on_pbft() {
 
 #[test]
 fn each_native_client_is_one_worker_and_can_block() {
-    let cluster = Cluster::init_pbft("model-native", 4, 2).patient().serving();
+    let cluster = Cluster::init_pbft("model-native", 4, 2).with_long_timeouts().serving();
     let outsides = [64, 65].map(|id| cluster.start_client(id));
     let [mut first, mut second] = [outsides[0].client(), outsides[1].client()];
     call(&mut first, "MODEL.CREATE m DIM 1 WORKERS 2 FAULTY 0 RULE mean", None);
@@ -211,5 +211,7 @@ fn a_deadline_closes_a_round_on_honeybadger() {
 }
 
 fn started(name: &str, nodes: usize, protocol: &str) -> Cluster {
-    Cluster::init_flags(&format!("{name}-{protocol}"), nodes, &["--protocol", protocol]).patient().serving()
+    Cluster::init_flags(&format!("{name}-{protocol}"), nodes, &["--protocol", protocol])
+        .with_long_timeouts()
+        .serving()
 }

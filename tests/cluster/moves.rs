@@ -13,15 +13,15 @@ const PREFIXES: &[&str] = &["", "chat:", "few:", "rules:"];
 const ENOUGH: usize = 100;
 
 /// Runs `ctl` until it is refused for this reason. On a busy machine it can first fail for want of a leader.
-fn refused(cluster: &Cluster, words: &str, reason: &str) {
+fn refused(cluster: &Cluster, args: &str, reason: &str) {
     let last = RefCell::new(String::new());
     let attempt = || {
-        let (code, said) = ctl(cluster, words);
-        assert_ne!(code, 0, "{words}: {said}");
+        let (code, said) = ctl(cluster, args);
+        assert_ne!(code, 0, "{args}: {said}");
         last.replace(said);
         last.borrow().contains(reason)
     };
-    await_true(attempt, || format!("{words} is refused with {reason:?}: {}", last.borrow()));
+    await_true(attempt, || format!("{args} is refused with {reason:?}: {}", last.borrow()));
 }
 
 /// A node's view of the groups of a class.
@@ -50,14 +50,14 @@ fn has_snapshot(cluster: &Cluster, node: usize, group: u32) -> bool {
 }
 
 /// Runs `ctl`, and kills it after the line of progress that begins with `stage`.
-pub fn interrupt(cluster: &Cluster, words: &str, stage: &str) {
-    let mut command = cluster.ctl_command(words);
+pub fn interrupt(cluster: &Cluster, args: &str, stage: &str) {
+    let mut command = cluster.ctl_command(args);
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
     let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with(stage)).collect();
     // Long enough for the first round, so that some groups have changed and others have not.
     std::thread::sleep(std::time::Duration::from_millis(30));
-    assert!(child.try_wait().expect("it was started").is_none(), "{words} has ended: {said:?}");
+    assert!(child.try_wait().expect("it was started").is_none(), "{args} has ended: {said:?}");
     child.kill().and_then(|()| child.wait()).expect("it is ours");
 }
 
@@ -150,7 +150,7 @@ fn nodes_join_and_leave_single_classes_under_load_and_can_return() {
 }
 
 #[test]
-fn a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
+fn full_tier_a_pbft_cluster_with_several_groups_adds_a_node_and_rotates_a_key() {
     let flags = ["--protocol", "pbft", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::init_flags("moves-pbft", 4, &flags).without_rebalancing().serving();
     assert_eq!(cluster.ask(1, "SET rules:old v"), Reply::ok());

@@ -23,7 +23,7 @@ fn no_read_returns_what_has_expired(clients: &mut [Client], prefix: &str) {
 #[test]
 fn no_node_returns_an_expired_key_under_raft() {
     let class = "name = 'a'\nprotocol = 'raft'\nprefix = 'a:'\nnodes = [1, 2]";
-    let cluster = Cluster::init("one-expiry", 3).with_group(class).patient().serving();
+    let cluster = Cluster::init("one-expiry", 3).with_group(class).with_long_timeouts().serving();
     let mut clients = [1, 2, 3].map(|node| cluster.client(node));
     ["", "a:"].into_iter().for_each(|prefix| no_read_returns_what_has_expired(&mut clients, prefix));
 }
@@ -33,7 +33,7 @@ fn no_native_client_gets_an_expired_key_under_pbft() {
     let cluster = Cluster::init_pbft("one-expiry-pbft", 4, 1)
         .with("group", "verify", true)
         .with("group", "fast_reads", true)
-        .patient()
+        .with_long_timeouts()
         .serving();
     let native = cluster.start_client(64);
     no_read_returns_what_has_expired(&mut [cluster.client(2), native.client()], "");
@@ -41,8 +41,10 @@ fn no_native_client_gets_an_expired_key_under_pbft() {
 
 #[test]
 fn config_set_holds_on_a_node_that_was_down_and_after_a_restart() {
-    let mut cluster =
-        Cluster::init("one-config", 3).with("client", "notify_keyspace_events", "K$").patient().serving();
+    let mut cluster = Cluster::init("one-config", 3)
+        .with("client", "notify_keyspace_events", "K$")
+        .with_long_timeouts()
+        .serving();
     cluster.kill(3);
     assert_eq!(cluster.served(1, "CONFIG SET notify-keyspace-events Eg slowlog-max-len 7"), Reply::ok());
     let check = |cluster: &Cluster, node| {

@@ -3,7 +3,7 @@
 //! The operations run in the order of the table, each on what the earlier ones have left. After each, every class must have the running
 //! nodes as its members, show all earlier writes on each of them and to a native client, and take a new write.
 
-use super::harness::{Cluster, Outside, Reply, Run, await_some, await_true, quorate_in};
+use super::harness::{ClientProcess, Cluster, Reply, Run, await_some, await_true, quorate_in};
 use super::members::lifecycle::move_ports;
 use Operation::{OnCluster, OnEachClass};
 use quorate_core::protocol::ProtocolKind;
@@ -102,7 +102,7 @@ fn start() -> Cluster {
     for (key, value) in [("mode", "advise"), ("replace_after", "2s"), ("cooldown", "500ms")] {
         cluster.set_all("healing", key, value);
     }
-    cluster.patient().without_rebalancing().serving().with_user("~*")
+    cluster.with_long_timeouts().without_rebalancing().serving().with_user("~*")
 }
 
 fn newest(cluster: &Cluster) -> usize {
@@ -122,7 +122,7 @@ fn write(cluster: &Cluster, field: &str) {
     }
 }
 
-fn check(cluster: &Cluster, native: &Outside, fields: i64) {
+fn check(cluster: &Cluster, native: &ClientProcess, fields: i64) {
     let (mut native, expected) = (native.client(), Reply::Integer(fields));
     assert_eq!(native.served("AUTH app secret"), Reply::ok());
     for (node, mut client) in
@@ -152,14 +152,14 @@ fn await_members(cluster: &Cluster) {
     await_true(|| groups(cluster).iter().all(is_settled), what);
 }
 
-fn try_ctl(cluster: &Cluster, words: &str) -> Result<(), String> {
-    let (code, said) = cluster.ctl_command(words).printed();
+fn try_ctl(cluster: &Cluster, args: &str) -> Result<(), String> {
+    let (code, said) = cluster.ctl_command(args).printed();
     if code == Some(0) { Ok(()) } else { Err(said) }
 }
 
 #[track_caller]
-fn ctl(cluster: &Cluster, words: &str) {
-    cluster.ctl_command(words).succeed();
+fn ctl(cluster: &Cluster, args: &str) {
+    cluster.ctl_command(args).succeed();
 }
 
 fn start_new(cluster: &mut Cluster, node: usize, region: &str) {

@@ -47,8 +47,8 @@ fn leadership_moves_as_wished_and_no_client_notices() {
         await_true(led, || format!("node {to} takes over"));
     }
     let in_order = |node: usize| cluster.stderr(node).contains("leadership is being transferred");
-    let told = || (1..=3).any(in_order);
-    await_true(told, || "the lines of some node say that leadership moved in order".to_string());
+    let is_logged = || (1..=3).any(in_order);
+    await_true(is_logged, || "the lines of some node say that leadership moved in order".to_string());
     more();
     stop.store(true, Ordering::Relaxed);
     clients.into_iter().for_each(|client| client.join().expect("every command had a plain answer"));
@@ -80,7 +80,7 @@ fn transfers_without_a_target_follow_each_other_and_pass_over_a_drained_node() {
 }
 
 /// The last line on stderr, as JSON.
-fn told_as_json(command: &mut Command) -> (Option<i32>, serde_json::Value) {
+fn error_as_json(command: &mut Command) -> (Option<i32>, serde_json::Value) {
     let (code, _, text) = command.stdin(Stdio::null()).run();
     let last = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
     (code, last.unwrap_or_else(|| panic!("no JSON: {text}")))
@@ -88,7 +88,7 @@ fn told_as_json(command: &mut Command) -> (Option<i32>, serde_json::Value) {
 
 #[test]
 fn programs_are_told_in_json_why_a_command_or_a_node_ended() {
-    let (code, said) = told_as_json(quorate().args(["-o", "json", "start", "--no-such-flag"]));
+    let (code, said) = error_as_json(quorate().args(["-o", "json", "start", "--no-such-flag"]));
     assert_eq!((code, &said["exit"]), (Some(2), &2.into()), "{said}");
     assert!(said["error"].as_str().is_some_and(|why| why.contains("--no-such-flag")), "{said}");
 
@@ -97,10 +97,10 @@ fn programs_are_told_in_json_why_a_command_or_a_node_ended() {
         command.args(["-o", "json"]);
     });
     let again = || cluster.configured(1, "start --log-format json");
-    let (code, said) = told_as_json(&mut again());
+    let (code, said) = error_as_json(&mut again());
     assert_eq!((code, &said["exit"]), (Some(6), &6.into()), "{said}");
     assert!(said["error"].as_str().is_some_and(|why| why.contains("in use")), "{said}");
-    let (code, said) = told_as_json(again().args(["--set", "raft.heartbeat=never"]));
+    let (code, said) = error_as_json(again().args(["--set", "raft.heartbeat=never"]));
     assert_eq!((code, &said["exit"]), (Some(2), &2.into()), "{said}");
 }
 

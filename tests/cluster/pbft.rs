@@ -44,7 +44,7 @@ fn four_that_bear_a_liar_outlive_crashes_orderly_ends_and_the_end_of_all() {
 
 /// Sixteen bear five: as many are killed at once, the primary among them, and come back.
 #[test]
-fn sixteen_that_bear_five_liars_outlive_the_crash_of_five() {
+fn full_tier_sixteen_that_bear_five_liars_outlive_the_crash_of_five() {
     let mut cluster = start("pbft-sixteen", 16);
     let load = Load::through(&cluster, (13..=16).collect());
     load.await_more(ENOUGH);
@@ -61,7 +61,7 @@ const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A busy machine makes a pause longer, and the time-outs of the others shorter: that may cost a view now and then.
 #[test]
-fn a_primary_that_stands_still_for_a_tenth_of_a_second_keeps_its_view() {
+fn full_tier_a_primary_that_stands_still_for_a_tenth_of_a_second_keeps_its_view() {
     const ROUNDS: usize = 7;
     let cluster = started(Cluster::init("pbft-pause", 4).alone());
     let load = Load::start(&cluster);

@@ -41,10 +41,10 @@ fn roles_on_several_threads_keep_every_promise_under_load() {
             let live = cluster.http_get(node, "/livez").expect("the service plane answers");
             assert_eq!(live.0, 200, "all {threads} threads of node {node} turn: {}", live.1);
         }
-        let judges = |node| 0.0 < cluster.metric(node, "signatures_checked_ahead_total");
+        let has_verified = |node| 0.0 < cluster.metric(node, "signatures_checked_ahead_total");
         if protocol == "pbft" {
-            let judged = || (1..=nodes).any(judges);
-            await_true(judged, || "signatures are checked before the replica sees them".to_string());
+            let any_verified = || (1..=nodes).any(has_verified);
+            await_true(any_verified, || "signatures are checked before the replica sees them".to_string());
         }
         load.finish(&cluster);
     }
@@ -55,8 +55,8 @@ fn auto_starts_the_threads_that_config_shows_and_logs_them_once() {
     let cluster = Cluster::init_flags("placement-auto", 1, &["--shards", "2"]);
     cluster.set(1, "placement", "cores", "auto");
     cluster.set(1, "placement", "pin", true);
-    let config = |words: &str| {
-        let (code, out, error) = quorate().args(words.split(' ')).arg(cluster.config_path(1)).run();
+    let config = |args: &str| {
+        let (code, out, error) = quorate().args(args.split(' ')).arg(cluster.config_path(1)).run();
         assert_eq!(code, Some(0), "{error}");
         out
     };

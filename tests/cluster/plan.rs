@@ -65,7 +65,7 @@ fn cores_become_the_threads_of_one_partition() {
 }
 
 #[test]
-fn calibration_is_saved_and_then_used() {
+fn full_tier_calibration_is_saved_and_then_used() {
     let turn = Cluster::init("plan-calibrate", 5);
     assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], Value::Null);
     let (code, fitted) = plan(&turn, "calibrate");

@@ -5,7 +5,8 @@ use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use quorate_core::crypto::SecretKey;
 
 fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).patient();
+    let cluster =
+        Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).with_long_timeouts();
     // Without optimisation, the signatures of a view change can take longer than the default timeout.
     cluster.set_all("group", "request_timeout", "5s");
     cluster
@@ -35,7 +36,7 @@ fn post_quantum_pbft_changes_its_view_and_keys_and_serves_a_native_client() {
 }
 
 #[test]
-fn post_quantum_raft_hosts_byzantine_groups_and_moves_them_to_a_new_node() {
+fn full_tier_post_quantum_raft_hosts_byzantine_groups_and_moves_them_to_a_new_node() {
     let mut cluster = init("pq-groups", 4, &["--group", "old:honeybadger:old:"]).serving();
     ctl_json(&cluster, "groups create --name new --protocol pbft --prefix new:");
     write(&cluster, 1, "new:k");

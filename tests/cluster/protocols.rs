@@ -45,12 +45,12 @@ fn init(test: &str, protocol: &str, flags: &[&str]) -> Cluster {
 
 /// Runs `quorate` in the cluster's directory, and returns its JSON output.
 #[track_caller]
-fn run(cluster: &Cluster, words: &str) -> Value {
-    quorate_in(&cluster.dir, words).args(["-o", "json"]).json()
+fn run(cluster: &Cluster, args: &str) -> Value {
+    quorate_in(&cluster.dir, args).args(["-o", "json"]).json()
 }
 
 fn every_node_serves_and_keys_expire(protocol: &str) {
-    let mut cluster = init("serve", protocol, &[]).patient().serving();
+    let mut cluster = init("serve", protocol, &[]).with_long_timeouts().serving();
     let is_leaderless = capabilities(protocol).is_leaderless();
     for node in cluster.running() {
         assert_eq!(cluster.ask(node, "INCR count"), Reply::Integer(node as i64));
@@ -107,7 +107,7 @@ fn with_short_log(cluster: Cluster) -> Cluster {
 }
 
 fn a_lagging_replica_gets_a_snapshot(protocol: &str) {
-    let mut cluster = with_short_log(init("lagging", protocol, &[])).patient().serving();
+    let mut cluster = with_short_log(init("lagging", protocol, &[])).with_long_timeouts().serving();
     cluster.kill(3);
     let mut count = 0;
     let is_compacted = || {
@@ -154,13 +154,13 @@ fn a_member_is_replaced(protocol: &str) {
 
 fn a_backup_is_restored(protocol: &str) {
     let scratch = Scratch::new(&format!("backup-{protocol}"));
-    let mut cluster = init("backup", protocol, &[]).patient().serving();
+    let mut cluster = init("backup", protocol, &[]).with_long_timeouts().serving();
     let (file, old) = (scratch.path().join("backup"), scratch.path().join("old"));
     assert_eq!(cluster.ask(1, "MSET a 1 b 2"), Reply::ok());
     ctl_json(&cluster, &format!("backup --to {}", file.display()));
     let place = cluster.retire(&old);
     quorate().args(["restore", "--from"]).arg(file).args(place.split(' ')).succeed();
-    let mut cluster = cluster.patient().serving();
+    let mut cluster = cluster.with_long_timeouts().serving();
     assert_eq!(cluster.config(1)["group"]["protocol"].as_str(), Some(protocol));
     assert_eq!(cluster.ask(2, "INCR b"), Reply::Integer(3));
     cluster.restart_all();

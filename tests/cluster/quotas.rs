@@ -14,7 +14,7 @@ fn exhaust(client: &mut Client, line: &str) -> String {
 
 #[test]
 fn a_user_over_a_quota_gets_its_name_and_others_go_on() {
-    let cluster = Cluster::init_flags("quotas-user", 1, &["--shards", "2"]).patient().serving();
+    let cluster = Cluster::init_flags("quotas-user", 1, &["--shards", "2"]).with_long_timeouts().serving();
     let mut admin = cluster.client(1);
     for (user, quota) in
         [("slow", "commands-per-second=1"), ("thin", "bytes-per-second=1KiB"), ("few", "connections=2")]
@@ -40,7 +40,7 @@ fn a_user_over_a_quota_gets_its_name_and_others_go_on() {
 
 #[test]
 fn the_memory_quota_follows_the_keys_of_a_user_across_a_restart() {
-    let mut cluster = Cluster::init("quotas-memory", 1).patient().serving();
+    let mut cluster = Cluster::init("quotas-memory", 1).with_long_timeouts().serving();
     let (value, large) = ("v".repeat(900_000), "v".repeat(2 << 20));
     ok(&mut cluster.client(1), "ACL SETUSER app on >pw ~a:* +@all memory=3MiB");
     ok(&mut cluster.client(1), &format!("SET other {large}"));
@@ -65,7 +65,9 @@ fn the_memory_quota_follows_the_keys_of_a_user_across_a_restart() {
 
 #[test]
 fn the_quota_of_a_class_spares_other_classes_and_clients_below_their_share() {
-    let cluster = Cluster::init_flags("quotas-group", 1, &["--group", "chat:raft:chat:"]).patient().serving();
+    let cluster = Cluster::init_flags("quotas-group", 1, &["--group", "chat:raft:chat:"])
+        .with_long_timeouts()
+        .serving();
     let mut admin = cluster.client(1);
     fails(&mut admin, "ACL SETGROUP nosuch connections=1", "there is no class 'nosuch'");
     fails(&mut admin, "ACL SETGROUP chat memory=1MiB", "--maxmemory");

@@ -47,7 +47,7 @@ fn await_loaded(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_start_reads_a_long_log_in_little_memory() {
-    let mut cluster = Cluster::init("long-log", 3).patient();
+    let mut cluster = Cluster::init("long-log", 3).with_long_timeouts();
     for node in 1..=3 {
         cluster.set(node, "raft", "snapshot_threshold", 1_000_000);
         cluster.set(node, "raft", "snapshot_threshold_bytes", "10GiB");
@@ -152,7 +152,7 @@ fn who_comes_before_the_log_is_read_back_is_told_so_and_served_later_on_the_same
     let (mut cluster, snapshot) = with_snapshot("early");
     let (node, bytes, mut client) = held_at_its_snapshot(&cluster, &snapshot);
     cluster.nodes[0] = Some(node);
-    let mut ask = |words: &[&str]| client.call(words);
+    let mut ask = |argv: &[&str]| client.call(argv);
     // PING among them, as with Redis: it asks whether the server can be used.
     assert!(ask(&["PING"]).is_error("LOADING "));
     assert!(ask(&["GET", "greeting"]).is_error("LOADING "));
@@ -189,12 +189,12 @@ fn a_node_that_still_reads_its_log_back_ends_in_order_when_asked() {
 fn a_node_that_syncs_nothing_loses_nothing_when_it_ends_in_order() {
     let mut cluster = Cluster::init("volatile", 1);
     cluster.set(1, "log", "durability", "none");
-    for life in 1..=3 {
+    for run in 1..=3 {
         cluster.start_node(1);
         cluster.await_leader();
         let mut client = cluster.client(1);
-        let (mine, before) = (life.to_string(), (life - 1).to_string());
-        if 1 < life {
+        let (mine, before) = (run.to_string(), (run - 1).to_string());
+        if 1 < run {
             assert_eq!(client.call(["GET", "life"]), Reply::bulk(&before));
         }
         assert_eq!(client.call(["SET", "life", &mine]), Reply::ok());

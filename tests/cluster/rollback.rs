@@ -68,13 +68,13 @@ fn a_copy_from_before_the_last_start_is_refused(mut cluster: Cluster) {
 
 #[test]
 fn raft_refuses_a_copy_from_before_the_last_start_and_the_refusal_survives_restarts() {
-    a_copy_from_before_the_last_start_is_refused(Cluster::init("old-copy", 3).patient().serving());
+    a_copy_from_before_the_last_start_is_refused(Cluster::init("old-copy", 3).with_long_timeouts().serving());
 }
 
 #[test]
 fn pbft_refuses_a_copy_from_before_the_last_start_and_the_refusal_survives_restarts() {
     a_copy_from_before_the_last_start_is_refused(
-        Cluster::init_pbft("old-copy-pbft", 4, 0).patient().serving(),
+        Cluster::init_pbft("old-copy-pbft", 4, 0).with_long_timeouts().serving(),
     );
 }
 
@@ -116,7 +116,7 @@ fn has_seen(cluster: &Cluster, node: usize, peer: usize, position: u64) -> Optio
 
 #[test]
 fn a_disk_snapshot_of_a_running_node_is_refused_and_the_operator_can_accept_the_loss() {
-    let mut cluster = Cluster::init_pbft("disk-snapshot", 4, 0).patient().serving();
+    let mut cluster = Cluster::init_pbft("disk-snapshot", 4, 0).with_long_timeouts().serving();
     cluster.signal(4, libc::SIGSTOP);
     let copy = copy_of(&cluster, 4);
     cluster.signal(4, libc::SIGCONT);
@@ -138,7 +138,7 @@ fn a_disk_snapshot_of_a_running_node_is_refused_and_the_operator_can_accept_the_
 
 #[test]
 fn a_raft_follower_without_durability_that_lost_the_end_of_its_log_catches_up() {
-    let cluster = Cluster::init("short-log", 3).patient();
+    let cluster = Cluster::init("short-log", 3).with_long_timeouts();
     cluster.set_all("log", "durability", "none");
     // The leader must stay, because a new one would not remember the follower's log.
     cluster.set_all("raft", "election_min", "1s");

@@ -62,12 +62,12 @@ const SPACE: &str = "quorate-test-";
 /// The chain that drops packets.
 const CHAIN: [&str; 4] = ["inet", "quorate", "input", "drop"];
 
-fn run(program: &str, words: &str) -> Output {
-    Command::new(program).args(words.split_whitespace()).output().expect("it is installed")
+fn run(program: &str, args: &str) -> Output {
+    Command::new(program).args(args.split_whitespace()).output().expect("it is installed")
 }
 
-fn must(program: &str, words: &str) {
-    Command::new(program).args(words.split_whitespace()).succeed();
+fn must(program: &str, args: &str) {
+    Command::new(program).args(args.split_whitespace()).succeed();
 }
 
 impl Network {
@@ -108,8 +108,8 @@ impl Network {
         self.nft(node, &format!("add chain {family} {table} {chain} {hook}"));
     }
 
-    fn nft(&self, node: usize, words: &str) {
-        must("ip", &format!("netns exec {} nft {words}", self.space(node)));
+    fn nft(&self, node: usize, args: &str) {
+        must("ip", &format!("netns exec {} nft {args}", self.space(node)));
     }
 
     /// The namespace of a node.

@@ -67,17 +67,17 @@ fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: 
 }
 
 #[test]
-fn raft_rotates_every_key_and_no_command_fails() {
+fn full_tier_raft_rotates_every_key_and_no_command_fails() {
     rotate_all("rotate-raft", 3, "", &[""], 2);
 }
 
 #[test]
-fn paxos_rotates_every_key_and_no_command_fails() {
+fn full_tier_paxos_rotates_every_key_and_no_command_fails() {
     rotate_all("rotate-paxos", 3, "--protocol paxos", &[""], 1);
 }
 
 #[test]
-fn multi_paxos_rotates_every_key_and_no_command_fails() {
+fn full_tier_multi_paxos_rotates_every_key_and_no_command_fails() {
     rotate_all("rotate-multi-paxos", 3, "--protocol multi-paxos", &[""], 1);
 }
 
@@ -105,7 +105,7 @@ fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
 }
 
 #[test]
-fn a_hierarchical_class_rotates_every_key_and_no_command_fails() {
+fn full_tier_a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).alone().serving();
     let await_era = |cluster: &Cluster, era| {
         for node in cluster.running() {
@@ -185,11 +185,11 @@ fn certificates_are_renewed_with_the_keys_while_a_client_writes() {
     }
     let mut cluster = Cluster::init_flags("rotate-tls", 3, &["--tls"]).alone();
     (1..=3).for_each(|node| cluster.start_node(node));
-    let ask = |words: &[&str]| {
+    let ask = |args: &[&str]| {
         let (host, port) = cluster.clients[0].rsplit_once(':').expect("a port");
         let mut client = Command::new("redis-cli");
         client.current_dir(&cluster.dir).args(["--tls", "--cacert", "ca.crt", "-h", host, "-p", port]);
-        client.args(words).printed().1.trim().to_owned()
+        client.args(args).printed().1.trim().to_owned()
     };
     await_true(|| ask(&["SET", "count", "0"]) == "OK", || ask(&["PING"]));
     let names = ["node-1.crt", "node-1.tls.key", "node-3.crt", "node-3.tls.key"];

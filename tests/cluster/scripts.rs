@@ -66,7 +66,7 @@ fn survive_the_leader(mut cluster: Cluster) {
 fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
     let script = "local s = tostring({}) .. math.pi math.pi = s
         for i = 1, ARGV[1] do redis.call('SET', KEYS[1], s .. i) end";
-    let mut cluster = Cluster::init_flags("scripts-restart", 3, &[]).patient().serving();
+    let mut cluster = Cluster::init_flags("scripts-restart", 3, &[]).with_long_timeouts().serving();
     let leader = cluster.await_leader();
     let restarted = cluster.others(leader)[0];
     let mut client = cluster.client(leader);
@@ -95,14 +95,16 @@ fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
 
 #[test]
 fn scripts_and_documents_survive_the_raft_leader() {
-    survive_the_leader(Cluster::init_flags("scripts-raft", 3, &["--partitions", "2"]).patient().serving());
+    survive_the_leader(
+        Cluster::init_flags("scripts-raft", 3, &["--partitions", "2"]).with_long_timeouts().serving(),
+    );
 }
 
 #[test]
 fn scripts_and_documents_survive_the_pbft_primary() {
     survive_the_leader(
         Cluster::init_flags("scripts-pbft", 4, &["--protocol", "pbft", "--partitions", "2"])
-            .patient()
+            .with_long_timeouts()
             .serving(),
     );
 }

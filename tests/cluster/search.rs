@@ -62,7 +62,7 @@ fn survive_the_leader(mut cluster: Cluster) {
 
 #[test]
 fn an_index_survives_the_raft_leader_and_is_rebuilt_from_a_snapshot() {
-    let cluster = Cluster::init_flags("search-raft", 3, &["--partitions", "2"]).patient();
+    let cluster = Cluster::init_flags("search-raft", 3, &["--partitions", "2"]).with_long_timeouts();
     cluster.set_all("raft", "snapshot_threshold", 20);
     cluster.set_all("raft", "snapshot_keep", 0);
     survive_the_leader(cluster.serving());
@@ -71,7 +71,7 @@ fn an_index_survives_the_raft_leader_and_is_rebuilt_from_a_snapshot() {
 #[test]
 fn an_index_survives_the_pbft_primary() {
     let flags = ["--protocol", "pbft", "--partitions", "2"];
-    survive_the_leader(Cluster::init_flags("search-pbft", 4, &flags).patient().serving());
+    survive_the_leader(Cluster::init_flags("search-pbft", 4, &flags).with_long_timeouts().serving());
 }
 
 const MEMORIES: usize = 3000;
@@ -110,7 +110,8 @@ fn graphs(client: &mut Client) -> usize {
 #[test]
 fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
     let cluster = Cluster::init_flags("search-saved", 3, &["--tls", "--partitions", "2"]);
-    let mut cluster = cluster.with("store", "cache_bytes", 64 << 10).patient().serving().with_user("~*");
+    let mut cluster =
+        cluster.with("store", "cache_bytes", 64 << 10).with_long_timeouts().serving().with_user("~*");
     let client = &mut cluster.client(1);
     let text = |number: usize| format!("w{number}x,{}", "filler,".repeat(40));
     let writes = (0..MEMORIES)

@@ -65,7 +65,7 @@ fn shards_stay_linearizable_through_the_loss_of_one_node_and_then_of_all() {
 
 #[test]
 fn status_metrics_and_leader_transfer_know_groups_and_shards() {
-    let cluster = sharded("shards-operator", 3).patient().serving();
+    let cluster = sharded("shards-operator", 3).with_long_timeouts().serving();
     (1..=3).for_each(|node| await_groups(&cluster, node));
     write(&cluster, 1, 0..40);
     let (admin, facts) = (&cluster.admins[0], status(&cluster, 1, ""));
@@ -108,7 +108,7 @@ fn status_metrics_and_leader_transfer_know_groups_and_shards() {
 
 #[test]
 fn a_node_does_not_start_without_the_log_of_a_shard() {
-    let mut cluster = sharded("shards-wiped", 1).patient().serving();
+    let mut cluster = sharded("shards-wiped", 1).with_long_timeouts().serving();
     write(&cluster, 1, 0..20);
     assert_eq!(cluster.stop(1), Some(0));
     let (wal, kept) = (cluster.data_dir(1).join("wal-1"), cluster.dir.join("kept"));
@@ -124,7 +124,7 @@ fn a_node_does_not_start_without_the_log_of_a_shard() {
 
 #[test]
 fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
-    let mut cluster = sharded("shards-rollback", 3).patient().serving();
+    let mut cluster = sharded("shards-rollback", 3).with_long_timeouts().serving();
     cluster.stop(3);
     let (wal, copy) = (cluster.data_dir(3).join("wal-1"), cluster.dir.join("copy"));
     copy_directory(&wal, &copy);
@@ -152,7 +152,7 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
 fn a_byzantine_group_on_another_shard_has_its_signatures_checked_on_a_dedicated_core() {
     let cluster = Cluster::init_flags("shards-mixed", 4, &["--shards", "2", "--group", "rules:pbft:rules:"])
         .with("placement", "cores", "4")
-        .patient()
+        .with_long_timeouts()
         .serving();
     (1..=4).for_each(|node| await_groups(&cluster, node));
     for (node, count) in (1..=4).cycle().zip(1..=20) {

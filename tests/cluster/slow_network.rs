@@ -61,22 +61,22 @@ fn late_stalled_cut_and_flipped_links() {
 /// 1,024 commands in flight over links that carry a few megabytes a second: heartbeats and votes pass what waits for them (peers of
 /// this kind lose their leaders here).
 #[test]
-fn a_thousand_in_flight_over_slow_links_keep_their_leader() {
+fn full_tier_a_thousand_in_flight_over_slow_links_keep_their_leader() {
     let mut cluster = Cluster::init("slow-links", 3).alone();
     // Longer than a busy machine stands still, and several times shorter than what a link's queue takes.
     cluster.set_all("raft", "election_min", "600ms");
     cluster.set_all("raft", "election_max", "1200ms");
     let proxy = cluster.proxy(&Shape::default());
     (1..=3).for_each(|node| cluster.start_node(node));
-    let reign = || {
+    let leader_and_term = || {
         let leader = cluster.await_leader();
         (leader, cluster.term(leader))
     };
-    let before = reign();
+    let before = leader_and_term();
     set(&proxy, "*", "bandwidth=2MiB");
     flood(&mut cluster.client(before.0));
     set(&proxy, "*", "clear");
-    assert_eq!(reign(), before, "nobody stood for election");
+    assert_eq!(leader_and_term(), before, "nobody stood for election");
 }
 
 /// Two rounds, each of as many writes at once as such a link carries in eight seconds.

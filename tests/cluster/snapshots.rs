@@ -29,8 +29,8 @@ fn fill(client: &mut Client) {
     for first in (0..KEYS).step_by(100) {
         let pairs: Vec<String> =
             (first..first + 100).flat_map(|key| [format!("key:{key}"), value(key)]).collect();
-        let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
-        assert_eq!(client.ask(&words[..]), Reply::ok());
+        let argv: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
+        assert_eq!(client.ask(&argv[..]), Reply::ok());
     }
 }
 

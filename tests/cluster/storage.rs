@@ -52,7 +52,11 @@ pub fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
 
 pub fn start(cluster: Cluster) -> Cluster {
     let cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
-    cluster.with("raft", "snapshot_threshold", 50).with("raft", "snapshot_keep", 0).patient().serving()
+    cluster
+        .with("raft", "snapshot_threshold", 50)
+        .with("raft", "snapshot_keep", 0)
+        .with_long_timeouts()
+        .serving()
 }
 
 fn info(cluster: &Cluster, node: usize, name: &str) -> usize {
@@ -83,8 +87,8 @@ fn cold_values_survive_kills_a_transfer_a_resize_and_a_restore() {
     both(check, &cluster, 3, 10);
     assert_eq!([1, 2, 3, 4].map(|node| cluster.metric(node, "blocking_reads_total")), [0.0; 4]);
 
-    let run = |words: String| {
-        let mut command = quorate_in(scratch.path(), words);
+    let run = |args: String| {
+        let mut command = quorate_in(scratch.path(), args);
         let output =
             command.env("QUORATE_STORE__CACHE_BYTES", CACHE_BYTES.to_string()).output().expect("it runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -187,7 +191,7 @@ fn a_corrupt_value_is_an_error_and_overwriting_it_reads_nothing() {
 #[test]
 fn keys_that_outgrow_the_memory_are_refused_until_some_are_deleted() {
     let mut cluster =
-        Cluster::init("storage-full", 3).with("store", "ram_bytes", "100KiB").patient().serving();
+        Cluster::init("storage-full", 3).with("store", "ram_bytes", "100KiB").with_long_timeouts().serving();
     cluster.kill(3);
     let (mut client, mut count) = (cluster.client(1), 0);
     let is_refused = || {
@@ -204,7 +208,8 @@ fn keys_that_outgrow_the_memory_are_refused_until_some_are_deleted() {
 pub fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster, Vec<String>) {
     let classes = Vec::from_iter(protocols.iter().map(|it| format!("--group={it}:{it}:{it}:")));
     let flags = Vec::from_iter(classes.iter().map(String::as_str).chain(flags.iter().copied()));
-    let cluster = Cluster::init_flags(name, 4, &flags).with("store", "cache_bytes", 0).patient().serving();
+    let cluster =
+        Cluster::init_flags(name, 4, &flags).with("store", "cache_bytes", 0).with_long_timeouts().serving();
     (cluster, protocols.iter().map(|it| format!("{it}:")).chain([String::new()]).collect())
 }
 

@@ -126,7 +126,7 @@ fn every_shard_of_every_node_gets_the_messages_and_elements_of_every_group() {
     let cluster = Cluster::init_flags("streams-groups", 3, &["--partitions", "3", "--shards", "2"])
         .with_group(class)
         .with("client", "notify_keyspace_events", "E$x")
-        .patient()
+        .with_long_timeouts()
         .serving();
     (1..=3).for_each(|node| _ = cluster.client(node).served("DBSIZE"));
     let mut subscribers = [1, 1, 3, 3].map(|node| subscribe(&cluster, node, "PSUBSCRIBE *"));

@@ -14,21 +14,21 @@ use std::time::Duration;
 const WAIT: Duration = Duration::from_secs(60);
 
 /// Whether a command succeeds, and what it prints. It runs in the cluster's directory.
-fn run(cluster: &Cluster, mut program: Command, words: &str) -> (bool, String) {
-    let (code, said) = program.current_dir(&cluster.dir).args(words.split(' ')).printed();
+fn run(cluster: &Cluster, mut program: Command, args: &str) -> (bool, String) {
+    let (code, said) = program.current_dir(&cluster.dir).args(args.split(' ')).printed();
     (code == Some(0), said)
 }
 
-fn ok(cluster: &Cluster, words: &str) -> String {
-    let (is_ok, said) = run(cluster, quorate(), words);
-    assert!(is_ok, "{words}: {said}");
+fn ok(cluster: &Cluster, args: &str) -> String {
+    let (is_ok, said) = run(cluster, quorate(), args);
+    assert!(is_ok, "{args}: {said}");
     said
 }
 
 /// For a command that fails while there is no leader.
-fn eventually(cluster: &Cluster, words: &str) -> String {
-    let attempt = || run(cluster, quorate(), words);
-    await_some(|| Some(attempt()).filter(|(is_ok, _)| *is_ok), || format!("{words}: {}", attempt().1)).1
+fn eventually(cluster: &Cluster, args: &str) -> String {
+    let attempt = || run(cluster, quorate(), args);
+    await_some(|| Some(attempt()).filter(|(is_ok, _)| *is_ok), || format!("{args}: {}", attempt().1)).1
 }
 
 fn connector(cluster: &Cluster, stem: Option<&str>) -> Connector {
@@ -71,11 +71,12 @@ fn started(mut cluster: Cluster) -> Cluster {
 
 #[test]
 fn every_client_and_tool_works_over_tls_and_none_without() {
-    let mut cluster = started(Cluster::init_flags("tls", 3, &["--tls", "--shards", "2"]).patient().with(
-        "placement",
-        "cores",
-        5,
-    ));
+    let mut cluster =
+        started(Cluster::init_flags("tls", 3, &["--tls", "--shards", "2"]).with_long_timeouts().with(
+            "placement",
+            "cores",
+            5,
+        ));
     let (client, endpoint) = (cluster.clients[0].clone(), cluster.admins[0].clone());
     let (mut stream, value) = (open(&connector(&cluster, None), &client).unwrap(), "v".repeat(3 << 20));
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len());
@@ -107,8 +108,8 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
     let load = "-c 8 -t 500ms --warm-up 0s --keys 50 --reads 50 --verify --no-results";
     eventually(&cluster, &format!("bench --endpoints rediss://{client} --cacert ca.crt {load}"));
     if has("redis-cli") && run(&cluster, Command::new("redis-cli"), "--help").1.contains("--tls") {
-        let words = format!("-u rediss://{client} --cacert ca.crt STRLEN k");
-        assert_eq!(run(&cluster, Command::new("redis-cli"), &words).1.trim(), (3 << 20).to_string());
+        let args = format!("-u rediss://{client} --cacert ca.crt STRLEN k");
+        assert_eq!(run(&cluster, Command::new("redis-cli"), &args).1.trim(), (3 << 20).to_string());
     } else {
         crate::skip("redis-cli with TLS is not installed");
     }
@@ -158,12 +159,12 @@ fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothin
     }
     if has("curl") {
         let token = Token::read(&cluster.dir.join("read.token")).unwrap();
-        let words = format!(
+        let args = format!(
             "-sf --noproxy * --cacert ca.crt -u any:{} https://{}/ui",
             token.reveal(),
             cluster.admins[0]
         );
-        assert!(run(&cluster, Command::new("curl"), &words).1.contains("Quorate console"));
+        assert!(run(&cluster, Command::new("curl"), &args).1.contains("Quorate console"));
     } else {
         crate::skip("curl is not installed");
     }
@@ -171,7 +172,7 @@ fn reads_of_the_admin_endpoint_need_a_token_and_the_read_only_one_changes_nothin
 
 #[test]
 fn a_client_certificate_logs_in_the_user_with_its_common_name() {
-    let mut cluster = Cluster::init_flags("tls-users", 1, &["--tls"]).patient();
+    let mut cluster = Cluster::init_flags("tls-users", 1, &["--tls"]).with_long_timeouts();
     cluster.set(1, "tls", "client_certs", "optional");
     cluster.set(1, "client", "password", "secret");
     cluster = started(cluster);
@@ -206,7 +207,7 @@ fn a_client_certificate_logs_in_the_user_with_its_common_name() {
 
 #[test]
 fn certificates_are_required_renewed_and_revoked_without_a_restart() {
-    let mut cluster = Cluster::init_flags("tls-certs", 1, &["--tls"]).patient();
+    let mut cluster = Cluster::init_flags("tls-certs", 1, &["--tls"]).with_long_timeouts();
     cluster.set(1, "tls", "client_certs", "required");
     cluster.set(1, "client", "password", "secret");
     cluster = started(cluster);
@@ -314,11 +315,11 @@ fn fill_a_plaintext_port(threads: i64) {
         let reply = client.call(["AUTH", password]);
         (client, reply)
     };
-    let mut strangers = [(); 4].map(|()| cluster.client(1));
-    strangers.iter_mut().for_each(|stranger| assert!(stranger.call(["PING"]).is_error("NOAUTH")));
+    let mut unauthenticated = [(); 4].map(|()| cluster.client(1));
+    unauthenticated.iter_mut().for_each(|anonymous| assert!(anonymous.call(["PING"]).is_error("NOAUTH")));
     let clients = ["secret"; 4].map(hold);
     assert!(clients.iter().all(|(_, reply)| *reply == Reply::ok()));
-    assert!(strangers.iter_mut().all(|stranger| stranger.reply().is_err()));
+    assert!(unauthenticated.iter_mut().all(|anonymous| anonymous.reply().is_err()));
     assert!(cluster.client(1).reply().unwrap().is_error("ERR max number of clients"));
 }
 
@@ -355,7 +356,7 @@ fn a_cluster_that_is_restored_as_deployed_serves_its_old_clients() {
     let (here, old) = (scratch.path(), scratch.path().join("old"));
     cluster.retire(&old);
     assert!(!String::from_utf8_lossy(&std::fs::read(old.join("b")).unwrap()).contains(password.trim()));
-    let run = |words: &str| quorate().current_dir(here).args(words.split(' ')).printed();
+    let run = |args: &str| quorate().current_dir(here).args(args.split(' ')).printed();
     let (code, said) = run(
         "restore --from old/b --dir new --as-deployed --ca-key old/ca.key --password-file old/client.password",
     );

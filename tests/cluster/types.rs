@@ -21,7 +21,7 @@ fn check(cluster: &Cluster, node: usize, large: &str) {
 
 #[test]
 fn collections_survive_a_snapshot_transfer_and_a_restart() {
-    let mut cluster = start(Cluster::init("types", 3).patient(), "0s");
+    let mut cluster = start(Cluster::init("types", 3).with_long_timeouts(), "0s");
     let behind = cluster.others(cluster.await_leader())[0];
     cluster.kill(behind);
     let (leader, large) = (cluster.await_leader(), "v".repeat(1200 << 10));

@@ -60,12 +60,14 @@ fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
 
 #[test]
 fn raft_waits_for_a_dead_member_until_it_is_excused() {
-    the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init("level", 3).patient());
+    the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init("level", 3).with_long_timeouts());
 }
 
 #[test]
 fn pbft_waits_for_a_dead_member_until_it_is_excused() {
-    the_level_waits_for_a_dead_member_until_it_is_excused(Cluster::init_pbft("level-pbft", 4, 0).patient());
+    the_level_waits_for_a_dead_member_until_it_is_excused(
+        Cluster::init_pbft("level-pbft", 4, 0).with_long_timeouts(),
+    );
 }
 
 fn all_groups_follow_with_a_node_down(name: &str, flags: &str, groups: u32) {
@@ -186,12 +188,12 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
 }
 
 #[test]
-fn a_cluster_with_every_protocol_rolls_from_the_last_release_under_verified_load() {
+fn full_tier_a_cluster_with_every_protocol_rolls_from_the_last_release_under_verified_load() {
     let flags = "--partitions 2 --group b:pbft:b: --group p:multi-paxos:p: --group h:honeybadger:h:";
     rolls_from_the_last_release("upgrade", flags, &["", "b:", "p:", "h:"], 5);
 }
 
 #[test]
-fn pbft_rolls_from_the_last_release_under_verified_load() {
+fn full_tier_pbft_rolls_from_the_last_release_under_verified_load() {
     rolls_from_the_last_release("upgrade-pbft", "--protocol pbft", &[""], 1);
 }

@@ -7,8 +7,8 @@ use std::net::TcpStream;
 
 /// Sends a command whose arguments are separated by spaces. `\s` is a space inside one.
 pub fn call(client: &mut Client, line: &str) -> Reply {
-    let words: Vec<String> = line.split(' ').map(|word| word.replace("\\s", " ")).collect();
-    client.command(&words.iter().map(String::as_str).collect::<Vec<_>>()).expect("the connection is open")
+    let argv: Vec<String> = line.split(' ').map(|word| word.replace("\\s", " ")).collect();
+    client.command(&argv.iter().map(String::as_str).collect::<Vec<_>>()).expect("the connection is open")
 }
 
 #[track_caller]
@@ -68,12 +68,12 @@ const PROBES: &str = "GET K; SET K v; STRLEN K; INCR K; APPEND K v; DEL K; RENAM
 #[test]
 fn acl_commands_and_verdicts_equal_those_of_redis() {
     let Some(mut redis) = Redis::start_recent("users") else { return };
-    let cluster = Cluster::init("users-redis", 1).patient().serving();
+    let cluster = Cluster::init("users-redis", 1).with_long_timeouts().serving();
     let mut ours = Connection::new(TcpStream::connect(&cluster.clients[0]).expect("it listens"));
     let mut differences = Vec::new();
     let mut compare = |line: &str| {
-        let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.replace("\\s", " ").into()).collect();
-        let (found, expected) = (ours.call(&words), redis.connection.call(&words));
+        let argv: Vec<Vec<u8>> = line.split(' ').map(|word| word.replace("\\s", " ").into()).collect();
+        let (found, expected) = (ours.call(&argv), redis.connection.call(&argv));
         if found != expected {
             differences.push(format!("{line}\n   ours: {found}\n  Redis: {expected}"));
         }
@@ -100,7 +100,7 @@ fn acl_commands_and_verdicts_equal_those_of_redis() {
 fn rules_hold_in_every_group_and_inside_other_commands() {
     let cluster = Cluster::init_flags("users-rules", 2, &["--shards", "2"])
         .with_group("name = 'far'\nprotocol = 'raft'\nprefix = 'far:'\nnodes = [1]")
-        .patient()
+        .with_long_timeouts()
         .serving();
     let mut admin = cluster.client(1);
     ok(&mut admin, "ACL SETUSER app on >pw ~a:* ~far:a:* &* +@all -@admin worker=1");
@@ -153,7 +153,7 @@ fn rules_hold_in_every_group_and_inside_other_commands() {
 
 #[test]
 fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
-    let cluster = Cluster::init("users-changes", 2).patient().serving();
+    let cluster = Cluster::init("users-changes", 2).with_long_timeouts().serving();
     let mut admin = cluster.client(2);
     ok(&mut admin, "CONFIG SET notify-keyspace-events KEA");
     ok(&mut admin, "CONFIG SET slowlog-log-slower-than 0");
@@ -186,8 +186,10 @@ fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
 
 #[test]
 fn a_node_that_restarts_or_has_missed_a_change_lets_nobody_in() {
-    let mut cluster =
-        Cluster::init("users-restart", 3).with("raft", "snapshot_threshold", 1000).patient().serving();
+    let mut cluster = Cluster::init("users-restart", 3)
+        .with("raft", "snapshot_threshold", 1000)
+        .with_long_timeouts()
+        .serving();
     cluster.kill(3);
     let mut admin = cluster.client(cluster.await_leader());
     ok(&mut admin, "ACL SETUSER root on >pw ~* &* +@all");
@@ -212,7 +214,7 @@ fn a_node_that_restarts_or_has_missed_a_change_lets_nobody_in() {
 
 #[test]
 fn a_native_client_applies_the_users_of_its_group_and_cannot_change_them() {
-    let cluster = Cluster::init_pbft("users-native", 4, 1).patient().serving();
+    let cluster = Cluster::init_pbft("users-native", 4, 1).with_long_timeouts().serving();
     let mut admin = cluster.client(2);
     ok(&mut admin, "ACL SETUSER app on >pw ~a:* +@all");
     ok(&mut admin, "ACL SETUSER default off");
@@ -246,13 +248,13 @@ fn a_user_that_loses_its_password_is_closed_to_the_network() {
     );
     ok(&mut operator, "ACL SETUSER admin on >secret ~* +@all");
     ok(&mut operator, "ACL SETUSER default nopass");
-    let mut stranger = cluster.client(1);
-    fails(&mut stranger, "GET card", "NOAUTH");
-    fails(&mut stranger, "AUTH sesame", "WRONGPASS");
+    let mut anonymous = cluster.client(1);
+    fails(&mut anonymous, "GET card", "NOAUTH");
+    fails(&mut anonymous, "AUTH sesame", "WRONGPASS");
     let refusal =
         cluster.operator(1, std::time::Duration::from_secs(60)).post_body("/data", b"{}").unwrap_err();
     assert!(refusal.to_string().contains("listens beyond loopback"), "{refusal}");
-    ok(&mut stranger, "AUTH admin secret");
+    ok(&mut anonymous, "AUTH admin secret");
 }
 
 #[test]

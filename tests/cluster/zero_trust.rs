@@ -42,7 +42,7 @@ fn attack(cluster: &Cluster) {
     assert!(intruder.ask("ACL SETUSER intruder on nopass ~* +@all").is_error_with("ctl trust acl"));
 
     let (stolen, version) = (stolen_files(cluster), cluster.ctl_ok("groups list")["version"].clone());
-    for (words, why) in [
+    for (args, why) in [
         ("groups drop --name rules", "operator key"),
         ("groups set-protocol --name rules --to raft", "operator key"),
         ("members add-client --id 70 --key-file client-70.key", "operator key"),
@@ -54,8 +54,8 @@ fn attack(cluster: &Cluster) {
         ("drain --id 1", "403"),
         ("backup --to copy", "403"),
     ] {
-        let (code, said) = quorate_in(&stolen, format!("ctl --config node-4.toml {words}")).printed();
-        assert!(code != Some(0) && said.contains(why), "{words}: {said}");
+        let (code, said) = quorate_in(&stolen, format!("ctl --config node-4.toml {args}")).printed();
+        assert!(code != Some(0) && said.contains(why), "{args}: {said}");
     }
     let shown = cluster.ctl_ok("trust token")[&cluster.admins[3]].as_str().unwrap().to_string();
     assert_eq!(post(cluster, 4, "/flush-delay?to=0s", &shown), "200");

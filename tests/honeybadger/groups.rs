@@ -22,7 +22,7 @@ fn a_group_acknowledges_writes_under_each_attack() {
     for attack in ATTACKS {
         let outcome = run(&[*attack], Strategy::Random);
         assert!(
-            0 < outcome.coverage.count(Reached::Lied) && 0 < outcome.acknowledged,
+            0 < outcome.coverage.count(Reached::FaultyAction) && 0 < outcome.acknowledged,
             "{attack:?}: {outcome:?}"
         );
         let is_noticed = [Attack::Equivocating, Attack::BadShares, Attack::BadShards, Attack::BadCiphertexts];

@@ -82,10 +82,10 @@ pub fn explore<M: Model>(model: &M) -> Report {
         broken: None,
         reached: BTreeSet::new(),
     };
-    let mut level = vec![first];
-    while !level.is_empty() && report.broken.is_none() {
+    let mut frontier = vec![first];
+    while !frontier.is_empty() && report.broken.is_none() {
         let mut next = Vec::new();
-        for state in level {
+        for state in frontier {
             let before = hash(&state);
             for action in model.actions(&state) {
                 report.steps += 1;
@@ -107,7 +107,7 @@ pub fn explore<M: Model>(model: &M) -> Report {
             }
         }
         report.depth += u64::from(!next.is_empty());
-        level = next;
+        frontier = next;
     }
     (report.states, report.took) = (seen.len(), begun.elapsed());
     report

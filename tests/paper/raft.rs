@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Plays a story whose expectations are in its `expect` lines.
-fn story(text: &str) -> String {
+fn play(text: &str) -> String {
     Script::run(text)
 }
 
@@ -43,7 +43,7 @@ expect 3 commit 1
 fn section_3_3_terms_are_exchanged_whenever_servers_communicate() {
     // "if one server's current term is smaller than the other's, then it updates its current term to the larger value. If a
     // candidate or leader discovers that its term is out of date, it immediately reverts to follower state."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0 check_quorum=0\n{LEADER_1}
 timeout 2
 timeout 2
@@ -57,7 +57,7 @@ expect 2 role candidate term 3"
 #[test]
 fn section_3_3_a_request_with_a_stale_term_is_rejected() {
     // "If a server receives a request with a stale term number, it rejects the request."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0 check_quorum=0\n{LEADER_1}
 propose 1 late
 timeout 2
@@ -77,7 +77,7 @@ fn section_3_4_a_server_votes_for_one_candidate_a_term_even_across_a_restart() {
     let both_stand =
         "nodes 3 pre_vote=0\ntimeout 1\ndurable 1\ntimeout 2\ndurable 2\ndeliver 1 3\ndurable 3\n";
     for between in ["", "crash 3\nrestart 3\n"] {
-        let text = story(&format!(
+        let text = play(&format!(
             "{both_stand}{between}deliver 2 3\ndurable 3\ndeliver 3 2\nexpect 2 role candidate term 1"
         ));
         assert!(text.contains("3>2 VoteReply term 1 denied"), "{text}");
@@ -102,7 +102,7 @@ fn section_3_4_time_outs_are_drawn_from_a_fixed_interval() {
 #[test]
 fn section_3_5_a_follower_applies_what_it_learns_is_committed_in_log_order() {
     // "Once a follower learns that a log entry is committed, it applies the entry to its local state machine (in log order)."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 propose 1 a
 propose 1 b
@@ -121,7 +121,7 @@ expect 2 applied 3"
 #[test]
 fn section_3_6_1_a_voter_denies_a_candidate_whose_log_is_behind() {
     // "the voter denies its vote if its own log is more up-to-date than that of the candidate"
-    let text = story(&format!(
+    let text = play(&format!(
         "nodes 3 pre_vote=0 check_quorum=0\n{LEADER_1}
 propose 1 a
 deliver 1 2
@@ -139,7 +139,7 @@ expect 3 role candidate"
 #[test]
 fn section_3_8_no_vote_leaves_before_it_is_durable() {
     // "Each server also persists its current term and vote" before it answers or asks.
-    let text = story(
+    let text = play(
         "nodes 3 pre_vote=0
 timeout 1
 deliver 1 2
@@ -159,7 +159,7 @@ expect 1 role leader",
 fn section_4_2_3_who_hears_a_leader_ignores_other_candidates() {
     // "if a server receives a RequestVote request within the minimum election timeout of hearing from a current leader, it does not
     // update its term or grant its vote."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 timeout 3
 durable 3
@@ -174,7 +174,7 @@ expect 1 term 1 role leader"
 #[test]
 fn section_6_4_a_read_waits_for_an_entry_of_the_own_term() {
     // "If the leader has not yet marked an entry from its current term committed, it waits until it has done so."
-    story(
+    play(
         "nodes 3 pre_vote=0
 timeout 1
 durable 1
@@ -199,7 +199,7 @@ expect 1 reads 1",
 fn section_6_4_a_read_needs_a_round_that_began_after_it() {
     // "The leader needs to make sure it hasn't been superseded by a newer leader of which it is unaware. It issues a new round of
     // heartbeats and waits for their acknowledgments from a majority of the cluster."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 timeout 1
 deliver 1 2
@@ -215,7 +215,7 @@ expect 1 reads 1"
 #[test]
 fn section_6_4_followers_answer_reads_at_the_leaders_index() {
     // "the follower could issue a request to the leader that just asked for a current readIndex"
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 propose 1 a
 deliver 1 2
@@ -237,7 +237,7 @@ expect 3 reads 1 applied 2"
 #[test]
 fn section_6_4_an_answer_to_a_question_of_an_earlier_life_is_not_believed() {
     // Not in the thesis, whose questions have no numbers: the read index of an earlier life is older than this life's reads.
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 read 3
 deliver 3 1
@@ -268,7 +268,7 @@ expect 3 reads 1 applied 2"
 fn section_9_6_a_candidate_that_could_not_win_keeps_its_term() {
     // "a candidate would only increment its term if it first learned from a majority of the cluster that they would be willing to
     // grant the candidate their votes"
-    story(
+    play(
         "nodes 3
 run 400
 expect 2 role leader term 1
@@ -283,7 +283,7 @@ expect 2 role leader term 1",
 fn section_10_2_1_a_leader_may_commit_before_its_own_write_is_done() {
     // "The leader may even commit an entry before it has been written to its own disk, if a majority of followers have written it to
     // their disks; this is still safe."
-    story(&format!(
+    play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 propose 1 a
 deliver 1 2

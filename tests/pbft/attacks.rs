@@ -4,7 +4,7 @@
 use super::setting;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_sim::byzantine::Attack;
-use quorate_sim::{Fault, Faults, Options, ProtocolName, Reached, Siege, World, violation};
+use quorate_sim::{AttackOutcome, Fault, Faults, Options, ProtocolName, Reached, World, violation};
 
 /// In the worlds of 1 and 2 clients ask for little.
 const FIRST: u64 = 3;
@@ -20,78 +20,80 @@ fn nodes_of(ids: &[u8]) -> NodeSet {
 /// Who lies, and how.
 struct Case<'a> {
     nodes: usize,
-    liars: &'a [u8],
+    attackers: &'a [u8],
     attacks: &'a [Attack],
     faults: Faults,
     events: u64,
 }
 
 impl Case<'_> {
-    fn run(&self, seed: u64) -> Siege {
-        let Case { nodes, liars, attacks, faults, events } = *self;
+    fn run(&self, seed: u64) -> AttackOutcome {
+        let Case { nodes, attackers, attacks, faults, events } = *self;
         let options =
             Options { protocol: ProtocolName::Pbft, nodes: Some(nodes), faults, ..Options::of(events) };
-        let ran = violation::catch(|| World::run_among(seed, &options, nodes_of(liars), attacks));
+        let ran = violation::catch(|| World::run_among(seed, &options, nodes_of(attackers), attacks));
         ran.unwrap_or_else(|violation| {
-            panic!("{attacks:?} by {liars:?} of {nodes}, seed {seed}: {violation}")
+            panic!("{attacks:?} by {attackers:?} of {nodes}, seed {seed}: {violation}")
         })
     }
     /// Runs of some seeds.
-    fn runs(&self, seeds: u64) -> Vec<Siege> {
+    fn runs(&self, seeds: u64) -> Vec<AttackOutcome> {
         let first = setting("QUORATE_PBFT_SEED", FIRST);
         (first..first + setting("QUORATE_SEEDS", seeds)).map(|seed| self.run(seed)).collect()
     }
     /// Runs until a world has offered an occasion to lie.
-    fn runs_to_a_lie(&self) -> Vec<Siege> {
-        let mut sieges = Vec::new();
+    fn runs_until_attack(&self) -> Vec<AttackOutcome> {
+        let mut outcomes = Vec::new();
         for seed in FIRST..FIRST + TRIES {
-            sieges.push(self.run(seed));
-            if sieges.last().is_some_and(has_lied) {
-                return sieges;
+            outcomes.push(self.run(seed));
+            if outcomes.last().is_some_and(has_attacked) {
+                return outcomes;
             }
         }
-        panic!("{:?} by {:?} of {}: no occasion in {TRIES} worlds", self.attacks, self.liars, self.nodes);
+        panic!("{:?} by {:?} of {}: no occasion in {TRIES} worlds", self.attacks, self.attackers, self.nodes);
     }
 }
 
-fn has_lied(siege: &Siege) -> bool {
-    0 < siege.besieged.coverage.count(Reached::Lied)
+fn has_attacked(outcome: &AttackOutcome) -> bool {
+    0 < outcome.besieged.coverage.count(Reached::FaultyAction)
 }
 
 /// Nothing else goes wrong.
-fn calm(seeds: u64, nodes: usize, liars: &[u8], attack: Attack) -> Vec<Siege> {
-    Case { nodes, liars, attacks: &[attack], faults: Faults::NONE, events: EVENTS }.runs(seeds)
+fn calm(seeds: u64, nodes: usize, attackers: &[u8], attack: Attack) -> Vec<AttackOutcome> {
+    Case { nodes, attackers, attacks: &[attack], faults: Faults::NONE, events: EVENTS }.runs(seeds)
 }
 
 /// One of four lies, among other faults.
-fn among(seeds: u64, liar: u8, attacks: &[Attack], faults: Faults, events: u64) -> Vec<Siege> {
-    Case { nodes: 4, liars: &[liar], attacks, faults, events }.runs(seeds)
+fn among(seeds: u64, attacker: u8, attacks: &[Attack], faults: Faults, events: u64) -> Vec<AttackOutcome> {
+    Case { nodes: 4, attackers: &[attacker], attacks, faults, events }.runs(seeds)
 }
 
 /// Clients were served before anything was healed.
-fn serve(sieges: &[Siege]) {
-    assert!(sieges.iter().any(|siege| 0 < siege.besieged.acknowledged), "no client got an answer");
+fn serve(outcomes: &[AttackOutcome]) {
+    assert!(outcomes.iter().any(|outcome| 0 < outcome.besieged.acknowledged), "no client got an answer");
 }
 
 /// They were, and there were lies.
-fn endure(sieges: &[Siege]) {
-    assert!(sieges.iter().any(has_lied), "nobody lied");
-    serve(sieges);
+fn endure(outcomes: &[AttackOutcome]) {
+    assert!(outcomes.iter().any(has_attacked), "nobody lied");
+    serve(outcomes);
 }
 
 /// These need an occasion that calm worlds do not offer: a change of views, somebody who is far behind. Few others do.
 const OCCASIONAL: [Attack; 3] = [Attack::FalseChanges, Attack::OmitsPrepared, Attack::PoisonedState];
 
-fn every_attack(nodes: usize, liars: &[u8], events: u64, seeds: u64) {
+fn every_attack(nodes: usize, attackers: &[u8], events: u64, seeds: u64) {
     for attack in Attack::ALL.iter().filter(|attack| !attack.is_of_a_store()) {
-        let case = Case { nodes, liars, attacks: &[*attack], faults: Faults::NONE, events };
-        let broken = Faults::NONE.with(Fault::Partition).with(Fault::Crash);
+        let case = Case { nodes, attackers, attacks: &[*attack], faults: Faults::NONE, events };
+        let broken = Faults::NONE.with(Fault::Split).with(Fault::Crash);
         match attack {
             // No word is false there, only late.
             Attack::Parting => serve(&Case { faults: broken, ..case }.runs(seeds)),
             // Of four it has a test of its own, and of sixteen hardly anybody ever falls behind all others.
             Attack::PoisonedState if nodes != 7 => serve(&Case { faults: broken, ..case }.runs(seeds)),
-            attack if OCCASIONAL.contains(attack) => endure(&Case { faults: broken, ..case }.runs_to_a_lie()),
+            attack if OCCASIONAL.contains(attack) => {
+                endure(&Case { faults: broken, ..case }.runs_until_attack())
+            }
             _ => endure(&case.runs(seeds)),
         }
     }
@@ -108,31 +110,36 @@ fn seven_replicas_endure_two_liars_whatever_they_do() {
 }
 
 #[test]
-fn sixteen_replicas_endure_five_liars_whatever_they_do() {
+fn full_tier_sixteen_replicas_endure_five_liars_whatever_they_do() {
     every_attack(16, &[1, 2, 3, 9, 16], 20_000, 2);
 }
 
 #[test]
 fn byzantine_node_is_detected_and_nobody_else_is() {
-    let sieges = calm(12, 4, &[1], Attack::Equivocating);
-    endure(&sieges);
-    let liar = nodes_of(&[1]);
-    assert!(sieges.iter().all(|siege| [NodeSet::default(), liar].contains(&siege.healed.convicted)));
-    assert!(sieges.iter().any(|siege| siege.healed.convicted == liar), "nobody has proof of what it did");
+    let outcomes = calm(12, 4, &[1], Attack::Equivocating);
+    endure(&outcomes);
+    let attacker = nodes_of(&[1]);
+    assert!(
+        outcomes.iter().all(|outcome| [NodeSet::default(), attacker].contains(&outcome.healed.proven_faulty))
+    );
+    assert!(
+        outcomes.iter().any(|outcome| outcome.healed.proven_faulty == attacker),
+        "nobody has proof of what it did"
+    );
 }
 
 #[test]
 fn equivocating_primary_loses_its_view() {
     // In worlds in which it keeps that for as long as it does not lie.
     let honest = calm(12, 4, &[1], Attack::PoisonedState);
-    let sieges = calm(12, 4, &[1], Attack::Equivocating);
-    let steady = honest.iter().zip(&sieges).filter(|(honest, _)| honest.besieged.term == 0);
-    let sieges: Vec<Siege> = steady.map(|(_, siege)| *siege).collect();
-    endure(&sieges);
+    let outcomes = calm(12, 4, &[1], Attack::Equivocating);
+    let steady = honest.iter().zip(&outcomes).filter(|(honest, _)| honest.besieged.term == 0);
+    let outcomes: Vec<AttackOutcome> = steady.map(|(_, outcome)| *outcome).collect();
+    endure(&outcomes);
     // Where nothing is signed there is no proof.
-    let known = sieges.iter().filter(|siege| siege.besieged.convicted == nodes_of(&[1]));
-    let lost = known.clone().filter(|siege| 0 < siege.besieged.term).count();
-    assert!(0 < lost && lost == known.count(), "{sieges:?}");
+    let known = outcomes.iter().filter(|outcome| outcome.besieged.proven_faulty == nodes_of(&[1]));
+    let lost = known.clone().filter(|outcome| 0 < outcome.besieged.term).count();
+    assert!(0 < lost && lost == known.count(), "{outcomes:?}");
 }
 
 #[test]
@@ -144,42 +151,45 @@ fn primary_that_leaves_some_out_stops_nobody() {
 /// Node 2 leads the view that begins when node 1 is cut off.
 #[test]
 fn primary_that_omits_a_prepared_certificate_is_not_believed() {
-    let faults = Faults::NONE.with(Fault::Partition).with(Fault::Delay);
-    let sieges = among(16, 2, &[Attack::OmitsPrepared], faults, 6_000);
+    let faults = Faults::NONE.with(Fault::Split).with(Fault::Delay);
+    let outcomes = among(16, 2, &[Attack::OmitsPrepared], faults, 6_000);
     // It tells no other lie, and what it has signed is proof.
-    assert!(sieges.iter().any(|siege| siege.healed.convicted == nodes_of(&[2])), "no view came to it");
+    assert!(
+        outcomes.iter().any(|outcome| outcome.healed.proven_faulty == nodes_of(&[2])),
+        "no view came to it"
+    );
 }
 
 #[test]
 fn lying_checkpoint_is_outvoted() {
-    let sieges = calm(8, 4, &[3], Attack::FalseCheckpoints);
-    endure(&sieges);
-    assert!(sieges.iter().any(|siege| siege.healed.accused == nodes_of(&[3])));
+    let outcomes = calm(8, 4, &[3], Attack::FalseCheckpoints);
+    endure(&outcomes);
+    assert!(outcomes.iter().any(|outcome| outcome.healed.accused == nodes_of(&[3])));
 }
 
 #[test]
 fn poisoned_state_transfer_is_not_installed() {
-    let faults = Faults::NONE.with(Fault::Partition).with(Fault::Crash);
+    let faults = Faults::NONE.with(Fault::Split).with(Fault::Crash);
     // Few worlds have somebody who asks the liar for a whole state.
-    let by = |liar| among(96, liar, &[Attack::PoisonedState], faults, 8_000);
-    let sieges = [by(1), by(2)];
-    let saw = |(liar, sieges): (u8, &Vec<Siege>)| {
-        sieges.iter().filter(|siege| siege.healed.accused == nodes_of(&[liar])).count()
+    let by = |attacker| among(96, attacker, &[Attack::PoisonedState], faults, 8_000);
+    let outcomes = [by(1), by(2)];
+    let saw = |(attacker, outcomes): (u8, &Vec<AttackOutcome>)| {
+        outcomes.iter().filter(|outcome| outcome.healed.accused == nodes_of(&[attacker])).count()
     };
-    let seen: usize = (1..).zip(&sieges).map(saw).sum();
+    let seen: usize = (1..).zip(&outcomes).map(saw).sum();
     println!("{seen} worlds saw through it");
     assert!(0 < seen, "nobody saw through it");
-    let sieges = sieges.concat();
-    endure(&sieges);
-    let is_installed = |siege: &Siege| 0 < siege.healed.coverage.count(Reached::Installed);
-    assert!(sieges.iter().any(is_installed), "nobody was behind by a whole state");
+    let outcomes = outcomes.concat();
+    endure(&outcomes);
+    let is_installed = |outcome: &AttackOutcome| 0 < outcome.healed.coverage.count(Reached::Installed);
+    assert!(outcomes.iter().any(is_installed), "nobody was behind by a whole state");
 }
 
 #[test]
 fn forged_requests_stop_nobody_else() {
-    let sieges = calm(8, 4, &[4], Attack::ForgedRequests);
-    endure(&sieges);
-    assert!(sieges.iter().any(|siege| siege.healed.accused == nodes_of(&[4])));
+    let outcomes = calm(8, 4, &[4], Attack::ForgedRequests);
+    endure(&outcomes);
+    assert!(outcomes.iter().any(|outcome| outcome.healed.accused == nodes_of(&[4])));
 }
 
 #[test]
@@ -202,6 +212,6 @@ fn mutated_messages_break_nothing() {
 fn all_attacks_together_under_all_faults_break_no_promise() {
     let all: Vec<Attack> = Attack::ALL.iter().copied().filter(|attack| *attack != Attack::Silent).collect();
     let faults = Faults::ALL.without(Fault::Reconfigure);
-    let sieges = among(6, 2, &all, faults, 6_000);
-    assert!(sieges.iter().any(|siege| 0 < siege.healed.committed));
+    let outcomes = among(6, 2, &all, faults, 6_000);
+    assert!(outcomes.iter().any(|outcome| 0 < outcome.healed.committed));
 }

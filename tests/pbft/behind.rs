@@ -1,17 +1,17 @@
 //! A replica that was away for longer than the others' memory reaches.
 
+use super::cases;
 use super::clients::{CLIENT, Group, LONG, OTHER, batch, batch_of};
-use super::stories;
 use quorate_core::base::{Body, Digest, Instant, NodeId, Slot, Stamp, Term, View};
 use quorate_core::crypto::Signature;
 use quorate_core::protocol::Input;
 use quorate_core::protocol::pbft::Options;
-use quorate_core::wire::hop::StateHead;
+use quorate_core::wire::hop::SnapshotMeta;
 use quorate_core::wire::pbft::{self, Message, Status, Vote};
 use quorate_core::wire::{Entry, Message as Any};
 use quorate_sim::byzantine::sign;
 use quorate_sim::host::keys;
-use quorate_sim::pbft_cluster::{Letter, Seat, Table};
+use quorate_sim::pbft_cluster::{Envelope, SimReplica, Table};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -56,9 +56,9 @@ fn as_many_come_at_a_time_as_fit_into_a_message() {
 /// Something comes all the time, and never enough: whoever waited for silence would wait for ever.
 #[test]
 fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
-    let mut table = Table::of(4, &stories::options());
+    let mut table = Table::of(4, &cases::options());
     let vote = Vote { slot: Slot(64), digest: Digest([7; 32]) };
-    let behind = &mut table.seats[3];
+    let behind = &mut table.replicas[3];
     let (mut now, mut sources) = (table.now, BTreeSet::new());
     while sources.len() < 3 {
         // Each has 1.6 s: the second no more than the first, for both may lie.
@@ -69,11 +69,13 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
             behind.hear(now, node, sign(&keys(node, 4), checkpoint));
         }
         behind.tick(now);
-        let asks = |letter: &Letter| matches!(letter.message, Message::PieceWant { .. });
-        if let Some(Letter { to, message, .. }) = std::mem::take(&mut behind.mail).into_iter().rfind(asks) {
-            let Message::PieceWant { slot, offset, round, .. } = message else { unreachable!("just looked") };
+        let asks = |envelope: &Envelope| matches!(envelope.message, Message::ChunkRequest { .. });
+        if let Some(Envelope { to, message, .. }) = std::mem::take(&mut behind.mail).into_iter().rfind(asks) {
+            let Message::ChunkRequest { slot, offset, round, .. } = message else {
+                unreachable!("just looked")
+            };
             let (stamp, total, body) = (Stamp(1), 1 << 20, Body::new(vec![1].into()));
-            behind.hear(now, to, Message::Piece { round, slot, stamp, offset, total, body });
+            behind.hear(now, to, Message::Chunk { round, slot, stamp, offset, total, body });
             sources.insert(to);
         }
     }
@@ -82,14 +84,14 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
 /// Native clients that wait for a quorum's replies wait for its own.
 #[test]
 fn whom_a_primary_leaves_out_asks_at_once_for_what_the_others_decide() {
-    let mut table = Table::of(4, &stories::options());
+    let mut table = Table::of(4, &cases::options());
     let is_heard = |from, to| (from, to) != (0, 3);
     for sequence in 1..=20 {
-        let batch = table.seats[1].batch(sequence, b"x");
+        let batch = table.replicas[1].batch(sequence, b"x");
         table.ask(&batch, 0..4);
         table.run(is_heard);
         let soon = table.now.after(Duration::from_millis(20));
-        while table.seats[3].core.executed() < Slot(sequence) {
+        while table.replicas[3].core.executed() < Slot(sequence) {
             assert!(table.now < soon, "{sequence} is not executed");
             table.pass();
             table.run(is_heard);
@@ -99,25 +101,25 @@ fn whom_a_primary_leaves_out_asks_at_once_for_what_the_others_decide() {
 
 /// The last of four, far behind.
 struct Behind {
-    seat: Seat,
+    replica: SimReplica,
     now: Instant,
 }
 
 impl Behind {
     fn new() -> Behind {
-        let mut table = Table::of(4, &stories::options());
-        Behind { seat: table.seats.remove(3), now: table.now }
+        let mut table = Table::of(4, &cases::options());
+        Behind { replica: table.replicas.remove(3), now: table.now }
     }
     /// Lets time pass until it asks for (part of) a state: whom, for which and in which round.
     fn asks(&mut self) -> (NodeId, Slot, u64) {
         for _ in 0..100 {
-            for letter in std::mem::take(&mut self.seat.mail) {
-                if let Message::PieceWant { slot, round, .. } = letter.message {
-                    return (letter.to, slot, round);
+            for envelope in std::mem::take(&mut self.replica.mail) {
+                if let Message::ChunkRequest { slot, round, .. } = envelope.message {
+                    return (envelope.to, slot, round);
                 }
             }
             self.now = self.now.after(Duration::from_millis(50));
-            self.seat.tick(self.now);
+            self.replica.tick(self.now);
         }
         panic!("it asks for nothing")
     }
@@ -126,12 +128,12 @@ impl Behind {
         for node in (1..=3).map(NodeId) {
             let vote = Vote { slot: Slot(slot), digest: Digest([7; 32]) };
             let checkpoint = Message::Checkpoint { vote, signature: Signature::NONE, kept: true };
-            self.seat.hear(self.now, node, sign(&keys(node, 4), checkpoint));
+            self.replica.hear(self.now, node, sign(&keys(node, 4), checkpoint));
         }
     }
     fn answers(&mut self, (from, slot, round): (NodeId, Slot, u64), bytes: &'static [u8]) {
         let (stamp, offset, total, body) = (Stamp(1), 0, bytes.len() as u64, Body::new(bytes.into()));
-        self.seat.hear(self.now, from, Message::Piece { round, slot, stamp, offset, total, body });
+        self.replica.hear(self.now, from, Message::Chunk { round, slot, stamp, offset, total, body });
     }
 }
 
@@ -148,9 +150,9 @@ fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
     }
     assert_eq!(behind.asks().1, Slot(96));
     // What the keeper was still taking in counts all the same.
-    let (slot, term, stamp, head) = (Slot(64), Term(0), Stamp(1), StateHead::default());
-    behind.seat.step(behind.now, Input::Installed { slot, term, stamp, bytes: 1, head });
-    assert_eq!(behind.seat.core.executed(), Slot(64));
+    let (slot, term, stamp, meta) = (Slot(64), Term(0), Stamp(1), SnapshotMeta::default());
+    behind.replica.step(behind.now, Input::Installed { slot, term, stamp, bytes: 1, meta });
+    assert_eq!(behind.replica.core.executed(), Slot(64));
 }
 
 /// Large states take long to copy and to take in. Whoever asked for another meanwhile would never have one.
@@ -172,30 +174,29 @@ fn the_same_state_is_asked_for_while_the_keeper_is_at_work() {
 #[test]
 fn large_values_make_no_long_log_and_whoever_was_away_is_given_the_state_above_which_it_begins() {
     let (snapshot_bytes, value) = (1_000, [7; 100]);
-    let options =
-        Options { snapshot_every: 1024, snapshot_bytes, cache_entries_max: 8, ..stories::options() };
+    let options = Options { snapshot_every: 1024, snapshot_bytes, cache_entries_max: 8, ..cases::options() };
     let mut table = Table::of(4, &options);
     for sequence in 1..=100 {
-        let batch = table.seats[1].batch(sequence, &value);
+        let batch = table.replicas[1].batch(sequence, &value);
         table.ask(&batch, 0..3);
         table.run(|from, to| from != 3 && to != 3);
-        for seat in &mut table.seats[..3] {
-            let bytes = seat.log_bytes() as u64;
+        for replica in &mut table.replicas[..3] {
+            let bytes = replica.log_bytes() as u64;
             assert!(bytes < snapshot_bytes + 2 * options.checkpoint_every * 100, "{bytes} at {sequence}");
         }
     }
     // A power failure makes nobody forget which slots these were.
     let now = table.now;
-    table.seats[..3].iter_mut().for_each(|seat| seat.restart(now));
-    let (newest, mut asked) = (table.seats[0].snapshot(), None);
+    table.replicas[..3].iter_mut().for_each(|replica| replica.restart(now));
+    let (newest, mut asked) = (table.replicas[0].snapshot(), None);
     let end = now.after(Duration::from_secs(2));
     while table.now < end && asked.is_none() {
         table.pass();
-        table.run_with(stories::everybody, |_, letter| {
-            if let Message::PieceWant { slot, .. } = letter.message {
+        table.run_with(cases::everybody, |_, envelope| {
+            if let Message::ChunkRequest { slot, .. } = envelope.message {
                 asked = asked.or(Some(slot));
             }
-            Some(letter)
+            Some(envelope)
         });
     }
     assert_eq!(asked, Some(newest));
@@ -222,7 +223,7 @@ fn value_after_value_comes_without_a_standstill() {
 }
 
 /// A liar that says every few milliseconds where it stands, and what a correct replica does for that in a second.
-fn asked_by_a_liar(mut stands: impl FnMut(u64) -> u64) -> Group {
+fn asked_by_attacker(mut stands: impl FnMut(u64) -> u64) -> Group {
     let mut group = group(1 << 20);
     group.cut = Some(NodeId(4));
     (1..=200).for_each(|sequence| assert_eq!(group.propose(batch(sequence)), None));
@@ -238,9 +239,9 @@ fn asked_by_a_liar(mut stands: impl FnMut(u64) -> u64) -> Group {
 #[test]
 fn who_asks_for_the_same_again_and_again_does_not_make_others_read_it_as_often() {
     let pauses = 1_000 / (Options::default().request_timeout.as_millis() / 8) as usize;
-    let same = asked_by_a_liar(|_| 0).reads;
+    let same = asked_by_attacker(|_| 0).reads;
     assert!((2..=pauses + 1).contains(&same), "{same}");
-    let rising = asked_by_a_liar(|step| step).reads;
+    let rising = asked_by_attacker(|step| step).reads;
     assert!((2..=200 / 16 + pauses + 1).contains(&rising), "{rising}");
 }
 
@@ -251,13 +252,13 @@ fn a_value_does_not_go_to_one_peer_as_often_as_that_asks_for_it() {
     assert_eq!(group.propose(batch(1)), None);
     let vote = |entry| Vote { slot: Slot(1), digest: pbft::digest(entry) };
     let votes: Vec<Vote> = group.values[0].values().map(vote).collect();
-    let mut told = 0;
+    let mut delivered = 0;
     for _ in 0..50 {
         let want = Message::Want { votes: votes.clone() };
         group.tell(2, Input::Receive { from: NodeId(4), message: want });
-        told += group.outs[1].sends.drain(..).count();
+        delivered += group.outs[1].sends.drain(..).count();
     }
-    assert_eq!(told, 1);
+    assert_eq!(delivered, 1);
     group.wait(2 * Options::default().status_every);
     group.tell(2, Input::Receive { from: NodeId(4), message: Message::Want { votes } });
     assert_eq!(group.outs[1].sends.len(), 1, "that may have been lost");
@@ -346,24 +347,24 @@ fn values_that_one_replica_alone_shows_find_room_for_two_answers() {
 
 #[test]
 fn a_large_state_is_saved_rarely_and_its_snapshot_stays_attested() {
-    let options = Options { cache_entries_max: 8, ..stories::options() };
+    let options = Options { cache_entries_max: 8, ..cases::options() };
     let (mut table, mut saved) = (Table::of(4, &options), BTreeSet::new());
-    table.seats.iter_mut().for_each(|seat| seat.state_bytes = 1 << 30);
+    table.replicas.iter_mut().for_each(|replica| replica.state_bytes = 1 << 30);
     for sequence in 1..=62 * options.snapshot_every {
-        let batch = table.seats[1].batch(sequence, b"x");
+        let batch = table.replicas[1].batch(sequence, b"x");
         table.ask(&batch, 0..3);
         table.run(|from, to| from != 3 && to != 3);
-        saved.insert(table.seats[0].snapshot().0 / options.snapshot_every);
+        saved.insert(table.replicas[0].snapshot().0 / options.snapshot_every);
     }
     assert_eq!(saved, BTreeSet::from([0, 1, 2, 4, 8, 16, 32]));
-    let (snapshot, mut voices) = (table.seats[0].snapshot(), 0);
+    let (snapshot, mut votes) = (table.replicas[0].snapshot(), 0);
     let end = table.now.after(Duration::from_secs(2));
-    while table.now < end && voices < 3 {
+    while table.now < end && votes < 3 {
         table.pass();
-        table.run_with(stories::everybody, |_, letter| {
-voices += usize::from(matches!(letter.message, Message::Checkpoint { vote, kept: true, .. } if vote.slot == snapshot));
-Some(letter)
+        table.run_with(cases::everybody, |_, envelope| {
+votes += usize::from(matches!(envelope.message, Message::Checkpoint { vote, kept: true, .. } if vote.slot == snapshot));
+Some(envelope)
 });
     }
-    assert!(3 <= voices, "the replica that was away hears of that state {voices} times");
+    assert!(3 <= votes, "the replica that was away hears of that state {votes} times");
 }

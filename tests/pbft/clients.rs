@@ -4,7 +4,7 @@ use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Origin, Slot,
 use quorate_core::crypto::{Keyring, Signature, SigningKey};
 use quorate_core::protocol::pbft::{Options, Pbft, Setup};
 use quorate_core::protocol::{
-    DigestAt, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, RefusalKind, Ship, Target,
+    DigestAt, DiskRead, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, RefusalKind, Target,
 };
 use quorate_core::wire::pbft::{Message, Note, signed_batch};
 use quorate_core::wire::{self, Batch, Entry, Record};
@@ -55,9 +55,9 @@ impl Group {
             let (group, options) = (GROUP_ONE, options.clone());
             let keys = Keyring::new(key(me), known);
             let members = (1..=replicas).map(NodeId).collect();
-            let (cluster, anchor, state) = Default::default();
+            let (cluster, start_epoch, state) = Default::default();
             Pbft::new(
-                Setup { cluster, group, me, members, anchor, state, boot: 1, options, keys },
+                Setup { cluster, group, me, members, start_epoch, state, boot: 1, options, keys },
                 Instant::ZERO,
             )
         };
@@ -108,7 +108,7 @@ impl Group {
                     let digest = Digest::of(&slot.0.to_le_bytes());
                     core.step(self.now, Input::Digested { slot, digest }, out);
                 }
-                for Ship { job, fetch, .. } in std::mem::take(&mut out.ships) {
+                for DiskRead { job, fetch, .. } in std::mem::take(&mut out.ships) {
                     self.reads += 1;
                     let found = entries(&self.values[at], &fetch);
                     core.step(self.now, Input::Fetched { job, found }, out);
@@ -162,7 +162,7 @@ impl Group {
     /// Everybody hears of a batch.
     pub(super) fn hear_all(&mut self, batch: &Batch) {
         for replica in 1..=REPLICAS {
-            self.tell(replica, Input::Heard { from: batch.origin.node, batch: batch.clone() });
+            self.tell(replica, Input::Request { from: batch.origin.node, batch: batch.clone() });
         }
     }
     pub(super) fn now(&self) -> Instant {
@@ -199,7 +199,7 @@ pub(super) fn batch(sequence: u64) -> Batch {
 pub(super) fn batch_of(node: NodeId, sequence: u64) -> Batch {
     let origin = Origin { node, lane: 0, boot: 1 };
     let body = Body::new(b"commands".to_vec().into());
-    let mut batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
+    let mut batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
     batch.signature = key(node).sign(&signed_batch(GROUP_ONE, &batch));
     batch
 }
@@ -210,9 +210,9 @@ fn who_asks_for_more_than_all_others_keeps_nobody_waiting() {
     let mut group = Group::with(&Options::default());
     let (greedy, modest) = (NodeId(4), NodeId(3));
     (1..=100).for_each(|sequence| {
-        group.tell(1, Input::Heard { from: greedy, batch: batch_of(greedy, sequence) });
+        group.tell(1, Input::Request { from: greedy, batch: batch_of(greedy, sequence) });
     });
-    group.tell(1, Input::Heard { from: modest, batch: batch_of(modest, 1) });
+    group.tell(1, Input::Request { from: modest, batch: batch_of(modest, 1) });
     group.run();
     let ordered = group.batches(2);
     let place = ordered.iter().position(|batch| *batch == (modest, 1)).expect("it was ordered");
@@ -226,7 +226,7 @@ fn what_finds_its_share_full_is_ordered_when_there_is_room_again() {
     let (greedy, clock) = (NodeId(4), Stamp(1));
     group.tell(1, Input::Propose { batch: batch_of(greedy, 1), clock });
     (2..=4).for_each(|sequence| {
-        group.tell(2, Input::Heard { from: greedy, batch: batch_of(greedy, sequence) });
+        group.tell(2, Input::Request { from: greedy, batch: batch_of(greedy, sequence) });
     });
     group.run();
     assert_eq!(group.batches(3), [1, 2, 3, 4].map(|sequence| (greedy, sequence)));
@@ -246,7 +246,7 @@ fn big_mac_client_costs_no_slot_and_no_view() {
         let why = if is_unsigned { RefusalKind::Unsigned } else { RefusalKind::Void };
         assert_eq!(group.propose(bad.clone()), Some(why), "no slot is assigned to it");
         (2..=REPLICAS)
-            .for_each(|backup| group.tell(backup, Input::Heard { from: CLIENT, batch: bad.clone() }));
+            .for_each(|backup| group.tell(backup, Input::Request { from: CLIENT, batch: bad.clone() }));
         group.run();
         assert!(
             is_unsigned || group.propose(batch(2)) == Some(RefusalKind::Overloaded),
@@ -289,7 +289,7 @@ fn who_goes_on_forging_is_listened_to_ever_more_rarely_and_forgiven_when_it_stop
 #[test]
 fn a_request_that_only_one_backup_hears_is_ordered() {
     let mut group = Group::new();
-    group.tell(3, Input::Heard { from: CLIENT, batch: batch(1) });
+    group.tell(3, Input::Request { from: CLIENT, batch: batch(1) });
     group.run();
     (1..=REPLICAS)
         .for_each(|replica| assert_eq!(group.batches(replica), [], "the primary may have heard it too"));
@@ -301,7 +301,7 @@ fn a_request_that_only_one_backup_hears_is_ordered() {
 #[test]
 fn a_client_that_does_not_reach_the_primary_costs_a_busy_group_no_view() {
     let mut group = Group::new();
-    (2..=REPLICAS).for_each(|backup| group.tell(backup, Input::Heard { from: CLIENT, batch: batch(1) }));
+    (2..=REPLICAS).for_each(|backup| group.tell(backup, Input::Request { from: CLIENT, batch: batch(1) }));
     // What is executed meanwhile puts off statuses, and with them whatever is done at their time.
     for sequence in 1..=100 {
         assert_eq!(group.propose(batch_of(NodeId(1), sequence)), None);
@@ -319,7 +319,7 @@ fn replayed_request_is_neither_ordered_nor_waited_for_again() {
     for replayed in [batch(1), batch(2), batch(1)] {
         assert_eq!(group.propose(replayed.clone()), Some(RefusalKind::Void));
         (2..=REPLICAS)
-            .for_each(|backup| group.tell(backup, Input::Heard { from: CLIENT, batch: replayed.clone() }));
+            .for_each(|backup| group.tell(backup, Input::Request { from: CLIENT, batch: replayed.clone() }));
         group.run();
     }
     group.wait(LONG);

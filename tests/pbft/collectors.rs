@@ -1,16 +1,16 @@
 //! Votes by way of the primary, told at a table: what it costs, and what becomes of a group whose collector, or one of whose voters, lies.
 
+use crate::pbft::cases::{everybody, options};
 use crate::pbft::fast::{executed, fast};
-use crate::pbft::stories::{everybody, options};
 use quorate_core::base::{GROUP_ONE, NodeId, View};
 use quorate_core::crypto::Mac;
-use quorate_core::protocol::pbft::{LEISURE, Options};
+use quorate_core::protocol::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::wire::pbft::{
-    Ballot, Certificate, Collected, Message, Phase, Status, Vote, digest, tagged_vote,
+    Certificate, Collected, MacVotes, Message, Phase, Status, Vote, digest, vote_mac_input,
 };
 use quorate_core::wire::{Batch, Entry};
 use quorate_sim::host::keys;
-use quorate_sim::pbft_cluster::{Letter, Table};
+use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -23,12 +23,16 @@ fn table() -> Table {
 }
 
 /// A request is ordered while `read` sees each letter first. How many standstills that took.
-fn order(table: &mut Table, sequence: u64, mut read: impl FnMut(usize, Letter) -> Option<Letter>) -> usize {
-    let batch = table.seats[1].batch(sequence, &[sequence as u8]);
+fn order(
+    table: &mut Table,
+    sequence: u64,
+    mut read: impl FnMut(usize, Envelope) -> Option<Envelope>,
+) -> usize {
+    let batch = table.replicas[1].batch(sequence, &[sequence as u8]);
     table.ask(&batch, 0..NODES);
     table.run_with(everybody, &mut read);
     for standstills in 0..100 {
-        if table.seats.iter().all(|seat| seat.machine.last_of(batch.origin) == sequence) {
+        if table.replicas.iter().all(|replica| replica.machine.last_of(batch.origin) == sequence) {
             return standstills;
         }
         table.pass();
@@ -42,9 +46,9 @@ fn order(table: &mut Table, sequence: u64, mut read: impl FnMut(usize, Letter) -
 #[test]
 fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     let (mut table, mut said) = (table(), 0);
-    let standstills = order(&mut table, 1, |_, letter| {
-        said += usize::from(!matches!(letter.message, Message::Request { .. } | Message::Status(_)));
-        Some(letter)
+    let standstills = order(&mut table, 1, |_, envelope| {
+        said += usize::from(!matches!(envelope.message, Message::Request { .. } | Message::Status(_)));
+        Some(envelope)
     });
     assert_eq!((standstills, said), (0, 5 * (NODES - 1)));
 }
@@ -53,21 +57,22 @@ fn a_batch_costs_messages_in_proportion_to_the_replicas() {
 #[test]
 fn a_collector_that_keeps_votes_back_is_done_without() {
     let mut table = table();
-    let keeps_back =
-        |_: usize, letter: Letter| (!matches!(letter.message, Message::Collected(_))).then_some(letter);
+    let keeps_back = |_: usize, envelope: Envelope| {
+        (!matches!(envelope.message, Message::Collected(_))).then_some(envelope)
+    };
     let standstills: Vec<usize> = (1..=40).map(|sequence| order(&mut table, sequence, keeps_back)).collect();
     assert!(0 < standstills[0], "somebody has to notice first");
     assert!(standstills[20..].contains(&0), "votes are still waited for: {standstills:?}");
-    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+    assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
 /// Two of the voters give the collector tags that hold for it, and for so many of the members.
-fn spoil(convinced: usize, mut letter: Letter) -> Letter {
-    if let (NodeId(3 | 4), Message::Ballot(ballot)) = (letter.from, &mut letter.message) {
-        let macs = ballot.macs.iter_mut().enumerate().filter(|(at, _)| convinced <= at % NODES);
+fn corrupt_macs(convinced: usize, mut envelope: Envelope) -> Envelope {
+    if let (NodeId(3 | 4), Message::MacVotes(mac_votes)) = (envelope.from, &mut envelope.message) {
+        let macs = mac_votes.macs.iter_mut().enumerate().filter(|(at, _)| convinced <= at % NODES);
         macs.for_each(|(_, mac)| *mac = Mac::default());
     }
-    letter
+    envelope
 }
 
 /// Whoever needs their votes gets it otherwise, and from then on the others'.
@@ -75,17 +80,21 @@ fn spoil(convinced: usize, mut letter: Letter) -> Letter {
 fn voters_whose_tags_do_not_convince_all_stop_nobody_for_long() {
     for convinced in [0, 4] {
         let (mut table, directly) = (table(), Cell::new(0));
-        let spoils = |_: usize, letter: Letter| {
-            let is_direct = matches!(letter.message, Message::Prepare { .. } | Message::Commit { .. });
+        let corrupting = |_: usize, envelope: Envelope| {
+            let is_direct = matches!(envelope.message, Message::Prepare { .. } | Message::Commit { .. });
             directly.set(directly.get() + usize::from(is_direct));
-            Some(spoil(convinced, letter))
+            Some(corrupt_macs(convinced, envelope))
         };
-        let first = order(&mut table, 1, spoils);
+        let first = order(&mut table, 1, corrupting);
         assert!(0 < first, "somebody has to notice first");
         let by_then = directly.get();
-        let standstills: Vec<usize> = (2..=20).map(|sequence| order(&mut table, sequence, spoils)).collect();
+        let standstills: Vec<usize> =
+            (2..=20).map(|sequence| order(&mut table, sequence, corrupting)).collect();
         assert_eq!(standstills, [0; 19], "{convinced} are convinced");
-        assert!(table.seats.iter().all(|seat| seat.faults.is_empty()), "it may have been the collector");
+        assert!(
+            table.replicas.iter().all(|replica| replica.faults.is_empty()),
+            "it may have been the collector"
+        );
         assert_eq!(directly.get(), by_then, "votes go by way of the collector again");
     }
 }
@@ -94,63 +103,65 @@ fn voters_whose_tags_do_not_convince_all_stop_nobody_for_long() {
 #[test]
 fn votes_that_come_in_one_burst_are_passed_on_to_all() {
     let mut table = table();
-    order(&mut table, 1, |_, letter| Some(spoil(0, letter)));
-    let batch = table.seats[1].batch(2, b"x");
+    order(&mut table, 1, |_, envelope| Some(corrupt_macs(0, envelope)));
+    let batch = table.replicas[1].batch(2, b"x");
     table.ask(&batch, 0..NODES);
-    let mut ballots = Vec::new();
-    table.run_with(everybody, |_, letter| {
-        let is_ballot = matches!(letter.message, Message::Ballot(_));
-        if is_ballot {
-            ballots.push(spoil(0, letter));
+    let mut mac_votes = Vec::new();
+    table.run_with(everybody, |_, envelope| {
+        let is_mac_votes = matches!(envelope.message, Message::MacVotes(_));
+        if is_mac_votes {
+            mac_votes.push(corrupt_macs(0, envelope));
             return None;
         }
-        Some(letter)
+        Some(envelope)
     });
-    assert_eq!(ballots.len(), NODES - 1);
-    ballots.sort_by_key(|letter| ![3, 4].contains(&letter.from.0));
-    let (now, collector) = (table.now, &mut table.seats[0]);
-    collector.hear_at_once(now, ballots);
-    let told = collector.mail.iter().filter(|letter| matches!(letter.message, Message::Collected(_)));
-    assert_eq!(told.count(), NODES - 1);
+    assert_eq!(mac_votes.len(), NODES - 1);
+    mac_votes.sort_by_key(|envelope| ![3, 4].contains(&envelope.from.0));
+    let (now, collector) = (table.now, &mut table.replicas[0]);
+    collector.hear_at_once(now, mac_votes);
+    let collected =
+        collector.mail.iter().filter(|envelope| matches!(envelope.message, Message::Collected(_)));
+    assert_eq!(collected.count(), NODES - 1);
 }
 
 /// An authenticator has a tag for each receiver (TOCS 2002, 5.2): the primary cannot say what others have voted.
 #[test]
 pub fn a_collector_cannot_make_votes_up() {
     let mut table = table();
-    let batch = table.seats[1].batch(1, b"x");
+    let batch = table.replicas[1].batch(1, b"x");
     table.ask(&batch, 0..1);
     let mut first = None;
-    table.run_with(everybody, |_, letter| {
-        if let Message::PrePrepare { proposals, .. } = &letter.message {
+    table.run_with(everybody, |_, envelope| {
+        if let Message::PrePrepare { proposals, .. } = &envelope.message {
             first = proposals.first().cloned();
         }
-        (letter.to == NodeId(2) && matches!(letter.message, Message::PrePrepare { .. })).then_some(letter)
+        (envelope.to == NodeId(2) && matches!(envelope.message, Message::PrePrepare { .. }))
+            .then_some(envelope)
     });
     let entry = first.expect("the primary has assigned it").entry;
     let vote = Vote { slot: entry.slot, digest: digest(&entry) };
-    let (liar, victim) = (NodeId(1), NodeId(2));
-    let own = |phase| keys(liar, NODES).mac(victim, &tagged_vote(GROUP_ONE, phase, View(0), &vote));
+    let (attacker, victim) = (NodeId(1), NodeId(2));
+    let own = |phase| keys(attacker, NODES).mac(victim, &vote_mac_input(GROUP_ONE, phase, View(0), &vote));
     for phase in [Phase::Prepare, Phase::Commit] {
         // In the names of all others, with a tag that only its own key makes right.
         let macs = (3..=NODES as u8).map(|node| (NodeId(node), own(phase).expect("it knows the victim")));
         let certificates = vec![Certificate { vote, macs: macs.collect() }];
         let collected = Message::Collected(Collected { phase, view: View(0), certificates });
         let now = table.now;
-        table.seats[1].hear(now, liar, collected);
+        table.replicas[1].hear(now, attacker, collected);
     }
-    assert!(table.seats[1].history.is_empty(), "what nobody has voted for is decided");
+    assert!(table.replicas[1].history.is_empty(), "what nobody has voted for is decided");
 }
 
 #[test]
 fn a_ballot_without_a_tag_for_each_is_refused() {
     let mut table = table();
     let votes = vec![Vote::default()];
-    let ballot =
-        Ballot { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); NODES - 1] };
+    let mac_votes =
+        MacVotes { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); NODES - 1] };
     let now = table.now;
-    table.seats[0].hear(now, NodeId(4), Message::Ballot(ballot));
-    assert_eq!(table.seats[0].faults.len(), 1);
+    table.replicas[0].hear(now, NodeId(4), Message::MacVotes(mac_votes));
+    assert_eq!(table.replicas[0].faults.len(), 1);
 }
 
 /// Replicas with the fast path that have told each other where they stand, as they do at the start.
@@ -167,9 +178,9 @@ fn fast_table() -> Table {
 #[test]
 fn what_all_accept_costs_three_messages_a_backup() {
     let (mut table, mut said) = (fast_table(), 0);
-    let standstills = order(&mut table, 1, |_, letter| {
-        said += usize::from(!matches!(letter.message, Message::Request { .. }));
-        Some(letter)
+    let standstills = order(&mut table, 1, |_, envelope| {
+        said += usize::from(!matches!(envelope.message, Message::Request { .. }));
+        Some(envelope)
     });
     assert_eq!((standstills, said, fast(&table)), (0, 3 * (NODES - 1), vec![1; NODES]));
 }
@@ -177,10 +188,10 @@ fn what_all_accept_costs_three_messages_a_backup() {
 #[test]
 fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
     let mut table = fast_table();
-    let silent = |from: usize, letter: Letter| (from != 3).then_some(letter);
+    let silent = |from: usize, envelope: Envelope| (from != 3).then_some(envelope);
     let waits: Vec<usize> = (1..=5).map(|sequence| order(&mut table, sequence, silent)).collect();
     assert_eq!((waits, fast(&table)), (vec![1, 0, 0, 0, 0], vec![0; NODES]));
-    (6..=10).for_each(|sequence| assert_eq!(order(&mut table, sequence, |_, letter| Some(letter)), 0));
+    (6..=10).for_each(|sequence| assert_eq!(order(&mut table, sequence, |_, envelope| Some(envelope)), 0));
     assert_eq!(fast(&table), [3; NODES], "after two slots on which all have voted in time");
 }
 
@@ -189,13 +200,13 @@ fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
 pub fn a_vote_without_tags_ends_the_fast_path() {
     let mut table = fast_table();
     let began = table.now;
-    order(&mut table, 1, |from, mut letter| {
-        if let (3, Message::Ballot(Ballot { phase: Phase::Prepare, view, votes, .. })) =
-            (from, &letter.message)
+    order(&mut table, 1, |from, mut envelope| {
+        if let (3, Message::MacVotes(MacVotes { phase: Phase::Prepare, view, votes, .. })) =
+            (from, &envelope.message)
         {
-            letter.message = Message::Prepare { view: *view, votes: votes.clone() };
+            envelope.message = Message::Prepare { view: *view, votes: votes.clone() };
         }
-        Some(letter)
+        Some(envelope)
     });
     assert_eq!(fast(&table), [0; NODES]);
     assert!(table.now.since(began) < options().stall_after, "somebody had to ask");
@@ -205,43 +216,44 @@ pub fn a_vote_without_tags_ends_the_fast_path() {
 fn spoilt_tags_cost_the_fast_path_and_one_standstill() {
     for convinced in [0, 2, 4] {
         let mut table = fast_table();
-        let spoils = |_: usize, letter: Letter| Some(spoil(convinced, letter));
-        assert!(0 < order(&mut table, 1, spoils), "somebody has to notice first");
-        let standstills: Vec<usize> = (2..=20).map(|sequence| order(&mut table, sequence, spoils)).collect();
+        let corrupting = |_: usize, envelope: Envelope| Some(corrupt_macs(convinced, envelope));
+        assert!(0 < order(&mut table, 1, corrupting), "somebody has to notice first");
+        let standstills: Vec<usize> =
+            (2..=20).map(|sequence| order(&mut table, sequence, corrupting)).collect();
         assert_eq!(standstills, [0; 19], "{convinced} are convinced");
-        assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+        assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
     }
 }
 
 #[test]
 fn the_fast_path_comes_back_when_tags_hold_again() {
     let mut table = fast_table();
-    order(&mut table, 1, |_, letter| Some(spoil(0, letter)));
+    order(&mut table, 1, |_, envelope| Some(corrupt_macs(0, envelope)));
     let mut fast_among = |sequences: std::ops::Range<u64>, after: Duration| {
         table.pass_for(after, everybody);
         let before = fast(&table)[0];
         for sequence in sequences {
-            order(&mut table, sequence, |_, letter| Some(letter));
+            order(&mut table, sequence, |_, envelope| Some(envelope));
         }
         fast(&table)[0] - before
     };
     assert_eq!(fast_among(2..22, Duration::from_secs(2)), 0, "they are not trusted again at once");
     assert!(10 <= fast_among(22..42, Duration::from_secs(15)));
-    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+    assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
 #[test]
 fn who_is_not_awaited_is_told_with_the_next_pre_prepare_or_after_a_moment() {
     let mut table = fast_table();
     for sequence in 1..=3 {
-        let mut batch = table.seats[1].batch(sequence, b"x");
+        let mut batch = table.replicas[1].batch(sequence, b"x");
         batch.awaited = [1, 2, 3].map(NodeId).into_iter().collect();
         table.ask(&batch, 0..1);
-        table.run_with(everybody, |_, letter| Some(letter));
+        table.run_with(everybody, |_, envelope| Some(envelope));
         assert_eq!(executed(&table, 0..3), [sequence; 3]);
         assert_eq!(executed(&table, 3..NODES), [sequence - 1; NODES - 3]);
     }
-    table.pass_for(LEISURE, everybody);
+    table.pass_for(DEFERRAL_MAX, everybody);
     assert_eq!(executed(&table, 0..NODES), [3; NODES]);
 }
 
@@ -251,19 +263,20 @@ fn what_a_collector_has_shown_to_one_outlives_the_view() {
     let mut table = fast_table();
     // Whoever orders them anew begins with the lower node's.
     for at in [2, 1] {
-        let batch = table.seats[at].batch(1, &[at as u8]);
+        let batch = table.replicas[at].batch(1, &[at as u8]);
         table.ask(&batch, 0..NODES);
-        table.run_with(everybody, |_, letter| {
-            (!matches!(letter.message, Message::Collected(_)) || letter.to == NodeId(7)).then_some(letter)
+        table.run_with(everybody, |_, envelope| {
+            (!matches!(envelope.message, Message::Collected(_)) || envelope.to == NodeId(7))
+                .then_some(envelope)
         });
     }
     assert_eq!(executed(&table, 0..NODES), [2, 0, 0, 0, 0, 0, 2]);
     let rest = |from: usize, to: usize| (1..6).contains(&from) && (1..6).contains(&to);
     while executed(&table, 1..6).iter().any(|executed| *executed < 2) {
-        assert!(table.seats[1].core.view() < View(8), "no view brings it back");
+        assert!(table.replicas[1].core.view() < View(8), "no view brings it back");
         table.pass();
-        table.run_with(rest, |_, letter| {
-            (!matches!(letter.message, Message::Prepare { view: View(0), .. })).then_some(letter)
+        table.run_with(rest, |_, envelope| {
+            (!matches!(envelope.message, Message::Prepare { view: View(0), .. })).then_some(envelope)
         });
     }
     table.agree(0..NODES);
@@ -273,12 +286,12 @@ fn what_a_collector_has_shown_to_one_outlives_the_view() {
 #[test]
 fn who_moves_is_not_answered_and_who_stands_still_is() {
     let mut table = fast_table();
-    order(&mut table, 1, |_, letter| Some(letter));
+    order(&mut table, 1, |_, envelope| Some(envelope));
     let answers = [true, false].map(|moves| {
         let status = Message::Status(Status { moves, active: true, ..Status::default() });
-        let (now, seat) = (table.now.after(LEISURE), &mut table.seats[2]);
-        seat.hear(now, NodeId(7), status);
-        seat.mail.iter().any(|letter| matches!(letter.message, Message::Decided { .. }))
+        let (now, replica) = (table.now.after(DEFERRAL_MAX), &mut table.replicas[2]);
+        replica.hear(now, NodeId(7), status);
+        replica.mail.iter().any(|envelope| matches!(envelope.message, Message::Decided { .. }))
     });
     assert_eq!(answers, [false, true]);
 }
@@ -286,16 +299,16 @@ fn who_moves_is_not_answered_and_who_stands_still_is() {
 #[test]
 fn a_later_batch_of_the_same_origin_says_by_its_floor_what_needs_no_reply() {
     let mut table = fast_table();
-    let origin = table.seats[1].batch(1, b"x").origin;
+    let origin = table.replicas[1].batch(1, b"x").origin;
     let first = Entry { origin, sequence: 1, ..Entry::default() };
-    for (at, sequence, floor, is_answered) in
+    for (at, sequence, min_pending, is_answered) in
         [(1, 1, 1, false), (1, 2, 1, false), (2, 3, 3, false), (1, 3, 2, true)]
     {
-        let mut batch = Batch { floor, ..table.seats[at].batch(sequence, b"x") };
-        table.seats[at].core.vouch(&mut batch);
+        let mut batch = Batch { min_pending, ..table.replicas[at].batch(sequence, b"x") };
+        table.replicas[at].core.sign_batch(&mut batch);
         table.ask(&batch, 0..1);
-        table.run_with(everybody, |_, letter| Some(letter));
-        assert_eq!(table.seats[6].core.is_answered(&first), is_answered, "batch {sequence} of seat {at}");
+        table.run_with(everybody, |_, envelope| Some(envelope));
+        assert_eq!(table.replicas[6].core.is_answered(&first), is_answered, "batch {sequence} of seat {at}");
     }
 }
 
@@ -303,13 +316,13 @@ fn a_later_batch_of_the_same_origin_says_by_its_floor_what_needs_no_reply() {
 #[test]
 fn who_hears_more_votes_than_the_collector_commits_all_the_same() {
     let mut table = fast_table();
-    let lies = |from: usize, letter: Letter| match letter.message {
-        Message::Ballot(Ballot { phase, view, votes, .. }) if 5 <= from => {
+    let tamper = |from: usize, envelope: Envelope| match envelope.message {
+        Message::MacVotes(MacVotes { phase, view, votes, .. }) if 5 <= from => {
             let message = Message::Prepare { view, votes };
-            (phase == Phase::Prepare).then_some(Letter { to: NodeId(2), message, ..letter })
+            (phase == Phase::Prepare).then_some(Envelope { to: NodeId(2), message, ..envelope })
         }
-        _ => Some(letter),
+        _ => Some(envelope),
     };
-    let waits: Vec<usize> = (1..=4).map(|sequence| order(&mut table, sequence, lies)).collect();
+    let waits: Vec<usize> = (1..=4).map(|sequence| order(&mut table, sequence, tamper)).collect();
     assert_eq!((waits, fast(&table)), (vec![1, 0, 0, 0], vec![0; NODES]));
 }

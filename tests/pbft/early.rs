@@ -1,12 +1,12 @@
 //! Early pre-prepares, told at a table: backups write while the primary's disk is still busy, and what it forgets makes no liar of it.
 
+use crate::pbft::cases::{everybody, options, order, without};
 use crate::pbft::fast::{executed, fast};
-use crate::pbft::stories::{everybody, options, order, without};
 use quorate_core::base::{Slot, View};
 use quorate_core::protocol::Input;
 use quorate_core::protocol::pbft::Options;
 use quorate_core::wire::pbft::Message;
-use quorate_sim::pbft_cluster::{Letter, Table};
+use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
 const NODES: usize = 4;
@@ -21,30 +21,30 @@ fn early() -> Options {
 fn with_slow_primary(options: &Options) -> Table {
     let mut table = Table::of(NODES, options);
     order(&mut table, 1);
-    table.seats[PRIMARY].writes_wait = true;
+    table.replicas[PRIMARY].writes_wait = true;
     table
 }
 
 /// The primary is asked for a request. All letters that follow without any time passing.
-fn ask(table: &mut Table, sequence: u64, may: impl Fn(usize, usize) -> bool) -> Vec<Letter> {
-    let (batch, mut letters) = (table.seats[1].batch(sequence, &[sequence as u8]), Vec::new());
+fn ask(table: &mut Table, sequence: u64, may: impl Fn(usize, usize) -> bool) -> Vec<Envelope> {
+    let (batch, mut envelopes) = (table.replicas[1].batch(sequence, &[sequence as u8]), Vec::new());
     table.ask(&batch, [PRIMARY]);
-    table.run_with(may, |_, letter| {
-        letters.push(letter.clone());
-        Some(letter)
+    table.run_with(may, |_, envelope| {
+        envelopes.push(envelope.clone());
+        Some(envelope)
     });
-    letters
+    envelopes
 }
 
 fn finish_writes(table: &mut Table) {
-    table.seats[PRIMARY].writes_wait = false;
-    table.seats[PRIMARY].finish_writes(table.now);
+    table.replicas[PRIMARY].writes_wait = false;
+    table.replicas[PRIMARY].finish_writes(table.now);
 }
 
 #[test]
 fn the_first_assignment_of_a_view_waits_for_the_disk() {
     let mut table = Table::of(NODES, &early());
-    table.seats[PRIMARY].writes_wait = true;
+    table.replicas[PRIMARY].writes_wait = true;
     assert_eq!([1, 2].map(|sequence| ask(&mut table, sequence, everybody).len()), [0, 0]);
     finish_writes(&mut table);
     table.run(everybody);
@@ -54,9 +54,9 @@ fn the_first_assignment_of_a_view_waits_for_the_disk() {
 #[test]
 fn backups_write_beside_the_primary_and_its_prepare_decides() {
     let mut table = with_slow_primary(&early());
-    let letters = ask(&mut table, 2, everybody);
-    let prepares = letters.iter().filter(|letter| matches!(letter.message, Message::Prepare { .. }));
-    assert_eq!(prepares.map(|letter| letter.from.0).collect::<Vec<_>>(), [2, 2, 2, 3, 3, 3, 4, 4, 4]);
+    let envelopes = ask(&mut table, 2, everybody);
+    let prepares = envelopes.iter().filter(|envelope| matches!(envelope.message, Message::Prepare { .. }));
+    assert_eq!(prepares.map(|envelope| envelope.from.0).collect::<Vec<_>>(), [2, 2, 2, 3, 3, 3, 4, 4, 4]);
     assert_eq!(executed(&table, 0..NODES), [1; NODES]);
     finish_writes(&mut table);
     table.run(everybody);
@@ -67,8 +67,8 @@ fn backups_write_beside_the_primary_and_its_prepare_decides() {
 #[test]
 pub fn an_early_pre_prepare_is_no_vote() {
     let mut table = with_slow_primary(&Options { fast_path: false, ..early() });
-    let letters = ask(&mut table, 2, without(LAST));
-    assert!(!letters.iter().any(|letter| matches!(letter.message, Message::Commit { .. })));
+    let envelopes = ask(&mut table, 2, without(LAST));
+    assert!(!envelopes.iter().any(|envelope| matches!(envelope.message, Message::Commit { .. })));
     finish_writes(&mut table);
     table.run(without(LAST));
     assert_eq!(executed(&table, 0..NODES), [2, 2, 2, 1]);
@@ -77,9 +77,9 @@ pub fn an_early_pre_prepare_is_no_vote() {
 #[test]
 fn a_collector_passes_on_nothing_before_it_has_written_it() {
     let mut table = with_slow_primary(&Options { collect_from: 1, fast_path: false, ..early() });
-    let letters = ask(&mut table, 2, everybody);
-    let count = |is: fn(&Message) -> bool| letters.iter().filter(|letter| is(&letter.message)).count();
-    assert_eq!(count(|message| matches!(message, Message::Ballot(_))), NODES - 1);
+    let envelopes = ask(&mut table, 2, everybody);
+    let count = |is: fn(&Message) -> bool| envelopes.iter().filter(|envelope| is(&envelope.message)).count();
+    assert_eq!(count(|message| matches!(message, Message::MacVotes(_))), NODES - 1);
     assert_eq!(count(|message| matches!(message, Message::Collected(_))), 0);
     finish_writes(&mut table);
     table.run(everybody);
@@ -90,24 +90,26 @@ fn a_collector_passes_on_nothing_before_it_has_written_it() {
 pub fn a_primary_that_has_forgotten_what_it_sent_resigns() {
     let mut table = with_slow_primary(&early());
     ask(&mut table, 2, everybody);
-    table.seats[PRIMARY].writes_wait = false;
-    table.seats[PRIMARY].restart(table.now);
-    let another = table.seats[2].batch(1, b"for the same slot");
+    table.replicas[PRIMARY].writes_wait = false;
+    table.replicas[PRIMARY].restart(table.now);
+    let another = table.replicas[2].batch(1, b"for the same slot");
     table.ask(&another, 0..NODES);
     table.run(everybody);
-    assert!(table.seats.iter().all(|seat| seat.core.view() == View(1)), "no time has passed");
+    assert!(table.replicas.iter().all(|replica| replica.core.view() == View(1)), "no time has passed");
     table.pass_for(Duration::from_millis(60), everybody);
     assert_eq!(executed(&table, 0..NODES), [3; NODES], "what all backups accepted is carried over");
-    assert!(table.seats.iter().all(|seat| seat.faults.is_empty() && seat.core.proofs().count() == 0));
+    assert!(
+        table.replicas.iter().all(|replica| replica.faults.is_empty() && replica.core.proofs().count() == 0)
+    );
     table.agree(0..NODES);
 }
 
 #[test]
 fn a_primary_that_has_assigned_nothing_keeps_its_view_over_a_restart() {
     let mut table = Table::of(NODES, &early());
-    table.seats[PRIMARY].restart(table.now);
+    table.replicas[PRIMARY].restart(table.now);
     order(&mut table, 1);
-    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+    assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
 /// Its log does not say whether the pre-prepare was early.
@@ -116,14 +118,14 @@ fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
     let request_timeout = Duration::from_millis(1_600);
     let mut table = with_slow_primary(&Options { fast_path: false, request_timeout, ..early() });
     ask(&mut table, 2, without(LAST));
-    table.seats[1].restart(table.now);
+    table.replicas[1].restart(table.now);
     table.pass_for(request_timeout / 8, without(LAST));
     assert_eq!(executed(&table, 0..LAST), [1; LAST]);
     finish_writes(&mut table);
     table.burn();
     table.pass_for(request_timeout / 8, without(LAST));
     assert_eq!(executed(&table, 0..LAST), [2; LAST]);
-    assert!(table.seats[..LAST].iter().all(|seat| seat.core.view() == View(0)));
+    assert!(table.replicas[..LAST].iter().all(|replica| replica.core.view() == View(0)));
 }
 
 #[test]
@@ -150,17 +152,17 @@ fn a_collector_of_three_tells_its_own_prepare() {
 fn a_new_view_waits_until_its_primary_has_written_what_it_begins_with() {
     let (mut table, heir) = (Table::of(NODES, &early()), 1);
     order(&mut table, 1);
-    table.seats[heir].writes_wait = true;
-    table.seats[PRIMARY].step(table.now, Input::Drain);
+    table.replicas[heir].writes_wait = true;
+    table.replicas[PRIMARY].step(table.now, Input::Drain);
     table.run(everybody);
-    let (now, seat) = (table.now, &mut table.seats[heir]);
-    while !seat.mail.iter().any(|letter| matches!(letter.message, Message::NewView(_))) {
-        seat.finish_first_writes(now, 1);
+    let (now, replica) = (table.now, &mut table.replicas[heir]);
+    while !replica.mail.iter().any(|envelope| matches!(envelope.message, Message::NewView(_))) {
+        replica.finish_first_writes(now, 1);
     }
-    seat.writes_wait = false;
-    seat.restart(now);
-    let Some(Message::ViewChange(change)) = seat.mail.first().map(|letter| &letter.message) else {
-        panic!("it does not resign: {:?}", seat.mail)
+    replica.writes_wait = false;
+    replica.restart(now);
+    let Some(Message::ViewChange(change)) = replica.mail.first().map(|envelope| &envelope.message) else {
+        panic!("it does not resign: {:?}", replica.mail)
     };
     let accepted: Vec<_> = change.accepted.iter().map(|one| (one.vote.slot, one.view)).collect();
     assert_eq!(accepted, [(Slot(1), View(1))]);

@@ -1,13 +1,13 @@
 //! The fast path, told at a table: what all have accepted needs no commits, whoever is silent costs one wait, and what was decided in this
 //! way outlives the view.
 
-use crate::pbft::stories::{everybody, options, without};
+use crate::pbft::cases::{everybody, options, without};
 use quorate_core::base::{NodeId, Slot, Stamp, View};
 use quorate_core::protocol::Input;
-use quorate_core::protocol::pbft::{LEISURE, Options};
+use quorate_core::protocol::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::wire::Batch;
 use quorate_core::wire::pbft::Message;
-use quorate_sim::pbft_cluster::{Letter, Table};
+use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
 /// Replicas at the table.
@@ -19,13 +19,13 @@ fn table() -> Table {
     Table::of(NODES, &Options { fast_path: true, ..options() })
 }
 pub fn fast(table: &Table) -> Vec<u64> {
-    table.seats.iter().map(|seat| seat.core.standing().fast).collect()
+    table.replicas.iter().map(|replica| replica.core.standing().fast).collect()
 }
-pub fn executed(table: &Table, seats: std::ops::Range<usize>) -> Vec<u64> {
-    table.seats[seats].iter().map(|seat| seat.core.executed().0).collect()
+pub fn executed(table: &Table, replicas: std::ops::Range<usize>) -> Vec<u64> {
+    table.replicas[replicas].iter().map(|replica| replica.core.executed().0).collect()
 }
 /// A request is told to all. How many letters about its slot there are until nobody writes any more.
-fn ask(table: &mut Table, sequence: u64, read: impl FnMut(usize, Letter) -> Option<Letter>) -> usize {
+fn ask(table: &mut Table, sequence: u64, read: impl FnMut(usize, Envelope) -> Option<Envelope>) -> usize {
     ask_of(table, &[], sequence, read)
 }
 /// The same of a client that waits for the replies of certain nodes.
@@ -33,39 +33,39 @@ fn ask_of(
     table: &mut Table,
     awaited: &[u8],
     sequence: u64,
-    read: impl FnMut(usize, Letter) -> Option<Letter>,
+    read: impl FnMut(usize, Envelope) -> Option<Envelope>,
 ) -> usize {
-    let batch = table.seats[1].batch(sequence, &[sequence as u8]);
+    let batch = table.replicas[1].batch(sequence, &[sequence as u8]);
     order(table, awaited, batch, read)
 }
 fn order(
     table: &mut Table,
     awaited: &[u8],
     mut batch: Batch,
-    mut read: impl FnMut(usize, Letter) -> Option<Letter>,
+    mut read: impl FnMut(usize, Envelope) -> Option<Envelope>,
 ) -> usize {
     let mut said = 0;
     batch.awaited = awaited.iter().copied().map(NodeId).collect();
     table.ask(&batch, 0..NODES);
-    table.run_with(everybody, |from, letter| {
+    table.run_with(everybody, |from, envelope| {
         said += usize::from(matches!(
-            letter.message,
+            envelope.message,
             Message::PrePrepare { .. } | Message::Prepare { .. } | Message::Commit { .. }
         ));
-        read(from, letter)
+        read(from, envelope)
     });
     said
 }
 /// Time passes until all of these have executed the first request, in the first view.
 fn wait(
     table: &mut Table,
-    seats: std::ops::Range<usize>,
-    mut read: impl FnMut(usize, Letter) -> Option<Letter>,
+    replicas: std::ops::Range<usize>,
+    mut read: impl FnMut(usize, Envelope) -> Option<Envelope>,
 ) {
-    while executed(table, seats.clone()).contains(&0) {
+    while executed(table, replicas.clone()).contains(&0) {
         table.pass();
         table.run_with(everybody, &mut read);
-        assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+        assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
     }
 }
 
@@ -73,7 +73,7 @@ fn wait(
 fn what_all_accept_is_decided_by_pre_prepares_and_prepares_alone() {
     let mut table = table();
     let said: Vec<usize> =
-        (1..=3).map(|sequence| ask(&mut table, sequence, |_, letter| Some(letter))).collect();
+        (1..=3).map(|sequence| ask(&mut table, sequence, |_, envelope| Some(envelope))).collect();
     assert_eq!(said, [(NODES - 1) + (NODES - 1) * (NODES - 1); 3]);
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![3; NODES], vec![3; NODES]));
 }
@@ -89,21 +89,21 @@ fn calm_table() -> Table {
 fn who_is_awaited_decides_at_once_and_the_others_a_moment_later() {
     let mut table = calm_table();
     for sequence in 1..=3 {
-        let said = ask_of(&mut table, &[1, 2], sequence, |_, letter| Some(letter));
+        let said = ask_of(&mut table, &[1, 2], sequence, |_, envelope| Some(envelope));
         assert_eq!(said, (NODES - 1) + 3 + 2, "three backups tell the primary, two of them the other one");
         assert_eq!(executed(&table, 0..NODES), [sequence, sequence, 0, 0]);
     }
-    table.pass_for(LEISURE, everybody);
+    table.pass_for(DEFERRAL_MAX, everybody);
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![3; NODES], vec![3; NODES]));
 }
 
 #[test]
 fn all_backups_tell_the_others_with_the_same_slot() {
     let mut table = calm_table();
-    for (sequence, stamp, told) in [(1, 2, 0), (2, 3, 0), (3, 4, 3), (4, 7, 3), (5, 8, 5)] {
-        table.seats[0].step(table.now, Input::Clock { clock: Stamp(stamp) });
-        ask_of(&mut table, &[1, 2], sequence, |_, letter| Some(letter));
-        assert_eq!(executed(&table, 0..NODES), [sequence, sequence, told, told]);
+    for (sequence, timestamp, on_backups) in [(1, 2, 0), (2, 3, 0), (3, 4, 3), (4, 7, 3), (5, 8, 5)] {
+        table.replicas[0].step(table.now, Input::Clock { clock: Stamp(timestamp) });
+        ask_of(&mut table, &[1, 2], sequence, |_, envelope| Some(envelope));
+        assert_eq!(executed(&table, 0..NODES), [sequence, sequence, on_backups, on_backups]);
     }
 }
 
@@ -111,12 +111,13 @@ fn all_backups_tell_the_others_with_the_same_slot() {
 fn nobody_replies_to_what_its_origin_has_its_answer_to() {
     let mut table = calm_table();
     for sequence in 1..=2 {
-        ask_of(&mut table, &[2, 3], sequence, |_, letter| Some(letter));
+        ask_of(&mut table, &[2, 3], sequence, |_, envelope| Some(envelope));
     }
-    table.pass_for(LEISURE, everybody);
-    for seat in &table.seats {
-        let answered: Vec<bool> = seat.history.iter().map(|entry| seat.core.is_answered(entry)).collect();
-        assert_eq!(answered, [true, false], "node {}", seat.id());
+    table.pass_for(DEFERRAL_MAX, everybody);
+    for replica in &table.replicas {
+        let answered: Vec<bool> =
+            replica.history.iter().map(|entry| replica.core.is_answered(entry)).collect();
+        assert_eq!(answered, [true, false], "node {}", replica.id());
     }
 }
 
@@ -124,13 +125,13 @@ fn nobody_replies_to_what_its_origin_has_its_answer_to() {
 #[test]
 fn who_is_told_of_a_vote_is_told_of_all_before_it() {
     let mut table = calm_table();
-    ask_of(&mut table, &[1, 2], 1, |_, letter| Some(letter));
-    ask_of(&mut table, &[1, 3], 2, |_, letter| Some(letter));
+    ask_of(&mut table, &[1, 2], 1, |_, envelope| Some(envelope));
+    ask_of(&mut table, &[1, 3], 2, |_, envelope| Some(envelope));
     assert_eq!(executed(&table, 0..NODES), [2, 1, 2, 0]);
-    let of_another = table.seats[2].batch(1, b"another's");
-    order(&mut table, &[1, 2], of_another, |_, letter| Some(letter));
+    let of_another = table.replicas[2].batch(1, b"another's");
+    order(&mut table, &[1, 2], of_another, |_, envelope| Some(envelope));
     assert_eq!(executed(&table, 0..2), [3, 3]);
-    ask(&mut table, 3, |_, letter| Some(letter));
+    ask(&mut table, 3, |_, envelope| Some(envelope));
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![4; NODES], vec![4; NODES]));
 }
 
@@ -139,10 +140,11 @@ fn who_is_told_of_a_vote_is_told_of_all_before_it() {
 fn whoever_is_awaited_the_others_decide_soon() {
     for awaited in [&[9][..], &[LAST as u8 + 1]] {
         let mut table = calm_table();
-        let (began, silent) = (table.now, |from: usize, letter: Letter| (from != LAST).then_some(letter));
+        let (began, silent) =
+            (table.now, |from: usize, envelope: Envelope| (from != LAST).then_some(envelope));
         ask_of(&mut table, awaited, 1, silent);
         wait(&mut table, 0..LAST, silent);
-        assert!(table.now.since(began) < 4 * LEISURE, "{:?}", table.now.since(began));
+        assert!(table.now.since(began) < 4 * DEFERRAL_MAX, "{:?}", table.now.since(began));
         ask_of(&mut table, awaited, 2, silent);
         assert_eq!(executed(&table, 0..LAST), [2; LAST], "nobody is at leisure while one is silent");
     }
@@ -152,7 +154,7 @@ fn whoever_is_awaited_the_others_decide_soon() {
 #[test]
 fn a_silent_replica_is_waited_for_once() {
     let mut table = table();
-    let silent = |from: usize, letter: Letter| (from != LAST).then_some(letter);
+    let silent = |from: usize, envelope: Envelope| (from != LAST).then_some(envelope);
     ask(&mut table, 1, silent);
     assert_eq!(executed(&table, 0..LAST), [0; LAST], "it may be on its way");
     wait(&mut table, 0..LAST, silent);
@@ -162,21 +164,21 @@ fn a_silent_replica_is_waited_for_once() {
     }
     assert_eq!(fast(&table)[..LAST], [0; LAST]);
     for sequence in 6..=20 {
-        ask(&mut table, sequence, |_, letter| Some(letter));
+        ask(&mut table, sequence, |_, envelope| Some(envelope));
     }
     assert!(fast(&table)[..LAST].iter().all(|fast| 10 <= *fast), "{:?}", fast(&table));
-    assert!(table.seats.iter().all(|seat| seat.core.view() == View(0)));
+    assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
 /// One vote is lost on its way to one replica. The others have decided without a commit, and give theirs when it sends its own.
 #[test]
 fn who_has_missed_a_vote_is_given_commits() {
     let mut table = table();
-    let misses = |from: usize, letter: Letter| {
+    let misses = |from: usize, envelope: Envelope| {
         let is_lost =
-            matches!(letter.message, Message::Prepare { .. }) && from == 2 && letter.to == NodeId(4);
-        let tells = matches!(letter.message, Message::Status(_) | Message::Decided { .. });
-        (!is_lost && !tells).then_some(letter)
+            matches!(envelope.message, Message::Prepare { .. }) && from == 2 && envelope.to == NodeId(4);
+        let tells = matches!(envelope.message, Message::Status(_) | Message::Decided { .. });
+        (!is_lost && !tells).then_some(envelope)
     };
     ask(&mut table, 1, misses);
     assert_eq!(executed(&table, 0..NODES), [1, 1, 1, 0]);
@@ -188,23 +190,23 @@ fn who_has_missed_a_vote_is_given_commits() {
 #[test]
 pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
     let mut table = table();
-    let alone = |_: usize, letter: Letter| {
-        let is_vote = matches!(letter.message, Message::Prepare { .. });
-        (!is_vote || letter.to == NodeId(4)).then_some(letter)
+    let alone = |_: usize, envelope: Envelope| {
+        let is_vote = matches!(envelope.message, Message::Prepare { .. });
+        (!is_vote || envelope.to == NodeId(4)).then_some(envelope)
     };
     // Whoever orders them anew begins with the lower node's.
     for at in [2, 1] {
-        let batch = table.seats[at].batch(1, &[at as u8]);
+        let batch = table.replicas[at].batch(1, &[at as u8]);
         table.ask(&batch, 0..NODES);
         table.run_with(everybody, alone);
     }
     assert_eq!(executed(&table, 0..NODES), [0, 0, 0, 2]);
-    while table.seats[..LAST].iter().any(|seat| seat.core.executed() < Slot(2)) {
-        assert!(table.seats[0].core.view() < View(8), "no view brings it back");
+    while table.replicas[..LAST].iter().any(|replica| replica.core.executed() < Slot(2)) {
+        assert!(table.replicas[0].core.view() < View(8), "no view brings it back");
         table.pass();
-        table.run_with(without(LAST), |_, letter| {
-            let is_lost = matches!(letter.message, Message::Prepare { view: View(0), .. });
-            (!is_lost).then_some(letter)
+        table.run_with(without(LAST), |_, envelope| {
+            let is_lost = matches!(envelope.message, Message::Prepare { view: View(0), .. });
+            (!is_lost).then_some(envelope)
         });
     }
     table.pass_for(Duration::from_secs(2), everybody);

@@ -1,12 +1,12 @@
 //! Floods, told at a table: who is barred, who is not, and what becomes of a primary that is (`protocol::pbft::floods`).
 
+use super::cases::{everybody, options};
 use super::fast::executed;
-use super::stories::{everybody, options};
 use quorate_core::base::{Digest, NodeId, Slot, View};
-use quorate_core::protocol::pbft::{BAR, Options};
+use quorate_core::protocol::pbft::{BLOCK_TIME, Options};
 use quorate_core::protocol::{FaultKind, Input};
 use quorate_core::wire::pbft::{Message, Status, Vote};
-use quorate_sim::pbft_cluster::{Letter, Table};
+use quorate_sim::pbft_cluster::{Envelope, Table};
 
 /// More messages than anybody may waste.
 const MANY: u64 = 800;
@@ -22,16 +22,17 @@ fn flood(table: &mut Table, at: usize, nodes: &[u8]) {
     for slot in 0..MANY {
         let votes = vec![Vote { slot: Slot(1 << 40 | slot), digest: Digest([1; 32]) }];
         let commit = Message::Commit { view: View(0), votes };
-        nodes.iter().for_each(|node| table.seats[at].hear(table.now, NodeId(*node), commit.clone()));
+        nodes.iter().for_each(|node| table.replicas[at].hear(table.now, NodeId(*node), commit.clone()));
     }
 }
-fn barred(table: &Table, at: usize) -> Vec<u8> {
-    let floods = table.seats[at].faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Floods { .. }));
+fn blocked(table: &Table, at: usize) -> Vec<u8> {
+    let floods =
+        table.replicas[at].faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Floods { .. }));
     floods.map(|fault| fault.peer.0).collect()
 }
 fn order(table: &mut Table, sequence: u64) {
-    let batch = table.seats[2].batch(sequence, b"x");
-    table.ask(&batch, 0..table.seats.len());
+    let batch = table.replicas[2].batch(sequence, b"x");
+    table.ask(&batch, 0..table.replicas.len());
 }
 
 #[test]
@@ -41,25 +42,25 @@ fn who_floods_is_not_heard_for_a_while_and_no_more_than_f_are() {
     table.run(everybody);
     flood(&mut table, 1, &[4]);
     let is_answered = |table: &mut Table| {
-        table.seats[1].mail.clear();
-        table.seats[1].hear(table.now, NodeId(4), Message::Status(Status::at(View(0), Slot::ZERO)));
-        !table.seats[1].mail.is_empty()
+        table.replicas[1].mail.clear();
+        table.replicas[1].hear(table.now, NodeId(4), Message::Status(Status::at(View(0), Slot::ZERO)));
+        !table.replicas[1].mail.is_empty()
     };
-    table.pass_for(BAR / 2, |from, _| from != 3);
+    table.pass_for(BLOCK_TIME / 2, |from, _| from != 3);
     flood(&mut table, 1, &[3]);
-    assert_eq!((barred(&table, 1), is_answered(&mut table)), (vec![4], false));
-    table.pass_for(BAR / 2, |from, _| from != 3);
+    assert_eq!((blocked(&table, 1), is_answered(&mut table)), (vec![4], false));
+    table.pass_for(BLOCK_TIME / 2, |from, _| from != 3);
     assert!(is_answered(&mut table));
 }
 
 #[test]
 fn the_backlog_of_a_silent_link_is_no_flood() {
     let mut table = acquainted(4, &options());
-    table.pass_for(BAR, |from, _| from != 3);
+    table.pass_for(BLOCK_TIME, |from, _| from != 3);
     flood(&mut table, 1, &[4]);
-    assert!(barred(&table, 1).is_empty());
+    assert!(blocked(&table, 1).is_empty());
     flood(&mut table, 1, &[4]);
-    assert_eq!(barred(&table, 1), [4]);
+    assert_eq!(blocked(&table, 1), [4]);
 }
 
 /// It may have been away, and this is the first link that has come up.
@@ -67,22 +68,23 @@ fn the_backlog_of_a_silent_link_is_no_flood() {
 fn who_has_heard_no_quorum_bars_nobody() {
     let mut table = Table::of(4, &options());
     flood(&mut table, 1, &[4]);
-    assert!(barred(&table, 1).is_empty());
+    assert!(blocked(&table, 1).is_empty());
 }
 
 #[test]
 fn a_primary_is_not_barred_for_what_was_on_its_way_when_its_view_ended() {
     let mut table = acquainted(4, &options());
     order(&mut table, 1);
-    let is_assignment = |letter: &&Letter| matches!(letter.message, Message::PrePrepare { .. });
-    let late = vec![table.seats[0].mail.iter().find(is_assignment).expect("it leads").clone(); MANY as usize];
-    table.seats[0].step(table.now, Input::Transfer { to: None });
+    let is_assignment = |envelope: &&Envelope| matches!(envelope.message, Message::PrePrepare { .. });
+    let late =
+        vec![table.replicas[0].mail.iter().find(is_assignment).expect("it leads").clone(); MANY as usize];
+    table.replicas[0].step(table.now, Input::Transfer { to: None });
     table.run(everybody);
-    table.seats[2].hear_at_once(table.now, late.clone());
-    assert_eq!((table.seats[2].core.view(), barred(&table, 2)), (View(1), vec![]));
-    table.pass_for(BAR, everybody);
-    table.seats[2].hear_at_once(table.now, late);
-    assert_eq!(barred(&table, 2), [1], "but for going on so");
+    table.replicas[2].hear_at_once(table.now, late.clone());
+    assert_eq!((table.replicas[2].core.view(), blocked(&table, 2)), (View(1), vec![]));
+    table.pass_for(BLOCK_TIME, everybody);
+    table.replicas[2].hear_at_once(table.now, late);
+    assert_eq!(blocked(&table, 2), [1], "but for going on so");
 }
 
 /// After a pause one link's backlog is read before any other's.
@@ -91,16 +93,16 @@ fn a_replica_whose_votes_all_lie_beyond_the_window_is_not_barred() {
     let mut table = acquainted(4, &options());
     for slot in 1..=MANY {
         let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
-        table.seats[1].hear(table.now, NodeId(4), Message::Commit { view: View(0), votes });
+        table.replicas[1].hear(table.now, NodeId(4), Message::Commit { view: View(0), votes });
     }
-    assert!(barred(&table, 1).is_empty());
+    assert!(blocked(&table, 1).is_empty());
 }
 
 #[test]
 fn what_f_plus_one_waste_alike_is_no_flood() {
     let mut table = acquainted(4, &options());
     flood(&mut table, 1, &[3, 4]);
-    assert!(barred(&table, 1).is_empty());
+    assert!(blocked(&table, 1).is_empty());
 }
 
 #[test]
@@ -108,21 +110,21 @@ fn a_replica_whose_votes_all_come_too_late_is_not_barred() {
     let (mut table, mut late) = (acquainted(4, &options()), Vec::new());
     for sequence in 1..=MANY {
         order(&mut table, sequence);
-        table.run_with(everybody, |from, letter| {
-            let is_vote = matches!(letter.message, Message::Prepare { .. } | Message::Commit { .. });
-            if !(is_vote && (from, letter.to) == (3, NodeId(2))) {
-                return Some(letter);
+        table.run_with(everybody, |from, envelope| {
+            let is_vote = matches!(envelope.message, Message::Prepare { .. } | Message::Commit { .. });
+            if !(is_vote && (from, envelope.to) == (3, NodeId(2))) {
+                return Some(envelope);
             }
-            late.push(letter);
+            late.push(envelope);
             None
         });
     }
     assert_eq!(late.len() as u64, 2 * MANY);
-    table.pass_for(BAR, everybody);
-    table.seats[1].hear_at_once(table.now, late.clone());
-    assert!(barred(&table, 1).is_empty());
-    table.seats[1].hear_at_once(table.now, late);
-    assert_eq!(barred(&table, 1), [4], "unless it says them again");
+    table.pass_for(BLOCK_TIME, everybody);
+    table.replicas[1].hear_at_once(table.now, late.clone());
+    assert!(blocked(&table, 1).is_empty());
+    table.replicas[1].hear_at_once(table.now, late);
+    assert_eq!(blocked(&table, 1), [4], "unless it says them again");
 }
 
 #[test]
@@ -133,13 +135,13 @@ fn a_backup_that_passes_every_request_on_too_late_is_not_barred() {
         table.run(everybody);
     }
     for sequence in 1..=MANY {
-        let batch = table.seats[2].batch(sequence, b"x");
+        let batch = table.replicas[2].batch(sequence, b"x");
         for at in 0..2 {
-            table.seats[at].hear(table.now, NodeId(4), Message::Request { batch: batch.clone() });
+            table.replicas[at].hear(table.now, NodeId(4), Message::Request { batch: batch.clone() });
         }
     }
-    assert!(barred(&table, 0).is_empty());
-    assert_eq!(barred(&table, 1), [4], "but for telling them to who does not lead");
+    assert!(blocked(&table, 0).is_empty());
+    assert_eq!(blocked(&table, 1), [4], "but for telling them to who does not lead");
 }
 
 /// The liar tells a backup of many batches, and the primary of one that gives them all up: whatever the backup passes on comes too late.
@@ -149,17 +151,17 @@ fn a_liar_cannot_have_a_correct_backup_barred_for_what_that_passes_on() {
     for round in 1..=2 {
         let last = round * MANY;
         for sequence in last - MANY / 2..last {
-            let batch = table.seats[3].batch(sequence, b"x");
+            let batch = table.replicas[3].batch(sequence, b"x");
             table.ask(&batch, [2]);
         }
-        let relays = std::mem::take(&mut table.seats[2].mail);
-        let batch = table.seats[3].batch(last, b"x");
+        let relays = std::mem::take(&mut table.replicas[2].mail);
+        let batch = table.replicas[3].batch(last, b"x");
         table.ask(&batch, [0]);
         table.run(everybody);
-        assert!(!relays.is_empty() && table.seats[0].machine.last_of(batch.origin) == last);
-        table.seats[0].hear_at_once(table.now, relays);
+        assert!(!relays.is_empty() && table.replicas[0].machine.last_of(batch.origin) == last);
+        table.replicas[0].hear_at_once(table.now, relays);
     }
-    assert!(barred(&table, 0).is_empty());
+    assert!(blocked(&table, 0).is_empty());
 }
 
 #[test]
@@ -167,11 +169,11 @@ fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
     let mut table = acquainted(4, &options());
     order(&mut table, 1);
     table.run(everybody);
-    let batch = table.seats[2].batch(1, b"x");
+    let batch = table.replicas[2].batch(1, b"x");
     for _ in 0..MANY {
-        table.seats[1].step(table.now, Input::Heard { from: NodeId(4), batch: batch.clone() });
+        table.replicas[1].step(table.now, Input::Request { from: NodeId(4), batch: batch.clone() });
     }
-    assert_eq!(barred(&table, 1), [4]);
+    assert_eq!(blocked(&table, 1), [4]);
 }
 
 /// Views of the last epoch are far away by their numbers, too.
@@ -179,20 +181,20 @@ fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
 fn a_replica_whose_votes_are_several_views_late_is_not_barred() {
     let mut table = acquainted(4, &options());
     for primary in 0..3 {
-        table.seats[primary].step(table.now, Input::Transfer { to: None });
+        table.replicas[primary].step(table.now, Input::Transfer { to: None });
         table.pass_for(options().request_timeout, everybody);
     }
-    assert_eq!(table.seats[1].core.view(), View(3));
+    assert_eq!(table.replicas[1].core.view(), View(3));
     for slot in 1..=MANY {
         let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
-        table.seats[1].hear(table.now, NodeId(3), Message::Commit { view: View(0), votes });
+        table.replicas[1].hear(table.now, NodeId(3), Message::Commit { view: View(0), votes });
     }
-    assert!(barred(&table, 1).is_empty());
+    assert!(blocked(&table, 1).is_empty());
     for slot in 1..=MANY {
         let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
-        table.seats[1].hear(table.now, NodeId(3), Message::Commit { view: View(1), votes });
+        table.replicas[1].hear(table.now, NodeId(3), Message::Commit { view: View(1), votes });
     }
-    assert_eq!(barred(&table, 1), [3], "unless it begins anew with each of them");
+    assert_eq!(blocked(&table, 1), [3], "unless it begins anew with each of them");
 }
 
 /// Markers of reads are ordered again, for a replica that has restarted may wait for one. They would fill the share of their origin.
@@ -201,30 +203,31 @@ fn replayed_markers_take_few_slots() {
     let mut table = acquainted(4, &options());
     let mut markers = Vec::new();
     for id in 1..=100 {
-        table.seats[2].step(table.now, Input::Read { id });
-        let is_marker = |letter: &&Letter| matches!(letter.message, Message::Request { .. });
-        markers.extend(table.seats[2].mail.iter().find(is_marker).map(|letter| letter.message.clone()));
+        table.replicas[2].step(table.now, Input::Read { id });
+        let is_marker = |envelope: &&Envelope| matches!(envelope.message, Message::Request { .. });
+        markers
+            .extend(table.replicas[2].mail.iter().find(is_marker).map(|envelope| envelope.message.clone()));
         table.run(everybody);
     }
-    assert_eq!((markers.len(), table.seats[0].core.executed()), (100, Slot(100)));
+    assert_eq!((markers.len(), table.replicas[0].core.executed()), (100, Slot(100)));
     for (node, executed) in [(4, 101), (4, 101), (2, 102)] {
-        markers.iter().for_each(|marker| table.seats[0].hear(table.now, NodeId(node), marker.clone()));
+        markers.iter().for_each(|marker| table.replicas[0].hear(table.now, NodeId(node), marker.clone()));
         table.run(everybody);
-        assert_eq!(table.seats[0].core.executed(), Slot(executed));
+        assert_eq!(table.replicas[0].core.executed(), Slot(executed));
     }
     table.pass_for(options().request_timeout, everybody);
-    table.seats[0].hear(table.now, NodeId(4), markers[0].clone());
+    table.replicas[0].hear(table.now, NodeId(4), markers[0].clone());
     table.run(everybody);
-    assert_eq!(table.seats[0].core.executed(), Slot(103), "one that still waits is served later");
+    assert_eq!(table.replicas[0].core.executed(), Slot(103), "one that still waits is served later");
 }
 
 #[test]
 fn primaries_that_have_flooded_are_passed_over_without_a_time_out() {
-    let options = Options { request_timeout: BAR, request_timeout_max: BAR, ..options() };
+    let options = Options { request_timeout: BLOCK_TIME, request_timeout_max: BLOCK_TIME, ..options() };
     let mut table = acquainted(7, &options);
     (2..7).for_each(|at| flood(&mut table, at, &[1, 2]));
     order(&mut table, 1);
-    table.pass_for(BAR / 4, everybody);
-    assert!(table.seats[2..].iter().all(|seat| seat.core.view() == View(2)));
+    table.pass_for(BLOCK_TIME / 4, everybody);
+    assert!(table.replicas[2..].iter().all(|replica| replica.core.view() == View(2)));
     assert_eq!(executed(&table, 2..7), [1; 5]);
 }

@@ -1,9 +1,9 @@
 //! A primary that goes down in order: the others need no time-out to go on without it.
 
+use super::cases::options;
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
-use super::stories::options;
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, View};
-use quorate_core::protocol::{Input, Room};
+use quorate_core::protocol::{Input, LogSpace};
 use quorate_core::wire::pbft::{Change, Message};
 use quorate_sim::pbft_cluster::Table;
 
@@ -91,7 +91,7 @@ fn a_primary_that_resigns_towards_one_backup_alone_parts_it_from_nobody() {
 fn a_primary_without_room_passes_its_view_on_at_once_and_goes_on_as_a_backup() {
     let mut group = Group::new();
     assert_eq!(group.propose(batch(1)), None);
-    group.cores[0].set_room(Room::None);
+    group.cores[0].set_log_space(LogSpace::None);
     group.run();
     assert_eq!((views(&group), group.now()), (vec![(View(1), true); 4], Instant::ZERO));
     assert!(!group.cores[0].is_drained(), "it only has no room");
@@ -103,12 +103,12 @@ fn a_primary_without_room_passes_its_view_on_at_once_and_goes_on_as_a_backup() {
 #[test]
 fn a_primary_without_room_orders_nothing_that_it_hears_of() {
     let mut group = Group::new();
-    group.cores.iter_mut().for_each(|core| core.set_room(Room::None));
+    group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::None));
     group.run();
     group.hear_all(&batch(1));
     group.run();
     assert!(group.values.iter().all(|log| log.is_empty()), "what is kept for votes must be left for them");
-    group.cores.iter_mut().for_each(|core| core.set_room(Room::Enough));
+    group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::Enough));
     group.hear_all(&batch(1));
     group.wait(LONG);
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1)]));
@@ -117,16 +117,16 @@ fn a_primary_without_room_orders_nothing_that_it_hears_of() {
 #[test]
 fn where_no_disk_has_room_views_do_not_chase_each_other() {
     let mut group = Group::new();
-    group.cores.iter_mut().for_each(|core| core.set_room(Room::None));
+    group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::None));
     group.run();
     assert_eq!(views(&group), [(View(4), true); 4], "each has passed its turn on, once");
     group.wait(LONG);
     assert_eq!(views(&group), [(View(4), true); 4]);
     // With room again a shortage is news.
     let primary = group.cores.iter().position(|core| core.is_leader()).expect("somebody leads");
-    group.cores.iter_mut().for_each(|core| core.set_room(Room::Enough));
+    group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::Enough));
     let before = views(&group)[0].0;
-    group.cores[primary].set_room(Room::None);
+    group.cores[primary].set_log_space(LogSpace::None);
     group.run();
     assert_eq!(views(&group), [(before.next(), true); 4]);
 }
@@ -135,9 +135,9 @@ fn where_no_disk_has_room_views_do_not_chase_each_other() {
 fn a_primary_does_not_wait_for_an_heir_when_all_have_gone() {
     let mut table = Table::of(4, &options());
     let (timeout, nobody) = (options().request_timeout, |_, _| false);
-    table.seats[0].step(table.now, Input::Drain);
+    table.replicas[0].step(table.now, Input::Drain);
     table.pass_for(timeout / 2, nobody);
-    assert!(!table.seats[0].core.is_drained(), "they may yet come");
+    assert!(!table.replicas[0].core.is_drained(), "they may yet come");
     table.pass_for(timeout + options().status_every, nobody);
-    assert!(table.seats[0].core.is_drained());
+    assert!(table.replicas[0].core.is_drained());
 }

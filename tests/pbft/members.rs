@@ -1,15 +1,15 @@
 //! Reconfiguration, told at a table: members come and go and keys change, in calm and in trouble (`protocol::pbft::epochs`).
 
-use super::stories::{everybody, options};
+use super::cases::{everybody, options};
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GROUP_ONE, GroupId, NodeId, NodeSet, Origin, Slot};
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::crypto::{ClusterId, VerifyingKey};
-use quorate_core::wire::members::{Amendment, Membership};
-use quorate_core::wire::pbft::{EpochCertificate, Message, Succession, Vote, signed_batch};
+use quorate_core::wire::members::{Membership, ReconfigRequest};
+use quorate_core::wire::pbft::{EpochCertificate, EpochVote, Message, Vote, signed_batch};
 use quorate_core::wire::{Batch, Entry, EntryKind};
-use quorate_sim::host::{CLIENT, amendment, client, keys, member, signed_by};
-use quorate_sim::pbft_cluster::{Letter, Table};
+use quorate_sim::host::{CLIENT, client, keys, member, reconfig, signed_by};
+use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
 /// Long enough for whatever is asked again now and then.
@@ -33,18 +33,18 @@ fn rotated() -> Membership {
 }
 
 /// Everybody who is there hears of an amendment.
-fn amend(table: &mut Table, next: &Membership) {
-    let batch = amendment(&options(), next.clone(), 1);
-    table.ask(&batch, 0..table.seats.len());
+fn reconfigure(table: &mut Table, next: &Membership) {
+    let batch = reconfig(&options(), next.clone(), 1);
+    table.ask(&batch, 0..table.replicas.len());
 }
 
 /// A request of a seat's clients is executed by these seats.
-fn order(table: &mut Table, from: usize, sequence: u64, seats: &[usize]) {
-    let batch = table.seats[from].batch(sequence, &[sequence as u8, from as u8]);
-    table.ask(&batch, seats.iter().copied());
+fn order(table: &mut Table, from: usize, sequence: u64, replicas: &[usize]) {
+    let batch = table.replicas[from].batch(sequence, &[sequence as u8, from as u8]);
+    table.ask(&batch, replicas.iter().copied());
     table.pass_for(LONG, everybody);
-    for at in seats {
-        let last = table.seats[*at].machine.last_of(batch.origin);
+    for at in replicas {
+        let last = table.replicas[*at].machine.last_of(batch.origin);
         assert_eq!(
             last,
             sequence,
@@ -52,23 +52,23 @@ fn order(table: &mut Table, from: usize, sequence: u64, seats: &[usize]) {
             epochs(table)
         );
     }
-    table.agree(0..table.seats.len());
+    table.agree(0..table.replicas.len());
 }
 
 fn epochs(table: &Table) -> Vec<u64> {
-    table.seats.iter().map(|seat| seat.core.epoch()).collect()
+    table.replicas.iter().map(|replica| replica.core.epoch()).collect()
 }
 
 /// The group goes over to `next`.
 fn go_over(table: &mut Table, next: &Membership) {
-    amend(table, next);
+    reconfigure(table, next);
     table.pass_for(LONG, everybody);
     assert!(epochs(table).iter().all(|epoch| *epoch == next.epoch), "{:?}", epochs(table));
 }
 
 fn nobody_is_blamed(table: &Table) {
-    for seat in &table.seats {
-        assert!(seat.faults.is_empty(), "{:?}", seat.faults);
+    for replica in &table.replicas {
+        assert!(replica.faults.is_empty(), "{:?}", replica.faults);
     }
 }
 
@@ -78,16 +78,16 @@ fn replace_a_member() {
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     let next = membership(1, 1, &[(1, 0), (2, 0), (3, 0), (5, 7)], &[4]);
     go_over(&mut table, &next);
-    assert!(!table.seats[3].core.is_member() && table.seats[3].core.leader().is_none());
-    let base = table.seats[0].core.epoch_base();
+    assert!(!table.replicas[3].core.is_member() && table.replicas[3].core.leader().is_none());
+    let base = table.replicas[0].core.epoch_base();
     table.join(NodeId(5), 4, &options(), (base, &next));
     order(&mut table, 1, 2, &[0, 1, 2, 4]);
     order(&mut table, 4, 1, &[0, 1, 2, 4]);
     // It counts: with another one away, three of four go on.
-    let batch = table.seats[1].batch(3, b"x");
+    let batch = table.replicas[1].batch(3, b"x");
     table.ask(&batch, [0, 1, 4]);
     table.pass_for(LONG, |from, to| from != 2 && to != 2);
-    assert_eq!(table.seats[4].machine.last_of(batch.origin), 3);
+    assert_eq!(table.replicas[4].machine.last_of(batch.origin), 3);
     nobody_is_blamed(&table);
 }
 
@@ -96,14 +96,14 @@ fn add_a_member() {
     let mut table = Table::of(4, &options());
     let next = membership(1, 1, &[(1, 0), (2, 0), (3, 0), (4, 0), (5, 1)], &[]);
     go_over(&mut table, &next);
-    let base = table.seats[2].core.epoch_base();
+    let base = table.replicas[2].core.epoch_base();
     table.join(NodeId(5), 4, &options(), (base, &next));
     order(&mut table, 0, 1, &[0, 1, 2, 3, 4]);
     // Four of five must agree now: three do not.
-    let (executed, batch) = (table.seats[0].core.executed(), table.seats[0].batch(2, b"x"));
+    let (executed, batch) = (table.replicas[0].core.executed(), table.replicas[0].batch(2, b"x"));
     table.ask(&batch, [0, 1, 2]);
     table.pass_for(LONG, |from, to| from < 3 && to < 3);
-    assert_eq!(table.seats[0].core.executed(), executed);
+    assert_eq!(table.replicas[0].core.executed(), executed);
     order(&mut table, 3, 1, &[0, 1, 2, 3, 4]);
 }
 
@@ -116,26 +116,26 @@ fn remove_a_member() {
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     nobody_is_blamed(&table);
     let (removed, now) = (NodeId(5), table.now);
-    let slot = table.seats[0].core.executed().next();
-    let view = table.seats[0].core.view();
+    let slot = table.replicas[0].core.executed().next();
+    let view = table.replicas[0].core.view();
     // Two of four, and whoever is no member says yes to everything.
-    let batch = table.seats[0].batch(1, b"x");
+    let batch = table.replicas[0].batch(1, b"x");
     table.ask(&batch, [0, 1]);
     let pair = |from: usize, to: usize| from < 2 && to < 2;
     let mut assigned = None;
-    table.run_with(pair, |_, letter| {
-        if let Message::Prepare { votes, .. } = &letter.message {
+    table.run_with(pair, |_, envelope| {
+        if let Message::Prepare { votes, .. } = &envelope.message {
             assigned = votes.first().map(|vote| vote.digest);
         }
-        Some(letter)
+        Some(envelope)
     });
     let votes = vec![Vote { slot, digest: assigned.expect("the primary has assigned it") }];
-    for seat in &mut table.seats[..2] {
-        seat.hear(now, removed, Message::Prepare { view, votes: votes.clone() });
-        seat.hear(now, removed, Message::Commit { view, votes: votes.clone() });
+    for replica in &mut table.replicas[..2] {
+        replica.hear(now, removed, Message::Prepare { view, votes: votes.clone() });
+        replica.hear(now, removed, Message::Commit { view, votes: votes.clone() });
     }
     table.run(pair);
-    assert!(table.seats[..2].iter().all(|seat| seat.core.executed() < slot), "two of four decide");
+    assert!(table.replicas[..2].iter().all(|replica| replica.core.executed() < slot), "two of four decide");
 }
 
 /// A key of an epoch that is over is worth nothing, whoever has got hold of it.
@@ -146,11 +146,14 @@ pub fn a_key_of_an_earlier_epoch_signs_nothing() {
     // The owner goes on with its new key.
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
     nobody_is_blamed(&table);
-    let mut stolen = table.seats[2].batch(2, b"theft");
+    let mut stolen = table.replicas[2].batch(2, b"theft");
     stolen.signature = keys(NodeId(3), 4).sign(&signed_batch(GROUP_ONE, &stolen));
     table.ask(&stolen, [0, 1, 3]);
     table.pass_for(LONG, everybody);
-    assert!(table.seats.iter().all(|seat| seat.machine.last_of(stolen.origin) == 1), "a thief is believed");
+    assert!(
+        table.replicas.iter().all(|replica| replica.machine.last_of(stolen.origin) == 1),
+        "a thief is believed"
+    );
 }
 
 /// Whoever has stolen the operator's key is refused once the operator has another one: by those who slept through that, and after a
@@ -159,17 +162,17 @@ pub fn a_key_of_an_earlier_epoch_signs_nothing() {
 fn an_operators_key_of_an_earlier_epoch_changes_nothing() {
     let mut table = Table::of(4, &options());
     let next = Membership { operator: operator(1), ..rotated() };
-    table.ask(&amendment(&options(), next.clone(), 1), 0..3);
+    table.ask(&reconfig(&options(), next.clone(), 1), 0..3);
     table.pass_for(LONG, |from, to| from != 3 && to != 3);
     assert_eq!(epochs(&table), [1, 1, 1, 0]);
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
-    let later = amendment(&options(), Membership { epoch: 2, ..next }, 1);
+    let later = reconfig(&options(), Membership { epoch: 2, ..next }, 1);
     for _ in 0..2 {
         table.ask(&later, 0..4);
         table.pass_for(LONG, everybody);
         assert_eq!(epochs(&table), [1; 4], "a thief is believed");
         let now = table.now;
-        table.seats.iter_mut().for_each(|seat| seat.restart(now));
+        table.replicas.iter_mut().for_each(|replica| replica.restart(now));
     }
     table.ask(&signed_by(operator(1), later), 0..4);
     table.pass_for(LONG, everybody);
@@ -188,10 +191,10 @@ fn native_clients_come_and_go_and_change_their_keys() {
         for generation in 0..=2 {
             let sequence = 10 * epoch + u64::from(generation);
             let body = Body::new(Bytes::from_static(b"x"));
-            let batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
+            let batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
             table.ask(&signed_by(client(generation).signing_key, batch), 0..4);
             table.pass_for(LONG, everybody);
-            let is_ordered = table.seats[3].machine.last_of(origin) == sequence;
+            let is_ordered = table.replicas[3].machine.last_of(origin) == sequence;
             assert_eq!(is_ordered, key == Some(generation), "key {generation} in epoch {epoch}");
         }
     }
@@ -204,14 +207,17 @@ pub fn a_quorum_of_an_earlier_epoch_decides_nothing() {
     let all = [(1, 0), (2, 0), (3, 0), (4, 0), (5, 1), (6, 1), (7, 1)];
     let next = membership(1, 2, &all, &[]);
     go_over(&mut table, &next);
-    let base = table.seats[0].core.epoch_base();
+    let base = table.replicas[0].core.epoch_base();
     (5..=7).for_each(|id| table.join(NodeId(id), 4, &options(), (base, &next)));
     table.pass_for(LONG, everybody);
-    let executed = table.seats[0].core.executed();
-    let batch = table.seats[1].batch(1, b"x");
+    let executed = table.replicas[0].core.executed();
+    let batch = table.replicas[1].batch(1, b"x");
     table.ask(&batch, [0, 1, 2]);
     table.pass_for(Duration::from_millis(300), |from, to| from < 3 && to < 3);
-    assert!(table.seats[..3].iter().all(|seat| seat.core.executed() == executed), "three of seven decide");
+    assert!(
+        table.replicas[..3].iter().all(|replica| replica.core.executed() == executed),
+        "three of seven decide"
+    );
     order(&mut table, 6, 1, &[0, 1, 2, 3, 4, 5, 6]);
     nobody_is_blamed(&table);
 }
@@ -223,20 +229,22 @@ pub fn what_was_said_in_an_earlier_epoch_decides_nothing() {
     const SLEEPER: usize = 4;
     let mut table = Table::of(7, &options());
     let awake = |from: usize, to: usize| from != SLEEPER && to != SLEEPER;
-    let batch = table.seats[1].batch(1, b"true");
+    let batch = table.replicas[1].batch(1, b"true");
     table.ask(&batch, [0, 1, 2, 3]);
     table.pass_for(LONG, awake);
     let entry = Entry { slot: Slot(1), body: Body::new(Bytes::from_static(b"a lie")), ..Entry::default() };
-    let lie = Message::Decided { entries: vec![entry], votes: Vec::new() };
+    let forged = Message::Decided { entries: vec![entry], votes: Vec::new() };
     let now = table.now;
-    [6, 7].into_iter().for_each(|liar| table.seats[SLEEPER].hear(now, NodeId(liar), lie.clone()));
+    [6, 7]
+        .into_iter()
+        .for_each(|attacker| table.replicas[SLEEPER].hear(now, NodeId(attacker), forged.clone()));
     let next = membership(1, 1, &[(1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0)], &[7]);
-    table.ask(&amendment(&options(), next, 1), [0, 1, 2, 3]);
+    table.ask(&reconfig(&options(), next, 1), [0, 1, 2, 3]);
     table.pass_for(LONG, awake);
-    assert_eq!((table.seats[0].core.epoch(), table.seats[SLEEPER].core.executed()), (1, Slot(0)));
+    assert_eq!((table.replicas[0].core.epoch(), table.replicas[SLEEPER].core.executed()), (1, Slot(0)));
     table.pass_for(LONG, everybody);
-    assert!(Slot(1) < table.seats[SLEEPER].core.executed(), "nobody woke it");
-    table.agree(0..table.seats.len());
+    assert!(Slot(1) < table.replicas[SLEEPER].core.executed(), "nobody woke it");
+    table.agree(0..table.replicas.len());
 }
 
 #[test]
@@ -250,7 +258,7 @@ fn rotate_every_key_one_after_the_other() {
     }
     nobody_is_blamed(&table);
     let now = table.now;
-    table.seats.iter_mut().for_each(|seat| seat.restart(now));
+    table.replicas.iter_mut().for_each(|replica| replica.restart(now));
     order(&mut table, 0, 2, &[0, 1, 2, 3]);
     assert_eq!(epochs(&table), [4; 4], "a restart forgets no epoch");
     nobody_is_blamed(&table);
@@ -261,28 +269,29 @@ fn rotate_every_key_one_after_the_other() {
 fn during_a_view_change() {
     let mut table = Table::of(4, &options());
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
-    amend(&mut table, &rotated());
-    let is_amended = |table: &Table| table.seats[1..].iter().all(|seat| seat.core.boundary().is_some());
+    reconfigure(&mut table, &rotated());
+    let is_reconfiguring =
+        |table: &Table| table.replicas[1..].iter().all(|replica| replica.core.boundary().is_some());
     for _ in 0..50 {
         // Nothing but the amendment is assigned before the primary falls silent.
-        table.run_with(everybody, |_, letter| match &letter.message {
+        table.run_with(everybody, |_, envelope| match &envelope.message {
             Message::PrePrepare { proposals, .. }
                 if proposals.iter().any(|p| p.entry.kind == EntryKind::Empty) =>
             {
                 None
             }
-            _ => Some(letter),
+            _ => Some(envelope),
         });
-        if is_amended(&table) {
+        if is_reconfiguring(&table) {
             break;
         }
         table.pass();
     }
-    assert!(is_amended(&table) && epochs(&table) == [0; 4]);
+    assert!(is_reconfiguring(&table) && epochs(&table) == [0; 4]);
     let without_primary = |from: usize, to: usize| from != 0 && to != 0;
     table.pass_for(2 * LONG, without_primary);
     assert_eq!(epochs(&table), [0, 1, 1, 1]);
-    assert!(table.seats[1..].iter().all(|seat| seat.core.view().epoch() == 1));
+    assert!(table.replicas[1..].iter().all(|replica| replica.core.view().epoch() == 1));
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
     assert_eq!(epochs(&table), [1; 4], "who was away follows");
 }
@@ -291,25 +300,26 @@ fn during_a_view_change() {
 #[test]
 fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view() {
     let mut table = Table::of(4, &options());
-    amend(&mut table, &rotated());
-    let (batch, began) = (table.seats[1].batch(1, b"meanwhile"), table.now);
-    table.seats.iter_mut().for_each(|seat| seat.writes_wait = true);
+    reconfigure(&mut table, &rotated());
+    let (batch, began) = (table.replicas[1].batch(1, b"meanwhile"), table.now);
+    table.replicas.iter_mut().for_each(|replica| replica.writes_wait = true);
     while epochs(&table) == [0; 4] {
         assert!(
-            table.seats.iter().all(|seat| seat.core.view().number() == 0) && table.now.since(began) < LONG
+            table.replicas.iter().all(|replica| replica.core.view().number() == 0)
+                && table.now.since(began) < LONG
         );
-        if table.seats[0].core.executed() == Slot(2) {
+        if table.replicas[0].core.executed() == Slot(2) {
             table.ask(&batch, 0..4);
         }
         table.now = table.now.after(options().request_timeout / 8);
-        for seat in &mut table.seats {
-            seat.finish_writes(table.now);
-            seat.tick(table.now);
+        for replica in &mut table.replicas {
+            replica.finish_writes(table.now);
+            replica.tick(table.now);
         }
         table.run(everybody);
     }
     assert!(4 * options().request_timeout < table.now.since(began));
-    let served = table.seats[0].history.iter().find(|entry| entry.origin == batch.origin);
+    let served = table.replicas[0].history.iter().find(|entry| entry.origin == batch.origin);
     assert_eq!(served.map(|entry| entry.slot), Some(Slot(4)), "behind the one step that was under way");
 }
 
@@ -317,19 +327,19 @@ fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view
 #[test]
 fn a_primary_that_keeps_the_group_in_its_epoch_is_left() {
     let mut table = Table::of(4, &options());
-    amend(&mut table, &rotated());
-    let stingy = |from: usize, letter: Letter| match &letter.message {
+    reconfigure(&mut table, &rotated());
+    let stingy = |from: usize, envelope: Envelope| match &envelope.message {
         Message::PrePrepare { proposals, .. } if from == 0 => {
-            proposals.iter().all(|p| p.entry.kind == EntryKind::Batch).then_some(letter)
+            proposals.iter().all(|p| p.entry.kind == EntryKind::Batch).then_some(envelope)
         }
-        _ => Some(letter),
+        _ => Some(envelope),
     };
     let (end, mut is_left) = (table.now.after(2 * LONG), false);
     while table.now < end {
         table.pass();
-        table.run_with(everybody, |from, letter| {
-            is_left |= matches!(letter.message, Message::ViewChange(_));
-            stingy(from, letter)
+        table.run_with(everybody, |from, envelope| {
+            is_left |= matches!(envelope.message, Message::ViewChange(_));
+            stingy(from, envelope)
         });
     }
     assert_eq!(epochs(&table), [1; 4]);
@@ -341,40 +351,41 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
     let mut table = Table::of(4, &options());
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     // A member signs what only the operator may.
-    let mut forged = amendment(&options(), rotated(), 1);
+    let mut forged = reconfig(&options(), rotated(), 1);
     forged.signature = keys(NodeId(2), 4).sign(&signed_batch(GROUP_ONE, &forged));
     let mut of_another_pace = options();
     of_another_pace.window *= 2;
-    let misfit = amendment(&of_another_pace, rotated(), 1);
+    let misfit = reconfig(&of_another_pace, rotated(), 1);
     // What the operator signs for another cluster, or for another group of this one, is worth nothing here.
     let signed = |mut batch: Batch, group: GroupId| {
         batch.signature = keys(OPERATOR, 4).sign(&signed_batch(group, &batch));
         batch
     };
-    let of_another_group = signed(amendment(&options(), rotated(), 1), GroupId(GROUP_ONE.0 + 1));
-    let mut elsewhere = amendment(&options(), rotated(), 1);
-    let mut content = Amendment::decode(elsewhere.body.bytes()).expect("it was just made");
+    let of_another_group = signed(reconfig(&options(), rotated(), 1), GroupId(GROUP_ONE.0 + 1));
+    let mut elsewhere = reconfig(&options(), rotated(), 1);
+    let mut content = ReconfigRequest::decode(elsewhere.body.bytes()).expect("it was just made");
     content.cluster = ClusterId([1; 16]);
     elsewhere.body = Body::new(content.encode().into());
     let elsewhere = signed(elsewhere, GROUP_ONE);
-    let skips = amendment(&options(), membership(2, 1, &[(1, 0), (2, 0), (3, 0), (4, 0)], &[]), 1);
+    let skips = reconfig(&options(), membership(2, 1, &[(1, 0), (2, 0), (3, 0), (4, 0)], &[]), 1);
     // Nobody would be left who has the state.
-    let strangers = amendment(&options(), membership(1, 1, &[(4, 0), (6, 0), (7, 0), (8, 0)], &[1, 2, 3]), 1);
-    for batch in [&forged, &misfit, &of_another_group, &elsewhere, &skips, &strangers] {
+    let too_few_remain =
+        reconfig(&options(), membership(1, 1, &[(4, 0), (6, 0), (7, 0), (8, 0)], &[1, 2, 3]), 1);
+    for batch in [&forged, &misfit, &of_another_group, &elsewhere, &skips, &too_few_remain] {
         table.ask(batch, 0..4);
         table.pass_for(LONG, everybody);
     }
-    let untouched = |seat: &quorate_sim::pbft_cluster::Seat| seat.machine.members.is_empty();
-    assert!(epochs(&table) == [0; 4] && table.seats.iter().all(untouched));
+    let untouched = |replica: &quorate_sim::pbft_cluster::SimReplica| replica.machine.members.is_empty();
+    assert!(epochs(&table) == [0; 4] && table.replicas.iter().all(untouched));
     go_over(&mut table, &rotated());
     let next = membership(2, 1, &[(1, 2), (2, 0), (3, 1), (4, 0)], &[]);
     go_over(&mut table, &next);
     // What was true once is told again.
-    amend(&mut table, &rotated());
+    reconfigure(&mut table, &rotated());
     table.pass_for(LONG, everybody);
     order(&mut table, 1, 2, &[0, 1, 2, 3]);
     assert_eq!(epochs(&table), [2; 4]);
-    assert!(table.seats.iter().all(|seat| seat.machine.members.next().is_none()));
+    assert!(table.replicas.iter().all(|replica| replica.machine.members.next().is_none()));
 }
 
 /// Of two at once the first that is ordered takes effect.
@@ -382,11 +393,11 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
 fn one_at_a_time() {
     let mut table = Table::of(4, &options());
     let other = membership(1, 1, &[(1, 5), (2, 0), (3, 0), (4, 0)], &[]);
-    table.ask(&amendment(&options(), rotated(), 1), 0..4);
-    table.ask(&amendment(&options(), other, 2), 0..4);
+    table.ask(&reconfig(&options(), rotated(), 1), 0..4);
+    table.ask(&reconfig(&options(), other, 2), 0..4);
     table.pass_for(LONG, everybody);
     assert_eq!(epochs(&table), [1; 4]);
-    let now = table.seats[0].machine.members.now().map(|(_, membership)| membership.clone());
+    let now = table.replicas[0].machine.members.now().map(|(_, membership)| membership.clone());
     assert_eq!(now, Some(rotated()));
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
 }
@@ -397,22 +408,26 @@ fn a_crash_at_the_boundary() {
     for crashed in 1..16_u32 {
         let mut table = Table::of(4, &options());
         order(&mut table, 1, 1, &[0, 1, 2, 3]);
-        amend(&mut table, &rotated());
-        let silent = |_: usize, letter: Letter| {
-            let is_word = matches!(letter.message, Message::Succession(_) | Message::Charter(_));
-            (!is_word).then_some(letter)
+        reconfigure(&mut table, &rotated());
+        let silent = |_: usize, envelope: Envelope| {
+            let is_epoch_change =
+                matches!(envelope.message, Message::EpochVote(_) | Message::EpochCertificate(_));
+            (!is_epoch_change).then_some(envelope)
         };
         let end = table.now.after(LONG);
         while table.now < end {
             table.pass();
             table.run_with(everybody, silent);
         }
-        let boundary = table.seats[0].core.boundary().expect("it was amended");
-        assert!(table.seats.iter().all(|seat| seat.core.executed() == boundary), "to the end and no further");
+        let boundary = table.replicas[0].core.boundary().expect("it was amended");
+        assert!(
+            table.replicas.iter().all(|replica| replica.core.executed() == boundary),
+            "to the end and no further"
+        );
         let now = table.now;
         table.burn();
         for at in (0..4).filter(|at| crashed >> at & 1 == 1) {
-            table.seats[at].restart(now);
+            table.replicas[at].restart(now);
         }
         order(&mut table, 1, 2, &[0, 1, 2, 3]);
         assert_eq!(epochs(&table), [1; 4], "case {crashed}");
@@ -425,22 +440,26 @@ fn a_crash_at_the_boundary() {
 pub fn a_crash_at_a_later_boundary_forgets_no_epoch() {
     let mut table = Table::of(4, &options());
     go_over(&mut table, &rotated());
-    amend(&mut table, &membership(2, 1, &[(1, 0), (2, 0), (3, 1), (4, 1)], &[]));
+    reconfigure(&mut table, &membership(2, 1, &[(1, 0), (2, 0), (3, 1), (4, 1)], &[]));
     let end = table.now.after(LONG);
     while table.now < end {
         table.pass();
-        table.run_with(everybody, |_, letter| {
-            let is_word = matches!(letter.message, Message::Succession(_) | Message::Charter(_));
-            (!is_word).then_some(letter)
+        table.run_with(everybody, |_, envelope| {
+            let is_epoch_change =
+                matches!(envelope.message, Message::EpochVote(_) | Message::EpochCertificate(_));
+            (!is_epoch_change).then_some(envelope)
         });
     }
-    let boundary = table.seats[0].core.boundary().expect("it was amended");
+    let boundary = table.replicas[0].core.boundary().expect("it was amended");
     assert!(
-        table.seats.iter().all(|seat| seat.machine.members.epoch() == 2 && seat.core.executed() == boundary)
+        table
+            .replicas
+            .iter()
+            .all(|replica| replica.machine.members.epoch() == 2 && replica.core.executed() == boundary)
     );
     let now = table.now;
     table.burn();
-    table.seats.iter_mut().for_each(|seat| seat.restart(now));
+    table.replicas.iter_mut().for_each(|replica| replica.restart(now));
     assert_eq!(epochs(&table), [1; 4]);
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     assert_eq!(epochs(&table), [2; 4]);
@@ -453,14 +472,14 @@ pub fn a_crash_at_a_later_boundary_forgets_no_epoch() {
 pub fn a_crash_ends_the_snapshot_that_newcomers_begin_with() {
     let mut table = Table::of(3, &options());
     order(&mut table, 1, 1, &[0, 1, 2]);
-    table.seats[0].snapshots_wait = true;
+    table.replicas[0].snapshots_wait = true;
     go_over(&mut table, &membership(1, 0, &[(1, 0), (4, 1), (5, 1)], &[2, 3]));
-    let base = table.seats[0].core.epoch_base().slot;
-    assert_eq!([0, 1, 2].map(|at| table.seats[at].snapshot()), [Slot::ZERO, base, base]);
-    table.seats[0].snapshots_wait = false;
+    let base = table.replicas[0].core.epoch_base().slot;
+    assert_eq!([0, 1, 2].map(|at| table.replicas[at].snapshot()), [Slot::ZERO, base, base]);
+    table.replicas[0].snapshots_wait = false;
     let now = table.now;
-    table.seats[0].restart(now);
-    assert_eq!(table.seats[0].snapshot(), base);
+    table.replicas[0].restart(now);
+    assert_eq!(table.replicas[0].snapshot(), base);
     nobody_is_blamed(&table);
 }
 
@@ -473,7 +492,7 @@ fn a_sleeper_follows_the_chain_of_charters() {
     let mut generations = [(1, 0), (2, 0), (3, 0), (4, 0)];
     for at in 0..3 {
         generations[at].1 = 1;
-        let batch = amendment(&options(), membership(1 + at as u64, 1, &generations, &[]), 1);
+        let batch = reconfig(&options(), membership(1 + at as u64, 1, &generations, &[]), 1);
         table.ask(&batch, 0..3);
         table.pass_for(LONG, awake);
         assert_eq!(epochs(&table)[..3], [1 + at as u64; 3]);
@@ -490,25 +509,25 @@ fn a_forged_charter_is_not_followed() {
     let mut table = Table::of(4, &options());
     let vote = Vote { slot: Slot(16), digest: Digest([7; 32]) };
     let next = rotated();
-    let word = Succession { epoch: 1, vote, members: next.digest(), signature: Default::default() };
-    let signed = |node: u8| (NodeId(node), keys(NodeId(node), 4).sign(&word.signed(GROUP_ONE)));
-    let charter = |signatures| {
-        Message::Charter(EpochCertificate {
+    let statement = EpochVote { epoch: 1, vote, members: next.digest(), signature: Default::default() };
+    let signed = |node: u8| (NodeId(node), keys(NodeId(node), 4).sign(&statement.signed(GROUP_ONE)));
+    let certificate = |signatures| {
+        Message::EpochCertificate(EpochCertificate {
             vote,
             membership: next.clone(),
             signatures,
             cosignatures: Vec::new(),
         })
     };
-    let (now, liar) = (table.now, NodeId(4));
-    table.seats[0].hear(now, liar, charter(vec![signed(3), signed(4)]));
-    assert_eq!(table.seats[0].core.epoch(), 0, "two of four");
+    let (now, attacker) = (table.now, NodeId(4));
+    table.replicas[0].hear(now, attacker, certificate(vec![signed(3), signed(4)]));
+    assert_eq!(table.replicas[0].core.epoch(), 0, "two of four");
     let mut forged = vec![signed(2), signed(3), signed(4)];
     forged[0].1 = forged[1].1;
-    table.seats[0].hear(now, liar, charter(forged));
-    assert_eq!(table.seats[0].core.epoch(), 0, "one signature for two");
-    let mut stranger = vec![signed(3), signed(4), signed(4)];
-    stranger[2].0 = NodeId(9);
-    table.seats[0].hear(now, liar, charter(stranger));
-    assert_eq!(table.seats[0].core.epoch(), 0, "a stranger's voice");
+    table.replicas[0].hear(now, attacker, certificate(forged));
+    assert_eq!(table.replicas[0].core.epoch(), 0, "one signature for two");
+    let mut non_member = vec![signed(3), signed(4), signed(4)];
+    non_member[2].0 = NodeId(9);
+    table.replicas[0].hear(now, attacker, certificate(non_member));
+    assert_eq!(table.replicas[0].core.epoch(), 0, "a stranger's voice");
 }

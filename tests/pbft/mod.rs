@@ -2,6 +2,8 @@
 
 mod attacks;
 mod behind;
+pub mod cases;
+mod client_macs;
 mod clients;
 pub mod collectors;
 mod crashes;
@@ -14,8 +16,6 @@ mod mutations;
 pub mod primary;
 mod rounds;
 pub mod starts;
-pub mod stories;
-mod tags;
 mod twins;
 
 use crate::setting;
@@ -23,7 +23,7 @@ use quorate_sim::{Fault, Faults, Options, ProtocolName};
 
 /// Every fault of network and power; who lies is tried alone, and who comes and goes as well.
 fn options(nodes: usize, events: u64) -> Options {
-    let faults = Faults::ALL.without(Fault::Liars).without(Fault::Reconfigure);
+    let faults = Faults::ALL.without(Fault::Byzantine).without(Fault::Reconfigure);
     Options { protocol: ProtocolName::Pbft, nodes: Some(nodes), faults, ..Options::of(events) }
 }
 
@@ -68,7 +68,7 @@ fn members_come_and_go_and_no_promise_is_broken() {
 
 #[test]
 fn liars_of_every_kind_break_no_promise() {
-    let faults = Faults::NONE.with(Fault::Liars);
+    let faults = Faults::NONE.with(Fault::Byzantine);
     // The same for every commit, as above.
     let committed = sweep(setting("QUORATE_PBFT_SEED", 1), 40, |_| Options {
         protocol: ProtocolName::Pbft,

@@ -3,8 +3,8 @@
 use quorate_core::base::{Body, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::Signature;
 use quorate_core::wire::{Message, forward, pbft};
-use quorate_sim::adversary::{Adversary, Fate, Word};
-use quorate_sim::{Faults, Options, Outcome, ProtocolName, Siege, Swarm, World, violation};
+use quorate_sim::adversary::{Adversary, MessageFate, Outbound};
+use quorate_sim::{AttackOutcome, Faults, Options, Outcome, ProtocolName, Swarm, World, violation};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -16,7 +16,7 @@ const PRIMARY: NodeId = NodeId(1);
 const VICTIM: NodeId = NodeId(3);
 
 /// What becomes of a message from one to another, in a group with this time-out.
-type Manner = fn(Duration, NodeId, NodeId, &Message) -> Fate;
+type Manner = fn(Duration, NodeId, NodeId, &Message) -> MessageFate;
 
 /// The world, with one primary of that manner in it.
 struct Behind {
@@ -27,7 +27,7 @@ struct Behind {
 }
 
 impl Adversary for Behind {
-    fn fate(&mut self, _now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
+    fn fate(&mut self, _now: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate {
         let complains =
             matches!(message, Message::Pbft(pbft::Message::Status(pbft::Status { complains: true, .. })));
         self.complaints.set(self.complaints.get() + u64::from(complains));
@@ -45,7 +45,7 @@ fn behind(seed: u64, manner: Manner) -> (Outcome, u64) {
     (run(seed, &options, adversary).besieged, complaints.get())
 }
 
-fn run(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> Siege {
+fn run(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> AttackOutcome {
     let ran = violation::catch(|| World::run_against(seed, options, adversary));
     ran.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
 }
@@ -58,7 +58,7 @@ fn is_assignment(from: NodeId, message: &Message) -> bool {
 fn steady() -> &'static [u64] {
     static SEEDS: OnceLock<Vec<u64>> = OnceLock::new();
     let is_steady = |seed: &u64| {
-        let (outcome, complaints) = behind(*seed, |_, _, _, _| Fate::Pass);
+        let (outcome, complaints) = behind(*seed, |_, _, _, _| MessageFate::Pass);
         50 < outcome.acknowledged && (outcome.term, complaints) == (0, 0)
     };
     SEEDS.get_or_init(|| (1..60).filter(is_steady).take(4).collect())
@@ -83,8 +83,8 @@ fn each_is_replaced(manner: Manner) -> usize {
 #[test]
 fn silent_primary() {
     each_is_replaced(|_, from, _, message| match is_assignment(from, message) {
-        true => Fate::Lose,
-        false => Fate::Pass,
+        true => MessageFate::Lose,
+        false => MessageFate::Pass,
     });
 }
 
@@ -93,8 +93,8 @@ fn silent_primary() {
 fn slow_primary() {
     let complained =
         each_is_replaced(|request_timeout, from, _, message| match is_assignment(from, message) {
-            true => Fate::Hold(request_timeout * 3 / 4),
-            false => Fate::Pass,
+            true => MessageFate::Hold(request_timeout * 3 / 4),
+            false => MessageFate::Pass,
         });
     assert_eq!(complained, 4, "time-outs alone have replaced it");
 }
@@ -112,15 +112,15 @@ fn is_victims(to: NodeId, message: &Message) -> bool {
 #[test]
 fn unfair_primary() {
     each_is_replaced(|_, _, to, message| match is_victims(to, message) {
-        true => Fate::Lose,
-        false => Fate::Pass,
+        true => MessageFate::Lose,
+        false => MessageFate::Pass,
     });
 }
 
 /// It orders what one of them wants just before that one loses patience.
 const LATE_FOR_ONE: Manner = |request_timeout, _, to, message| match is_victims(to, message) {
-    true => Fate::Hold(request_timeout * 7 / 8),
-    false => Fate::Pass,
+    true => MessageFate::Hold(request_timeout * 7 / 8),
+    false => MessageFate::Pass,
 };
 
 #[test]
@@ -132,13 +132,13 @@ fn a_primary_that_is_late_for_one_alone() {
 #[test]
 fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
     for seed in [83, 257, 339, 352] {
-        let (outcome, complaints) = behind(seed, |_, _, _, _| Fate::Pass);
+        let (outcome, complaints) = behind(seed, |_, _, _, _| MessageFate::Pass);
         let is_busy = 1_000 < outcome.acknowledged && (outcome.term, complaints) == (0, 0);
         assert!(is_busy, "seed {seed} is another world now, take one that is busy and calm: {outcome:?}");
         // Links keep their order, so holding the copies that backups relay would make the primary late for those backups too.
         let (outcome, complaints) =
             behind(seed, |timeout, from, to, message| match from != VICTIM && is_victims(to, message) {
-                true => Fate::Lose,
+                true => MessageFate::Lose,
                 false => LATE_FOR_ONE(timeout, from, to, message),
             });
         assert!(0 < outcome.term, "seed {seed}: the primary stays: {complaints} {outcome:?}");
@@ -155,25 +155,25 @@ impl Adversary for Signs {
     fn corrupted(&self) -> NodeSet {
         [PRIMARY].into_iter().collect()
     }
-    fn instead(&mut self, _now: Instant, mut word: Word, out: &mut Vec<Word>) {
+    fn instead(&mut self, _now: Instant, mut send: Outbound, out: &mut Vec<Outbound>) {
         let garbage = Signature([7; 64]);
-        match &mut word.message {
+        match &mut send.message {
             Message::Pbft(pbft::Message::PrePrepare { signature, .. })
                 if self.badly && *signature != Signature::NONE =>
             {
                 *signature = garbage;
             }
             // What was not signed with the pre-prepare is signed later.
-            Message::Pbft(pbft::Message::Shown { words }) if self.badly => {
-                let signed = pbft::Words::decode(words.bytes()).expect("it is the core's");
-                *words = Body::new(pbft::Words { signature: garbage, ..signed }.encode());
+            Message::Pbft(pbft::Message::Shown { proposals }) if self.badly => {
+                let signed = pbft::SignedProposals::decode(proposals.bytes()).expect("it is the core's");
+                *proposals = Body::new(pbft::SignedProposals { signature: garbage, ..signed }.encode());
             }
             _ => (),
         }
-        out.push(word);
+        out.push(send);
     }
-    fn fate(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> Fate {
-        Fate::Pass
+    fn fate(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> MessageFate {
+        MessageFate::Pass
     }
 }
 
@@ -215,7 +215,7 @@ struct StandsStill {
 }
 
 impl Adversary for StandsStill {
-    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
+    fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate {
         let (mut unhappy, mut late) = self.seen.get();
         let is_unhappy = match message {
             Message::Pbft(pbft::Message::Status(pbft::Status { complains, .. })) => *complains,
@@ -233,7 +233,7 @@ impl Adversary for StandsStill {
         let stands = left != Duration::ZERO && [from, to].contains(&PRIMARY);
         late += u64::from(stands);
         self.seen.set((unhappy, late));
-        if stands { Fate::Hold(left) } else { Fate::Pass }
+        if stands { MessageFate::Hold(left) } else { MessageFate::Pass }
     }
 }
 
@@ -241,7 +241,7 @@ impl Adversary for StandsStill {
 /// others look unfair; and in worlds in which nothing else is slow: disks of some seeds take a tenth of a second a write, several of which
 /// a request waits for, so that with a pause on top it may well wait for longer than the time-out.
 #[test]
-fn a_primary_that_loses_its_core_for_a_tenth_of_a_second_keeps_its_view() {
+fn full_tier_a_primary_that_loses_its_core_for_a_tenth_of_a_second_keeps_its_view() {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
     let options = Options { protocol, nodes, faults, ..Options::of(40_000) };
     let usual = quorate_core::protocol::pbft::Options::default().request_timeout;

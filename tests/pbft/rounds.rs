@@ -1,6 +1,6 @@
 //! Small batches of greedy members share the rounds of a busy origin.
 
-use super::stories::{everybody, options};
+use super::cases::{everybody, options};
 use quorate_core::wire::pbft::Message;
 use quorate_sim::pbft_cluster::Table;
 use std::time::Duration;
@@ -12,20 +12,20 @@ const GREEDY: [usize; 2] = [2, 3];
 /// Delivers all messages 2 ms from now. Returns the number of slots in each round that the primary began.
 fn deliver(table: &mut Table) -> Vec<usize> {
     table.now = table.now.after(Duration::from_millis(2));
-    let (backup, mut rounds) = (table.seats[BUSY].id(), Vec::new());
-    table.run_with(everybody, |_, letter| {
-        if let Message::PrePrepare { proposals, .. } = &letter.message
-            && letter.to == backup
+    let (backup, mut rounds) = (table.replicas[BUSY].id(), Vec::new());
+    table.run_with(everybody, |_, envelope| {
+        if let Message::PrePrepare { proposals, .. } = &envelope.message
+            && envelope.to == backup
         {
             rounds.push(proposals.len());
         }
-        Some(letter)
+        Some(envelope)
     });
     rounds
 }
 
-fn submit(table: &mut Table, seat: usize, sequence: u64, bytes: usize) -> Vec<usize> {
-    let batch = table.seats[seat].batch(sequence, &vec![7; bytes]);
+fn submit(table: &mut Table, replica: usize, sequence: u64, bytes: usize) -> Vec<usize> {
+    let batch = table.replicas[replica].batch(sequence, &vec![7; bytes]);
     table.ask(&batch, [0]);
     deliver(table)
 }
@@ -35,20 +35,20 @@ fn tiny_batches_start_no_rounds_beside_a_busy_origin_and_are_ordered_when_it_sto
     let mut table = Table::of(NODES, &options());
     // Slots that take 4 ms let the primary wait for up to 12 ms.
     for sequence in 1..=2 {
-        let batch = table.seats[BUSY].batch(sequence, &[7; 8_000]);
+        let batch = table.replicas[BUSY].batch(sequence, &[7; 8_000]);
         table.ask(&batch, [0]);
         table.now = table.now.after(Duration::from_millis(2));
         assert_eq!(deliver(&mut table), [1]);
     }
-    for seat in GREEDY {
-        assert!(submit(&mut table, seat, 1, 9).is_empty());
+    for replica in GREEDY {
+        assert!(submit(&mut table, replica, 1, 9).is_empty());
     }
     assert_eq!(submit(&mut table, BUSY, 3, 8_000), [3]);
 
     assert!(submit(&mut table, GREEDY[0], 2, 9).is_empty());
     table.pass_for(options().request_timeout / 8, everybody);
-    for seat in &table.seats {
-        assert_eq!((seat.history.len(), &seat.faults[..]), (6, &[][..]));
+    for replica in &table.replicas {
+        assert_eq!((replica.history.len(), &replica.faults[..]), (6, &[][..]));
     }
     table.agree(0..NODES);
     assert_eq!(submit(&mut table, GREEDY[1], 2, 9), [1], "without large batches, nothing waits");

@@ -10,27 +10,27 @@ fn far(number: u64) -> u64 {
     number * 999_999_937
 }
 
-fn stories(numbers: impl Iterator<Item = u64>, nodes: usize) -> (u64, u64, NodeSet) {
-    let (mut executed, mut views, mut convicted) = (0, 0, NodeSet::default());
+fn run_scenarios(numbers: impl Iterator<Item = u64>, nodes: usize) -> (u64, u64, NodeSet) {
+    let (mut executed, mut views, mut proven_faulty) = (0, 0, NodeSet::default());
     for number in numbers {
-        let story = violation::catch(|| Scenario::numbered(number, nodes).run());
-        let story = story.unwrap_or_else(|violation| panic!("story {number} of {nodes}: {violation}"));
-        (executed, views) = (executed + story.executed, views + story.view);
-        convicted = convicted.iter().chain(story.convicted.iter()).collect();
+        let outcome = violation::catch(|| Scenario::numbered(number, nodes).run());
+        let outcome = outcome.unwrap_or_else(|violation| panic!("story {number} of {nodes}: {violation}"));
+        (executed, views) = (executed + outcome.executed, views + outcome.view);
+        proven_faulty = proven_faulty.iter().chain(outcome.proven_faulty.iter()).collect();
     }
-    (executed, views, convicted)
+    (executed, views, proven_faulty)
 }
 
 #[test]
 fn twins_of_one_in_four_break_nothing() {
     let count = setting("QUORATE_TWINS", 200);
-    let (executed, views, convicted) = stories((0..count).map(far), NODES);
+    let (executed, views, proven_faulty) = run_scenarios((0..count).map(far), NODES);
     assert!(0 < executed && 0 < views, "{executed} slots in {views} views");
-    println!("{count} stories: {executed} slots, {views} views, convicted {convicted:?}");
+    println!("{count} stories: {executed} slots, {views} views, convicted {proven_faulty:?}");
 }
 
 #[test]
 fn twins_of_two_in_seven_break_nothing() {
-    let (executed, ..) = stories((0..20).map(far), 7);
+    let (executed, ..) = run_scenarios((0..20).map(far), 7);
     assert!(0 < executed);
 }

@@ -1,6 +1,6 @@
 //! Random commands on lists, sets, sorted sets and hashes get the replies of Redis 7.4 or newer.
 
-use super::{Ours, Redis, pick, shown, words};
+use super::{Ours, Redis, argv, pick, shown};
 use quorate_core::base::Prng;
 
 /// Sends the same random commands to the store and to redis-server, in RESP2 and RESP3, and compares the normalized replies.
@@ -44,7 +44,7 @@ fn call_without_waiting(redis: &mut Redis, command: &[Vec<u8>]) -> String {
         return redis.connection.call(command);
     }
     let [_, queued, replies] =
-        [&words("MULTI")[..], command, &words("EXEC")].map(|step| redis.connection.call(step));
+        [&argv("MULTI")[..], command, &argv("EXEC")].map(|step| redis.connection.call(step));
     if queued == "+QUEUED" { replies[1..replies.len() - 1].to_string() } else { queued }
 }
 
@@ -200,7 +200,7 @@ fn generate_for_fields(prng: &mut Prng, is_large: bool) -> Vec<Vec<u8>> {
 #[test]
 fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
     let Some(mut redis) = Redis::start_recent("field-options") else { return };
-    if redis.connection.call(&words("HGETEX h FIELDS 1 f PERSIST")).starts_with('-') {
+    if redis.connection.call(&argv("HGETEX h FIELDS 1 f PERSIST")).starts_with('-') {
         return crate::skip("QUORATE_REDIS_SERVER names no Redis 8 that takes options after FIELDS");
     }
     // The two clocks differ.

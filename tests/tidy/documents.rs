@@ -194,7 +194,7 @@ fn the_page_of_metrics_lists_every_metric() {
     let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
-        file.room().is_some_and(|room| !["native", "bench", "sim"].contains(&room))
+        file.module().is_some_and(|module| !["native", "bench", "sim"].contains(&module))
             && file.path != "src/node/byzantine.rs"
     };
     let mut count = 0;

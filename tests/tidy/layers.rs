@@ -14,7 +14,7 @@ fn imports(files: &[File], package: &str) -> Imports {
     let root = files.iter().find(|file| file.path == format!("{folder}lib.rs")).unwrap();
     let exported = root.paths();
     let mut imports = Imports::new();
-    for file in files.iter().filter(|file| file.room().is_some()) {
+    for file in files.iter().filter(|file| file.module().is_some()) {
         let Some(path) = file.path.strip_prefix(&folder).and_then(|path| path.strip_suffix(".rs")) else {
             continue;
         };

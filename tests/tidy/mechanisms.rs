@@ -25,7 +25,7 @@ fn one_mechanism_per_job(file: &File) -> Vec<String> {
     let text: String = lines.map(|(text, _)| text).collect();
     let mut wrong = Vec::new();
     for (signs, homes, cure) in JOBS {
-        if file.room().is_some() && !homes.iter().any(|home| file.path.ends_with(home)) {
+        if file.module().is_some() && !homes.iter().any(|home| file.path.ends_with(home)) {
             let found = signs.iter().filter(|sign| text.contains(**sign));
             wrong.extend(found.map(|sign| format!("{}: has `{sign}`; use {cure}", file.path)));
         }

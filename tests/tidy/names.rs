@@ -22,7 +22,7 @@ fn names(file: &File, forbidden: impl Fn(&str) -> bool, why: &str) -> Vec<String
 }
 
 fn pure_rooms_are_told_everything(file: &File) -> Vec<String> {
-    if !file.room().is_some_and(|room| PURE.contains(&room)) {
+    if !file.module().is_some_and(|module| PURE.contains(&module)) {
         return Vec::new();
     }
     let forbidden = |name: &str| {
@@ -73,8 +73,8 @@ fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
 }
 
 fn no_random_order(file: &File) -> Vec<String> {
-    let replicated = |room| PURE.contains(&room) || room == "replica" || room == "apply";
-    if !file.room().is_some_and(replicated) {
+    let replicated = |module| PURE.contains(&module) || module == "replica" || module == "apply";
+    if !file.module().is_some_and(replicated) {
         return Vec::new();
     }
     let random = ["HashMap", "HashSet"].map(|map| format!("std::collections::{map}"));
@@ -94,7 +94,7 @@ fn rule_2_nothing_randomly_ordered_reaches_replicated_state() {
 }
 
 fn bytes_know_no_protocol(file: &File) -> Vec<String> {
-    match file.room() {
+    match file.module() {
         Some("log" | "net") => names(
             file,
             |n| within(n, "crate::protocol"),
@@ -116,7 +116,7 @@ fn rule_3_log_and_net_do_not_name_protocol() {
 }
 
 fn the_kernel_knows_no_message(file: &File) -> Vec<String> {
-    match file.room() {
+    match file.module() {
         Some("io") => {
             names(file, |n| within(n, "crate::wire"), "io knows descriptors, offsets, buffers and tokens")
         }
@@ -136,9 +136,9 @@ fn rule_4_io_does_not_name_wire() {
 }
 
 fn roles_do_not_meet(file: &File) -> Vec<String> {
-    let Some(room) = file.room().filter(|room| ROLES.contains(room)) else { return Vec::new() };
+    let Some(module) = file.module().filter(|module| ROLES.contains(module)) else { return Vec::new() };
     let other =
-        |name: &str| ROLES.iter().any(|role| *role != room && within(name, &format!("crate::{role}")));
+        |name: &str| ROLES.iter().any(|role| *role != module && within(name, &format!("crate::{role}")));
     names(file, other, "roles meet only in node, through values of wire::hop")
 }
 
@@ -149,7 +149,7 @@ fn rule_5_roles_do_not_name_each_other() {
 }
 
 fn time_is_passed_in(file: &File) -> Vec<String> {
-    if file.room().is_none_or(|room| CLOCKS.contains(&room)) {
+    if file.module().is_none_or(|module| CLOCKS.contains(&module)) {
         return Vec::new();
     }
     let clocks = ["Instant::now", "SystemTime", "thread_rng", "thread::sleep", "rand::rng", "getrandom"];
@@ -183,7 +183,7 @@ const SIMULATED: &[&str] = &[
 ];
 
 fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
-    let path = file.room().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
+    let path = file.module().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
     // That file starts the thread on which healing runs.
     // The simulator replaces the backup's directory. Only a restore reads key files, and downloads in parallel.
     let outside = ["destination.rs", "objects.rs", "mod.rs"];

@@ -42,7 +42,7 @@ fn mentions(file: &File) -> Vec<String> {
 }
 
 fn hosts_name_no_protocol(file: &File) -> Vec<String> {
-    let is_host = file.room().is_some() && HOSTS.iter().any(|host| file.path.starts_with(host));
+    let is_host = file.module().is_some() && HOSTS.iter().any(|host| file.path.starts_with(host));
     if is_host && !MAY_NAME.contains(&file.path.as_str()) { mentions(file) } else { Vec::new() }
 }
 

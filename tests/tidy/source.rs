@@ -26,7 +26,7 @@ impl File {
         File { path: path.to_owned(), text: text.to_owned(), code }
     }
     /// The module or crate of a source file that is not a test.
-    pub fn room(&self) -> Option<&str> {
+    pub fn module(&self) -> Option<&str> {
         let inside = self.path.strip_prefix("src/")?;
         let is_test =
             inside.contains("/tests/") || inside.ends_with("tests.rs") || inside.ends_with("testing.rs");

@@ -108,7 +108,7 @@ fn run_check(args: &BenchArgs, names: &[String], as_native: AsNative) -> Result<
         if !args.no_results {
             super::write_files(&args.results.join(case.protocol), &outcome)?;
         }
-        verdicts.push(case.judge(&outcome.report, outcome.measured.succeeded));
+        verdicts.push(case.evaluate(&outcome.report, outcome.measured.succeeded));
     }
     let miss = |verdict: &Verdict| Some(format!("{}: {}", verdict.name, verdict.missed.as_ref()?));
     let misses: Vec<String> = verdicts.iter().filter_map(miss).collect();

@@ -109,8 +109,8 @@ impl Generator<'_> {
         for (at, key) in self.modifying.drain(..) {
             let asked = self.workload.encode(key, false, &mut connection.out);
             connection.expect(at, Step::Last(Kind::ReadModifyWrite));
-            if let Some(testimony) = &mut self.testimony {
-                testimony.asks(index, now, asked);
+            if let Some(recording) = &mut self.recording {
+                recording.asks(index, now, asked);
             }
         }
     }
@@ -129,8 +129,8 @@ impl Generator<'_> {
         });
         measured.indeterminate += abandoned;
         measured.unanswered += abandoned;
-        if let Some(testimony) = &mut self.testimony {
-            testimony.lost(&self.workload, index, now);
+        if let Some(recording) = &mut self.recording {
+            recording.lost(&self.workload, index, now);
         }
         abandoned
     }

@@ -71,7 +71,7 @@ impl Generator<'_> {
             self.driver.reap(&mut completions);
             self.take(&mut completions)?;
         }
-        self.connections.iter_mut().for_each(|connection| connection.replies = reader(&self.testimony));
+        self.connections.iter_mut().for_each(|connection| connection.replies = reader(&self.recording));
         let mut result = self.preload.take().expect("it was set above").result;
         let errors = std::mem::take(&mut self.measured.texts);
         if result.written + result.existing < self.plan.keys {
@@ -96,10 +96,10 @@ impl Generator<'_> {
                     }
                 };
                 // A verified run has keys of its own, and its history needs plain writes. An eventual class refuses `SET NX`.
-                let only_if_absent = self.testimony.is_none() && !self.workload.has_own_keys();
+                let only_if_absent = self.recording.is_none() && !self.workload.has_own_keys();
                 let asked = self.workload.preload(key, only_if_absent, &mut self.connections[index].out);
-                if let Some(testimony) = &mut self.testimony {
-                    testimony.asks(index, now, asked);
+                if let Some(recording) = &mut self.recording {
+                    recording.asks(index, now, asked);
                 }
                 preload.in_flight[index].push_back(key);
             }

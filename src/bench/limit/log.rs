@@ -50,11 +50,11 @@ impl Log {
 
     /// Makes room for `len` bytes.
     pub(super) fn reserve(&mut self, driver: &mut dyn Driver, len: usize) {
-        let mut room = self.gathering.back().map_or(0, |buffer| buffer.capacity() - buffer.len);
-        while room < len {
+        let mut space = self.gathering.back().map_or(0, |buffer| buffer.capacity() - buffer.len);
+        while space < len {
             let mut buffer = driver.buffer(WRITE_BYTES);
             buffer.len = 0;
-            room += buffer.capacity();
+            space += buffer.capacity();
             self.gathering.push_back(buffer);
         }
     }

@@ -21,14 +21,14 @@ use std::process::{Command, Stdio};
 pub const SUBCOMMAND: &str = "limit-node";
 
 /// A running bare machine.
-pub struct Bare {
+pub struct Baseline {
     children: Vec<Process>,
     leader: String,
 }
 
 /// The settings of a hardware baseline run.
 #[derive(Clone, Debug)]
-pub struct BareOptions {
+pub struct BaselineOptions {
     /// The program that knows the subcommand.
     pub program: PathBuf,
     /// The directory that the processes write to.
@@ -43,17 +43,17 @@ pub struct BareOptions {
     pub command_bytes: usize,
 }
 
-impl Bare {
+impl Baseline {
     /// Starts all processes, last the one that leads. It connects to all others; and of PBFT each to those before it, too.
-    pub fn start(options: &BareOptions) -> Result<Bare, LoadError> {
-        let mut bare = Bare { children: Vec::new(), leader: String::new() };
+    pub fn start(options: &BaselineOptions) -> Result<Baseline, LoadError> {
+        let mut baseline = Baseline { children: Vec::new(), leader: String::new() };
         let mut others = Vec::new();
         for index in 1..options.nodes {
             let peers = if options.pbft.is_some() { &others[..] } else { &[] };
-            others.push(bare.spawn(options, index, peers)?);
+            others.push(baseline.spawn(options, index, peers)?);
         }
-        bare.leader = bare.spawn(options, 0, &others)?;
-        Ok(bare)
+        baseline.leader = baseline.spawn(options, 0, &others)?;
+        Ok(baseline)
     }
 
     /// Returns the address that clients connect to.
@@ -66,7 +66,12 @@ impl Bare {
         self.children.iter().map(|child| child.id()).collect()
     }
 
-    fn spawn(&mut self, options: &BareOptions, index: usize, peers: &[String]) -> Result<String, LoadError> {
+    fn spawn(
+        &mut self,
+        options: &BaselineOptions,
+        index: usize,
+        peers: &[String],
+    ) -> Result<String, LoadError> {
         let mut command = Command::new(&options.program);
         command.arg(SUBCOMMAND).args(["--listen", "127.0.0.1:0"]);
         command.arg("--command-bytes").arg(options.command_bytes.to_string());
@@ -94,7 +99,7 @@ impl Bare {
     }
 }
 
-impl Drop for Bare {
+impl Drop for Baseline {
     /// Nothing of it need survive. Who was started last ends first: it would complain about those that it has connected to.
     fn drop(&mut self) {
         self.children.drain(..).rev().for_each(drop);

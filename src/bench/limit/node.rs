@@ -3,7 +3,7 @@
 
 use super::clients::Clients;
 use super::log::Log;
-use super::pbft::Unspoken;
+use super::pbft::PendingVote;
 use bytes::Bytes;
 use quorate_core::base::Arrange;
 use quorate_runtime::io::driver::{Completion, Doorbell, Driver, Fd, Op, Outcome, Token};
@@ -104,7 +104,7 @@ pub(super) struct Node {
     pub(super) received: u64,
     /// What it has said itself.
     pub(super) said: Steps,
-    pub(super) unspoken: Unspoken,
+    pub(super) unspoken: PendingVote,
 }
 
 /// Runs a node until it is stopped. `announce` gets its address once it serves, and what stops it.
@@ -122,7 +122,7 @@ pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<()
         links: Vec::new(),
         received: 0,
         said: Steps::default(),
-        unspoken: Unspoken::default(),
+        unspoken: PendingVote::default(),
     };
     let mut completions = Vec::new();
     node.connect(&mut completions)?;

@@ -16,7 +16,7 @@ use quorate_runtime::io::{BufferId, Driver};
 pub(crate) const MESSAGE_BYTES: usize = 128;
 
 /// A message: it says a step of everything before `end` of the stream.
-struct Word {
+struct Message {
     step: Step,
     end: u64,
     /// Its bytes; behind those of a pre-prepare its commands.
@@ -25,17 +25,17 @@ struct Word {
 
 /// What is said when the log is durable up to `until`.
 #[derive(Default)]
-pub(super) struct Unspoken {
-    word: Option<Word>,
+pub(super) struct PendingVote {
+    message: Option<Message>,
     until: u64,
 }
 
-impl Word {
-    fn new(step: Step, end: u64, commands: Option<Bytes>) -> Word {
+impl Message {
+    fn new(step: Step, end: u64, commands: Option<Bytes>) -> Message {
         let numbers = [step as u64, end, commands.as_ref().map_or(0, Bytes::len) as u64];
-        let mut head = numbers.map(u64::to_le_bytes).concat();
-        head.resize(MESSAGE_BYTES, 0);
-        Word { step, end, parts: [head.into()].into_iter().chain(commands).collect() }
+        let mut header = numbers.map(u64::to_le_bytes).concat();
+        header.resize(MESSAGE_BYTES, 0);
+        Message { step, end, parts: [header.into()].into_iter().chain(commands).collect() }
     }
 }
 
@@ -45,16 +45,16 @@ impl Node {
         let quorum = Quorum::most(self.options.nodes);
         let are_many = self.options.pbft.is_some_and(|collect_from| collect_from <= self.options.nodes);
         loop {
-            if self.unspoken.word.is_none() {
+            if self.unspoken.message.is_none() {
                 self.compose();
             }
-            if self.unspoken.word.is_none() || !self.is_written() {
+            if self.unspoken.message.is_none() || !self.is_written() {
                 break;
             }
             self.speak(are_many);
         }
         let decided = match are_many {
-            true => self.told(),
+            true => self.stored_by_all(),
             false => self.reached(Step::Stored, self.options.nodes),
         };
         self.reply(decided);
@@ -65,7 +65,7 @@ impl Node {
     }
 
     /// How far all have stored, as the primary counts and tells.
-    fn told(&mut self) -> u64 {
+    fn stored_by_all(&mut self) -> u64 {
         let all = Step::AllStored;
         if let Some(primary) = self.primary() {
             return primary.said[all as usize];
@@ -73,7 +73,7 @@ impl Node {
         let end = self.reached(Step::Stored, self.options.nodes);
         if self.said[all as usize] < end {
             self.said[all as usize] = end;
-            let parts = Word::new(all, end, None).parts;
+            let parts = Message::new(all, end, None).parts;
             self.links.iter_mut().for_each(|link| link.queue.extend_from_slice(&parts));
         }
         end
@@ -86,7 +86,7 @@ impl Node {
             None => self.assign(),
         };
         if self.said[Step::Stored as usize] < brought {
-            self.unspoken.word = Some(Word::new(Step::Stored, brought, None));
+            self.unspoken.message = Some(Message::new(Step::Stored, brought, None));
         }
         self.unspoken.until = self.log.as_ref().map_or(0, Log::appended);
     }
@@ -94,7 +94,7 @@ impl Node {
     /// Gives all that has come to the backups; how far that is.
     fn assign(&mut self) -> u64 {
         if let Some(commands) = self.clients.gather(self.received) {
-            let parts = Word::new(Step::Assigned, self.received, Some(commands)).parts;
+            let parts = Message::new(Step::Assigned, self.received, Some(commands)).parts;
             self.links.iter_mut().for_each(|link| link.queue.extend_from_slice(&parts));
         }
         self.received
@@ -110,9 +110,9 @@ impl Node {
     /// To all, or where these are many to the primary, whose link is the last, and which need not tell itself.
     fn speak(&mut self, are_many: bool) {
         let first = if are_many { self.options.nodes - 2 + usize::from(self.leads()) } else { 0 };
-        if let Some(word) = self.unspoken.word.take() {
-            self.said[word.step as usize] = word.end;
-            self.links[first..].iter_mut().for_each(|link| link.queue.extend_from_slice(&word.parts));
+        if let Some(message) = self.unspoken.message.take() {
+            self.said[message.step as usize] = message.end;
+            self.links[first..].iter_mut().for_each(|link| link.queue.extend_from_slice(&message.parts));
         }
     }
 
@@ -121,7 +121,7 @@ impl Node {
         if self.said[Step::Done as usize] < end {
             self.said[Step::Done as usize] = end;
             if let Some(primary) = self.primary() {
-                primary.queue.extend(Word::new(Step::Done, end, None).parts);
+                primary.queue.extend(Message::new(Step::Done, end, None).parts);
             }
         }
     }
@@ -157,7 +157,7 @@ impl Node {
 }
 
 /// What a message says, once all of it but the commands is there.
-fn numbers(head: &[u8]) -> Option<[u64; 3]> {
-    let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
-    (head.len() == MESSAGE_BYTES).then(|| [number(0), number(8), number(16)])
+fn numbers(header: &[u8]) -> Option<[u64; 3]> {
+    let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
+    (header.len() == MESSAGE_BYTES).then(|| [number(0), number(8), number(16)])
 }

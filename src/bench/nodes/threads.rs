@@ -114,10 +114,10 @@ impl Details {
 mod tests {
     use super::*;
 
-    fn sample(boot: u64, seconds: [f64; 2]) -> Value {
+    fn sample(incarnation: u64, seconds: [f64; 2]) -> Value {
         let thread =
             |at: usize, roles| json!({"thread": at, "shard": 0, "roles": roles, "cpu_seconds": seconds[at]});
-        json!({"boot": boot, "threads": [thread(0, "take\nreply"), thread(1, "store")]})
+        json!({"boot": incarnation, "threads": [thread(0, "take\nreply"), thread(1, "store")]})
     }
 
     fn details(commands_per_s: f64) -> Details {

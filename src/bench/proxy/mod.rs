@@ -1,6 +1,6 @@
 //! A TCP proxy that injects network faults between real processes, with a [`Shape`] for each directed link.
 //!
-//! A [`Detour`] is a port that one node dials in place of another node. Its two directions are separate
+//! A [`ProxyPort`] is a port that one node dials in place of another node. Its two directions are separate
 //! links, each with its own shape, which can be changed at any time (`control`). The proxy runs on one thread
 //! with one ring (`relay`). It operates on streams: it can delay, throttle, hold, cut off or corrupt a link's
 //! bytes, but never drops or reorders them within a connection.
@@ -21,7 +21,7 @@ use quorate_runtime::config::address;
 
 /// A port in front of a node, for one other node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Detour {
+pub struct ProxyPort {
     /// The name of the node that dials this port.
     pub from: String,
     /// The name of the node that the port forwards to.
@@ -32,16 +32,16 @@ pub struct Detour {
     pub target: String,
 }
 
-impl Detour {
+impl ProxyPort {
     /// Reads `FROM,TO=LISTEN,TARGET`.
-    pub fn parse(text: &str) -> Result<Detour, String> {
+    pub fn parse(text: &str) -> Result<ProxyPort, String> {
         let parts = || {
             let (names, addresses) = text.split_once('=')?;
             let ((from, to), (listen, target)) = (names.split_once(',')?, addresses.split_once(',')?);
             let is_name =
                 |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
             let (listen, target) = (address::endpoint(listen).ok()?, address::endpoint(target).ok()?);
-            (is_name(from) && is_name(to) && from != to).then(|| Detour {
+            (is_name(from) && is_name(to) && from != to).then(|| ProxyPort {
                 from: from.to_string(),
                 to: to.to_string(),
                 listen,

@@ -1,8 +1,8 @@
 //! The loop of the proxy: accepts, dials, reads, holds and hands on. Its principal type is [`Relay`].
 
 use super::control::{self, LINE_MAX, LinkState, Request};
-use super::transit::{Piece, Transit};
-use super::{Detour, Pattern, Shape};
+use super::transit::{Item, Transit};
+use super::{Pattern, ProxyPort, Shape};
 use bytes::Bytes;
 use quorate_core::base::{Instant, Prng, SortedMap};
 use quorate_runtime::io::driver::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
@@ -29,7 +29,7 @@ const ASKERS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub struct RelayOptions {
     /// The ports that the proxy forwards.
-    pub detours: Vec<Detour>,
+    pub detours: Vec<ProxyPort>,
     /// How links behave at first; later ones win.
     pub shapes: Vec<(Pattern, Shape)>,
     /// Where it is asked; nowhere if none.
@@ -40,7 +40,7 @@ pub struct RelayOptions {
 
 /// A detour with its two directed links: there (0) and back (1).
 struct Way {
-    detour: Detour,
+    detour: ProxyPort,
     listener: Fd,
     shapes: [Shape; 2],
     bytes: [u64; 2],
@@ -103,7 +103,7 @@ impl<'a> Relay<'a> {
             let listener = driver.listen(&detour.listen)?;
             let listen = driver.local_address(listener)?;
             driver.submit(Op::Accept { listener }, token(ACCEPT | ways.len() as u64));
-            let detour = Detour { listen, ..detour.clone() };
+            let detour = ProxyPort { listen, ..detour.clone() };
             ways.push(Way { detour, listener, shapes: [Shape::default(); 2], bytes: [0; 2] });
         }
         let control = options.control.as_deref().map(|address| driver.listen(address)).transpose()?;
@@ -127,7 +127,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Its detours, with the ports that it has taken.
-    pub fn detours(&self) -> Vec<Detour> {
+    pub fn detours(&self) -> Vec<ProxyPort> {
         self.ways.iter().map(|way| way.detour.clone()).collect()
     }
 
@@ -217,7 +217,7 @@ impl<'a> Relay<'a> {
             let bytes = Bytes::copy_from_slice(self.driver.received(buffer, len));
             let shape = &self.ways[pair.way].shapes[side];
             let end = &mut pair.ends[side];
-            end.transit.put(self.driver.now(), Piece::Bytes(bytes), shape, &mut self.random);
+            end.transit.put(self.driver.now(), Item::Bytes(bytes), shape, &mut self.random);
             if end.transit.is_full() && end.reading == Reading::Armed {
                 end.reading = Reading::Stopping;
                 self.driver.submit(Op::StopReceive { fd: end.fd }, of_pair(RECEIVE, number, side));
@@ -238,7 +238,7 @@ impl<'a> Relay<'a> {
         let shape = &self.ways[pair.way].shapes[side];
         let end = &mut pair.ends[side];
         (end.reading, end.ended) = (Reading::Idle, true);
-        end.transit.put(self.driver.now(), Piece::End, shape, &mut self.random);
+        end.transit.put(self.driver.now(), Item::End, shape, &mut self.random);
     }
 
     fn sent(&mut self, number: u32, side: usize) {
@@ -283,17 +283,17 @@ impl<'a> Relay<'a> {
             return;
         }
         let mut parts = Vec::new();
-        for piece in pair.ends[side].transit.take(now) {
-            match piece {
-                Piece::Bytes(bytes) => {
+        for item in pair.ends[side].transit.take(now) {
+            match item {
+                Item::Bytes(bytes) => {
                     way.bytes[side] += bytes.len() as u64;
                     parts.push(bytes);
                 }
-                Piece::End => pair.ending = true,
+                Item::End => pair.ending = true,
             }
         }
         let from = &pair.ends[side];
-        let reads_again = from.reading == Reading::Idle && !from.ended && from.transit.has_room();
+        let reads_again = from.reading == Reading::Idle && !from.ended && from.transit.has_space();
         if !parts.is_empty() {
             let to = &mut pair.ends[1 - side];
             to.sending = true;

@@ -1,7 +1,7 @@
 //! The proxy between real sockets.
 
 use super::control::ask;
-use super::{Detour, Pattern, Relay, RelayOptions, Shape};
+use super::{Pattern, ProxyPort, Relay, RelayOptions, Shape};
 use quorate_runtime::io::driver::{Doorbell, Driver};
 use quorate_runtime::io::{Uring, UringOptions};
 use serde_json::json;
@@ -24,12 +24,12 @@ struct Proxy {
 
 impl Proxy {
     fn start(target: &str, shape: &str) -> Proxy {
-        let detour = Detour::parse(&format!("2,1=127.0.0.1:0,{target}")).unwrap();
+        let detour = ProxyPort::parse(&format!("2,1=127.0.0.1:0,{target}")).unwrap();
         let shape = Shape::parse(shape).unwrap();
         let shapes = vec![(Pattern::parse("*").unwrap(), shape)];
         let options =
             RelayOptions { detours: vec![detour], shapes, control: Some("127.0.0.1:0".into()), seed: 1 };
-        let (tell, told) = channel();
+        let (tell, receiver) = channel();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
@@ -39,7 +39,7 @@ impl Proxy {
             tell.send((relay.detours()[0].listen.clone(), relay.control().unwrap(), bell)).unwrap();
             relay.run(&stopped);
         });
-        let (listen, control, bell) = told.recv().unwrap();
+        let (listen, control, bell) = receiver.recv().unwrap();
         Proxy { listen, control, stop, bell, thread: Some(thread) }
     }
 
@@ -185,13 +185,13 @@ fn nonsense_is_answered_and_a_line_without_end_ends_its_connection() {
 
 #[test]
 fn detours_and_patterns_are_read_strictly() {
-    let detour = Detour::parse("a,b-2=127.0.0.1:0,/run/x.sock").unwrap();
+    let detour = ProxyPort::parse("a,b-2=127.0.0.1:0,/run/x.sock").unwrap();
     assert_eq!(
         (detour.from.as_str(), detour.to.as_str(), detour.target.as_str()),
         ("a", "b-2", "/run/x.sock")
     );
     for text in ["", "a,b", "a,a=x:1,y:2", "a,b=x:1", "a>c,b=x:1,y:2", ",b=x:1,y:2"] {
-        assert!(Detour::parse(text).is_err(), "{text}");
+        assert!(ProxyPort::parse(text).is_err(), "{text}");
     }
     assert!(Pattern::parse("*>*").unwrap().is("1", "2") && Pattern::parse("*").unwrap().is("1", "2"));
     assert!(Pattern::parse("1>*").unwrap().is("1", "9") && !Pattern::parse("*>1").unwrap().is("1", "9"));

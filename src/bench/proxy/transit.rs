@@ -9,11 +9,11 @@ use std::time::Duration;
 /// Bytes on their way at most; then the sender is not read from. A gigabit for 32 ms.
 pub const TRANSIT_BYTES_MAX: usize = 4 << 20;
 /// Pieces that are handed on together.
-const PIECES_MAX: usize = 64;
+const ITEMS_MAX: usize = 64;
 
 /// An item that a link delivers to the receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Piece {
+pub enum Item {
     /// Bytes of the stream.
     Bytes(Bytes),
     /// The sender has closed its side.
@@ -23,7 +23,7 @@ pub enum Piece {
 /// What is on its way, in order.
 #[derive(Default)]
 pub struct Transit {
-    queue: VecDeque<(Instant, Piece)>,
+    queue: VecDeque<(Instant, Item)>,
     held: usize,
     /// When the last piece arrives.
     last: Instant,
@@ -33,34 +33,34 @@ pub struct Transit {
 
 impl Transit {
     /// A piece is sent now.
-    pub fn put(&mut self, now: Instant, piece: Piece, shape: &Shape, random: &mut Prng) {
+    pub fn put(&mut self, now: Instant, item: Item, shape: &Shape, random: &mut Prng) {
         let mut leaves = now;
-        let piece = match piece {
-            Piece::Bytes(bytes) => {
+        let item = match item {
+            Item::Bytes(bytes) => {
                 if let Some(rate) = shape.bandwidth {
                     let takes = bytes.len() as u128 * 1_000_000_000 / u128::from(rate);
                     self.free = self.free.max(now).after(Duration::from_nanos(takes as u64));
                     leaves = self.free;
                 }
                 self.held += bytes.len();
-                Piece::Bytes(flip(bytes, shape.flips, random))
+                Item::Bytes(flip(bytes, shape.flips, random))
             }
-            Piece::End => Piece::End,
+            Item::End => Item::End,
         };
         self.last = self.last.max(leaves.after(draw(shape, random)));
-        self.queue.push_back((self.last, piece));
+        self.queue.push_back((self.last, item));
     }
 
     /// What has arrived: at most so much that one send is of a sensible size.
-    pub fn take(&mut self, now: Instant) -> Vec<Piece> {
-        let due = self.queue.iter().take(PIECES_MAX).take_while(|(at, _)| *at <= now).count();
-        let pieces: Vec<Piece> = self.queue.drain(..due).map(|(_, piece)| piece).collect();
-        for piece in &pieces {
-            if let Piece::Bytes(bytes) = piece {
+    pub fn take(&mut self, now: Instant) -> Vec<Item> {
+        let due = self.queue.iter().take(ITEMS_MAX).take_while(|(at, _)| *at <= now).count();
+        let items: Vec<Item> = self.queue.drain(..due).map(|(_, item)| item).collect();
+        for item in &items {
+            if let Item::Bytes(bytes) = item {
                 self.held -= bytes.len();
             }
         }
-        pieces
+        items
     }
 
     /// When the next piece arrives.
@@ -74,7 +74,7 @@ impl Transit {
     }
 
     /// More may be taken in again.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.held <= TRANSIT_BYTES_MAX / 2
     }
 }
@@ -111,8 +111,8 @@ mod tests {
     fn shape(text: &str) -> Shape {
         Shape::parse(text).unwrap()
     }
-    fn piece(len: usize) -> Piece {
-        Piece::Bytes(Bytes::from(vec![0; len]))
+    fn item(len: usize) -> Item {
+        Item::Bytes(Bytes::from(vec![0; len]))
     }
 
     #[test]
@@ -121,12 +121,12 @@ mod tests {
         let wild = shape("latency=50ms,jitter=50ms");
         let mut latest = 0;
         for sent in 0..1_000u64 {
-            transit.put(Instant(sent * MS), piece(1), &wild, &mut random);
+            transit.put(Instant(sent * MS), item(1), &wild, &mut random);
             let arrives = transit.queue.back().unwrap().0.0;
             assert!(latest <= arrives && sent * MS <= arrives && arrives <= (sent + 100) * MS);
             latest = arrives;
         }
-        assert!(transit.take(Instant(0)).len() <= 1 && transit.take(Instant(latest)).len() == PIECES_MAX);
+        assert!(transit.take(Instant(0)).len() <= 1 && transit.take(Instant(latest)).len() == ITEMS_MAX);
         let (mut alone, mut sum) = (Vec::new(), 0);
         for _ in 0..1_000 {
             let drawn = draw(&wild, &mut random).as_millis() as u64;
@@ -144,7 +144,7 @@ mod tests {
     fn bandwidth_spaces_pieces_out() {
         let (mut transit, mut random) = (Transit::default(), Prng::from_seed(1));
         let slow = shape("bandwidth=1000B,latency=1ms");
-        (0..3).for_each(|_| transit.put(Instant(5 * MS), piece(100), &slow, &mut random));
+        (0..3).for_each(|_| transit.put(Instant(5 * MS), item(100), &slow, &mut random));
         let arrivals: Vec<u64> = transit.queue.iter().map(|(at, _)| at.0 / MS).collect();
         assert_eq!(arrivals, [106, 206, 306]);
     }
@@ -152,10 +152,10 @@ mod tests {
     #[test]
     fn an_end_arrives_after_what_was_sent_before() {
         let (mut transit, mut random) = (Transit::default(), Prng::from_seed(1));
-        transit.put(Instant(0), piece(7), &shape("latency=9ms"), &mut random);
-        transit.put(Instant(0), Piece::End, &shape("clear"), &mut random);
+        transit.put(Instant(0), item(7), &shape("latency=9ms"), &mut random);
+        transit.put(Instant(0), Item::End, &shape("clear"), &mut random);
         assert_eq!(transit.next(), Some(Instant(9 * MS)));
-        assert_eq!(transit.take(Instant(9 * MS)), [piece(7), Piece::End]);
+        assert_eq!(transit.take(Instant(9 * MS)), [item(7), Item::End]);
         assert!(transit.next().is_none());
     }
 
@@ -164,12 +164,12 @@ mod tests {
         let (mut transit, mut random) = (Transit::default(), Prng::from_seed(1));
         let mut count = 0;
         while !transit.is_full() {
-            transit.put(Instant(count), piece(64 << 10), &Shape::default(), &mut random);
+            transit.put(Instant(count), item(64 << 10), &Shape::default(), &mut random);
             count += 1;
         }
-        assert!(!transit.has_room());
+        assert!(!transit.has_space());
         assert_eq!(transit.take(Instant(count / 2)).len() as u64, count / 2 + 1);
-        assert!(transit.has_room() && !transit.is_full());
+        assert!(transit.has_space() && !transit.is_full());
     }
 
     #[test]

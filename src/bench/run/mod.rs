@@ -5,11 +5,11 @@ pub(crate) mod scenario;
 mod watch;
 
 use super::arrivals::Arrivals;
-use super::attack::{Attack, Group, liars_max};
+use super::attack::{Attack, Group, attackers_max};
 use super::error::LoadError;
 use super::generator::{self, KilledAt, Measured, Observer, Setup, own_driver};
 use super::groups::{self, Recovery};
-use super::limit::{Bare, BareOptions};
+use super::limit::{Baseline, BaselineOptions};
 use super::local::{self, Cluster, ClusterOptions, NativeClient};
 use super::machine::{self, Host};
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
@@ -20,8 +20,8 @@ use super::topology::Topology;
 use super::workload::{FRESH_BYTES, Workload};
 use super::{etcd, injector, schedule};
 use crate::data_dir::Place;
-use crate::history::Witness;
-use crate::host_stalls::Lookout;
+use crate::history::HistoryRecorder;
+use crate::host_stalls::StallMonitor;
 use crate::nodes::{Details, Watcher};
 use crate::upkeep::Upkeep;
 use faults::{Faults, LeaderDelay, RunningDelay};
@@ -135,7 +135,7 @@ struct Under {
     attack: Option<Attack>,
     // Dropped in this order: the processes end before their directory goes.
     cluster: Option<Cluster>,
-    _bare: Option<Bare>,
+    _baseline: Option<Baseline>,
     place: Option<Place>,
 }
 
@@ -143,7 +143,7 @@ pub(super) fn run(
     options: &Options,
     scenario: &Scenario,
     observer: &mut dyn Observer,
-    witness: Option<&mut dyn Witness>,
+    history: Option<&mut dyn HistoryRecorder>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
     scenario.check(options)?;
@@ -153,7 +153,7 @@ pub(super) fn run(
     let baseline = baseline.transpose()?;
     let plan = &options.plan;
     let mut outcome =
-        Testbed::start(options, scenario, observer)?.load(plan, observer, witness, as_native)?;
+        Testbed::start(options, scenario, observer)?.load(plan, observer, history, as_native)?;
     let report = &mut outcome.report;
     report.core_round_trip_ns = RoundTrip { before, after: machine::core_round_trip_ns() };
     if let Some((closed, at_rate)) = baseline {
@@ -178,10 +178,10 @@ fn measure_limit(
     observer: &mut dyn Observer,
     as_native: AsNative,
 ) -> Result<(Outcome, Option<Outcome>), LoadError> {
-    let mut bare = Testbed::bare(options, arrivals)?;
-    let plan = bare.plan().clone();
-    let closed = bare.load(&Plan { rate: None, ..plan.clone() }, observer, None, as_native)?;
-    Ok((closed, plan.rate.map(|_| bare.load(&plan, observer, None, as_native)).transpose()?))
+    let mut baseline = Testbed::baseline(options, arrivals)?;
+    let plan = baseline.plan().clone();
+    let closed = baseline.load(&Plan { rate: None, ..plan.clone() }, observer, None, as_native)?;
+    Ok((closed, plan.rate.map(|_| baseline.load(&plan, observer, None, as_native)).transpose()?))
 }
 
 impl Testbed {
@@ -214,7 +214,7 @@ impl Testbed {
     }
 
     /// Starts the bare machine, which takes the same load with writes only.
-    pub fn bare(options: &Options, arrivals: Arrivals) -> Result<Testbed, LoadError> {
+    pub fn baseline(options: &Options, arrivals: Arrivals) -> Result<Testbed, LoadError> {
         let mut plan = Plan { read_percent: 0, password: None, etcd: false, ..options.plan.clone() };
         if let Target::Local { native: true, .. } = options.target {
             // What a native client is asked on all of its connections it passes on in one stream.
@@ -231,10 +231,12 @@ impl Testbed {
             Target::Local { protocol, set, .. } if protocol == "pbft" => Some(local::collect_from(set)),
             _ => None,
         };
-        let bare = Bare::start(&BareOptions { program, dir, nodes, pbft, durable, command_bytes })?;
-        let (endpoints, processes) = (vec![bare.endpoint().to_string()], bare.processes());
+        let baseline =
+            Baseline::start(&BaselineOptions { program, dir, nodes, pbft, durable, command_bytes })?;
+        let (endpoints, processes) = (vec![baseline.endpoint().to_string()], baseline.processes());
         let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
-        let under = Under { endpoints, processes, _bare: Some(bare), place: Some(place), ..Under::default() };
+        let under =
+            Under { endpoints, processes, _baseline: Some(baseline), place: Some(place), ..Under::default() };
         let options = Options { plan, target, kill_leader_at: None, verify: false, ..options.clone() };
         let scenario = Scenario { arrivals, ..Scenario::default() };
         Ok(Testbed { options, scenario, under, groups: None, preload: false, host: None })
@@ -250,7 +252,7 @@ impl Testbed {
         &mut self,
         plan: &Plan,
         observer: &mut dyn Observer,
-        mut witness: Option<&mut dyn Witness>,
+        mut history: Option<&mut dyn HistoryRecorder>,
         as_native: AsNative,
     ) -> Result<Outcome, LoadError> {
         let infixes = self.scenario.topology.infixes();
@@ -267,22 +269,22 @@ impl Testbed {
         (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, scenario.faults));
         let mut driver =
             under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
-        let disk = under.place.as_ref().and_then(|place| Lookout::of_disk(place.path()));
-        let cores = Lookout::of_cores();
+        let disk = under.place.as_ref().and_then(|place| StallMonitor::of_disk(place.path()));
+        let cores = StallMonitor::of_cores();
         let servers = (&under.endpoints[..], under.tls());
         let generate = |observer: &mut dyn Observer| {
-            let witness = witness.as_mut().map(|witness| &mut **witness as &mut dyn Witness);
-            generate((scenario, setup, plan), driver.as_mut(), servers, killed_at, observer, witness)
+            let history = history.as_mut().map(|history| &mut **history as &mut dyn HistoryRecorder);
+            generate((scenario, setup, plan), driver.as_mut(), servers, killed_at, observer, history)
         };
         let (measured, injected) =
             injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
         let mut measured = measured?;
         let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
         under.complete(&mut measured.recorder.details, watch.nodes.take(), scenario, plan)?;
-        if let Some(witness) = witness {
-            read_back(setup, plan, &under.all, &measured.touched, witness)?;
+        if let Some(history) = history {
+            read_back(setup, plan, &under.all, &measured.touched, history)?;
         }
-        let [disk_standstills, core_standstills] = [disk, cores].map(|lookout| lookout?.end());
+        let [disk_standstills, core_standstills] = [disk, cores].map(|stall_monitor| stall_monitor?.end());
         // A native client ends before the nodes do.
         drop(driver);
         let [busy_recovery, idle_recovery] =
@@ -297,7 +299,7 @@ impl Testbed {
         let report = Report {
             workload: scenario.describe(plan) + scenario.topology.order(),
             topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
-            endured: under.attack.as_ref().map(|attack| attack.judge(measured.recorder.ticks())),
+            endured: under.attack.as_ref().map(|attack| attack.evaluate(measured.recorder.ticks())),
             fault: scenario.faults.describe(options.is_leaderless()),
             disk_standstills,
             core_standstills,
@@ -336,7 +338,7 @@ fn generate(
     (endpoints, tls): (&[String], Option<Connector>),
     killed_at: KilledAt,
     observer: &mut dyn Observer,
-    witness: Option<&mut dyn Witness>,
+    history: Option<&mut dyn HistoryRecorder>,
 ) -> Result<Measured, LoadError> {
     let mut layer = tls.clone().map(Layer::client);
     let driver: &mut dyn Driver = match &mut layer {
@@ -344,7 +346,7 @@ fn generate(
         None => driver,
     };
     let alone =
-        |setup| generator::generate_with(setup, driver, plan, endpoints, killed_at, observer, witness);
+        |setup| generator::generate_with(setup, driver, plan, endpoints, killed_at, observer, history);
     if !scenario.team.is_used() {
         return Ok(alone(setup)?);
     }
@@ -408,7 +410,7 @@ impl Outcome {
 impl Under {
     /// The baseline of `--limit` and the native client speak plaintext.
     fn tls(&self) -> Option<Connector> {
-        let is_plain = self._bare.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
+        let is_plain = self._baseline.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
         Access::current().tls.filter(|_| !is_plain && !self.endpoints.iter().all(|it| it.contains('/')))
     }
 
@@ -481,7 +483,7 @@ impl Under {
                     leader: Some(leader_process),
                     attack,
                     cluster: Some(cluster),
-                    _bare: None,
+                    _baseline: None,
                     place: Some(place),
                 })
             }
@@ -599,7 +601,7 @@ impl Options {
             {
                 usage("--attack needs a binary built with `cargo build --features byzantine`")
             }
-            Target::Local { attack: Some(_), nodes, .. } if liars_max(*nodes) == 0 => usage(&format!(
+            Target::Local { attack: Some(_), nodes, .. } if attackers_max(*nodes) == 0 => usage(&format!(
                 "--attack: a group of {nodes} tolerates no Byzantine replica; use --nodes 4 or more"
             )),
             _ if self.plan.etcd

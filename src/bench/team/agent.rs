@@ -6,9 +6,9 @@
 use super::THREADS_MAX;
 use super::job::{Job, Tell, TlsFiles, Update};
 use crate::error::LoadError;
-use quorate_core::base::{Number, lock};
+use quorate_core::base::{SharedCounter, lock};
 use quorate_runtime::http::token::Token;
-use quorate_runtime::io::unauthenticated::Strangers;
+use quorate_runtime::io::unauthenticated::Unauthenticated;
 use quorate_runtime::io::{backend, process};
 use quorate_runtime::tls::shared_secret::{Stream, secure};
 use quorate_runtime::tls::{Connector, Trust};
@@ -22,14 +22,19 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The histograms of a day.
 const LINE_BYTES_MAX: u64 = 1 << 30;
 
-struct Link(BufReader<Box<dyn Stream>>);
+struct Connection(BufReader<Box<dyn Stream>>);
 
-impl Link {
-    fn new(stream: TcpStream, token: &Token, is_agent: bool, silence_max: Duration) -> io::Result<Link> {
+impl Connection {
+    fn new(
+        stream: TcpStream,
+        token: &Token,
+        is_agent: bool,
+        silence_max: Duration,
+    ) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(silence_max))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
-        Ok(Link(BufReader::new(secure(stream, token.reveal(), is_agent)?)))
+        Ok(Connection(BufReader::new(secure(stream, token.reveal(), is_agent)?)))
     }
 
     fn send(&mut self, line: String) -> io::Result<()> {
@@ -47,11 +52,12 @@ impl Link {
 pub(super) fn delegate(job: &Job, address: &str, token: &Token, tell: Tell) {
     let converse = || -> io::Result<()> {
         let stream = crate::node_info::connect_tcp(address, Duration::from_secs(10))?;
-        let mut link = Link::new(stream, token, false, SILENCE_MAX.saturating_add(job.plan.warm_up))?;
-        link.send(serde_json::to_string(job)?)?;
+        let mut connection =
+            Connection::new(stream, token, false, SILENCE_MAX.saturating_add(job.plan.warm_up))?;
+        connection.send(serde_json::to_string(job)?)?;
         loop {
-            match serde_json::from_slice(&link.line()?)? {
-                Update::Ready if tell(Update::Ready) => link.send("true".into())?,
+            match serde_json::from_slice(&connection.line()?)? {
+                Update::Ready if tell(Update::Ready) => connection.send("true".into())?,
                 Update::Rate(rate) if tell(Update::Rate(rate)) => {}
                 last => {
                     tell(last);
@@ -85,8 +91,8 @@ pub(crate) fn serve(address: &str, token: &Token) -> Result<std::convert::Infall
         "quorate bench agent ready: {}",
         listener.local_addr().map_or(address.into(), |it| it.to_string())
     );
-    let (strangers, running, mut id) =
-        (&Mutex::new(Strangers::<TcpStream>::default()), &Number::default(), 0);
+    let (unauthenticated, running, mut id) =
+        (&Mutex::new(Unauthenticated::<TcpStream>::default()), &SharedCounter::default(), 0);
     std::thread::scope(|scope| {
         loop {
             let Ok((copy, stream, peer)) =
@@ -95,38 +101,38 @@ pub(crate) fn serve(address: &str, token: &Token) -> Result<std::convert::Infall
                 std::thread::sleep(Duration::from_millis(50));
                 continue;
             };
-            let mut waiting = lock(strangers);
+            let mut waiting = lock(unauthenticated);
             id += 1;
             waiting.insert(id, &peer.to_string(), copy);
             if THREADS_MAX < waiting.len() {
                 waiting.evict().map(|(_, stream)| stream.shutdown(Shutdown::Both));
             }
             let _ = std::thread::Builder::new().name("load".into()).spawn_scoped(scope, move || {
-                let asked =
-                    Link::new(stream, token, true, SILENCE_MAX).and_then(|mut link| Ok((link.line()?, link)));
-                lock(strangers).remove(id);
-                let Ok((job, link)) =
+                let asked = Connection::new(stream, token, true, SILENCE_MAX)
+                    .and_then(|mut connection| Ok((connection.line()?, connection)));
+                lock(unauthenticated).remove(id);
+                let Ok((job, connection)) =
                     asked.inspect_err(|error| _ = writeln!(io::stderr(), "refused {peer}: {error}"))
                 else {
                     return;
                 };
-                work(&job, &RefCell::new(link), running.add(1) < THREADS_MAX as u64);
+                work(&job, &RefCell::new(connection), running.add(1) < THREADS_MAX as u64);
                 running.add(1u64.wrapping_neg());
             });
         }
     })
 }
 
-fn work(job: &[u8], link: &RefCell<Link>, has_room: bool) {
+fn work(job: &[u8], connection: &RefCell<Connection>, has_space: bool) {
     let tell = |update: Update| {
-        let mut link = link.borrow_mut();
-        link.send(serde_json::to_string(&update).unwrap_or_default()).is_ok()
-            && (!matches!(update, Update::Ready) || link.line().is_ok())
+        let mut connection = connection.borrow_mut();
+        connection.send(serde_json::to_string(&update).unwrap_or_default()).is_ok()
+            && (!matches!(update, Update::Ready) || connection.line().is_ok())
     };
     let run = || -> Result<(), Box<dyn std::error::Error>> {
         let job: Job = serde_json::from_slice(job)?;
         job.check()?;
-        has_room
+        has_space
             .then_some(())
             .ok_or(format!("it runs {THREADS_MAX} threads already; wait for the other bench"))?;
         job.run(job.tls.as_ref().map(connector).transpose()?, &tell);

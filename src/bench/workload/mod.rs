@@ -274,7 +274,7 @@ impl Workload {
 
     /// What of a value tells its write: the fresh bytes, if all others are as they were written; else the whole value, which no write
     /// of ours has.
-    pub fn told<'a>(&self, value: &'a [u8]) -> &'a [u8] {
+    pub fn recorded_value<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         let written = self.set.value();
         let is_ours =
             value.len() == written.len() && value.get(self.set.fresh..) == written.get(self.set.fresh..);
@@ -465,11 +465,11 @@ mod tests {
         assert_eq!(lines.next(), Some(workload.key_name(asked.key).as_str()));
         let value = lines.next().unwrap();
         let write = asked.write.unwrap();
-        assert_eq!(workload.told(value.as_bytes()), Workload::fresh(write));
+        assert_eq!(workload.recorded_value(value.as_bytes()), Workload::fresh(write));
         let cut = &value.as_bytes()[..value.len() - 1];
-        assert_eq!(workload.told(cut), cut);
+        assert_eq!(workload.recorded_value(cut), cut);
         let changed = value.replace(&value[8..], &"?".repeat(value.len() - 8));
-        assert_eq!(workload.told(changed.as_bytes()), changed.as_bytes());
+        assert_eq!(workload.recorded_value(changed.as_bytes()), changed.as_bytes());
         assert_ne!(Workload::fresh(write), Workload::fresh(write + 1));
         workload.read(asked.key, &mut out);
         assert!(out.ends_with(format!("GET\r\n$16\r\n{}\r\n", workload.key_name(asked.key)).as_bytes()));

@@ -43,10 +43,10 @@ pub(crate) struct Operation {
 }
 
 /// The arguments of a command.
-pub(crate) type Template = Vec<Vec<Piece>>;
+pub(crate) type Template = Vec<Vec<Segment>>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Piece {
+pub(crate) enum Segment {
     Text(String),
     Prefix,
     Key,
@@ -153,14 +153,14 @@ impl Script {
         )?;
         let name = name_in(
             table,
-            if let Piece::Text(first) = &command[0][0] { first.to_lowercase() } else { String::new() },
+            if let Segment::Text(first) = &command[0][0] { first.to_lowercase() } else { String::new() },
         )?;
         let recall = number(table, "recall", 0, 1000)? as usize;
         match () {
             _ if self.operations.iter().any(|other| other.name == name) => {
                 Err(format!("the name {name} is taken; give each its own"))
             }
-            _ if 0 < recall && !command.iter().flatten().any(|it| *it == Piece::Query) => {
+            _ if 0 < recall && !command.iter().flatten().any(|it| *it == Segment::Query) => {
                 Err("recall needs ${query} in the command".into())
             }
             _ => Ok(Operation { name, weight: number(table, "weight", 1, 1_000_000)?, command, recall }),
@@ -178,28 +178,28 @@ impl Script {
                 "the command {command} is invalid; write words without quotes, or an array of arguments"
             ));
         }
-        words.iter().map(|word| self.pieces(word)).collect()
+        words.iter().map(|word| self.segments(word)).collect()
     }
 
-    fn pieces(&self, mut word: &str) -> Result<Vec<Piece>, String> {
-        let mut pieces = Vec::new();
+    fn segments(&self, mut word: &str) -> Result<Vec<Segment>, String> {
+        let mut segments = Vec::new();
         while let Some((before, rest)) = word.split_once("${") {
             let (name, rest) =
                 rest.split_once('}').ok_or_else(|| format!("`{word}` lacks a closing brace"))?;
-            let piece = match name {
-                "prefix" => Piece::Prefix,
-                "key" => Piece::Key,
-                "value" => Piece::Value,
-                "number" => Piece::Number,
-                "vector" => Piece::Vector,
-                "query" => Piece::Query,
-                "id" => Piece::Id(u64::MAX, 0),
-                "word" => Piece::Words(1),
-                "text" => Piece::Words(TEXT_WORDS),
-                _ if name.starts_with("id%") => Piece::Id(operand(name)?, 0),
-                _ if name.starts_with("id+") => Piece::Id(u64::MAX, operand(name)?),
+            let segment = match name {
+                "prefix" => Segment::Prefix,
+                "key" => Segment::Key,
+                "value" => Segment::Value,
+                "number" => Segment::Number,
+                "vector" => Segment::Vector,
+                "query" => Segment::Query,
+                "id" => Segment::Id(u64::MAX, 0),
+                "word" => Segment::Words(1),
+                "text" => Segment::Words(TEXT_WORDS),
+                _ if name.starts_with("id%") => Segment::Id(operand(name)?, 0),
+                _ if name.starts_with("id+") => Segment::Id(u64::MAX, operand(name)?),
                 _ => match self.lua.iter().find(|it| name.strip_prefix("script:") == Some(&it.0)) {
-                    Some((_, text)) => Piece::Text(sha1_smol::Sha1::from(text).digest().to_string()),
+                    Some((_, text)) => Segment::Text(sha1_smol::Sha1::from(text).digest().to_string()),
                     None => {
                         return Err(format!(
                             "${{{name}}} is unknown; use key, id, prefix, value, number, word, text, vector, query, or script:NAME of [scripts]"
@@ -207,11 +207,11 @@ impl Script {
                     }
                 },
             };
-            pieces.extend([Piece::Text(before.into()), piece]);
+            segments.extend([Segment::Text(before.into()), segment]);
             word = rest;
         }
-        pieces.push(Piece::Text(word.into()));
-        Ok(pieces)
+        segments.push(Segment::Text(word.into()));
+        Ok(segments)
     }
 
     /// The position of the next operation.
@@ -240,15 +240,15 @@ impl Script {
         let _ = write!(out, "*{}\r\n", command.len());
         for argument in command {
             let start = out.len();
-            for piece in argument {
-                match piece {
-                    Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
-                    Piece::Prefix => out.extend_from_slice(prefix.as_bytes()),
-                    Piece::Key => _ = write!(out, "{prefix}{key:012}"),
-                    Piece::Value => out.extend_from_slice(value),
-                    Piece::Number => _ = write!(out, "{}", random % 1000),
-                    Piece::Id(modulus, offset) => _ = write!(out, "{}", key % modulus + offset),
-                    Piece::Words(count) => {
+            for segment in argument {
+                match segment {
+                    Segment::Text(text) => out.extend_from_slice(text.as_bytes()),
+                    Segment::Prefix => out.extend_from_slice(prefix.as_bytes()),
+                    Segment::Key => _ = write!(out, "{prefix}{key:012}"),
+                    Segment::Value => out.extend_from_slice(value),
+                    Segment::Number => _ = write!(out, "{}", random % 1000),
+                    Segment::Id(modulus, offset) => _ = write!(out, "{}", key % modulus + offset),
+                    Segment::Words(count) => {
                         let random = &mut Prng::from_seed(random);
                         for at in 0..*count {
                             // A word's frequency is inverse to its rank, as in prose.
@@ -260,8 +260,8 @@ impl Script {
                             );
                         }
                     }
-                    Piece::Vector | Piece::Query => self
-                        .vector(if *piece == Piece::Query { random } else { key })
+                    Segment::Vector | Segment::Query => self
+                        .vector(if *segment == Segment::Query { random } else { key })
                         .for_each(|it| out.extend(it.to_le_bytes())),
                 }
             }

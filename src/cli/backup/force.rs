@@ -226,9 +226,9 @@ impl Report {
         // The table is cut off, and must not hide the groups that are lost.
         let mut groups: Vec<&GroupReport> = self.groups.iter().collect();
         groups.sort_by_key(|group| group.source.is_some());
-        let head = ["group", "from node", "keys", "last index", "last entry at", "unconfirmed entries"];
+        let header = ["group", "from node", "keys", "last index", "last entry at", "unconfirmed entries"];
         let risks: String = self.risks(manifest).iter().map(|risk| format!("- {risk}\n")).collect();
-        let table = table(&head, groups.into_iter().map(row));
+        let table = table(&header, groups.into_iter().map(row));
         format!(
             "What remains of cluster {}:\n\n{table}\nWhat a new cluster from this data means:\n{risks}",
             manifest.cluster
@@ -244,7 +244,7 @@ impl Source {
             nodes,
             keys: store.len(),
             last_slot: store.applied().0,
-            last_time: (0 < store.stamp().0).then(|| show_time(store.stamp().0)),
+            last_time: (0 < store.timestamp().0).then(|| show_time(store.timestamp().0)),
             unconfirmed_entries: store.applied().0 - recovered.committed.0,
             unusable_entries: recovered.unusable,
         }

@@ -21,10 +21,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 /// The most rows of a table in text output. JSON has all.
 const ROWS_MAX: usize = 100;
 
-fn table(head: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
+fn table(header: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
     let more = rows.len().saturating_sub(ROWS_MAX);
-    let head = head.iter().map(|title| title.to_string()).collect();
-    let table = columns(&std::iter::once(head).chain(rows.take(ROWS_MAX)).collect::<Vec<_>>());
+    let header = header.iter().map(|title| title.to_string()).collect();
+    let table = columns(&std::iter::once(header).chain(rows.take(ROWS_MAX)).collect::<Vec<_>>());
     if more == 0 { table } else { format!("{table}and {more} more, which `-o json` lists\n") }
 }
 

@@ -82,7 +82,7 @@ pub(super) fn write_config(
         let value = value.parse::<bool>().map_or_else(|_| value.into(), toml::Value::from);
         section.as_table_mut().and_then(|section| section.insert(key.into(), value));
     }
-    let head = "# Written by `quorate restore`. Run `quorate config show --config FILE` on this file to list all settings.";
-    durable::replace(file, format!("{head}\n\n{config}"), 0o644)
+    let header = "# Written by `quorate restore`. Run `quorate config show --config FILE` on this file to list all settings.";
+    durable::replace(file, format!("{header}\n\n{config}"), 0o644)
         .map_err(|error| Failure::io(file, "write it", &error))
 }

@@ -61,7 +61,7 @@ impl KeyArgs {
                 eprintln!("{why}; trying again");
             }
         };
-        Ok((destination.patient(report), Identities::read(&self.identity)?))
+        Ok((destination.with_long_retries(report), Identities::read(&self.identity)?))
     }
 }
 

@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_examples_parse_and_the_grouped_flags_exist() {
-        let parse = |line: &str| Cli::from_words(format!("quorate {line}").split(' ').map(Into::into));
+        let parse = |line: &str| Cli::from_args(format!("quorate {line}").split(' ').map(Into::into));
         EXAMPLES.iter().for_each(|line| assert!(parse(line).is_ok(), "{line}"));
         let command = Cli::command();
         for (name, _, flags) in GROUPS {

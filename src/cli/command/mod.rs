@@ -190,7 +190,7 @@ enum Command {
 /// Parses the command line, does what it says, and ends the process.
 pub fn main() -> std::process::ExitCode {
     panic::install();
-    let cli = match Cli::from_words(std::env::args_os()) {
+    let cli = match Cli::from_args(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && wants_json(std::env::args_os()) => {
             let text = error.render().to_string();
@@ -214,9 +214,9 @@ pub fn main() -> std::process::ExitCode {
 }
 
 impl Cli {
-    fn from_words(words: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
+    fn from_args(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
         let matches = help::arranged(choices::in_any_case(Cli::command()))
-            .try_get_matches_from(words)
+            .try_get_matches_from(args)
             .map_err(|error| help::suggest_nested(error, &Cli::command()))?;
         let source = |id: &str| matches.subcommand_matches("init").and_then(|init| init.value_source(id));
         let mut typed = vec!["nodes", "base_port", "protocol", "faulty", "clients", "segment_bytes"];
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn choices_are_taken_in_any_case_and_arrive_in_the_listed_spelling() {
-        let parse = |line: &str| Cli::from_words(line.split(' ').map(Into::into));
+        let parse = |line: &str| Cli::from_args(line.split(' ').map(Into::into));
         let cli = parse("quorate init --dir d --protocol PBFT -o JSON").unwrap();
         assert_eq!(cli.output, Output::Json);
         assert!(matches!(cli.command, Command::Init { args, .. } if args.protocol == "pbft"));
@@ -331,7 +331,7 @@ mod tests {
     #[test]
     fn a_bench_gets_plain_endpoints_and_never_an_empty_list() {
         let endpoints = |typed: &str| {
-            let cli = Cli::from_words(["quorate", "bench", "--endpoints", typed].map(Into::into)).unwrap();
+            let cli = Cli::from_args(["quorate", "bench", "--endpoints", typed].map(Into::into)).unwrap();
             let Command::Bench { args, .. } = cli.command else { panic!("{typed}") };
             with_plain_endpoints(&args).map(|args| args.endpoints)
         };

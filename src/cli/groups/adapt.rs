@@ -10,7 +10,7 @@ use quorate_core::protocol::ProtocolKind;
 use quorate_node::control::members::{blocking, permit};
 use quorate_node::status::Client;
 use quorate_runtime::config::groups;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ pub(crate) fn run(
 
 fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
     let ask = |address: &str| {
-        let reply = Client::new(address, PATIENCE, None).get("/adapt")?;
+        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/adapt")?;
         Ok(serde_json::from_str::<Value>(&reply.body).unwrap_or_default())
     };
     let mut nodes: Vec<Value> = addresses.iter().filter_map(|address| ask(address).ok()).collect();

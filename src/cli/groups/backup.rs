@@ -14,7 +14,7 @@ use quorate_node::control::backup::{Progress as _, show_time};
 use quorate_node::control::members::survey::Survey;
 use quorate_node::status::Client;
 use quorate_runtime::config::units::{self, show_duration};
-use quorate_runtime::http::client::{ClientError, PATIENCE, in_parallel};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
@@ -241,7 +241,7 @@ fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: O
     progress.begin(2);
     // A restore takes only the checkpoints of eventual classes that the log has passed, so the log goes last.
     for is_log in [false, true] {
-        let ask = |address: &str| Client::new(address, PATIENCE, Some(token.clone())).post(&path);
+        let ask = |address: &str| Client::new(address, HTTP_TIMEOUT, Some(token.clone())).post(&path);
         let wanted_ms =
             ask_all(addresses, ask).map_err(|why| why.message)?.iter().map(|(_, it)| it.now_ms).max();
         let is_done = |it: &Status| match is_log {
@@ -362,7 +362,7 @@ fn ask_all(
 }
 
 fn statuses(addresses: &[String]) -> Result<Vec<(String, Status)>, Failure> {
-    ask_all(addresses, |address| Client::new(address, PATIENCE, None).get(PATH))
+    ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, None).get(PATH))
 }
 
 fn show_stopped(nodes: &[(String, Status)], output: Output) -> Failure {
@@ -436,7 +436,7 @@ fn checkpoint(
 ) -> Result<(), Failure> {
     let path = format!("{PATH}/checkpoint");
     let first =
-        ask_all(addresses, |address| Client::new(address, PATIENCE, Some(token.clone())).post(&path))?;
+        ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, Some(token.clone())).post(&path))?;
     let (mut progress, mut moved, mut sent) =
         (Progress::new("shipping checkpoints", 0, output), Instant::now(), 0);
     progress.begin(first.iter().map(|(_, it)| it.checkpoints_due).sum());
@@ -474,9 +474,9 @@ mod tests {
     use super::*;
     use clap::{Command, FromArgMatches};
 
-    fn plan(words: &str, running: Option<&Plan>, stopped: Option<&Plan>) -> Result<Plan, Failure> {
+    fn plan(args: &str, running: Option<&Plan>, stopped: Option<&Plan>) -> Result<Plan, Failure> {
         let matches = StartArgs::augment_args(Command::new("start"))
-            .get_matches_from(format!("start {words}").split(' '));
+            .get_matches_from(format!("start {args}").split(' '));
         StartArgs::from_arg_matches(&matches).unwrap().plan(running, stopped.cloned())
     }
 
@@ -489,9 +489,9 @@ mod tests {
         let first = plan(&all, None, None).unwrap();
         let mut expected = first.clone();
         expected.alert_ms = 300_000;
-        for words in ["--alert-after 5m", "--to /b/ --alert-after 5m"] {
-            assert_eq!(plan(words, Some(&first), None).unwrap(), expected);
-            let mut resumed = plan(words, None, Some(&first)).unwrap();
+        for args in ["--alert-after 5m", "--to /b/ --alert-after 5m"] {
+            assert_eq!(plan(args, Some(&first), None).unwrap(), expected);
+            let mut resumed = plan(args, None, Some(&first)).unwrap();
             resumed.since_ms = first.since_ms;
             assert_eq!(resumed, expected);
         }

@@ -7,7 +7,7 @@ use quorate_node::control::members::blocking::poll;
 use quorate_node::control::members::poll::{Answers, object};
 use quorate_node::status::Client;
 use quorate_runtime::config::units::show_size;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 
 /// So many groups fit one response, even with the longest names and prefixes.
@@ -16,7 +16,7 @@ const PAGE_GROUPS: usize = 4096;
 const DEFINED: [&str; 7] = ["id", "name", "protocol", "switching_from", "prefix", "members", "state"];
 
 pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
-    let answers = poll(addresses, usize::MAX, PATIENCE, fetch, |_| false);
+    let answers = poll(addresses, usize::MAX, HTTP_TIMEOUT, fetch, |_| false);
     let (version, groups) = merge(&answers).ok_or_else(|| answers.failure(1))?;
     let others = answers.values.iter().filter(|(_, report)| report["version"] != *version);
     let others =
@@ -32,13 +32,13 @@ pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
 
 /// The groups that the list shows.
 pub(crate) fn merged(addresses: &[String]) -> Result<Vec<Value>, Failure> {
-    let answers = poll(addresses, usize::MAX, PATIENCE, fetch, |_| false);
+    let answers = poll(addresses, usize::MAX, HTTP_TIMEOUT, fetch, |_| false);
     Ok(merge(&answers).ok_or_else(|| answers.failure(1))?.1)
 }
 
 /// One node's report, with all pages joined.
 fn fetch(address: &str) -> Result<Value, ClientError> {
-    let client = Client::new(address, PATIENCE, None);
+    let client = Client::new(address, HTTP_TIMEOUT, None);
     let mut all: Vec<Value> = Vec::new();
     loop {
         let after = all.last().and_then(|group| group["id"].as_u64()).unwrap_or(0);
@@ -95,7 +95,7 @@ fn merge_group(group: &Value, reports: &[&Value]) -> Value {
 }
 
 fn table(groups: &[Value]) -> String {
-    let head = [
+    let header = [
         "ID", "NAME", "PROTOCOL", "PREFIX", "SLOTS", "SHARD", "MEMBERS", "LEADER", "STATE", "KEYS", "MEMORY",
         "QUOTA",
     ];
@@ -133,7 +133,7 @@ fn table(groups: &[Value]) -> String {
         row
     };
     columns(
-        &std::iter::once(head.map(String::from).to_vec()).chain(groups.iter().map(row)).collect::<Vec<_>>(),
+        &std::iter::once(header.map(String::from).to_vec()).chain(groups.iter().map(row)).collect::<Vec<_>>(),
     )
 }
 

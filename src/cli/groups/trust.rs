@@ -13,7 +13,7 @@ use quorate_node::control::members::survey::{self, Survey};
 use quorate_node::control::members::{Request, Trust};
 use quorate_resp::acl::{decode_list, hash_password};
 use quorate_runtime::config::HealingMode;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::entropy::random_bytes;
 use serde_json::{Value, json};
@@ -130,7 +130,7 @@ fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) 
 
 fn status(target: &Target<'_>, output: Output) -> Result<(), Failure> {
     let cluster = survey::Target { addresses: target.addresses, config: target.config };
-    let catalog = Survey::ask(&cluster, false, PATIENCE)?.catalog;
+    let catalog = Survey::ask(&cluster, false, HTTP_TIMEOUT)?.catalog;
     let text = |rules: &[u8]| {
         Vec::from_iter(decode_list(rules).into_iter().flatten().map(|it| it.escape_ascii().to_string()))
             .join(" ")

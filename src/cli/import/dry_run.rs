@@ -5,8 +5,8 @@ use crate::exit::Failure;
 use indicatif::HumanBytes;
 use quorate_import::capacity::{Capacity, Partition};
 use quorate_import::info::Info;
-use quorate_import::link::Reply;
 use quorate_import::report::Report;
+use quorate_import::resp_client::Reply;
 use quorate_import::target::Target;
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ fn partition(group: &Value) -> Partition {
 }
 
 /// Adds the verdict on each class to the report, and returns the same as JSON fields. `fits` is null if no quota is known.
-pub(super) fn judge(capacity: &Capacity, report: &mut Report) -> Value {
+pub(super) fn evaluate(capacity: &Capacity, report: &mut Report) -> Value {
     let (mut fits, mut classes) = (Some(true), Vec::new());
     for partitions in capacity.classes() {
         let name = &partitions[0].class;

@@ -253,11 +253,11 @@ impl Layout {
     }
     /// One line a node: where it listens; and how many of a pbft group may lie.
     pub fn table(&self) -> String {
-        let head = ["node", "clients", "peers", "admin"].map(String::from).to_vec();
+        let header = ["node", "clients", "peers", "admin"].map(String::from).to_vec();
         let row = |n: &NodeLayout| vec![n.id.to_string(), n.client.clone(), n.peer.clone(), n.admin.clone()];
-        let table = columns(&std::iter::once(head).chain(self.nodes.iter().map(row)).collect::<Vec<_>>());
-        let lie = |f: usize| format!("\nUp to {f} of these {} nodes may be Byzantine.\n", self.nodes.len());
-        table + &self.faulty.map(lie).unwrap_or_default()
+        let table = columns(&std::iter::once(header).chain(self.nodes.iter().map(row)).collect::<Vec<_>>());
+        let note = |f: usize| format!("\nUp to {f} of these {} nodes may be Byzantine.\n", self.nodes.len());
+        table + &self.faulty.map(note).unwrap_or_default()
     }
     /// Returns the layout as JSON, for scripts.
     pub fn to_json(&self) -> serde_json::Value {

@@ -196,7 +196,7 @@ pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
         );
     }
     if 1 < catalog.group_count() {
-        let head = ["class", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
+        let header = ["class", "protocol", "keys", "partitions", "nodes"].map(String::from).to_vec();
         let row = |class: &Class| {
             let keys = match class.prefix.as_str() {
                 _ if !catalog.is_owner(class) => "none".to_owned(),
@@ -214,7 +214,7 @@ pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
             ]
         };
         text += "\n";
-        text += &columns(&std::iter::once(head).chain(catalog.active().map(row)).collect::<Vec<_>>());
+        text += &columns(&std::iter::once(header).chain(catalog.active().map(row)).collect::<Vec<_>>());
     }
     text += trust_line(catalog);
     if 1 < shards {

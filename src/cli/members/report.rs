@@ -10,7 +10,7 @@ use quorate_core::wire::members::MemberRole;
 use quorate_node::control::members::{Control, Options, Outcome, Plan, Request, Step};
 use quorate_node::status::{Client, Facts};
 use quorate_node::sync::env::block_on;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::{Value, json};
 
 pub(crate) fn submit(
@@ -78,7 +78,7 @@ pub(crate) fn unfinished<'a>(nodes: impl Iterator<Item = (&'a String, &'a Facts)
     let mut nodes: Vec<_> = nodes.filter(|(_, facts)| 0 < facts.catalog_version).collect();
     nodes.sort_by_key(|(_, facts)| facts.catalog_version);
     let catalog = nodes.iter().rev().find_map(|(address, _)| {
-        let reply = Client::new(address, PATIENCE, None).get("/members?catalog").ok()?;
+        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/members?catalog").ok()?;
         Catalog::decode(&from_hex(serde_json::from_str::<Value>(&reply.body).ok()?["catalog"].as_str()?)?)
     });
     catalog.map(|catalog| catalog.unfinished()).unwrap_or_default()

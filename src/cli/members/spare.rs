@@ -12,7 +12,7 @@ use quorate_node::identity::members::has_learners;
 use quorate_node::status::Client;
 use quorate_node::sync::env::block_on;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::json;
 use std::path::Path;
 
@@ -37,9 +37,9 @@ pub(super) fn add(
     if !has_learners(config)
         && let now = session.members()?
         && 0 < now.epoch
-        && let Err(error) = standby::write_anchor(&new.charter, &now)
+        && let Err(error) = standby::write_membership(&new.charter, &now)
     {
-        let path = standby::anchor_path(&new.charter);
+        let path = standby::membership_path(&new.charter);
         notes.push(format!(
             "cannot write the present members to {}: {error}; pass another --charter",
             path.display()
@@ -95,7 +95,8 @@ pub(super) fn remove(
         ));
     }
     let (token, path) = (how.token(config)?, format!("/healing/spares/remove?id={id}"));
-    let post = |address: &String| Client::new(address, 2 * PATIENCE, Some(token.clone())).post(&path).err();
+    let post =
+        |address: &String| Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone())).post(&path).err();
     // Every node deletes its shares of the operator's approval.
     let mut errors: Vec<_> = addresses.iter().filter_map(post).collect();
     if errors.len() == addresses.len() {

@@ -96,13 +96,13 @@ pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
         .map(|it| (flags(&it.setup), it.per_second, it.setup.predict(&model.calibration).per_second))
         .collect();
     let text = || {
-        let head = ["BENCHMARK", "MEASURED/S", "MODEL/S"].map(String::from).to_vec();
+        let header = ["BENCHMARK", "MEASURED/S", "MODEL/S"].map(String::from).to_vec();
         let rows = runs
             .iter()
             .map(|(flags, measured, modelled)| vec![flags.clone(), grouped(*measured), grouped(*modelled)]);
         format!(
             "{}\n{}",
-            columns(&std::iter::once(head).chain(rows).collect::<Vec<_>>()),
+            columns(&std::iter::once(header).chain(rows).collect::<Vec<_>>()),
             report::caveat(&model)
         )
     };

@@ -94,12 +94,12 @@ fn thread_table(threads: &[ThreadLoad]) -> String {
     if threads.len() < 2 {
         return String::new();
     }
-    let head = ["THREAD", "SHARD", "BUSY", "CPU/COMMAND", "ROLES"].map(String::from).to_vec();
+    let header = ["THREAD", "SHARD", "BUSY", "CPU/COMMAND", "ROLES"].map(String::from).to_vec();
     let row = |it: &ThreadLoad| {
         let busy = format!("{:.0} %", 100.0 * it.utilization);
         vec![it.thread.to_string(), it.shard.to_string(), busy, duration(it.cpu_us_per_op), it.roles.clone()]
     };
-    columns(&std::iter::once(head).chain(threads.iter().map(row)).collect::<Vec<_>>()) + "\n"
+    columns(&std::iter::once(header).chain(threads.iter().map(row)).collect::<Vec<_>>()) + "\n"
 }
 
 /// A node's memory if it caches no long value.

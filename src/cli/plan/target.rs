@@ -43,14 +43,14 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
     let candidates = protocols.into_iter().map(search).collect::<Result<Vec<_>, _>>()?;
     let (met, missed): (Vec<_>, Vec<_>) = candidates.iter().partition(|candidate| candidate.miss.is_none());
     let text = || {
-        let head =
+        let header =
             report::COLUMNS.iter().chain(&["likely", "target"]).map(|name| name.to_uppercase()).collect();
         let row = |it: &&Candidate| {
             let verdict = it.miss.as_ref().map_or("met".into(), |why| format!("missed: {why}"));
             [report::row(&it.setup, &it.estimate.prediction), vec![it.estimate.rates(), verdict]].concat()
         };
         let table =
-            columns(&std::iter::once(head).chain(met.iter().chain(&missed).map(row)).collect::<Vec<_>>());
+            columns(&std::iter::once(header).chain(met.iter().chain(&missed).map(row)).collect::<Vec<_>>());
         format!(
             "Target: {}/s within {slo}\n\n{table}\n{}\n{TAILS}",
             grouped(rate as f64),

@@ -10,7 +10,7 @@ use quorate_core::base::canary::Canary;
 use quorate_runtime::config::units;
 use quorate_sim as sim;
 use quorate_sim::sweep::{self, Finding, Run, Sweep, Tally};
-use quorate_sim::{Fault, Faults, Level, Options, ProtocolName, Reached, Violation, shrink, violation};
+use quorate_sim::{Fault, Faults, Options, ProtocolName, Reached, SimLevel, Violation, shrink, violation};
 use runs::Runs;
 use serde_json::{Value, json};
 use std::ops::Range;
@@ -30,7 +30,7 @@ pub struct SimArgs {
     protocol: ProtocolName,
     /// How much of each node runs real code
     #[arg(long, value_enum, default_value_t)]
-    level: Level,
+    level: SimLevel,
     /// Run the seeds from A up to but not including B
     #[arg(long, value_name = "A..B", value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
@@ -127,17 +127,17 @@ pub(crate) fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
         return Ok(());
     }
     may_run(args.canary, cfg!(feature = "canaries"))?;
-    if args.twins && (args.protocol != ProtocolName::Pbft || args.level != Level::One || args.trace) {
+    if args.twins && (args.protocol != ProtocolName::Pbft || args.level != SimLevel::One || args.trace) {
         let why = "--twins needs --protocol pbft and --level 1, and cannot be combined with --trace";
         return Err(Failure::usage(why));
     }
     if args.members
-        && (!args.protocol.capabilities().has_learners() || (args.groups && args.level != Level::One))
+        && (!args.protocol.capabilities().has_learners() || (args.groups && args.level != SimLevel::One))
     {
         let why = "--members needs --protocol raft, paxos or multi-paxos, and with --groups also --level 1; the other protocols change members without it, and --operations changes those of every class";
         return Err(Failure::usage(why));
     }
-    if args.switch && args.level == Level::One {
+    if args.switch && args.level == SimLevel::One {
         return Err(Failure::usage("--switch needs --level 2, which runs whole nodes"));
     }
     happens(args)?;
@@ -147,8 +147,8 @@ pub(crate) fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
 /// A fault that was named and cannot happen would make a run look clean.
 fn happens(args: &SimArgs) -> Result<(), Failure> {
     let (is_named, level) = (args.faults != Faults::ALL, args.options().level);
-    let stranger = args.faults.iter().find(|fault| is_named && !fault.happens_at(level));
-    stranger.map_or(Ok(()), |fault| {
+    let unsupported = args.faults.iter().find(|fault| is_named && !fault.happens_at(level));
+    unsupported.map_or(Ok(()), |fault| {
         let (name, known) = (fault.name(), Fault::ALL.iter().filter(|f| f.happens_at(level)));
         let known = known.map(|fault| fault.name()).collect::<Vec<_>>().join(", ");
         let message = format!("--faults: {name} is not available at this level; choose from {known}");
@@ -190,7 +190,7 @@ fn trace(args: &SimArgs, output: Output) -> Result<(), Failure> {
         put(&format!("violation of {violation}"));
         Failure::new(Exit::CheckFailed, format!("seed {seed}: {} does not hold", violation.property))
     };
-    violation::last_words(Box::new(move |violation| {
+    violation::set_abort_hook(Box::new(move |violation| {
         let failure = violated(violation);
         crate::output::report(output, &failure);
         std::process::exit(failure.exit as i32);
@@ -341,7 +341,7 @@ mod tests {
         for options in [
             Options::of(300),
             Options { faults, nodes: Some(4), ..Options::of(5) },
-            Options { groups: true, level: Level::Two, ..Options::of(300) },
+            Options { groups: true, level: SimLevel::Two, ..Options::of(300) },
             Options { members: true, ..Options::of(300) },
             Options::of(300).with_operations(),
             Options { canary, ..Options::of(20_000) },

@@ -29,7 +29,7 @@ struct Line {
 
 /// The other side: does what each line asks, until there are no more.
 pub fn work() -> Result<(), Failure> {
-    violation::last_words(Box::new(|violation| {
+    violation::set_abort_hook(Box::new(|violation| {
         put(&written(&Err(violation.clone())).to_string());
         std::process::exit(0);
     }));
@@ -128,8 +128,8 @@ fn written(result: &Result<Outcome, Violation>) -> Value {
                 "transcript": outcome.transcript, "events": outcome.events,
                 "simulated_ns": outcome.simulated.as_nanos() as u64, "committed": outcome.committed,
                 "acknowledged": outcome.acknowledged, "served": outcome.served.0, "reads": outcome.reads,
-                "accused": outcome.accused.0, "convicted": outcome.convicted.0, "term": outcome.term,
-                "lives": outcome.lives, "reached": reached,
+                "accused": outcome.accused.0, "convicted": outcome.proven_faulty.0, "term": outcome.term,
+                "lives": outcome.starts, "reached": reached,
             })
         }
         Err(violation) => json!({
@@ -155,9 +155,9 @@ fn read(value: &Value) -> Option<Result<Outcome, Violation>> {
         served: NodeSet(number("served")?),
         reads: number("reads")?,
         accused: NodeSet(number("accused")?),
-        convicted: NodeSet(number("convicted")?),
+        proven_faulty: NodeSet(number("convicted")?),
         term: number("term")?,
-        lives: number("lives")?,
+        starts: number("lives")?,
         coverage: Coverage::of(&counts)?,
     }))
 }

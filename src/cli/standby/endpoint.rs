@@ -3,7 +3,7 @@
 use quorate_node::admin::guard::Guard;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{self, Method, Response};
-use quorate_runtime::io::unauthenticated::Strangers;
+use quorate_runtime::io::unauthenticated::Unauthenticated;
 use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -30,7 +30,7 @@ pub(super) fn serve(
     let close =
         |(_, stream): (u64, Weak<TcpStream>)| stream.upgrade().map(|stream| stream.shutdown(Shutdown::Both));
     std::thread::scope(|scope| {
-        let (mut open, body) = (Strangers::default(), &body);
+        let (mut open, body) = (Unauthenticated::default(), &body);
         for id in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
             let Ok((stream, peer)) = listener.accept() else {
                 std::thread::sleep(ACCEPT_PAUSE);

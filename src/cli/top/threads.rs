@@ -23,7 +23,7 @@ pub(super) struct Thread {
 #[derive(Default)]
 pub(super) struct Threads(pub Vec<Thread>);
 
-fn boot(sample: &Sample, node: u32) -> Option<u64> {
+fn incarnation(sample: &Sample, node: u32) -> Option<u64> {
     Some(sample.overview.members.iter().find(|member| member.id == node)?.summary.as_ref()?.boot)
 }
 
@@ -32,7 +32,10 @@ impl Threads {
     pub fn between(earlier: &Sample, later: &Sample, commands_per_second: f64) -> Threads {
         let (zero, mut threads) = (ThreadTime::default(), Vec::new());
         for (node, times) in &later.threads {
-            let known = earlier.threads.get(node).filter(|_| boot(earlier, *node) == boot(later, *node));
+            let known = earlier
+                .threads
+                .get(node)
+                .filter(|_| incarnation(earlier, *node) == incarnation(later, *node));
             for now in times {
                 let before = known.into_iter().flatten().find(|it| it.thread == now.thread).unwrap_or(&zero);
                 let cpu_cores = (now.cpu_seconds - before.cpu_seconds) / (now.uptime - before.uptime);
@@ -82,7 +85,7 @@ impl Threads {
                 it.roles.clone(),
             ]
         };
-        let head = row(["NODE", "THREAD", "SHARD", "CPU", "CPU/CMD", "ROLES"]);
-        std::iter::once(head).chain(shown.into_iter().map(cells)).collect()
+        let header = row(["NODE", "THREAD", "SHARD", "CPU", "CPU/CMD", "ROLES"]);
+        std::iter::once(header).chain(shown.into_iter().map(cells)).collect()
     }
 }

@@ -106,15 +106,15 @@ impl Knob {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct PlacementWish {
+pub(super) struct PlacementOptions {
     /// The most threads of a shard.
     pub threads: usize,
     pub spin: bool,
 }
 
-impl Default for PlacementWish {
-    fn default() -> PlacementWish {
-        PlacementWish { threads: 1, spin: false }
+impl Default for PlacementOptions {
+    fn default() -> PlacementOptions {
+        PlacementOptions { threads: 1, spin: false }
     }
 }
 
@@ -122,7 +122,7 @@ impl Default for PlacementWish {
 pub(super) struct Profile {
     pub name: String,
     pub description: String,
-    pub placement: PlacementWish,
+    pub placement: PlacementOptions,
     /// The acceptable values of each knob, best first. None is empty.
     pub wanted: BTreeMap<String, Vec<String>>,
 }
@@ -159,7 +159,7 @@ impl Profile {
             #[serde(default)]
             description: String,
             #[serde(default)]
-            placement: PlacementWish,
+            placement: PlacementOptions,
             wanted: toml::Table,
         }
         let File { description, placement, wanted } =

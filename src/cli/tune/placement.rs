@@ -1,6 +1,6 @@
 //! The `[placement]` that `tune` suggests: the choice of `placement.cores = "auto"`, within a profile's limit of threads.
 
-use super::catalog::PlacementWish;
+use super::catalog::PlacementOptions;
 use super::host::{Cpus, Root, list_of};
 use quorate_runtime::config::auto::{self, Choice, Machine, Request};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    pub fn plan(root: &Root, nics: &[String], shards: usize, wish: PlacementWish) -> Placement {
+    pub fn plan(root: &Root, nics: &[String], shards: usize, wish: PlacementOptions) -> Placement {
         let mut machine = Machine::read(root, nics);
         if !machine.is_confined() {
             // The default affinity mask leaves out isolated CPUs, but `placement.cpus` may name them.

@@ -1,7 +1,7 @@
 //! [`Latest`]: a shared value that rarely changes. Its single writer replaces it whole, and readers fetch it
 //! again when a version counter changes.
 
-use super::{Number, lock};
+use super::{SharedCounter, lock};
 use std::sync::{Arc, Mutex};
 
 /// A shared value with a version counter. All clones see the same value.
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 pub struct Latest<T> {
     value: Arc<Mutex<Arc<T>>>,
     /// How often it was replaced, and once for the first.
-    changes: Number,
+    changes: SharedCounter,
 }
 
 impl<T> Clone for Latest<T> {
@@ -21,7 +21,7 @@ impl<T> Clone for Latest<T> {
 impl<T> Latest<T> {
     /// Begins with this one.
     pub fn new(value: T) -> Latest<T> {
-        Latest { value: Arc::new(Mutex::new(Arc::new(value))), changes: Number::new(1) }
+        Latest { value: Arc::new(Mutex::new(Arc::new(value))), changes: SharedCounter::new(1) }
     }
     /// Another one from now on.
     pub fn put(&self, value: T) {

@@ -19,10 +19,10 @@ pub const NEWEST: u64 = ATOMICITY;
 #[derive(Clone, Debug, Default)]
 pub struct Levels {
     /// The level of the applied log. From the store.
-    pub in_force: super::Number,
+    pub in_force: super::SharedCounter,
     /// The level for which the node wants to vote. From the replica.
-    pub wanted: super::Number,
+    pub wanted: super::SharedCounter,
     /// The level that the superblock records. A vote cannot be withdrawn, so it is sent only after this has reached its level: from then on
     /// no older release opens the directory.
-    pub stored: super::Number,
+    pub stored: super::SharedCounter,
 }

@@ -13,13 +13,13 @@ pub(crate) mod latest;
 pub mod level;
 pub mod log_clock;
 pub(crate) mod mailbox;
-pub(crate) mod number;
 pub mod place;
 pub mod prefetch;
 pub(crate) mod prng;
 pub(crate) mod read_mode;
 pub mod ring;
 pub(crate) mod set;
+pub(crate) mod shared_counter;
 #[allow(missing_docs, reason = "its methods are those of the standard library")]
 mod sorted;
 pub(crate) mod time;
@@ -28,10 +28,10 @@ pub(crate) mod tuning;
 pub use body::{Body, Digest};
 pub use latency::Latency;
 pub use latest::Latest;
-pub use number::Number;
 pub use prng::Prng;
 pub use read_mode::ReadMode;
 pub use set::NodeSet;
+pub use shared_counter::SharedCounter;
 pub use sorted::{Arrange, SortedMap, SortedSet};
 pub use time::{Instant, Stamp};
 pub use tuning::Tuning;
@@ -88,7 +88,7 @@ pub struct View(pub u64);
 
 /// A term as operators are told of it: Raft's, or a view within its epoch. Cores and figures number it through (`View`), so that it rises.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Reign {
+pub struct EpochTerm {
     /// Which membership; 0 while the first members are in force, and in Raft.
     pub epoch: u64,
     /// The Raft term, or the PBFT view number within `epoch`.
@@ -153,17 +153,17 @@ impl View {
         self.0 & ((1 << EPOCH_SHIFT) - 1)
     }
 }
-impl Reign {
+impl EpochTerm {
     /// What stands behind a core's number.
-    pub fn of(number: u64) -> Reign {
-        Reign { epoch: View(number).epoch(), term: View(number).number() }
+    pub fn of(number: u64) -> EpochTerm {
+        EpochTerm { epoch: View(number).epoch(), term: View(number).number() }
     }
 }
-impl fmt::Display for Reign {
+impl fmt::Display for EpochTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Reign { epoch: 0, term } => write!(f, "term {term}"),
-            Reign { epoch, term } => write!(f, "term {term} of epoch {epoch}"),
+            EpochTerm { epoch: 0, term } => write!(f, "term {term}"),
+            EpochTerm { epoch, term } => write!(f, "term {term} of epoch {epoch}"),
         }
     }
 }

@@ -74,7 +74,7 @@ pub fn ring<T>(capacity: usize) -> (Producer<T>, Consumer<T>) {
 impl<T> Producer<T> {
     /// Number of values that fit now. Only this side can lower it.
     #[inline]
-    pub fn room(&mut self) -> usize {
+    pub fn space(&mut self) -> usize {
         self.head_seen = self.shared.head.load(Ordering::Acquire);
         self.shared.slots.len() - (self.tail - self.head_seen)
     }
@@ -85,10 +85,10 @@ impl<T> Producer<T> {
     /// Puts a value in, or gives it back when the ring is full.
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
-        if self.tail - self.head_seen == self.shared.slots.len() && self.room() == 0 {
+        if self.tail - self.head_seen == self.shared.slots.len() && self.space() == 0 {
             return Err(value);
         }
-        if self.tail.is_multiple_of(REWIND_EVERY) && self.room() == self.capacity() {
+        if self.tail.is_multiple_of(REWIND_EVERY) && self.space() == self.capacity() {
             self.shared.first.store(self.tail, Ordering::Relaxed);
         }
         // SAFETY: `tail` is at most `capacity` ahead of the published head, so the consumer has left this slot.
@@ -190,7 +190,7 @@ impl Load {
     }
     /// What has not been taken out. Every value of `ring` was added here.
     pub fn bytes<T>(&mut self, ring: &mut Producer<T>) -> usize {
-        let waiting = ring.capacity() - ring.room();
+        let waiting = ring.capacity() - ring.space();
         let taken = self.sizes.len() - waiting;
         self.bytes -= self.sizes.drain(..taken).sum::<usize>();
         self.bytes
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(tx.push(9), Err(9));
         assert_eq!((0..4).map(|_| rx.pop().unwrap()).collect::<Vec<_>>(), [0, 1, 2, 3]);
         assert_eq!(rx.pop(), None);
-        assert_eq!(tx.room(), 4);
+        assert_eq!(tx.space(), 4);
     }
 
     #[test]

@@ -2,19 +2,19 @@
 
 use super::regions::Regions;
 use super::{Catalog, shard_of};
-use crate::base::{GROUP_ONE, GroupId, Number};
+use crate::base::{GROUP_ONE, GroupId, SharedCounter};
 use std::sync::Arc;
 
 /// For each number of shards that a node could use, the first group that is spread over that many, or 0. All clones are the same map.
 #[derive(Clone, Debug)]
-pub struct ShardMap(Arc<[Number]>);
+pub struct ShardMap(Arc<[SharedCounter]>);
 
 impl ShardMap {
     /// A node with `running` shards, in a cluster that began with `initial`.
     pub fn new(initial: u8, running: u8) -> ShardMap {
         ShardMap(
             (1..=running)
-                .map(|count| Number::new(if count == initial { GROUP_ONE.0.into() } else { 0 }))
+                .map(|count| SharedCounter::new(if count == initial { GROUP_ONE.0.into() } else { 0 }))
                 .collect(),
         )
     }

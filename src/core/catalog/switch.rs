@@ -112,7 +112,7 @@ impl Class {
 
     /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era may begin. If the era has
     /// other members, that is the previous one, because only its members can reach the seal.
-    pub fn sealed_by(&self) -> &Class {
+    pub fn switch_deciders(&self) -> &Class {
         self.era.previous.as_deref().filter(|previous| previous.protocol == self.protocol).unwrap_or(self)
     }
 

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     /// Runs a handshake whose X25519 secrets are always the same. Returns a MAC under the dialer's sending key.
-    fn tag(kem_entropy: u8) -> [u8; 32] {
+    fn mac(kem_entropy: u8) -> [u8; 32] {
         let [mut dialer, mut acceptor] = [(Side::Dialer, 1), (Side::Acceptor, 2)].map(|(side, number)| {
             let secret = SecretKey::generate([number; 32], true);
             let exchange = Exchange::new(side, &secret, b"", &[kem_entropy + number; 32]).unwrap();
@@ -141,13 +141,13 @@ mod tests {
         assert!(!dialer.1.is_proved(dialer.2, &proof), "a reflected proof");
         // Only the ML-KEM secret may make the keys differ.
         (dialer.1.transcript, acceptor.1.transcript) = Default::default();
-        let tag = dialer.1.finish(dialer.0, false).send.tagger().tag();
-        assert_eq!(acceptor.1.finish(acceptor.0, false).receive.tagger().tag(), tag);
-        tag
+        let mac = dialer.1.finish(dialer.0, false).send.mac_hasher().mac();
+        assert_eq!(acceptor.1.finish(acceptor.0, false).receive.mac_hasher().mac(), mac);
+        mac
     }
 
     #[test]
     fn the_x25519_secrets_do_not_determine_the_link_keys() {
-        assert_ne!(tag(10), tag(20));
+        assert_ne!(mac(10), mac(20));
     }
 }

@@ -10,11 +10,11 @@ pub(crate) mod exchange;
 pub mod hybrid;
 pub(crate) mod identity;
 pub(crate) mod keys;
+pub mod link_keys;
 pub(crate) mod noise;
 pub(crate) mod pair;
 pub mod sign;
 pub mod signer;
-pub mod tag;
 pub mod threshold;
 
 pub use check::Check;
@@ -23,11 +23,11 @@ pub(crate) use hybrid::COSIGNATURE_BYTES;
 pub use hybrid::{Cosignature, HybridSignature};
 pub use identity::{ClusterId, Fingerprint};
 pub use keys::{PublicKey, SecretKey};
+pub use link_keys::{DirectionKeys, LinkKeys, MacHasher};
 pub use noise::{Noise, NoiseError, Side};
 pub use pair::{Authenticator, Mac};
 pub use sign::{Keyring, Signature, Signed, SigningKey, VerifyingKey};
 pub use signer::Signer;
-pub use tag::{DirectionKeys, LinkKeys, Tagger};
 
 use thiserror::Error;
 

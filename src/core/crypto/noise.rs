@@ -1,7 +1,7 @@
 //! The Noise handshake between two nodes: `XX` with static keys, bound to what both sides said in the clear.
 
 use super::keys::{PublicKey, SecretKey};
-use super::tag::{DirectionKeys, LinkKeys};
+use super::link_keys::{DirectionKeys, LinkKeys};
 use snow::params::{CipherChoice, DHChoice, HashChoice};
 use snow::resolvers::{CryptoResolver, DefaultResolver};
 use snow::types::{Cipher, Dh, Hash, Random};
@@ -165,9 +165,9 @@ mod tests {
         assert_eq!(dialer.remote(), Some(SecretKey::from_entropy([2; 32]).public()));
         assert_eq!(acceptor.remote(), Some(SecretKey::from_entropy([1; 32]).public()));
         let (dialer, acceptor) = (dialer.finish(false), acceptor.finish(false));
-        assert_eq!(dialer.send.tagger().tag(), acceptor.receive.tagger().tag());
-        assert_eq!(dialer.receive.tagger().tag(), acceptor.send.tagger().tag());
-        assert_ne!(dialer.send.tagger().tag(), dialer.receive.tagger().tag());
+        assert_eq!(dialer.send.mac_hasher().mac(), acceptor.receive.mac_hasher().mac());
+        assert_eq!(dialer.receive.mac_hasher().mac(), acceptor.send.mac_hasher().mac());
+        assert_ne!(dialer.send.mac_hasher().mac(), dialer.receive.mac_hasher().mac());
     }
 
     #[test]

@@ -519,8 +519,8 @@ mod tests {
         let signature = ring.sign(b"x");
         assert!(ring.verify(NodeId(1), b"x", &signature));
         assert!(!ring.verify(NodeId(2), b"x", &signature) && !ring.verify(NodeId(1), b"y", &signature));
-        let stranger = modelled(&modelled_key(NodeId(3), 0), b"x");
-        assert!(!ring.verify(NodeId(3), b"x", &stranger), "no member");
+        let non_member = modelled(&modelled_key(NodeId(3), 0), b"x");
+        assert!(!ring.verify(NodeId(3), b"x", &non_member), "no member");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::era::{self, EraState};
 use super::level::Genesis;
 use super::memory_alarm;
 use super::quota::{self, Quota};
-use super::sessions::Lane;
+use super::sessions::Session;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, GROUP_ONE, GroupId, NodeSet, Origin, Slot, Stamp, Term, level};
@@ -45,7 +45,7 @@ pub struct Position {
     term: Term,
     now: Stamp,
     origin: Origin,
-    lane: Option<Lane>,
+    session: Option<Session>,
 }
 
 /// A snapshot that is being read, for [`Applier::finish_restore`].
@@ -141,7 +141,7 @@ impl<M: StateMachine> Applier<M> {
         self.applied
     }
     /// The log's time at that slot.
-    pub fn stamp(&self) -> Stamp {
+    pub fn timestamp(&self) -> Stamp {
         self.now
     }
     /// The feature level in force.
@@ -180,7 +180,7 @@ impl<M: StateMachine> Applier<M> {
     pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
         assert_eq!(entry.slot, self.applied.next(), "entries come in the order of the log");
         self.finish_work();
-        if self.era.seal.is_some() && !canary::on(Canary::AppliedAfterSeal) {
+        if self.era.stop_slot.is_some() && !canary::on(Canary::AppliedAfterSeal) {
             // Not even the time advances, so the state is the same at every later slot.
             (self.applied, self.term) = (entry.slot, entry.term);
             return Admission::Gap;
@@ -221,13 +221,13 @@ impl<M: StateMachine> Applier<M> {
             term: self.term,
             now: self.now,
             origin,
-            lane: self.sessions.lane(origin),
+            session: self.sessions.session(origin),
         }
     }
     /// The machine has unwound out of `apply`, and undoes its own part.
     pub fn rewind(&mut self, to: Position) {
         (self.applied, self.term, self.now) = (to.applied, to.term, to.now);
-        self.sessions.restore_lane(to.origin, to.lane);
+        self.sessions.restore_session(to.origin, to.session);
     }
 
     fn voters(&self) -> NodeSet {
@@ -249,22 +249,22 @@ impl<M: StateMachine> Applier<M> {
     #[cold]
     fn count_era_votes(&mut self) {
         let members = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.nodes());
-        if self.era.seal.is_none() && self.era.is_outvoted(&self.sessions, members) {
-            self.era = EraState { seal: Some(self.applied), ..self.era }.record(&mut self.sessions);
+        if self.era.stop_slot.is_none() && self.era.is_outvoted(&self.sessions, members) {
+            self.era = EraState { stop_slot: Some(self.applied), ..self.era }.record(&mut self.sessions);
         }
     }
 
     /// Makes a sealed state the one from which the next era begins, at `base`. The sessions stay, so a batch that is submitted again
     /// takes effect once. No snapshot or digest may be in progress.
     pub fn begin_era(&mut self, base: Slot, term: Term, membership: Membership) {
-        assert!(self.era.seal.is_some() && self.digesting.is_none());
+        assert!(self.era.stop_slot.is_some() && self.digesting.is_none());
         self.finish_work();
         (self.applied, self.term) = (base, term);
         if level::METERING <= self.level {
             self.sessions.forget_without_key(&membership);
         }
         *self.sessions.members_mut() = Members::at(base, membership);
-        self.era = EraState { number: self.era.number + 1, base, seal: None }.record(&mut self.sessions);
+        self.era = EraState { number: self.era.number + 1, base, stop_slot: None }.record(&mut self.sessions);
         self.count_alarms();
     }
 
@@ -278,12 +278,12 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn reconfigure(&mut self, entry: &Entry) -> Admission {
-        let is_accepted = self.sessions.members_mut().amend(entry.slot, entry.body.bytes());
+        let is_accepted = self.sessions.members_mut().reconfigure(entry.slot, entry.body.bytes());
         if is_accepted { Admission::Applied } else { Admission::Stale }
     }
 
     fn apply_batch(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
-        let admission = self.sessions.admit(entry.origin, entry.sequence, entry.floor);
+        let admission = self.sessions.admit(entry.origin, entry.sequence, entry.min_pending);
         if admission != Admission::Applied {
             return admission;
         }

@@ -25,18 +25,18 @@ pub struct EraState {
     /// The slot of the state from which the era began. It reads zero again once the era is sealed.
     pub base: Slot,
     /// The slot of the seal.
-    pub seal: Option<Slot>,
+    pub stop_slot: Option<Slot>,
 }
 
 /// A member's vote for beginning the era `number`, as an unsigned batch.
 pub fn vote(voter: NodeId, number: u32) -> Batch {
     let origin = Origin { node: voter, lane: LANE, boot: number.into() };
-    Batch { origin, sequence: 1, floor: 1, ..Batch::default() }
+    Batch { origin, sequence: 1, min_pending: 1, ..Batch::default() }
 }
 
-/// The slot at which the era after `seal` begins, for a protocol whose snapshots lie at multiples of `alignment`.
-pub fn base_after(seal: Slot, alignment: u64) -> Slot {
-    Slot((seal.0 + GAP).next_multiple_of(alignment))
+/// The slot at which the era after `stop_slot` begins, for a protocol whose snapshots lie at multiples of `alignment`.
+pub fn base_after(stop_slot: Slot, alignment: u64) -> Slot {
+    Slot((stop_slot.0 + GAP).next_multiple_of(alignment))
 }
 
 impl EraState {
@@ -45,15 +45,15 @@ impl EraState {
         let Some((origin, slot)) = row else { return EraState::default() };
         let number = (origin.boot / 2) as u32;
         match origin.boot % 2 {
-            0 => EraState { number, base: Slot(slot), seal: None },
-            _ => EraState { number, base: Slot::ZERO, seal: Some(Slot(slot)) },
+            0 => EraState { number, base: Slot(slot), stop_slot: None },
+            _ => EraState { number, base: Slot::ZERO, stop_slot: Some(Slot(slot)) },
         }
     }
 
     /// Writes the row, and returns the state that it stands for.
     pub(super) fn record(self, sessions: &mut Sessions) -> EraState {
-        let boot = 2 * u64::from(self.number) + u64::from(self.seal.is_some());
-        let slot = self.seal.unwrap_or(self.base).0;
+        let boot = 2 * u64::from(self.number) + u64::from(self.stop_slot.is_some());
+        let slot = self.stop_slot.unwrap_or(self.base).0;
         sessions.admit(Origin { node: OPERATOR, lane: LANE, boot }, slot, slot);
         EraState::of(sessions)
     }

@@ -48,7 +48,7 @@ impl Alarm {
     pub fn vote(self, voter: NodeId) -> Batch {
         let origin = Origin { node: voter, lane: LANE, boot: self.at.0 };
         let sequence = 1 + u64::from(self.lacks.memory) + 2 * u64::from(self.lacks.disk);
-        Batch { origin, sequence, floor: sequence, ..Batch::default() }
+        Batch { origin, sequence, min_pending: sequence, ..Batch::default() }
     }
 }
 
@@ -85,8 +85,8 @@ mod tests {
             if let Some(alarm) = Alarm::of(&sessions, NodeId(voter))
                 .next(Lacks { memory: is_full, disk: voter == 2 }, Stamp(now))
             {
-                let Batch { origin, sequence, floor, .. } = alarm.vote(NodeId(voter));
-                sessions.admit(origin, sequence, floor);
+                let Batch { origin, sequence, min_pending, .. } = alarm.vote(NodeId(voter));
+                sessions.admit(origin, sequence, min_pending);
             }
             full_until(&sessions, voters).unwrap().0
         };

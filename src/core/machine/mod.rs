@@ -106,8 +106,8 @@ pub trait StateMachine {
     /// The log's time at an entry with this timestamp, if it was `previous` before. It may go back only where no other replica shares the log.
     #[doc(hidden)]
     #[inline]
-    fn entry_time(&mut self, previous: Stamp, stamp: Stamp, _level: u64) -> Stamp {
-        previous.max(stamp)
+    fn entry_time(&mut self, previous: Stamp, timestamp: Stamp, _level: u64) -> Stamp {
+        previous.max(timestamp)
     }
 
     /// Advances the log's time to `now`. It is called first for every entry, also for those that never reach `apply`.

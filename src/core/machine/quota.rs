@@ -83,7 +83,7 @@ impl Quota {
             Origin { node: voter, lane: LANE, boot: self.version },
             self.eviction.pack(self.bytes.div_ceil(1 << 20) + 1),
         );
-        Batch { origin, sequence, floor: sequence, ..Batch::default() }
+        Batch { origin, sequence, min_pending: sequence, ..Batch::default() }
     }
 
     /// The quota in force, if it has ever changed.

@@ -20,12 +20,12 @@ const LANES_MAX: u8 = 2;
 const BYTES_MAX: usize = 64 << 10;
 
 /// The bytes of a lane's header and of a reply's header in a snapshot.
-const LANE_HEAD: usize = 11;
-const REPLY_HEAD: usize = 13;
+const SESSION_HEADER_BYTES: usize = 11;
+const REPLY_HEADER: usize = 13;
 /// The size of the largest possible encoding.
 pub(super) const ENCODED_BYTES_MAX: usize = (limits::NODES_MAX + limits::CLIENTS_MAX)
     * LANES_MAX as usize
-    * (LANE_HEAD + WINDOW * (REPLY_HEAD + size_of::<Digest>()) + BYTES_MAX);
+    * (SESSION_HEADER_BYTES + WINDOW * (REPLY_HEADER + size_of::<Digest>()) + BYTES_MAX);
 
 /// The cached replies to one batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,7 +38,7 @@ pub struct CachedReply {
 
 /// The cached replies of one lane.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Lane {
+struct CachedSession {
     boot: u64,
     /// Invariant: sequence numbers ascend; at most `WINDOW` items with at most `BYTES_MAX` bytes of replies.
     cached: VecDeque<(u64, CachedReply)>,
@@ -49,7 +49,7 @@ struct Lane {
 /// The latest replies to all native clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplyCache {
-    lanes: SortedMap<(NodeId, u8), Lane>,
+    sessions: SortedMap<(NodeId, u8), CachedSession>,
 }
 
 /// Whether replies to batches of this origin are cached.
@@ -63,7 +63,7 @@ impl CachedReply {
     }
 }
 
-impl Lane {
+impl CachedSession {
     fn push(&mut self, sequence: u64, cached: CachedReply) {
         self.bytes += cached.bytes();
         self.cached.push_back((sequence, cached));
@@ -83,44 +83,48 @@ impl ReplyCache {
     /// Caches the replies to an applied batch.
     pub(crate) fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
         assert!(is_cached(origin));
-        let lane = self.lanes.entry((origin.node, origin.lane)).or_default();
-        if lane.boot != origin.boot {
-            *lane = Lane { boot: origin.boot, ..Lane::default() };
+        let session = self.sessions.entry((origin.node, origin.lane)).or_default();
+        if session.boot != origin.boot {
+            *session = CachedSession { boot: origin.boot, ..CachedSession::default() };
         }
-        assert!(lane.cached.back().is_none_or(|(last, _)| *last < sequence), "a batch takes effect once");
+        assert!(session.cached.back().is_none_or(|(last, _)| *last < sequence), "a batch takes effect once");
         let digest = Digest::of(replies);
-        lane.push(sequence, CachedReply { digest, replies: Some(Bytes::copy_from_slice(replies)) });
-        lane.shrink();
+        session.push(sequence, CachedReply { digest, replies: Some(Bytes::copy_from_slice(replies)) });
+        session.shrink();
     }
     /// Reduces all replies to their digests.
     pub(super) fn drop_replies(&mut self) {
-        for lane in self.lanes.values_mut() {
-            lane.cached.iter_mut().for_each(|(_, cached)| cached.replies = None);
-            lane.bytes = 0;
+        for session in self.sessions.values_mut() {
+            session.cached.iter_mut().for_each(|(_, cached)| cached.replies = None);
+            session.bytes = 0;
         }
     }
     /// Removes the lanes of these clients, whose ids go to others.
     pub(super) fn forget(&mut self, clients: &[NodeId]) {
-        self.lanes.retain(|(client, _), _| !clients.contains(client));
+        self.sessions.retain(|(client, _), _| !clients.contains(client));
     }
     /// The replies to that batch, if they are still cached.
     pub(crate) fn find(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
-        let lane = self.lanes.get(&(origin.node, origin.lane)).filter(|lane| lane.boot == origin.boot)?;
-        let at = lane.cached.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
-        Some(&lane.cached[at].1)
+        let session =
+            self.sessions.get(&(origin.node, origin.lane)).filter(|session| session.boot == origin.boot)?;
+        let at = session.cached.binary_search_by_key(&sequence, |(sequence, _)| *sequence).ok()?;
+        Some(&session.cached[at].1)
     }
     /// Bytes of the encoding.
     pub(crate) fn len(&self) -> usize {
         let reply =
-            |(_, cached): &(u64, CachedReply)| REPLY_HEAD + cached.replies.as_ref().map_or(32, Bytes::len);
-        self.lanes.values().map(|lane| LANE_HEAD + lane.cached.iter().map(reply).sum::<usize>()).sum()
+            |(_, cached): &(u64, CachedReply)| REPLY_HEADER + cached.replies.as_ref().map_or(32, Bytes::len);
+        self.sessions
+            .values()
+            .map(|session| SESSION_HEADER_BYTES + session.cached.iter().map(reply).sum::<usize>())
+            .sum()
     }
     /// Appends the summary of the cache that the state digest covers.
-    pub(crate) fn outline(&self, out: &mut Vec<u8>) {
-        for ((node, number), lane) in &self.lanes {
-            out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
-            out.put_u64_le(lane.boot);
-            for (sequence, cached) in &lane.cached {
+    pub(crate) fn summarize(&self, out: &mut Vec<u8>) {
+        for ((node, number), session) in &self.sessions {
+            out.put_slice(&[node.0, *number, session.cached.len() as u8]);
+            out.put_u64_le(session.boot);
+            for (sequence, cached) in &session.cached {
                 out.put_u64_le(*sequence);
                 out.put_u8(cached.replies.is_some().into());
                 out.put_slice(&cached.digest.0);
@@ -129,10 +133,10 @@ impl ReplyCache {
     }
     /// Appends the whole cache. Equal caches give equal bytes.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        for ((node, number), lane) in &self.lanes {
-            out.put_slice(&[node.0, *number, lane.cached.len() as u8]);
-            out.put_u64_le(lane.boot);
-            for (sequence, cached) in &lane.cached {
+        for ((node, number), session) in &self.sessions {
+            out.put_slice(&[node.0, *number, session.cached.len() as u8]);
+            out.put_u64_le(session.boot);
+            for (sequence, cached) in &session.cached {
                 let bytes = cached.replies.as_deref();
                 out.put_u64_le(*sequence);
                 out.put_u8(bytes.is_some().into());
@@ -147,24 +151,26 @@ impl ReplyCache {
         while !bytes.is_empty() {
             let ([node, number, count], boot) =
                 (array::<3>(&mut bytes)?, u64::from_le_bytes(array(&mut bytes)?));
-            let (origin, mut lane) =
-                (Origin { node: NodeId(node), lane: number, boot }, Lane { boot, ..Lane::default() });
+            let (origin, mut session) = (
+                Origin { node: NodeId(node), lane: number, boot },
+                CachedSession { boot, ..CachedSession::default() },
+            );
             let key = (origin.node, number);
-            let ascends = all.lanes.last_key_value().is_none_or(|(last, _)| *last < key);
+            let ascends = all.sessions.last_key_value().is_none_or(|(last, _)| *last < key);
             if !is_cached(origin) || !ascends || WINDOW < usize::from(count) || count == 0 {
                 return None;
             }
             for _ in 0..count {
                 let (sequence, cached) = reply(&mut bytes)?;
-                if lane.cached.back().is_some_and(|(last, _)| sequence <= *last) {
+                if session.cached.back().is_some_and(|(last, _)| sequence <= *last) {
                     return None;
                 }
-                lane.push(sequence, cached);
+                session.push(sequence, cached);
             }
-            if BYTES_MAX < lane.bytes {
+            if BYTES_MAX < session.bytes {
                 return None;
             }
-            all.lanes.insert(key, lane);
+            all.sessions.insert(key, session);
         }
         Some(all)
     }
@@ -234,9 +240,9 @@ mod tests {
         let bytes = encoded(&last);
         assert_eq!(ReplyCache::decode(&bytes).as_ref(), Some(&last));
         assert!(bytes.len() <= ENCODED_BYTES_MAX);
-        let outline = |last: &ReplyCache| {
+        let summary = |last: &ReplyCache| {
             let mut out = Vec::new();
-            last.outline(&mut out);
+            last.summarize(&mut out);
             out
         };
         for at in (0..bytes.len()).step_by(61) {
@@ -244,9 +250,9 @@ mod tests {
             let mut bad = bytes.clone();
             bad[at] ^= 1;
             // Every byte counts in what stands for it.
-            assert!(ReplyCache::decode(&bad).is_none_or(|read| outline(&read) != outline(&last)), "{at}");
+            assert!(ReplyCache::decode(&bad).is_none_or(|read| summary(&read) != summary(&last)), "{at}");
         }
-        let lane = &bytes[..bytes.len() / 3];
-        assert_eq!(ReplyCache::decode(&[lane, lane].concat()), None);
+        let session = &bytes[..bytes.len() / 3];
+        assert_eq!(ReplyCache::decode(&[session, session].concat()), None);
     }
 }

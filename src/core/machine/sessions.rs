@@ -6,7 +6,7 @@
 use super::reply_cache::{self, CachedReply, ReplyCache};
 use crate::base::{Digest, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::members::{Members, Membership, STATE_BYTES_MAX};
-use crate::wire::sequence::{Verdict, judge};
+use crate::wire::sequence::{Verdict, classify};
 
 /// The outcome of a committed batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,26 +27,26 @@ pub enum Admission {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     /// Invariant: strictly ascending by `(node, lane)`.
-    lanes: Vec<Lane>,
+    entries: Vec<Session>,
     last_replies: ReplyCache,
     members: Members,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Lane {
+pub(super) struct Session {
     origin: Origin,
     /// The sequence number of the last applied batch, from 1.
     last: u64,
 }
 
 /// Bytes that a lane takes in a snapshot.
-pub const LANE_BYTES: usize = 18;
+pub const SESSION_BYTES: usize = 18;
 
 /// The most lanes that there can be: one for each node id and lane number.
-const LANES_MAX: usize = 1 << 16;
+const SESSIONS_MAX: usize = 1 << 16;
 /// The most bytes that [`Sessions::encode_sections`] writes.
 pub const SECTIONS_BYTES_MAX: usize =
-    LANES_MAX * LANE_BYTES + reply_cache::ENCODED_BYTES_MAX + STATE_BYTES_MAX;
+    SESSIONS_MAX * SESSION_BYTES + reply_cache::ENCODED_BYTES_MAX + STATE_BYTES_MAX;
 
 /// The sizes of the three sections that [`Sessions`] takes in a snapshot. The snapshot's header stores them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,7 @@ impl SectionLengths {
     pub fn total_bytes(self) -> Result<usize, &'static str> {
         let [lanes, replies, members] =
             [self.lanes, self.replies, self.members].map(|length| length as usize);
-        if LANES_MAX < lanes {
+        if SESSIONS_MAX < lanes {
             return Err("the session table is too large");
         }
         if reply_cache::ENCODED_BYTES_MAX < replies {
@@ -73,42 +73,42 @@ impl SectionLengths {
         if STATE_BYTES_MAX < members {
             return Err("the length of the membership record is out of range");
         }
-        Ok(lanes * LANE_BYTES + replies + members)
+        Ok(lanes * SESSION_BYTES + replies + members)
     }
 }
 
 impl Sessions {
     /// Decides by the rule of [`crate::wire::Entry`] whether a batch is applied, and records it if so.
-    pub fn admit(&mut self, origin: Origin, sequence: u64, floor: u64) -> Admission {
+    pub fn admit(&mut self, origin: Origin, sequence: u64, min_pending: u64) -> Admission {
         let found = self.find(origin);
         let last = match found {
-            Ok(at) if origin.boot < self.lanes[at].origin.boot => return Admission::Stale,
-            Ok(at) if origin.boot == self.lanes[at].origin.boot => self.lanes[at].last,
+            Ok(at) if origin.boot < self.entries[at].origin.boot => return Admission::Stale,
+            Ok(at) if origin.boot == self.entries[at].origin.boot => self.entries[at].last,
             // A new incarnation restarts its sequence numbers.
             _ => 0,
         };
-        match judge(last, sequence, floor) {
+        match classify(last, sequence, min_pending) {
             Verdict::Duplicate => return Admission::Duplicate,
             Verdict::Gap => return Admission::Gap,
             Verdict::Applied => {}
         }
-        let lane = Lane { origin, last: sequence };
+        let session = Session { origin, last: sequence };
         match found {
-            Ok(at) => self.lanes[at] = lane,
-            Err(at) => self.lanes.insert(at, lane),
+            Ok(at) => self.entries[at] = session,
+            Err(at) => self.entries.insert(at, session),
         }
         Admission::Applied
     }
 
     /// What `admit` may change for a batch of this origin.
-    pub(super) fn lane(&self, origin: Origin) -> Option<Lane> {
-        self.find(origin).ok().map(|at| self.lanes[at])
+    pub(super) fn session(&self, origin: Origin) -> Option<Session> {
+        self.find(origin).ok().map(|at| self.entries[at])
     }
-    /// Undoes `admit`, given the earlier result of `lane`.
-    pub(super) fn restore_lane(&mut self, origin: Origin, lane: Option<Lane>) {
-        match (self.find(origin), lane) {
-            (Ok(at), Some(lane)) => self.lanes[at] = lane,
-            (Ok(at), None) => _ = self.lanes.remove(at),
+    /// Undoes `admit`, given the earlier result of `session`.
+    pub(super) fn restore_session(&mut self, origin: Origin, session: Option<Session>) {
+        match (self.find(origin), session) {
+            (Ok(at), Some(session)) => self.entries[at] = session,
+            (Ok(at), None) => _ = self.entries.remove(at),
             (Err(_), _) => {}
         }
     }
@@ -125,7 +125,7 @@ impl Sessions {
     pub(super) fn forget_without_key(&mut self, membership: &Membership) {
         if !membership.clients.is_empty() {
             let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();
-            let origins = self.lanes.iter().map(|lane| lane.origin.node);
+            let origins = self.entries.iter().map(|session| session.origin.node);
             self.forget_origins(
                 &origins
                     .filter(|node| !signers.contains(node) && !crate::limits::is_native(*node))
@@ -134,14 +134,14 @@ impl Sessions {
         }
     }
     fn forget_origins(&mut self, origins: &[NodeId]) {
-        self.lanes.retain(|lane| !origins.contains(&lane.origin.node));
+        self.entries.retain(|session| !origins.contains(&session.origin.node));
         self.last_replies.forget(origins);
     }
 
     /// The sequence number of the last applied batch of this origin, or 0.
     pub fn last(&self, origin: Origin) -> u64 {
         match self.find(origin) {
-            Ok(at) if self.lanes[at].origin == origin => self.lanes[at].last,
+            Ok(at) if self.entries[at].origin == origin => self.entries[at].last,
             _ => 0,
         }
     }
@@ -151,7 +151,7 @@ impl Sessions {
     }
     /// All origins, each with the sequence number of its last applied batch.
     pub fn lanes(&self) -> impl Iterator<Item = (Origin, u64)> {
-        self.lanes.iter().map(|lane| (lane.origin, lane.last))
+        self.entries.iter().map(|session| (session.origin, session.last))
     }
     /// The cached replies to a native client's batch.
     pub fn reply(&self, origin: Origin, sequence: u64) -> Option<&CachedReply> {
@@ -178,29 +178,29 @@ impl Sessions {
     }
     /// Number of lanes.
     pub fn len(&self) -> usize {
-        self.lanes.len()
+        self.entries.len()
     }
     /// Whether no batch was ever applied.
     pub fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
+        self.entries.is_empty()
     }
 
-    /// Appends all lanes, `LANE_BYTES` each: node, lane, boot, last. The same table gives the same bytes.
+    /// Appends all lanes, `SESSION_BYTES` each: node, lane, boot, last. The same table gives the same bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        for lane in &self.lanes {
-            out.extend_from_slice(&[lane.origin.node.0, lane.origin.lane]);
-            out.extend_from_slice(&lane.origin.boot.to_le_bytes());
-            out.extend_from_slice(&lane.last.to_le_bytes());
+        for session in &self.entries {
+            out.extend_from_slice(&[session.origin.node.0, session.origin.lane]);
+            out.extend_from_slice(&session.origin.boot.to_le_bytes());
+            out.extend_from_slice(&session.last.to_le_bytes());
         }
     }
     /// Appends one encoded lane. Returns false if it is out of order.
     #[must_use]
-    pub fn decode(&mut self, bytes: &[u8; LANE_BYTES]) -> bool {
+    pub fn decode(&mut self, bytes: &[u8; SESSION_BYTES]) -> bool {
         let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let origin = Origin { node: NodeId(bytes[0]), lane: bytes[1], boot: number(2) };
-        let follows = self.lanes.last().is_none_or(|l| key(l.origin) < key(origin));
+        let follows = self.entries.last().is_none_or(|l| key(l.origin) < key(origin));
         if follows {
-            self.lanes.push(Lane { origin, last: number(10) });
+            self.entries.push(Session { origin, last: number(10) });
         }
         follows
     }
@@ -208,7 +208,7 @@ impl Sessions {
     /// The sizes of what `encode_sections` writes.
     pub fn section_lengths(&self) -> SectionLengths {
         let (replies, members) = (self.last_replies.len() as u32, self.members.bytes().len() as u32);
-        SectionLengths { lanes: self.lanes.len() as u32, replies, members }
+        SectionLengths { lanes: self.entries.len() as u32, replies, members }
     }
     /// Appends the applier's part of a snapshot: the lanes, the reply cache and the membership.
     pub fn encode_sections(&self, out: &mut Vec<u8>) {
@@ -221,10 +221,10 @@ impl Sessions {
         if lengths.total_bytes()? != bytes.len() {
             return Err("the sessions do not have the stated length");
         }
-        let (lanes, rest) = bytes.split_at(lengths.lanes as usize * LANE_BYTES);
+        let (entries, rest) = bytes.split_at(lengths.lanes as usize * SESSION_BYTES);
         let (replies, members) = rest.split_at(lengths.replies as usize);
         let mut sessions = Sessions::default();
-        if !lanes.as_chunks::<LANE_BYTES>().0.iter().all(|lane| sessions.decode(lane)) {
+        if !entries.as_chunks::<SESSION_BYTES>().0.iter().all(|session| sessions.decode(session)) {
             return Err("the sessions are not in order");
         }
         sessions.last_replies = ReplyCache::decode(replies).ok_or("the client reply cache is invalid")?;
@@ -237,7 +237,7 @@ impl Sessions {
         let mut bytes = b"quorate head".to_vec();
         bytes.extend_from_slice(&now.0.to_le_bytes());
         self.encode(&mut bytes);
-        self.last_replies.outline(&mut bytes);
+        self.last_replies.summarize(&mut bytes);
         let digest = Digest::of(&bytes);
         if self.members.is_empty() {
             return digest;
@@ -249,7 +249,7 @@ impl Sessions {
     }
 
     fn find(&self, origin: Origin) -> Result<usize, usize> {
-        self.lanes.binary_search_by_key(&key(origin), |l| key(l.origin))
+        self.entries.binary_search_by_key(&key(origin), |l| key(l.origin))
     }
 }
 
@@ -304,9 +304,9 @@ mod tests {
         other.encode(&mut others);
         assert_eq!(bytes, others);
         let mut read = Sessions::default();
-        let (lanes, []) = bytes.as_chunks::<LANE_BYTES>() else { panic!("whole lanes") };
-        lanes.iter().for_each(|lane| assert!(read.decode(lane)));
+        let (entries, []) = bytes.as_chunks::<SESSION_BYTES>() else { panic!("whole lanes") };
+        entries.iter().for_each(|session| assert!(read.decode(session)));
         assert_eq!(read, one);
-        assert!(!read.decode(&lanes[0]), "not after the last");
+        assert!(!read.decode(&entries[0]), "not after the last");
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::base::{Body, GROUP_ONE, NodeId, NodeSet, Term};
 use crate::crypto::{ClusterId, VerifyingKey};
 use crate::wire::level::Vote;
-use crate::wire::members::{Amendment, Member, Membership};
+use crate::wire::members::{Member, Membership, ReconfigRequest};
 use crate::wire::{Entry, EntryKind};
 
 /// Adds the length of each command, and replies with the sum and the feature level.
@@ -45,7 +45,7 @@ fn replica() -> Replica {
 fn next_entry(replica: &Replica, origin: Origin, sequence: u64, body: &[u8]) -> Entry {
     let (slot, body) = (replica.applied().next(), Body::new(body.to_vec().into()));
     let (term, stamp, kind) = (Term(1), Stamp(slot.0), EntryKind::Batch);
-    Entry { term, slot, stamp, kind, origin, sequence, floor: 1, body, ..Entry::default() }
+    Entry { term, slot, stamp, kind, origin, sequence, min_pending: 1, body, ..Entry::default() }
 }
 
 fn send(replica: &mut Replica, origin: Origin, sequence: u64, body: &[u8]) -> (Admission, Vec<u8>) {
@@ -55,7 +55,8 @@ fn send(replica: &mut Replica, origin: Origin, sequence: u64, body: &[u8]) -> (A
 
 fn vote(replica: &mut Replica, voter: u8, level: u64) {
     let vote = Vote { voter: NodeId(voter), level, excused: NodeSet::default(), serial: 0 };
-    let entry = Entry { floor: vote.sequence(), ..next_entry(replica, vote.origin(), vote.sequence(), b"") };
+    let entry =
+        Entry { min_pending: vote.sequence(), ..next_entry(replica, vote.origin(), vote.sequence(), b"") };
     assert_eq!(replica.apply(&entry, None), Admission::Applied);
 }
 
@@ -108,7 +109,10 @@ fn a_snapshot_restores_the_data_the_sessions_and_the_reply_cache_of_its_slot() {
     let bytes = take_chunks(&mut source);
 
     assert!(restore(&mut copy, id, &bytes).unwrap());
-    assert_eq!((sum(&mut copy), copy.applied(), copy.stamp(), copy.digest()), (3, Slot(2), Stamp(2), digest));
+    assert_eq!(
+        (sum(&mut copy), copy.applied(), copy.timestamp(), copy.digest()),
+        (3, Slot(2), Stamp(2), digest)
+    );
     assert_eq!(copy.sessions().reply(CLIENT, 1).unwrap().replies.as_deref(), Some(&[3, 1][..]));
     assert_eq!(send(&mut copy, NODE, 1, b"x").0, Admission::Duplicate);
 
@@ -153,7 +157,7 @@ fn a_membership_change_bypasses_the_machine_survives_a_snapshot_and_recounts_the
     let members = vec![Member::modelled(NodeId(1), VerifyingKey([1; 32]))];
     let membership = Membership { epoch: 1, members, ..Membership::default() };
     let request =
-        Amendment { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership }.batch(1);
+        ReconfigRequest { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership }.batch(1);
 
     let mut source = replica();
     assert_eq!(send(&mut source, request.origin, 1, request.body.bytes()), (Admission::Applied, vec![]));
@@ -182,7 +186,10 @@ fn a_quota_needs_equal_votes_of_a_third_of_the_members_and_survives_a_snapshot()
     let vote = |replica: &mut Replica, voter, version, mib: u64| {
         let batch = Quota { version, bytes: mib << 20, eviction: Default::default() }.vote(NodeId(voter));
         replica.apply(
-            &Entry { floor: batch.floor, ..next_entry(replica, batch.origin, batch.sequence, b"x") },
+            &Entry {
+                min_pending: batch.min_pending,
+                ..next_entry(replica, batch.origin, batch.sequence, b"x")
+            },
             None,
         );
         replica.quota().map(|quota| quota.bytes >> 20)

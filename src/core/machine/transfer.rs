@@ -13,7 +13,7 @@ pub const TOO_LONG: &str = "the length of a range differs from the certified len
 
 /// The result of receiving a piece of a response.
 #[derive(Debug, PartialEq)]
-pub enum Took {
+pub enum ChunkOutcome {
     /// The piece is a duplicate or belongs to another request.
     Nothing,
     /// The manifest is still incomplete.
@@ -21,16 +21,16 @@ pub enum Took {
     /// An earlier piece is missing. Request the response again from this offset.
     Again(u64),
     /// The manifest is verified. Write these first bytes of the file, `adopt` the local ranges, then call `go_on`.
-    Outlined(Vec<u8>),
+    Manifest(Vec<u8>),
     /// Verified ranges, which are the next bytes of the file.
-    Ranges(Bytes, Then),
+    Ranges(Bytes, ResponseState),
     /// The manifest is not the certified one. Use another source.
     Poisoned(String),
 }
 
 /// The state of a response after some of its ranges.
 #[derive(Debug, PartialEq)]
-pub enum Then {
+pub enum ResponseState {
     /// More of the answer is on its way.
     Part,
     /// All requested ranges have arrived. Call `go_on`.
@@ -86,48 +86,48 @@ impl<M: Ranged> Transfer<M> {
     }
 
     /// Receives the piece at `offset` of a response of `total` bytes to the request for `ranges`, which is empty for the manifest.
-    pub fn take(&mut self, offset: u64, total: u64, body: &Bytes, ranges: &Body) -> Took {
+    pub fn take(&mut self, offset: u64, total: u64, body: &Bytes, ranges: &Body) -> ChunkOutcome {
         match (&mut self.stage, ranges.is_empty()) {
-            (None, true) => self.manifest_piece(offset, total, body),
+            (None, true) => self.manifest_chunk(offset, total, body),
             // Another source starts from the beginning. Verified ranges are kept.
             (Some(stage), true) if offset == 0 => {
                 stage.restart();
-                Took::Ranges(Bytes::new(), Then::Done)
+                ChunkOutcome::Ranges(Bytes::new(), ResponseState::Done)
             }
-            (Some(stage), false) if stage.requested == *ranges => stage.piece(offset, total, body),
-            _ => Took::Nothing,
+            (Some(stage), false) if stage.requested == *ranges => stage.chunk(offset, total, body),
+            _ => ChunkOutcome::Nothing,
         }
     }
 
-    fn manifest_piece(&mut self, offset: u64, total: u64, body: &Bytes) -> Took {
+    fn manifest_chunk(&mut self, offset: u64, total: u64, body: &Bytes) -> ChunkOutcome {
         if M::manifest_bytes_max(&self.layout) <= total {
-            return Took::Poisoned(format!("the list of bucket digests is too long ({total} bytes)"));
+            return ChunkOutcome::Poisoned(format!("the list of bucket digests is too long ({total} bytes)"));
         }
         if offset == 0 {
             self.manifest.clear();
         }
         let have = self.manifest.len() as u64;
         if offset != have {
-            return if have < offset { Took::Again(have) } else { Took::Nothing };
+            return if have < offset { ChunkOutcome::Again(have) } else { ChunkOutcome::Nothing };
         }
         self.manifest.extend_from_slice(body);
         if (self.manifest.len() as u64) < total {
-            return Took::Part;
+            return ChunkOutcome::Part;
         }
         let bytes = std::mem::take(&mut self.manifest);
         match self.begin(&bytes) {
-            Ok(head) => Took::Outlined(head),
-            Err(error) => Took::Poisoned(error.to_string()),
+            Ok(preamble) => ChunkOutcome::Manifest(preamble),
+            Err(error) => ChunkOutcome::Poisoned(error.to_string()),
         }
     }
 
     fn begin(&mut self, bytes: &[u8]) -> Result<Vec<u8>, M::Error> {
-        let (assembly, head) = M::begin_assembly(bytes, &self.id, &self.layout, self.digest)?;
+        let (assembly, preamble) = M::begin_assembly(bytes, &self.id, &self.layout, self.digest)?;
         let mut missing = M::ranges(&assembly);
         missing.reverse();
         let (requested, buffer) = (Body::EMPTY, BytesMut::new());
         self.stage = Some(Stage { assembly, missing, requested, received: 0, offset: 0, buffer });
-        Ok(head)
+        Ok(preamble)
     }
 
     /// The missing ranges that the local snapshot with this index can supply.
@@ -173,49 +173,53 @@ impl<M: Ranged> Stage<M> {
         self.buffer.clear();
     }
 
-    fn piece(&mut self, offset: u64, total: u64, body: &Bytes) -> Took {
+    fn chunk(&mut self, offset: u64, total: u64, body: &Bytes) -> ChunkOutcome {
         if offset != self.offset {
-            return if self.offset < offset { Took::Again(self.offset) } else { Took::Nothing };
+            return if self.offset < offset {
+                ChunkOutcome::Again(self.offset)
+            } else {
+                ChunkOutcome::Nothing
+            };
         }
         self.offset += body.len() as u64;
         self.buffer.extend_from_slice(body);
         let mut verified = BytesMut::new();
         let mut then = self.verify_buffered(&mut verified);
-        if then == Then::Part && self.received == self.requested.len() / 4 {
-            then = Then::Done;
+        if then == ResponseState::Part && self.received == self.requested.len() / 4 {
+            then = ResponseState::Done;
             (self.requested, self.received, self.offset) = (Body::EMPTY, 0, 0);
-        } else if then == Then::Part && total <= self.offset {
-            then = Then::Poisoned("the response lacks some of the requested ranges");
+        } else if then == ResponseState::Part && total <= self.offset {
+            then = ResponseState::Poisoned("the response lacks some of the requested ranges");
         }
-        if let Then::Poisoned(_) = then {
+        if let ResponseState::Poisoned(_) = then {
             self.restart();
         }
-        Took::Ranges(verified.freeze(), then)
+        ChunkOutcome::Ranges(verified.freeze(), then)
     }
 
     /// Moves whole ranges from the buffer to `verified` until one fails verification.
-    fn verify_buffered(&mut self, verified: &mut BytesMut) -> Then {
+    fn verify_buffered(&mut self, verified: &mut BytesMut) -> ResponseState {
         while let Some(length) = self.buffer.first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
             let Some(number) =
                 self.requested.bytes().get(4 * self.received..).and_then(|rest| rest.first_chunk())
             else {
-                return Then::Poisoned("the response has more ranges than were requested");
+                return ResponseState::Poisoned("the response has more ranges than were requested");
             };
             let number = u32::from_le_bytes(*number);
             // A range is buffered until it is complete, so the source must not choose its length.
             if length != M::range_bytes(&self.assembly, number) {
-                return Then::Poisoned(TOO_LONG);
+                return ResponseState::Poisoned(TOO_LONG);
             }
             let Some(range) = self.buffer.get(4..4 + length) else { break };
             if !M::add_range(&mut self.assembly, number, range) {
-                return Then::Poisoned("a range does not match its certified digest");
+                return ResponseState::Poisoned("a range does not match its certified digest");
             }
             verified.extend_from_slice(range);
             self.buffer.advance(4 + length);
             self.received += 1;
         }
-        Then::Part
+        ResponseState::Part
     }
 }
 

@@ -66,7 +66,7 @@ impl Capabilities {
     pub const fn changes_keys_by_era(self) -> bool {
         self.is_byzantine() && !self.is_reconfigurable()
     }
-    /// Whether a replica that restarts can tell from its own log which entries are committed, after `Lead::log_decisions`.
+    /// Whether a replica that restarts can tell from its own log which entries are committed, after `ProtocolExt::log_decisions`.
     pub const fn logs_decisions(self) -> bool {
         matches!(self.state_transfer, StateTransfer::Certified) && !self.needs_regions()
     }
@@ -81,7 +81,7 @@ impl Capabilities {
 pub enum FaultModel {
     /// A minority of the replicas may stop. A node trusts what its peers say, including their clocks.
     Crash,
-    /// Up to f of 3f + 1 replicas may behave arbitrarily. Every member has a signing key, a node signs its batches (`Lead::vouch`) and
+    /// Up to f of 3f + 1 replicas may behave arbitrarily. Every member has a signing key, a node signs its batches (`ProtocolExt::sign_batch`) and
     /// keeps evidence, and the core gets the uncorrected local clock (`Input::Clock`).
     Byzantine,
 }
@@ -92,7 +92,7 @@ pub enum Submission {
     /// To the leader, which refuses a batch that is known to exceed `store.maxmemory`. Only the store knows what a script or an index
     /// adds, so the cores of all kinds put the limit into each entry (`Entry::memory_mib_max`).
     Leader,
-    /// To the leader, and on a retry to all replicas (`Input::Heard`), so that they can replace a leader that ignores the batch.
+    /// To the leader, and on a retry to all replicas (`Input::Request`), so that they can replace a leader that ignores the batch.
     LeaderThenAll,
     /// To the node's own core (`Input::Propose`), whether or not a leader exists.
     Local,

@@ -1,13 +1,13 @@
 //! [`Configuration`]: one membership of a group that tolerates crashes, and the rules for the one after it. Sections are those of the Raft
 //! thesis.
 
-use super::Unfit;
+use super::ReconfigError;
 use crate::base::canary::{self, Canary};
 use crate::base::{NodeId, NodeSet, Slot};
 use crate::crypto::ClusterId;
 use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
-use crate::wire::members::{Amendment, Members, Membership};
+use crate::wire::members::{Members, Membership, ReconfigRequest};
 use std::sync::Arc;
 
 /// One membership, as the sets that quorums need.
@@ -84,40 +84,40 @@ impl Configuration {
 /// Validation of a request.
 impl Configuration {
     /// The membership that an operator's batch requests for this cluster.
-    pub fn requested(known: ClusterId, request: &Batch) -> Result<Membership, Unfit> {
-        let amendment = Amendment::decode(request.body.bytes());
-        let amendment = amendment.filter(|it| it.is_immediate() && request.origin.node == OPERATOR);
-        let Amendment { cluster, membership, .. } = amendment.ok_or(Unfit::Malformed)?;
-        if cluster == known { Ok(membership) } else { Err(Unfit::Cluster { found: cluster, known }) }
+    pub fn requested(known: ClusterId, request: &Batch) -> Result<Membership, ReconfigError> {
+        let reconfig = ReconfigRequest::decode(request.body.bytes());
+        let reconfig = reconfig.filter(|it| it.is_immediate() && request.origin.node == OPERATOR);
+        let ReconfigRequest { cluster, membership, .. } = reconfig.ok_or(ReconfigError::Malformed)?;
+        if cluster == known { Ok(membership) } else { Err(ReconfigError::Cluster { found: cluster, known }) }
     }
 
     /// Whether `next` may follow this configuration, whatever the state of the members.
-    pub fn check_succession(&self, next: &Membership) -> Result<(), Unfit> {
+    pub fn check_successor(&self, next: &Membership) -> Result<(), ReconfigError> {
         if next.epoch != self.epoch + 1 {
-            return Err(Unfit::Epoch { found: next.epoch, known: self.epoch });
+            return Err(ReconfigError::Epoch { found: next.epoch, known: self.epoch });
         }
         let voters = next.voters();
         if voters.is_empty() {
-            return Err(Unfit::NoVoter);
+            return Err(ReconfigError::NoVoter);
         }
         let outgoing = if voters == self.incoming { NodeSet::default() } else { self.incoming };
         if next.outgoing != outgoing && !canary::on(Canary::LearnerInQuorum) {
-            return Err(Unfit::Malformed);
+            return Err(ReconfigError::Malformed);
         }
         let forgotten = self.nodes.without(next.nodes()).without(next.retired).iter().next();
         if let Some(node) = forgotten.or(self.membership.as_ref().and_then(|own| own.reused_by(next))) {
-            return Err(Unfit::Returns { node });
+            return Err(ReconfigError::Returns { node });
         }
         if let Some(node) = voters.without(self.nodes).iter().next() {
-            return Err(Unfit::NotLearner { node });
+            return Err(ReconfigError::NotLearner { node });
         }
         let changes = |node: &NodeId| self.witnesses.contains(*node) != next.witnesses.contains(*node);
         if let Some(node) = self.nodes.and(next.nodes()).iter().find(changes) {
-            return Err(Unfit::WitnessChanges { node });
+            return Err(ReconfigError::WitnessChanges { node });
         }
         let (data, witnesses) = (voters.without(next.witnesses).len(), voters.and(next.witnesses).len());
         if 1 < witnesses || data <= witnesses {
-            return Err(Unfit::Witnesses { data, witnesses });
+            return Err(ReconfigError::Witnesses { data, witnesses });
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ fn own_protocol<M>(
     Ok(match input {
         Input::Receive { from, message } => Input::Receive { from, message: own(message).ok_or(from)? },
         Input::Propose { batch, clock } => Input::Propose { batch, clock },
-        Input::Heard { from, batch } => Input::Heard { from, batch },
+        Input::Request { from, batch } => Input::Request { from, batch },
         Input::Clock { clock } => Input::Clock { clock },
         Input::Digested { slot, digest } => Input::Digested { slot, digest },
         Input::Read { id } => Input::Read { id },
@@ -64,8 +64,8 @@ fn own_protocol<M>(
         Input::Applied { slot } => Input::Applied { slot },
         Input::Fetched { job, found } => Input::Fetched { job, found },
         Input::Snapshotted { slot, bytes } => Input::Snapshotted { slot, bytes },
-        Input::Installed { slot, term, stamp, bytes, head } => {
-            Input::Installed { slot, term, stamp, bytes, head }
+        Input::Installed { slot, term, stamp, bytes, meta } => {
+            Input::Installed { slot, term, stamp, bytes, meta }
         }
         Input::Rewound { slot, next } => Input::Rewound { slot, next },
         Input::Wanted { slot, ranges } => Input::Wanted { slot, ranges },

@@ -65,7 +65,7 @@ pub(super) struct Pacing {
     until: Instant,
     /// The election timer was set late only to spread the load.
     pub is_deferred: bool,
-    /// See [`Lead::excuse_silence`](super::Lead::excuse_silence).
+    /// See [`ProtocolExt::excuse_silence`](super::ProtocolExt::excuse_silence).
     pub excused_until: Instant,
 }
 

@@ -1,4 +1,4 @@
-//! What a host and a core tell each other about leader leases. A protocol with leases implements `lead::Leases`.
+//! What a host and a core tell each other about leader leases. A protocol with leases implements `ext::Leases`.
 
 use crate::base::Instant;
 use crate::base::canary::{self, Canary};

@@ -13,16 +13,15 @@
 //! 4. Hold each message back until the ticket that it names is durable. After that it may be lost, duplicated or reordered.
 //! 5. At startup, replay the stored records (see the core's `recover`) before the first `step`.
 
-pub(crate) mod amendment;
 pub mod attacks;
 pub mod bft;
 mod capabilities;
 mod configuration;
 pub(crate) mod engine;
 pub mod eventual;
+mod ext;
 pub mod hierarchical;
 pub mod honeybadger;
-mod lead;
 mod leadership;
 mod leases;
 pub mod merging;
@@ -31,6 +30,7 @@ pub mod outbox;
 pub mod paxos;
 pub mod pbft;
 pub mod raft;
+pub(crate) mod reconfig_error;
 pub(crate) mod recovery_error;
 mod registered;
 pub mod registry;
@@ -40,23 +40,23 @@ pub mod task;
 #[cfg(test)]
 mod idle_tests;
 
-pub use amendment::Unfit;
 pub use capabilities::{
     Capabilities, Communication, FaultModel, ReadOrdering, Reconfiguration, StateTransfer, Submission,
 };
 pub use engine::Engine;
-pub use lead::Lead;
+pub use ext::ProtocolExt;
 pub use leases::{LeaseCounts, ReadClock};
 pub use outbox::{
-    Commit, DigestAt, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind, Refused, Send,
-    Ship, Target,
+    Commit, DigestAt, DiskRead, Fault, FaultKind, Fetch, Install, Outbox, ReadAt, Refusal, RefusalKind,
+    Refused, Send, Target,
 };
-pub use recovery_error::Hole;
+pub use reconfig_error::ReconfigError;
+pub use recovery_error::RecoveryError;
 pub use registered::Startup;
 pub use registry::ProtocolKind;
 
 use crate::base::{Body, Digest, Instant, JobId, NodeId, NodeSet, Slot, Stamp, Term, Ticket};
-use crate::wire::hop::StateHead;
+use crate::wire::hop::SnapshotMeta;
 use crate::wire::{Batch, Entry};
 
 /// An event that the driver passes to a core.
@@ -78,8 +78,8 @@ pub enum Input<M> {
         clock: Stamp,
     },
     /// A client's batch has been sent to the leader, which must order it soon. An operator's reconfiguration request also arrives this way,
-    /// and is ignored unless [`Lead::judge`] finds it valid.
-    Heard {
+    /// and is ignored unless [`ProtocolExt::judge`] finds it valid.
+    Request {
         /// The node that reports the batch. For the batches of this node's clients, that is this node.
         from: NodeId,
         /// The commands and their origin.
@@ -137,7 +137,7 @@ pub enum Input<M> {
         /// The snapshot's size, in bytes.
         bytes: u64,
         /// The snapshot's membership and client sessions.
-        head: StateHead,
+        meta: SnapshotMeta,
     },
     /// Chunks of a snapshot (`Outbox::installs`) were lost before they reached the disk. The transfer must resume at `next`.
     Rewound {
@@ -191,7 +191,7 @@ pub enum Fetched {
     /// At least one entry, consecutive from the requested slot.
     Entries(Vec<Entry>),
     /// A chunk of the snapshot at `slot`.
-    Piece {
+    Chunk {
         /// The last slot that the snapshot holds.
         slot: Slot,
         /// The term of the entry at `slot`.
@@ -226,7 +226,7 @@ pub trait Protocol {
 
 /// How much free space a replica's log has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Room {
+pub enum LogSpace {
     /// There is no space for entries that carry commands.
     None,
     /// Some space is left, but a batch that was larger has been refused.
@@ -260,7 +260,7 @@ impl Cause {
         [Cause::Start, Cause::Silence, Cause::Doubt, Cause::LaterTerm, Cause::HandedOver, Cause::ViewChange];
 
     /// Returns the cause as a phrase for operators.
-    pub fn words(self) -> &'static str {
+    pub fn describe(self) -> &'static str {
         match self {
             Cause::Start => "the node has just started",
             Cause::Silence => "no message from a leader within the election timeout",
@@ -274,7 +274,7 @@ impl Cause {
 
 /// A replica's status in its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Standing {
+pub struct ConsensusStatus {
     /// The leader, if this replica knows one.
     pub leader: Option<NodeId>,
     /// The term, view or ballot.
@@ -293,7 +293,7 @@ pub struct Standing {
 
 /// A follower's replication progress, as its leader sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FollowerStanding {
+pub struct ReplicationStatus {
     /// The follower's id.
     pub id: NodeId,
     /// The last slot up to which the follower's durable log matches the leader's (Raft's `matchIndex`).

@@ -4,7 +4,7 @@
 
 use super::pbft::READ_LANE;
 use super::registry::Settings;
-use super::{Hole, ProtocolKind, hierarchical};
+use super::{ProtocolKind, RecoveryError, hierarchical};
 use crate::base::{Digest, GroupId, Slot, SortedMap, Stamp, Term};
 use crate::wire::hop::SnapshotId;
 use crate::wire::pbft::{self, NULL, Note, Vote};
@@ -48,7 +48,7 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
     // After a switch a member may lack the snapshot. HoneyBadger certifies and offers a snapshot only if it lies above the floor.
     let is_uncertified = protocol == ProtocolKind::HoneyBadger && 0 < honeybadger::membership_epoch(term.0);
     let slot = Slot(slot.0 - u64::from(is_uncertified));
-    vec![first, Record::Floor { group, slot, term, stamp, reset: false }]
+    vec![first, Record::Compaction { group, slot, term, stamp, reset: false }]
 }
 
 /// The same for a replica that begins an era at that snapshot.
@@ -62,13 +62,13 @@ pub fn era_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Ve
 
 /// A record that only shows a restart that the log exists.
 pub fn empty_log(group: GroupId) -> Record {
-    Record::Floor { group, slot: Slot::ZERO, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }
+    Record::Compaction { group, slot: Slot::ZERO, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }
 }
 
 /// The entries of one group in one replica's log, committed or not.
 #[derive(Default)]
 pub struct LogTail {
-    floor: Slot,
+    compacted: Slot,
     is_witness: bool,
     /// The commit index, in a log that records one and decides each slot by itself.
     recorded: Option<Slot>,
@@ -114,8 +114,8 @@ impl LogTail {
                 self.slots.split_off(&entry.slot);
                 self.accept(entry, Digest::default(), false);
             }
-            Record::Floor { slot, reset, .. } => {
-                self.floor = self.floor.max(slot);
+            Record::Compaction { slot, reset, .. } => {
+                self.compacted = self.compacted.max(slot);
                 self.slots = if reset { SortedMap::new() } else { self.slots.split_off(&slot.next()) };
             }
             Record::Pbft { note: Note::PrePrepared { entry, .. }, .. } => {
@@ -212,12 +212,12 @@ impl LogTail {
     }
 
     /// The entries after `snapshot`. It fails if the log was compacted beyond that snapshot.
-    pub fn after(&self, protocol: ProtocolKind, snapshot: SnapshotId) -> Result<Continuation, Hole> {
+    pub fn after(&self, protocol: ProtocolKind, snapshot: SnapshotId) -> Result<Continuation, RecoveryError> {
         if protocol == ProtocolKind::Hierarchical {
             return self.overlay(snapshot.group).after(ProtocolKind::Pbft, snapshot);
         }
-        if snapshot.slot < self.floor {
-            return Err(Hole::Snapshot { floor: self.floor, snapshot: snapshot.slot });
+        if snapshot.slot < self.compacted {
+            return Err(RecoveryError::Snapshot { compacted: self.compacted, snapshot: snapshot.slot });
         }
         let entry_at = |slot| self.slots.get(&slot).and_then(|found| found.entry(protocol, slot));
         let mut found = Continuation::default();
@@ -271,7 +271,13 @@ mod tests {
         for (slot, term) in [(1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (3, 2), (4, 2)] {
             tail.record(Record::Entry { group, entry: entry(slot, term, 0) });
         }
-        tail.record(Record::Floor { group, slot: Slot(1), term: Term(1), stamp: Stamp(0), reset: false });
+        tail.record(Record::Compaction {
+            group,
+            slot: Slot(1),
+            term: Term(1),
+            stamp: Stamp(0),
+            reset: false,
+        });
         assert_eq!(tail.after(raft, snapshot(2, 1)).unwrap().entries, [entry(3, 2, 0), entry(4, 2, 0)]);
         assert_eq!(tail.after(raft, snapshot(3, 3)).unwrap(), Continuation::default());
         assert!(tail.after(raft, snapshot(0, 0)).is_err());

@@ -1,6 +1,6 @@
 //! What a core asks of the outside: one lane a room. Data, not a trait: drained lane by lane, compared with `assert_eq!` in tests.
 
-use super::bft::Conviction;
+use super::bft::FaultProof;
 use crate::base::{Body, GroupId, Instant, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
 use crate::wire::hop::Certified;
 use crate::wire::{Batch, Entry, Message, Record};
@@ -186,7 +186,7 @@ pub struct DigestAt {
 
 /// Something to be read from disk for the core; the answer is `Input::Fetched`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ship {
+pub struct DiskRead {
     /// The group that this belongs to.
     pub group: GroupId,
     /// Identifies the request; the answer repeats it.
@@ -208,7 +208,7 @@ pub enum Fetch {
         bytes: usize,
     },
     /// A piece of the newest durable snapshot of the store.
-    Piece {
+    Chunk {
         /// Which snapshot; `None` for the newest.
         slot: Option<Slot>,
         /// Where the piece begins, in bytes.
@@ -305,13 +305,13 @@ pub struct Outbox {
     /// Protocol violations by peers, for the host to count.
     pub faults: Vec<Fault>,
     /// Evidence for the snapshot manager to persist.
-    pub convictions: Vec<Conviction>,
+    pub fault_proofs: Vec<FaultProof>,
     /// Reads for the store to answer.
     pub reads: Vec<ReadAt>,
     /// To the store, each after the commit of its slot.
     pub digests: Vec<DigestAt>,
     /// To the log or the keeper of snapshots.
-    pub ships: Vec<Ship>,
+    pub ships: Vec<DiskRead>,
     /// To the keeper of snapshots.
     pub installs: Vec<Install>,
     /// Back to the route.
@@ -356,8 +356,8 @@ impl Outbox {
         self.faults.push(Fault { group: self.group, peer, kind });
     }
     /// There is proof that a replica lies.
-    pub(crate) fn convict(&mut self, conviction: Conviction) {
-        self.convictions.push(conviction);
+    pub(crate) fn report_proof(&mut self, proof: FaultProof) {
+        self.fault_proofs.push(proof);
     }
     /// Reads may be answered at `slot`.
     pub fn read_at(&mut self, id: u64, slot: Slot) {
@@ -369,7 +369,7 @@ impl Outbox {
     }
     /// Something is wanted from disk.
     pub(crate) fn ship(&mut self, job: JobId, fetch: Fetch) {
-        self.ships.push(Ship { group: self.group, job, fetch });
+        self.ships.push(DiskRead { group: self.group, job, fetch });
     }
     /// A piece of a snapshot is to be kept.
     pub(crate) fn install(

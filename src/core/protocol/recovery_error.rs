@@ -4,7 +4,7 @@ use crate::base::{Slot, View};
 
 /// What was stored cannot be what this replica wrote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Hole {
+pub enum RecoveryError {
     /// Entries are missing between the newest snapshot and the log.
     #[error(
         "the log continues at slot {found}, but slot {expected} is missing: entries after the newest snapshot are lost; \
@@ -23,12 +23,12 @@ pub enum Hole {
     OtherProtocol,
     /// The log says that a snapshot is durable which is not there.
     #[error(
-        "the log was compacted up to slot {floor}, but that snapshot is missing (the newest is at {snapshot}); \
+        "the log was compacted up to slot {compacted}, but that snapshot is missing (the newest is at {snapshot}); \
          restore it, or replace this node"
     )]
     Snapshot {
         /// The log's compaction index.
-        floor: Slot,
+        compacted: Slot,
         /// The newest snapshot's slot.
         snapshot: Slot,
     },

@@ -2,7 +2,7 @@
 
 use super::bft::{CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Verdict};
 use super::registry::Settings;
-use super::{Capabilities, Hole, Protocol};
+use super::{Capabilities, Protocol, RecoveryError};
 use crate::base::{GroupId, Instant, NodeId, NodeSet, Origin};
 use crate::crypto::{ClusterId, Keyring, Signed};
 use crate::wire::hop::SnapshotId;
@@ -39,7 +39,7 @@ pub struct Startup<'a> {
     pub seed: &'a mut dyn FnMut() -> u64,
 }
 
-/// A protocol's entry in the registry. The core also implements the traits of [`lead`](super::lead) that it has. The functions with
+/// A protocol's entry in the registry. The core also implements the traits of [`ext`](super::ext) that it has. The functions with
 /// defaults serve capabilities that a protocol may lack.
 pub(super) trait Registered: Protocol + Sized {
     /// The value of `group.protocol`. It is hashed into every data directory, so it never changes.
@@ -56,9 +56,9 @@ pub(super) trait Registered: Protocol + Sized {
     /// Starts a replay of the log.
     fn begin_replay(settings: &Settings) -> Self::Replay;
     /// Replays the next record.
-    fn replay(replay: &mut Self::Replay, record: Record) -> Result<(), Hole>;
+    fn replay(replay: &mut Self::Replay, record: Record) -> Result<(), RecoveryError>;
     /// Builds the core from the replayed log.
-    fn restore(replay: Self::Replay, settings: &Settings, startup: Startup) -> Result<Self, Hole>;
+    fn restore(replay: Self::Replay, settings: &Settings, startup: Startup) -> Result<Self, RecoveryError>;
     /// The entry in a record, if this protocol wrote the record and it holds one.
     fn logged_entry(record: &Record) -> Option<&Entry>;
 

@@ -3,13 +3,13 @@
 
 use super::bft::{self, CertificateChain, CheckpointSchedule, Claim, EpochCertificate, Quorum, Verdict};
 use super::registered::{Registered, Startup};
-use super::{Capabilities, Engine, Hole, pbft, raft};
+use super::{Capabilities, Engine, RecoveryError, pbft, raft};
 use crate::base::GroupId;
 use crate::crypto::Signed;
 use crate::wire::{Entry, Message, Record, forward};
 use std::time::Duration;
 
-/// Passes the list of protocols to a macro, each with the traits of `lead` that it implements.
+/// Passes the list of protocols to a macro, each with the traits of `ext` that it implements.
 macro_rules! with_protocols {
     ($expand:ident) => {
         $expand! {
@@ -140,11 +140,11 @@ macro_rules! declare {
                 Recovery { settings, replay }
             }
             /// Replays the next record, in the order of writing.
-            pub fn record(&mut self, record: Record) -> Result<(), Hole> {
+            pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
                 match &mut self.replay { $(Replay::$name(replay) => <$core>::replay(replay, record),)+ }
             }
             /// Builds the engine after the last record.
-            pub fn finish(self, startup: Startup) -> Result<Engine, Hole> {
+            pub fn finish(self, startup: Startup) -> Result<Engine, RecoveryError> {
                 Ok(match self.replay {
                     $(Replay::$name(replay) => {
                         Engine::$name(Box::new(<$core>::restore(*replay, &self.settings, startup)?))
@@ -224,7 +224,7 @@ pub(super) mod tests {
     use super::*;
     use crate::base::{GROUP_ONE, Instant, NodeId};
     use crate::crypto::{ClusterId, Keyring, SigningKey};
-    use crate::protocol::{Lead, Protocol, StateTransfer};
+    use crate::protocol::{Protocol, ProtocolExt, StateTransfer};
     use crate::wire::members::{Member, Membership};
 
     impl<'a> Startup<'a> {

@@ -26,13 +26,13 @@ pub const NULL: Digest = Digest([0; 32]);
 
 /// What an origin signs of a batch.
 pub fn signed_batch(group: GroupId, batch: &Batch) -> [u8; 32] {
-    let Batch { origin, sequence, floor, body, .. } = batch;
+    let Batch { origin, sequence, min_pending, body, .. } = batch;
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft batch");
     hasher.update(&group.0.to_le_bytes());
     hasher.update(&[origin.node.0, origin.lane]);
     hasher.update(&origin.boot.to_le_bytes());
     hasher.update(&sequence.to_le_bytes());
-    hasher.update(&floor.to_le_bytes());
+    hasher.update(&min_pending.to_le_bytes());
     hasher.update(&body.digest().0);
     *hasher.finalize().as_bytes()
 }
@@ -46,14 +46,14 @@ pub(crate) fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Ba
 /// "I have executed everything up to here, this is the state, and these are the members from now on": signed by a member of the epoch
 /// that ends, once what it says is on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Succession {
+pub struct EpochVote {
     /// The epoch that begins.
     pub epoch: u64,
     /// The last slot of the one that ends, and the state there.
     pub vote: Vote,
     /// The next membership, by its digest.
     pub members: Digest,
-    /// The sender's, over [`Succession::signed`].
+    /// The sender's, over [`EpochVote::signed`].
     pub signature: Signature,
 }
 
@@ -64,17 +64,17 @@ pub struct EpochCertificate {
     pub vote: Vote,
     /// Who is in it.
     pub membership: Membership,
-    /// Of members of the epoch before, over [`Succession::signed`]; rising by node.
+    /// Of members of the epoch before, over [`EpochVote::signed`]; rising by node.
     pub signatures: Vec<(NodeId, Signature)>,
     /// In a post-quantum cluster, one for each signature, in the same order.
     pub cosignatures: Vec<Cosignature>,
 }
 
-pub(crate) const SUCCESSION_BYTES: usize = 8 + 40 + 32 + 64;
+pub(crate) const EPOCH_VOTE_BYTES: usize = 8 + 40 + 32 + 64;
 
-impl Succession {
+impl EpochVote {
     fn content(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(SUCCESSION_BYTES);
+        let mut out = Vec::with_capacity(EPOCH_VOTE_BYTES);
         out.put_u64_le(self.epoch);
         out.put_u64_le(self.vote.slot.0);
         out.put_slice(&self.vote.digest.0);
@@ -95,12 +95,12 @@ impl Succession {
         Body::new(out.into())
     }
     /// Reads it back.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Succession> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<EpochVote> {
         let epoch = u64::from_le_bytes(array(&mut bytes)?);
         let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
         let vote = Vote { slot, digest: Digest(array(&mut bytes)?) };
         let (members, signature) = (Digest(array(&mut bytes)?), Signature(array(&mut bytes)?));
-        bytes.is_empty().then_some(Succession { epoch, vote, members, signature })
+        bytes.is_empty().then_some(EpochVote { epoch, vote, members, signature })
     }
 }
 
@@ -112,7 +112,7 @@ impl EpochCertificate {
     /// What each of its signers has signed.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let (epoch, members) = (self.membership.epoch, self.membership.digest());
-        Succession { epoch, vote: self.vote, members, signature: Signature::NONE }.signed(group)
+        EpochVote { epoch, vote: self.vote, members, signature: Signature::NONE }.signed(group)
     }
     /// As the body of a message or record.
     pub fn body(&self) -> Body {
@@ -191,10 +191,10 @@ mod tests {
     fn a_certificate_is_signed_like_its_successions() {
         let certificate = certificate();
         let (epoch, members) = (3, certificate.membership.digest());
-        let succession = Succession { epoch, vote: certificate.vote, members, signature: Signature([5; 64]) };
-        assert_eq!(succession.signed(GroupId(1)), certificate.signed(GroupId(1)));
-        assert_ne!(succession.signed(GroupId(2)), certificate.signed(GroupId(1)));
-        assert_eq!(Succession::decode(succession.body().bytes()), Some(succession));
+        let epoch_vote = EpochVote { epoch, vote: certificate.vote, members, signature: Signature([5; 64]) };
+        assert_eq!(epoch_vote.signed(GroupId(1)), certificate.signed(GroupId(1)));
+        assert_ne!(epoch_vote.signed(GroupId(2)), certificate.signed(GroupId(1)));
+        assert_eq!(EpochVote::decode(epoch_vote.body().bytes()), Some(epoch_vote));
         let mut other = certificate.clone();
         other.membership.faulty = 0;
         assert_ne!(other.signed(GroupId(1)), certificate.signed(GroupId(1)));

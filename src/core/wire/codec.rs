@@ -20,10 +20,10 @@ use rkyv::{Archive, Deserialize, Portable, Serialize};
 use thiserror::Error;
 
 /// Alignment of a message within a frame, and of the frame's sections.
-pub const HEAD_ALIGN: usize = 16;
+pub const HEADER_ALIGN: usize = 16;
 
 /// Memory for heads, aligned as their archives ask.
-pub type Heads = AlignedVec<HEAD_ALIGN>;
+pub type HeaderBuffer = AlignedVec<HEADER_ALIGN>;
 
 /// Why bytes that were authentic are no message. Every variant is the sender's bug or malice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -72,11 +72,11 @@ struct Prefix {
     zero: [u8; 3],
 }
 const PREFIX: usize = size_of::<ArchivedPrefix>();
-const _: () = assert!(PREFIX == HEAD_ALIGN);
+const _: () = assert!(PREFIX == HEADER_ALIGN);
 
 /// A flat head: it can be written as its own bytes and read back after a check.
 pub(super) trait Flat:
-    for<'a> Serialize<LowSerializer<&'a mut Heads, (), Failure>>
+    for<'a> Serialize<LowSerializer<&'a mut HeaderBuffer, (), Failure>>
     + Archive<
         Archived: Portable
                       + for<'a> CheckBytes<LowValidator<'a, Failure>>
@@ -85,7 +85,7 @@ pub(super) trait Flat:
 {
 }
 impl<T> Flat for T where
-    T: for<'a> Serialize<LowSerializer<&'a mut Heads, (), Failure>>
+    T: for<'a> Serialize<LowSerializer<&'a mut HeaderBuffer, (), Failure>>
         + Archive<
             Archived: Portable
                           + for<'a> CheckBytes<LowValidator<'a, Failure>>
@@ -95,18 +95,18 @@ impl<T> Flat for T where
 }
 
 /// Appends a head.
-pub(super) fn put<T: Flat>(out: &mut Heads, head: &T) {
+pub(super) fn put<T: Flat>(out: &mut HeaderBuffer, header: &T) {
     // Flat heads need no scratch memory, and their sizes are multiples of eight, so nothing is padded.
-    serialize_using(head, &mut Serializer::new(out, (), ())).expect("a vector takes everything");
+    serialize_using(header, &mut Serializer::new(out, (), ())).expect("a vector takes everything");
 }
 
 /// Takes a head off the front.
 pub(super) fn take<T: Flat>(bytes: &mut &[u8]) -> Result<T, CodecError> {
     let needed = size_of::<T::Archived>();
-    let (head, rest) =
+    let (header, rest) =
         bytes.split_at_checked(needed).ok_or(CodecError::Truncated { needed, left: bytes.len() })?;
     *bytes = rest;
-    access::<T::Archived, Failure>(head).and_then(deserialize).map_err(|_| CodecError::Malformed)
+    access::<T::Archived, Failure>(header).and_then(deserialize).map_err(|_| CodecError::Malformed)
 }
 
 /// Bodies in the order in which heads ask for them.
@@ -133,13 +133,13 @@ pub(super) fn commands_of(has: bool, bodies: &mut dyn Bodies) -> Result<Body, Co
 
 /// Head of an entry. The same in a frame and in a log record.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
-pub(super) struct EntryHead {
+pub(super) struct EntryHeader {
     term: u64,
     slot: u64,
     stamp: u64,
     boot: u64,
     sequence: u64,
-    floor: u64,
+    min_pending: u64,
     node: u8,
     lane: u8,
     kind: Kind,
@@ -155,15 +155,15 @@ enum Kind {
     Batch,
 }
 
-impl EntryHead {
-    pub(super) fn of(entry: &Entry) -> EntryHead {
-        EntryHead {
+impl EntryHeader {
+    pub(super) fn of(entry: &Entry) -> EntryHeader {
+        EntryHeader {
             term: entry.term.0,
             slot: entry.slot.0,
             stamp: entry.stamp.0,
             boot: entry.origin.boot,
             sequence: entry.sequence,
-            floor: entry.floor,
+            min_pending: entry.min_pending,
             node: entry.origin.node.0,
             lane: entry.origin.lane,
             kind: match entry.kind {
@@ -188,7 +188,7 @@ impl EntryHead {
             },
             origin: Origin { node: NodeId(self.node), lane: self.lane, boot: self.boot },
             sequence: self.sequence,
-            floor: self.floor,
+            min_pending: self.min_pending,
             memory_mib_max: self.memory_mib_max,
             body,
         })
@@ -196,7 +196,7 @@ impl EntryHead {
 }
 
 /// Upper bound of a message's bytes in a frame's section of heads.
-pub fn heads_bound(message: &Message) -> usize {
+pub fn headers_bound(message: &Message) -> usize {
     let own = match message {
         Message::Pbft(message) => codec_pbft::bound(message),
         Message::HoneyBadger(message) => codec_honeybadger::bound(message),
@@ -205,16 +205,16 @@ pub fn heads_bound(message: &Message) -> usize {
     };
     PREFIX
         + own
-        + (OWN_HEAD_MAX + size_of::<ArchivedEntryHead>() * entries(message).len())
-            .next_multiple_of(HEAD_ALIGN)
+        + (OWN_HEADER_MAX + size_of::<ArchivedEntryHeader>() * entries(message).len())
+            .next_multiple_of(HEADER_ALIGN)
 }
 
 /// No kind's own head is larger, in bytes.
-pub(super) const OWN_HEAD_MAX: usize = 120;
+pub(super) const OWN_HEADER_MAX: usize = 120;
 
 /// Appends a message.
-pub fn encode(out: &mut Heads, group: GroupId, message: &Message) {
-    debug_assert!(out.len().is_multiple_of(HEAD_ALIGN));
+pub fn encode(out: &mut HeaderBuffer, group: GroupId, message: &Message) {
+    debug_assert!(out.len().is_multiple_of(HEADER_ALIGN));
     let start = out.len();
     let entries = entries(message);
     let mut prefix =
@@ -232,19 +232,19 @@ pub fn encode(out: &mut Heads, group: GroupId, message: &Message) {
         Message::Forward(message) => codec_forward::encode(out, message),
     };
     for entry in entries {
-        put(out, &EntryHead::of(entry));
+        put(out, &EntryHeader::of(entry));
     }
     prefix.length = (out.len() - start - PREFIX) as u32;
     out[start..start + 4].copy_from_slice(&prefix.length.to_le_bytes());
     out[start + 12] = prefix.kind;
-    out.resize(out.len().next_multiple_of(HEAD_ALIGN), 0);
+    out.resize(out.len().next_multiple_of(HEADER_ALIGN), 0);
 }
 
-/// Takes a message and its padding off the front. The bytes must be aligned to `HEAD_ALIGN`.
+/// Takes a message and its padding off the front. The bytes must be aligned to `HEADER_ALIGN`.
 pub(crate) fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Message), CodecError> {
     let prefix: Prefix = take(bytes)?;
     let length = prefix.length as usize;
-    let padded = length.next_multiple_of(HEAD_ALIGN);
+    let padded = length.next_multiple_of(HEADER_ALIGN);
     let (mut own, rest) =
         bytes.split_at_checked(padded).ok_or(CodecError::Truncated { needed: padded, left: bytes.len() })?;
     if own[length..].iter().any(|byte| *byte != 0) || prefix.zero != [0; 3] {
@@ -308,7 +308,7 @@ pub(super) fn take_entries(
     bodies: &mut dyn Bodies,
 ) -> Result<Vec<Entry>, CodecError> {
     // The length was checked against the bytes that are there before anything is allocated for it.
-    let needed = (count as usize).saturating_mul(size_of::<ArchivedEntryHead>());
+    let needed = (count as usize).saturating_mul(size_of::<ArchivedEntryHeader>());
     if bytes.len() < needed {
         return Err(CodecError::Truncated { needed, left: bytes.len() });
     }
@@ -320,7 +320,7 @@ pub(super) fn take_entries(
 }
 
 pub(super) fn take_entry(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Entry, CodecError> {
-    let head: EntryHead = take(bytes)?;
-    let body = commands_of(head.has_body(), bodies)?;
-    head.entry(body)
+    let header: EntryHeader = take(bytes)?;
+    let body = commands_of(header.has_body(), bodies)?;
+    header.entry(body)
 }

@@ -1,9 +1,9 @@
 //! The header encoding of [`forward::Message`](super::forward::Message).
 
-use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, body_of, commands_of, put, take};
+use super::codec::{Bodies, CodecError, HeaderBuffer, OWN_HEADER_MAX, body_of, commands_of, put, take};
 use super::entry::Batch;
 use super::forward::{Message, Refusal, Reply};
-use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
+use super::pbft_collect::{authenticator_bytes, put_authenticator, take_authenticator};
 use crate::base::{Body, Digest, NodeId, NodeSet, Origin, Stamp};
 use crate::crypto::Signature;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,13 +24,13 @@ const STALE_READ: u8 = 73;
 pub(super) const KINDS: RangeInclusive<u8> = BATCH..=STALE_READ;
 
 #[derive(Archive, Serialize, Deserialize)]
-pub(super) struct BatchHead {
+pub(super) struct BatchHeader {
     boot: u64,
     sequence: u64,
-    floor: u64,
+    min_pending: u64,
     growth: u64,
     /// A tag for each of these nodes follows, behind the signature.
-    tagged: u64,
+    mac_nodes: u64,
     attempt: u32,
     node: u8,
     lane: u8,
@@ -44,15 +44,15 @@ const SIGNED: u8 = 1;
 const AWAITED: u8 = 2;
 
 #[derive(Archive, Serialize, Deserialize)]
-struct SignatureHead {
+struct SignatureHeader {
     bytes: [u8; 64],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct AwaitedHead {
+struct AwaitedHeader {
     nodes: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct RefusedHead {
+struct RefusedHeader {
     boot: u64,
     sequence: u64,
     attempt: u32,
@@ -61,7 +61,7 @@ struct RefusedHead {
     zero: [u8; 2],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct ReadHead {
+struct ReadHeader {
     boot: u64,
     id: u64,
     lane: u8,
@@ -69,7 +69,7 @@ struct ReadHead {
     zero: [u8; 6],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct StaleReadHead {
+struct StaleReadHeader {
     boot: u64,
     id: u64,
     after: u64,
@@ -78,12 +78,12 @@ struct StaleReadHead {
     zero: [u8; 3],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct ReportHead {
+struct ReportHeader {
     clock: u64,
     position: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct RepliedHead {
+struct RepliedHeader {
     boot: u64,
     sequence: u64,
     epoch: u64,
@@ -93,19 +93,20 @@ struct RepliedHead {
     has_body: bool,
     zero: [u8; 5],
 }
-const _: () = assert!(size_of::<ArchivedRepliedHead>() <= OWN_HEAD_MAX);
-const BATCH_HEADS: usize =
-    size_of::<ArchivedBatchHead>() + size_of::<ArchivedSignatureHead>() + size_of::<ArchivedAwaitedHead>();
-const _: () = assert!(BATCH_HEADS <= OWN_HEAD_MAX);
+const _: () = assert!(size_of::<ArchivedRepliedHeader>() <= OWN_HEADER_MAX);
+const BATCH_HEADERS: usize = size_of::<ArchivedBatchHeader>()
+    + size_of::<ArchivedSignatureHeader>()
+    + size_of::<ArchivedAwaitedHeader>();
+const _: () = assert!(BATCH_HEADERS <= OWN_HEADER_MAX);
 
-impl BatchHead {
-    pub(super) fn of(batch: &Batch, attempt: u32) -> BatchHead {
-        BatchHead {
+impl BatchHeader {
+    pub(super) fn of(batch: &Batch, attempt: u32) -> BatchHeader {
+        BatchHeader {
             boot: batch.origin.boot,
             sequence: batch.sequence,
-            floor: batch.floor,
+            min_pending: batch.min_pending,
             growth: batch.growth,
-            tagged: batch.macs.nodes().0,
+            mac_nodes: batch.macs.nodes().0,
             attempt,
             node: batch.origin.node.0,
             lane: batch.origin.lane,
@@ -118,25 +119,25 @@ impl BatchHead {
     pub(super) fn batch(&self, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Batch, CodecError> {
         let (mut signature, mut awaited) = (Signature::NONE, NodeSet::default());
         if self.follows & SIGNED != 0 {
-            let SignatureHead { bytes } = take(bytes)?;
+            let SignatureHeader { bytes } = take(bytes)?;
             signature = Signature(bytes);
         }
         if self.follows & AWAITED != 0 {
-            let AwaitedHead { nodes } = take(bytes)?;
+            let AwaitedHeader { nodes } = take(bytes)?;
             awaited = NodeSet(nodes);
         }
         let batch = Batch {
             origin: Origin { node: NodeId(self.node), lane: self.lane, boot: self.boot },
             sequence: self.sequence,
-            floor: self.floor,
+            min_pending: self.min_pending,
             growth: self.growth,
             signature,
-            macs: take_authenticator(NodeSet(self.tagged), bytes)?,
+            macs: take_authenticator(NodeSet(self.mac_nodes), bytes)?,
             awaited,
             body: commands_of(self.has_body, bodies)?,
         };
         // One encoding only: what is none is left out.
-        if self.follows != BatchHead::of(&batch, self.attempt).follows {
+        if self.follows != BatchHeader::of(&batch, self.attempt).follows {
             return Err(CodecError::Malformed);
         }
         Ok(batch)
@@ -152,13 +153,13 @@ pub(super) fn bound(message: &Message) -> usize {
 }
 
 /// Appends a batch's head, its signature and who is awaited if there are such, and its tags.
-pub(super) fn put_batch(out: &mut Heads, batch: &Batch, attempt: u32) {
-    put(out, &BatchHead::of(batch, attempt));
+pub(super) fn put_batch(out: &mut HeaderBuffer, batch: &Batch, attempt: u32) {
+    put(out, &BatchHeader::of(batch, attempt));
     if batch.signature != Signature::NONE {
-        put(out, &SignatureHead { bytes: batch.signature.0 });
+        put(out, &SignatureHeader { bytes: batch.signature.0 });
     }
     if !batch.awaited.is_empty() {
-        put(out, &AwaitedHead { nodes: batch.awaited.0 });
+        put(out, &AwaitedHeader { nodes: batch.awaited.0 });
     }
     put_authenticator(out, &batch.macs);
 }
@@ -175,7 +176,7 @@ enum Why {
     Unsigned,
 }
 
-pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
+pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Batch { batch, attempt } => {
             put_batch(out, batch, *attempt);
@@ -191,26 +192,29 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
                 Refusal::Unsigned => Why::Unsigned,
             };
             let (boot, sequence, attempt, lane) = (*boot, *sequence, *attempt, *lane);
-            put(out, &RefusedHead { boot, sequence, attempt, lane, why, zero: [0; 2] });
+            put(out, &RefusedHeader { boot, sequence, attempt, lane, why, zero: [0; 2] });
             REFUSED
         }
         Message::Read { boot, lane, id, body } => {
             let (boot, id, lane) = (*boot, *id, *lane);
-            put(out, &ReadHead { boot, id, lane, has_body: !body.is_empty(), zero: [0; 6] });
+            put(out, &ReadHeader { boot, id, lane, has_body: !body.is_empty(), zero: [0; 6] });
             READ
         }
         &Message::StaleRead { boot, id, after, bound_ms, ref body } => {
-            put(out, &StaleReadHead { boot, id, after, bound_ms, has_body: !body.is_empty(), zero: [0; 3] });
+            put(
+                out,
+                &StaleReadHeader { boot, id, after, bound_ms, has_body: !body.is_empty(), zero: [0; 3] },
+            );
             STALE_READ
         }
         Message::Replied(Reply { boot, lane, sequence, leader, epoch, digest, body }) => {
             let (boot, sequence, digest, lane, leader) = (*boot, *sequence, digest.0, *lane, leader.0);
             let (epoch, has_body) = (*epoch, !body.is_empty());
-            put(out, &RepliedHead { boot, sequence, epoch, digest, lane, leader, has_body, zero: [0; 5] });
+            put(out, &RepliedHeader { boot, sequence, epoch, digest, lane, leader, has_body, zero: [0; 5] });
             REPLIED
         }
         Message::Report { clock, position } => {
-            put(out, &ReportHead { clock: clock.0, position: *position });
+            put(out, &ReportHeader { clock: clock.0, position: *position });
             REPORT
         }
         Message::Catalog { .. } => CATALOG,
@@ -231,15 +235,15 @@ pub(super) fn decode(
     }
     match kind {
         BATCH => {
-            let head: BatchHead = take(bytes)?;
-            Ok(Message::Batch { batch: head.batch(bytes, bodies)?, attempt: head.attempt() })
+            let header: BatchHeader = take(bytes)?;
+            Ok(Message::Batch { batch: header.batch(bytes, bodies)?, attempt: header.attempt() })
         }
         REFUSED => {
-            let head: RefusedHead = take(bytes)?;
-            if head.zero != [0; 2] {
+            let header: RefusedHeader = take(bytes)?;
+            if header.zero != [0; 2] {
                 return Err(CodecError::Malformed);
             }
-            let why = match head.why {
+            let why = match header.why {
                 Why::NotLeader => Refusal::NotLeader,
                 Why::Draining => Refusal::Draining,
                 Why::Overloaded => Refusal::Overloaded,
@@ -247,11 +251,11 @@ pub(super) fn decode(
                 Why::DiskFull => Refusal::DiskFull,
                 Why::Unsigned => Refusal::Unsigned,
             };
-            let RefusedHead { boot, sequence, attempt, lane, .. } = head;
+            let RefusedHeader { boot, sequence, attempt, lane, .. } = header;
             Ok(Message::Refused { boot, lane, sequence, attempt, why })
         }
         REPLIED => {
-            let RepliedHead { boot, sequence, epoch, digest, lane, leader, has_body, zero } = take(bytes)?;
+            let RepliedHeader { boot, sequence, epoch, digest, lane, leader, has_body, zero } = take(bytes)?;
             let (digest, body) = (Digest(digest), body_of(has_body, bodies)?);
             if zero != [0; 5] || (has_body && body.digest() != digest) {
                 return Err(CodecError::Malformed);
@@ -259,20 +263,20 @@ pub(super) fn decode(
             Ok(Message::Replied(Reply { boot, lane, sequence, leader: NodeId(leader), epoch, digest, body }))
         }
         READ => {
-            let ReadHead { boot, id, lane, has_body, zero } = take(bytes)?;
+            let ReadHeader { boot, id, lane, has_body, zero } = take(bytes)?;
             if zero != [0; 6] {
                 return Err(CodecError::Malformed);
             }
             Ok(Message::Read { boot, lane, id, body: body_of(has_body, bodies)? })
         }
         STALE_READ => match take(bytes)? {
-            StaleReadHead { boot, id, after, bound_ms, has_body, zero: [0, 0, 0] } => {
+            StaleReadHeader { boot, id, after, bound_ms, has_body, zero: [0, 0, 0] } => {
                 Ok(Message::StaleRead { boot, id, after, bound_ms, body: body_of(has_body, bodies)? })
             }
             _ => Err(CodecError::Malformed),
         },
         REPORT => {
-            let ReportHead { clock, position } = take(bytes)?;
+            let ReportHeader { clock, position } = take(bytes)?;
             Ok(Message::Report { clock: Stamp(clock), position })
         }
         CATALOG => Ok(Message::Catalog { body: body_of(true, bodies)? }),

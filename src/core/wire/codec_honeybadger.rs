@@ -1,10 +1,10 @@
 //! The header encoding of HoneyBadgerBFT's [`Message`] and [`Note`].
 
-use super::codec::{self, Bodies, CodecError, EntryHead, Heads, body_of, put, take, take_entries};
-use super::codec_forward::{BatchHead, put_batch};
+use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, body_of, put, take, take_entries};
+use super::codec_forward::{BatchHeader, put_batch};
 use super::honeybadger::{Message, Note};
 use super::hop::{META_MAX, RecordKind, Stored};
-use super::pbft_ballot::authenticator_bytes;
+use super::pbft_collect::authenticator_bytes;
 use crate::base::{Body, NodeSet, Slot};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -31,7 +31,7 @@ const CHECKPOINTING_NOTE: u8 = 132;
 
 /// The header of every message but `Request`. Fields that a kind does not use are zero.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq)]
-struct Head {
+struct Header {
     numbers: [u64; 3],
     flag: bool,
     has_body: bool,
@@ -40,12 +40,12 @@ struct Head {
 
 /// The header of every note. Its kind lies at the same offset as that of a PBFT note.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq)]
-struct NoteHead {
+struct NoteHeader {
     epoch: u64,
     kind: u8,
     zero: [u8; 7],
 }
-const _: () = assert!(size_of::<ArchivedNoteHead>() + size_of::<codec::ArchivedEntryHead>() <= META_MAX);
+const _: () = assert!(size_of::<ArchivedNoteHeader>() + size_of::<codec::ArchivedEntryHeader>() <= META_MAX);
 
 /// The bytes of headers beyond those that every kind may have.
 pub(super) fn bound(message: &Message) -> usize {
@@ -56,17 +56,17 @@ pub(super) fn bound(message: &Message) -> usize {
 }
 
 /// Appends the message's own header and returns its kind.
-pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
+pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     if let Message::Request { batch } = message {
         put_batch(out, batch, 0);
         return REQUEST;
     }
-    let (kind, head) = head_of(message);
-    put(out, &head);
+    let (kind, header) = header_of(message);
+    put(out, &header);
     kind
 }
 
-fn head_of(message: &Message) -> (u8, Head) {
+fn header_of(message: &Message) -> (u8, Header) {
     let (kind, numbers, flag) = match *message {
         Message::Step { epoch, .. } => (STEP, [epoch, 0, 0], false),
         Message::Status { next, begun, wants_reply } => (STATUS, [next, begun, 0], wants_reply),
@@ -80,7 +80,7 @@ fn head_of(message: &Message) -> (u8, Head) {
         Message::Checkpointing { .. } => (CHECKPOINTING, [0; 3], false),
     };
     let has_body = own_body(message).is_some_and(|body| !body.is_empty());
-    (kind, Head { numbers, flag, has_body, zero: [0; 6] })
+    (kind, Header { numbers, flag, has_body, zero: [0; 6] })
 }
 
 fn own_body(message: &Message) -> Option<&Body> {
@@ -110,12 +110,17 @@ pub(super) fn decode(
         return Err(CodecError::Entries { kind, entries });
     }
     if kind == REQUEST {
-        let head: BatchHead = take(bytes)?;
-        let batch = head.batch(bytes, bodies)?;
-        return if head.attempt() == 0 { Ok(Message::Request { batch }) } else { Err(CodecError::Malformed) };
+        let header: BatchHeader = take(bytes)?;
+        let batch = header.batch(bytes, bodies)?;
+        return if header.attempt() == 0 {
+            Ok(Message::Request { batch })
+        } else {
+            Err(CodecError::Malformed)
+        };
     }
-    let head: Head = take(bytes)?;
-    let ([first, second, third], flag, body) = (head.numbers, head.flag, body_of(head.has_body, bodies)?);
+    let header: Header = take(bytes)?;
+    let ([first, second, third], flag, body) =
+        (header.numbers, header.flag, body_of(header.has_body, bodies)?);
     let message = match kind {
         STEP => Message::Step { epoch: first, payload: body },
         STATUS => Message::Status { next: first, begun: second, wants_reply: flag },
@@ -128,15 +133,15 @@ pub(super) fn decode(
         CHECKPOINTING => Message::Checkpointing { body },
         _ => return Err(CodecError::UnknownKind(kind)),
     };
-    if head_of(&message).1 == head { Ok(message) } else { Err(CodecError::Malformed) }
+    if header_of(&message).1 == header { Ok(message) } else { Err(CodecError::Malformed) }
 }
 
 /// Whether a stored note is one of this protocol.
-pub(super) fn is_note(head: &[u8]) -> bool {
-    head.get(size_of::<u64>()).is_some_and(|kind| (PROPOSED..=CHECKPOINTING_NOTE).contains(kind))
+pub(super) fn is_note(header: &[u8]) -> bool {
+    header.get(size_of::<u64>()).is_some_and(|kind| (PROPOSED..=CHECKPOINTING_NOTE).contains(kind))
 }
 
-fn note_head(note: &Note) -> (RecordKind, NoteHead) {
+fn note_header(note: &Note) -> (RecordKind, NoteHeader) {
     let (record_kind, kind, epoch) = match *note {
         Note::Proposed { epoch, .. } => (RecordKind::Note, PROPOSED, epoch),
         Note::Sent { epoch, .. } => (RecordKind::Note, SENT, epoch),
@@ -144,35 +149,35 @@ fn note_head(note: &Note) -> (RecordKind, NoteHead) {
         Note::Decided { .. } => (RecordKind::Value, DECIDED, 0),
         Note::Checkpointing { .. } => (RecordKind::Note, CHECKPOINTING_NOTE, 0),
     };
-    (record_kind, NoteHead { epoch, kind, zero: [0; 7] })
+    (record_kind, NoteHeader { epoch, kind, zero: [0; 7] })
 }
 
 /// Appends a note's header. Returns how the log stores it, and its body.
-pub(super) fn put_note(head: &mut Heads, note: Note) -> (RecordKind, Body) {
-    let (kind, own) = note_head(&note);
-    put(head, &own);
+pub(super) fn put_note(header: &mut HeaderBuffer, note: Note) -> (RecordKind, Body) {
+    let (kind, own) = note_header(&note);
+    put(header, &own);
     let body = match note {
         Note::Proposed { proposal: body, .. }
         | Note::Sent { payload: body, .. }
         | Note::Checkpointing { body, .. } => body,
         Note::Retired { .. } => Body::EMPTY,
         Note::Decided { entry } => {
-            put(head, &EntryHead::of(&entry));
+            put(header, &EntryHeader::of(&entry));
             entry.body
         }
     };
     (kind, body)
 }
 
-pub(super) fn take_note(head: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
-    let own: NoteHead = take(head)?;
+pub(super) fn take_note(header: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
+    let own: NoteHeader = take(header)?;
     let (place, epoch, body) = (stored.place, own.epoch, stored.body.clone());
     let note = match own.kind {
         PROPOSED => Note::Proposed { place, epoch, proposal: body },
         SENT => Note::Sent { place, epoch, payload: body },
         RETIRED if body.is_empty() => Note::Retired { place, epoch },
         DECIDED => {
-            let entry: EntryHead = take(head)?;
+            let entry: EntryHeader = take(header)?;
             if entry.has_body() == body.is_empty() {
                 return Err(CodecError::NoBody);
             }
@@ -181,5 +186,5 @@ pub(super) fn take_note(head: &mut &[u8], stored: &Stored) -> Result<Note, Codec
         CHECKPOINTING_NOTE => Note::Checkpointing { slot: place, body },
         _ => return Err(CodecError::Malformed),
     };
-    if note_head(&note) == (stored.kind, own) { Ok(note) } else { Err(CodecError::Malformed) }
+    if note_header(&note) == (stored.kind, own) { Ok(note) } else { Err(CodecError::Malformed) }
 }

@@ -1,6 +1,6 @@
 //! The encoding of [`paxos::Message`](super::paxos::Message) and [`paxos::Note`](super::paxos::Note).
 
-use super::codec::{self, Bodies, CodecError, EntryHead, Heads, OWN_HEAD_MAX, body_of, put, take};
+use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, OWN_HEADER_MAX, body_of, put, take};
 use super::hop::{META_MAX, RecordKind, Stored};
 use super::paxos::{Ballot, Kind, Message, Note};
 use crate::base::{Body, Slot, Stamp, Term};
@@ -14,7 +14,7 @@ const NOTE_KINDS: RangeInclusive<u8> = 32..=47;
 
 /// The head of every kind. Numbers and flags that a kind does not have are zero.
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
-struct Head {
+struct Header {
     ballot: u64,
     commit: u64,
     recorded: u64,
@@ -23,19 +23,19 @@ struct Head {
     flags: [bool; 2],
     zero: [u8; 2],
 }
-const _: () = assert!(size_of::<ArchivedHead>() <= OWN_HEAD_MAX);
+const _: () = assert!(size_of::<ArchivedHeader>() <= OWN_HEADER_MAX);
 
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
-struct NoteHead {
+struct NoteHeader {
     ballot: u64,
     kind: u8,
     zero: [u8; 7],
     commit: u64,
 }
-const _: () = assert!(size_of::<ArchivedNoteHead>() + size_of::<codec::ArchivedEntryHead>() <= META_MAX);
+const _: () = assert!(size_of::<ArchivedNoteHeader>() + size_of::<codec::ArchivedEntryHeader>() <= META_MAX);
 
 /// A message's kind byte and head.
-fn head_of(message: &Message) -> (u8, Head) {
+fn header_of(message: &Message) -> (u8, Header) {
     let (kind, numbers, flags): (u8, &[u64], &[bool]) = match &message.kind {
         Kind::Prepare { slot } => (96, &[slot.0], &[]),
         Kind::PrepareFrom { slot, is_handed_over } => (97, &[slot.0], &[*is_handed_over]),
@@ -59,11 +59,11 @@ fn head_of(message: &Message) -> (u8, Head) {
         Kind::ReadReply { round, slot } => (115, &[*round, slot.0], &[]),
         Kind::Fetch { id, from, snapshot, offset } => (116, &[*id, from.0, snapshot.0, *offset], &[]),
         Kind::Decided { ends, .. } => (117, &[*ends], &[]),
-        Kind::Piece { ends, slot, term, stamp, offset, total, body } => {
+        Kind::Chunk { ends, slot, term, stamp, offset, total, body } => {
             (118, &[*ends, slot.0, term.0, stamp.0, *offset, *total], &[!body.is_empty()])
         }
     };
-    let mut head = Head {
+    let mut header = Header {
         ballot: message.ballot.0,
         commit: message.commit.0,
         recorded: message.recorded.0,
@@ -72,15 +72,15 @@ fn head_of(message: &Message) -> (u8, Head) {
         flags: [false; 2],
         zero: [0; 2],
     };
-    head.numbers[..numbers.len()].copy_from_slice(numbers);
-    head.flags[..flags.len()].copy_from_slice(flags);
-    (kind, head)
+    header.numbers[..numbers.len()].copy_from_slice(numbers);
+    header.flags[..flags.len()].copy_from_slice(flags);
+    (kind, header)
 }
 
 /// Appends the message's own head and returns its kind. Entry heads follow (`codec`).
-pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
-    let (kind, head) = head_of(message);
-    put(out, &head);
+pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
+    let (kind, header) = header_of(message);
+    put(out, &header);
     kind
 }
 
@@ -90,8 +90,8 @@ pub(super) fn decode(
     bytes: &mut &[u8],
     bodies: &mut dyn Bodies,
 ) -> Result<Message, CodecError> {
-    let head: Head = take(bytes)?;
-    let ([a, b, c, d, offset, total], [flag, second_flag]) = (head.numbers, head.flags);
+    let header: Header = take(bytes)?;
+    let ([a, b, c, d, offset, total], [flag, second_flag]) = (header.numbers, header.flags);
     let mut entries = || codec::take_entries(count, bytes, bodies);
     let kind = match code {
         96 => Kind::Prepare { slot: Slot(a) },
@@ -118,58 +118,58 @@ pub(super) fn decode(
         117 => Kind::Decided { ends: a, entries: entries()? },
         118 => {
             let body = body_of(flag, bodies)?;
-            Kind::Piece { ends: a, slot: Slot(b), term: Term(c), stamp: Stamp(d), offset, total, body }
+            Kind::Chunk { ends: a, slot: Slot(b), term: Term(c), stamp: Stamp(d), offset, total, body }
         }
         other => return Err(CodecError::UnknownKind(other)),
     };
     if kind.entries().len() != count as usize {
         return Err(CodecError::Entries { kind: code, entries: count });
     }
-    let (ballot, commit, recorded) = (Ballot(head.ballot), Slot(head.commit), Slot(head.recorded));
-    let message = Message { ballot, commit, recorded, generation: head.generation, kind };
-    if head_of(&message).1 == head { Ok(message) } else { Err(CodecError::Malformed) }
+    let (ballot, commit, recorded) = (Ballot(header.ballot), Slot(header.commit), Slot(header.recorded));
+    let message = Message { ballot, commit, recorded, generation: header.generation, kind };
+    if header_of(&message).1 == header { Ok(message) } else { Err(CodecError::Malformed) }
 }
 
 pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match &message.kind {
-        Kind::Piece { body, .. } => f(body),
+        Kind::Chunk { body, .. } => f(body),
         kind => kind.entries().iter().for_each(|entry| f(&entry.body)),
     }
 }
 
 /// How the log indexes a note, and the note's head.
-fn note_head(note: &Note) -> (RecordKind, NoteHead) {
+fn note_header(note: &Note) -> (RecordKind, NoteHeader) {
     let (indexed, kind, ballot, commit) = match *note {
         Note::Promised { ballot } => (RecordKind::View, 32, ballot, Slot::ZERO),
         Note::PromisedSlot { ballot, .. } => (RecordKind::Note, 33, ballot, Slot::ZERO),
         Note::Accepted { ballot, commit, .. } => (RecordKind::Value, 34, ballot, commit),
         Note::Chosen { commit } => (RecordKind::Note, 35, Ballot::ZERO, commit),
     };
-    (indexed, NoteHead { ballot: ballot.0, kind, zero: [0; 7], commit: commit.0 })
+    (indexed, NoteHeader { ballot: ballot.0, kind, zero: [0; 7], commit: commit.0 })
 }
 
 /// Appends a note's head. Returns the record's kind, place and body.
-pub(super) fn put_note(out: &mut Heads, note: Note) -> (RecordKind, Slot, Body) {
-    let ((kind, head), place) = (note_head(&note), note.place());
-    put(out, &head);
+pub(super) fn put_note(out: &mut HeaderBuffer, note: Note) -> (RecordKind, Slot, Body) {
+    let ((kind, header), place) = (note_header(&note), note.place());
+    put(out, &header);
     let Note::Accepted { entry, .. } = note else { return (kind, place, Body::EMPTY) };
-    put(out, &EntryHead::of(&entry));
+    put(out, &EntryHeader::of(&entry));
     (kind, place, entry.body)
 }
 
 /// Whether the head of a note, view or value is one of Paxos.
-pub(super) fn is_note(head: &[u8]) -> bool {
-    head.get(8).is_some_and(|kind| NOTE_KINDS.contains(kind))
+pub(super) fn is_note(header: &[u8]) -> bool {
+    header.get(8).is_some_and(|kind| NOTE_KINDS.contains(kind))
 }
 
 pub(super) fn take_note(bytes: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
-    let head: NoteHead = take(bytes)?;
-    let (ballot, commit) = (Ballot(head.ballot), Slot(head.commit));
-    let note = match head.kind {
+    let header: NoteHeader = take(bytes)?;
+    let (ballot, commit) = (Ballot(header.ballot), Slot(header.commit));
+    let note = match header.kind {
         32 => Note::Promised { ballot },
         33 => Note::PromisedSlot { slot: stored.place, ballot },
         34 => {
-            let entry: EntryHead = take(bytes)?;
+            let entry: EntryHeader = take(bytes)?;
             if entry.has_body() == stored.body.is_empty() {
                 return Err(CodecError::NoBody);
             }
@@ -178,7 +178,7 @@ pub(super) fn take_note(bytes: &mut &[u8], stored: &Stored) -> Result<Note, Code
         35 => Note::Chosen { commit },
         _ => return Err(CodecError::Malformed),
     };
-    if note_head(&note) == (stored.kind, head) { Ok(note) } else { Err(CodecError::Malformed) }
+    if note_header(&note) == (stored.kind, header) { Ok(note) } else { Err(CodecError::Malformed) }
 }
 
 #[cfg(test)]
@@ -218,7 +218,7 @@ mod tests {
             Kind::ReadReply { round: 5, slot },
             Kind::Fetch { id: 5, from: Slot(6), snapshot: slot, offset: 8 },
             Kind::Decided { ends: 5, entries: entries() },
-            Kind::Piece { ends: 5, slot, term: Term(8), stamp: Stamp(9), offset: 10, total: 15, body },
+            Kind::Chunk { ends: 5, slot, term: Term(8), stamp: Stamp(9), offset: 10, total: 15, body },
         ];
         let message =
             |kind| Message { ballot: Ballot(1), commit: Slot(3), recorded: Slot(2), generation: 4, kind };
@@ -236,21 +236,22 @@ mod tests {
         notes.into_iter().map(|note| Record::Paxos { group: GROUP_ONE, note })
     }
 
-    fn encoded(message: &wire::Message) -> Heads {
-        let mut heads = Heads::new();
-        codec::encode(&mut heads, GROUP_ONE, message);
-        heads
+    fn encoded(message: &wire::Message) -> HeaderBuffer {
+        let mut headers = HeaderBuffer::new();
+        codec::encode(&mut headers, GROUP_ONE, message);
+        headers
     }
 
     #[test]
     fn every_message_has_exactly_one_encoding() {
         for message in messages() {
-            let decode = |heads: &Heads| codec::decode(&mut &heads[..], &mut std::iter::once(entry().body));
-            let heads = encoded(&message);
-            assert!(heads.len() <= codec::heads_bound(&message));
-            assert_eq!(decode(&heads), Ok((GROUP_ONE, message)));
-            for at in 8..heads.len() {
-                let mut changed = heads.clone();
+            let decode =
+                |headers: &HeaderBuffer| codec::decode(&mut &headers[..], &mut std::iter::once(entry().body));
+            let headers = encoded(&message);
+            assert!(headers.len() <= codec::headers_bound(&message));
+            assert_eq!(decode(&headers), Ok((GROUP_ONE, message)));
+            for at in 8..headers.len() {
+                let mut changed = headers.clone();
                 changed[at] ^= 1;
                 if let Ok((_, other)) = decode(&changed) {
                     assert_eq!(encoded(&other)[..], changed[..], "byte {at}");

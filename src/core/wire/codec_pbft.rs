@@ -2,13 +2,13 @@
 //! the message's own header, and the prefix holds their length.
 
 use super::codec::{
-    self, Bodies, CodecError, EntryHead, Heads, OWN_HEAD_MAX, body_of, put, take, take_entries,
+    self, Bodies, CodecError, EntryHeader, HeaderBuffer, OWN_HEADER_MAX, body_of, put, take, take_entries,
 };
-use super::codec_forward::{BatchHead, put_batch};
+use super::codec_forward::{BatchHeader, put_batch};
 use super::pbft::{
-    Ballot, Change, Collected, EpochCertificate, Message, Proposal, SharedView, Status, Succession, Vote,
+    Change, Collected, EpochCertificate, EpochVote, MacVotes, Message, Proposal, SharedView, Status, Vote,
 };
-use super::pbft_ballot::{authenticator_bytes, put_authenticator, take_authenticator};
+use super::pbft_collect::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
 use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Cosignature, HybridSignature, Signature};
@@ -26,54 +26,54 @@ const DECIDED: u8 = 23;
 const WANT: u8 = 24;
 const HAVE: u8 = 25;
 const REQUEST: u8 = 26;
-const PIECE_WANT: u8 = 27;
-const PIECE: u8 = 28;
+const CHUNK_REQUEST: u8 = 27;
+const CHUNK: u8 = 28;
 const SHOWN: u8 = 29;
 const ACCUSE: u8 = 30;
-const SUCCESSION: u8 = 31;
-const CHARTER: u8 = 32;
-const BALLOT: u8 = 33;
+const EPOCH_VOTE: u8 = 31;
+const EPOCH_CERTIFICATE: u8 = 32;
+const MAC_VOTES: u8 = 33;
 const COLLECTED: u8 = 34;
 const IDLE: u8 = 35;
 const IDLE_WANTS_REPLY: u8 = 36;
 const COSIGNED_CHECKPOINT: u8 = 37;
-const COSIGNED_SUCCESSION: u8 = 38;
+const COSIGNED_EPOCH_VOTE: u8 = 38;
 
 /// Kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COSIGNED_SUCCESSION;
+pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COSIGNED_EPOCH_VOTE;
 
 #[derive(Archive, Serialize, Deserialize)]
-struct ViewHead {
+struct ViewHeader {
     view: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct SignatureHead {
+struct SignatureHeader {
     bytes: [u8; 64],
 }
 /// A tag for each of these nodes follows.
 #[derive(Archive, Serialize, Deserialize)]
-struct TaggedHead {
+struct MacsHeader {
     nodes: u64,
     awaited: u64,
     early: bool,
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct VoteHead {
+struct VoteHeader {
     slot: u64,
     digest: [u8; 32],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct KeptHead {
+struct KeptHeader {
     kept: bool,
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct StatusHead {
+struct StatusHeader {
     view: u64,
     stable: u64,
     executed: u64,
-    spoilt: u64,
+    bad_macs: u64,
     active: bool,
     bodies: bool,
     complains: bool,
@@ -82,12 +82,12 @@ struct StatusHead {
     zero: [u8; 3],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct DecidedHead {
+struct DecidedHeader {
     /// Of the list, so many are entries; the rest are votes.
     entries: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct PieceWantHead {
+struct ChunkRequestHeader {
     slot: u64,
     offset: u64,
     round: u64,
@@ -95,7 +95,7 @@ struct PieceWantHead {
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct PieceHead {
+struct ChunkHeader {
     slot: u64,
     stamp: u64,
     offset: u64,
@@ -104,11 +104,11 @@ struct PieceHead {
     has_body: bool,
     zero: [u8; 7],
 }
-const _: () = assert!(size_of::<ArchivedPieceHead>() <= OWN_HEAD_MAX);
-const ENTRY: usize = size_of::<codec::ArchivedEntryHead>();
-const TAGGED: usize = size_of::<ArchivedTaggedHead>();
-const VOTE: usize = size_of::<ArchivedVoteHead>();
-const SIGNATURE: usize = size_of::<ArchivedSignatureHead>();
+const _: () = assert!(size_of::<ArchivedChunkHeader>() <= OWN_HEADER_MAX);
+const ENTRY: usize = size_of::<codec::ArchivedEntryHeader>();
+const MACS_HEADER: usize = size_of::<ArchivedMacsHeader>();
+const VOTE: usize = size_of::<ArchivedVoteHeader>();
+const SIGNATURE: usize = size_of::<ArchivedSignatureHeader>();
 
 /// Length of the list that follows the own head.
 pub(super) fn count(message: &Message) -> usize {
@@ -117,7 +117,7 @@ pub(super) fn count(message: &Message) -> usize {
         Message::Prepare { votes, .. } | Message::Commit { votes, .. } | Message::Want { votes } => {
             votes.len()
         }
-        Message::Ballot(ballot) => ballot.votes.len(),
+        Message::MacVotes(mac_votes) => mac_votes.votes.len(),
         Message::Collected(collected) => collected.certificates.len(),
         Message::Decided { entries, votes } => entries.len() + votes.len(),
         Message::Have { entries } => entries.len(),
@@ -127,30 +127,30 @@ pub(super) fn count(message: &Message) -> usize {
 
 /// Upper bound of the bytes beyond an own head.
 pub(super) fn bound(message: &Message) -> usize {
-    let tags = match message {
-        Message::Ballot(ballot) => ballot.bound(),
+    let mac_bytes = match message {
+        Message::MacVotes(mac_votes) => mac_votes.bound(),
         Message::Collected(collected) => collected.bound(),
         Message::PrePrepare { proposals, .. } => {
-            proposals.iter().map(|p| TAGGED + authenticator_bytes(&p.macs)).sum()
+            proposals.iter().map(|p| MACS_HEADER + authenticator_bytes(&p.macs)).sum()
         }
         Message::Request { batch } => authenticator_bytes(&batch.macs),
         _ => 0,
     };
-    2 * SIGNATURE + count(message) * (ENTRY + SIGNATURE) + tags
+    2 * SIGNATURE + count(message) * (ENTRY + SIGNATURE) + mac_bytes
 }
 
-fn put_vote(out: &mut Heads, vote: &Vote) {
-    put(out, &VoteHead { slot: vote.slot.0, digest: vote.digest.0 });
+fn put_vote(out: &mut HeaderBuffer, vote: &Vote) {
+    put(out, &VoteHeader { slot: vote.slot.0, digest: vote.digest.0 });
 }
-fn put_signature(out: &mut Heads, signature: &Signature) {
-    put(out, &SignatureHead { bytes: signature.0 });
+fn put_signature(out: &mut HeaderBuffer, signature: &Signature) {
+    put(out, &SignatureHeader { bytes: signature.0 });
 }
 fn take_vote(bytes: &mut &[u8]) -> Result<Vote, CodecError> {
-    let VoteHead { slot, digest } = take(bytes)?;
+    let VoteHeader { slot, digest } = take(bytes)?;
     Ok(Vote { slot: Slot(slot), digest: Digest(digest) })
 }
 fn take_signature(bytes: &mut &[u8]) -> Result<Signature, CodecError> {
-    let SignatureHead { bytes } = take(bytes)?;
+    let SignatureHeader { bytes } = take(bytes)?;
     Ok(Signature(bytes))
 }
 
@@ -173,11 +173,11 @@ fn take_list<T>(
 }
 
 /// Entries, then their signatures, then their tags.
-fn put_proposals(out: &mut Heads, proposals: &[Proposal]) {
-    proposals.iter().for_each(|p| put(out, &EntryHead::of(&p.entry)));
+fn put_proposals(out: &mut HeaderBuffer, proposals: &[Proposal]) {
+    proposals.iter().for_each(|p| put(out, &EntryHeader::of(&p.entry)));
     proposals.iter().for_each(|p| put_signature(out, &p.signature));
     for Proposal { macs, awaited, early, .. } in proposals {
-        put(out, &TaggedHead { nodes: macs.nodes().0, awaited: awaited.0, early: *early, zero: [0; 7] });
+        put(out, &MacsHeader { nodes: macs.nodes().0, awaited: awaited.0, early: *early, zero: [0; 7] });
         put_authenticator(out, macs);
     }
 }
@@ -187,14 +187,14 @@ fn take_proposals(
     bytes: &mut &[u8],
     bodies: &mut dyn Bodies,
 ) -> Result<Vec<Proposal>, CodecError> {
-    let mut proposals = take_list(count as usize, ENTRY + SIGNATURE + TAGGED, bytes, |bytes| {
+    let mut proposals = take_list(count as usize, ENTRY + SIGNATURE + MACS_HEADER, bytes, |bytes| {
         Ok(Proposal { entry: codec::take_entry(bytes, bodies)?, ..Proposal::default() })
     })?;
     for proposal in &mut proposals {
         proposal.signature = take_signature(bytes)?;
     }
     for proposal in &mut proposals {
-        let TaggedHead { nodes, awaited, early, zero } = take(bytes)?;
+        let MacsHeader { nodes, awaited, early, zero } = take(bytes)?;
         codec::all_zero(&zero)?;
         proposal.early = early;
         (proposal.macs, proposal.awaited) = (take_authenticator(NodeSet(nodes), bytes)?, NodeSet(awaited));
@@ -203,21 +203,21 @@ fn take_proposals(
 }
 
 /// Appends the whole message and says its kind.
-pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
+pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::PrePrepare { view, proposals, signature } => {
-            put(out, &ViewHead { view: view.0 });
+            put(out, &ViewHeader { view: view.0 });
             put_signature(out, signature);
             put_proposals(out, proposals);
             PRE_PREPARE
         }
         Message::Prepare { view, votes } => {
-            put(out, &ViewHead { view: view.0 });
+            put(out, &ViewHeader { view: view.0 });
             votes.iter().for_each(|vote| put_vote(out, vote));
             PREPARE
         }
         Message::Commit { view, votes } => {
-            put(out, &ViewHead { view: view.0 });
+            put(out, &ViewHeader { view: view.0 });
             votes.iter().for_each(|vote| put_vote(out, vote));
             COMMIT
         }
@@ -229,12 +229,12 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put_checkpoint(out, vote, &signature.classical, *kept);
             COSIGNED_CHECKPOINT
         }
-        Message::CosignedSuccession(..) => COSIGNED_SUCCESSION,
+        Message::CosignedEpochVote(..) => COSIGNED_EPOCH_VOTE,
         Message::ViewChange(_) => VIEW_CHANGE,
         Message::NewView(_) => NEW_VIEW,
-        Message::Ballot(ballot) => {
-            ballot.encode(out, put_vote);
-            BALLOT
+        Message::MacVotes(mac_votes) => {
+            mac_votes.encode(out, put_vote);
+            MAC_VOTES
         }
         Message::Collected(collected) => {
             collected.encode(out);
@@ -253,56 +253,56 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             put_batch(out, batch, 0);
             REQUEST
         }
-        Message::PieceWant { .. } | Message::Piece { .. } => encode_piece(out, message),
+        Message::ChunkRequest { .. } | Message::Chunk { .. } => encode_chunk(out, message),
         Message::Shown { .. } => SHOWN,
         Message::Accuse { .. } => ACCUSE,
-        Message::Succession(_) => SUCCESSION,
-        Message::Charter(_) => CHARTER,
+        Message::EpochVote(_) => EPOCH_VOTE,
+        Message::EpochCertificate(_) => EPOCH_CERTIFICATE,
     }
 }
 
-fn put_checkpoint(out: &mut Heads, vote: &Vote, signature: &Signature, kept: bool) {
+fn put_checkpoint(out: &mut HeaderBuffer, vote: &Vote, signature: &Signature, kept: bool) {
     put_vote(out, vote);
     put_signature(out, signature);
-    put(out, &KeptHead { kept, zero: [0; 7] });
+    put(out, &KeptHeader { kept, zero: [0; 7] });
 }
 
-fn put_status(out: &mut Heads, status: Status) {
-    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
-    let (view, stable, executed, spoilt, zero) = (view.0, stable.0, executed.0, spoilt.0, [0; 3]);
+fn put_status(out: &mut HeaderBuffer, status: Status) {
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs } = status;
+    let (view, stable, executed, bad_macs, zero) = (view.0, stable.0, executed.0, bad_macs.0, [0; 3]);
     put(
         out,
-        &StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, moves, zero },
+        &StatusHeader { view, stable, executed, bad_macs, active, bodies, complains, directly, moves, zero },
     );
 }
 
-fn encode_piece(out: &mut Heads, message: &Message) -> u8 {
+fn encode_chunk(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
-        Message::PieceWant { slot, offset, round, ranges } => {
+        Message::ChunkRequest { slot, offset, round, ranges } => {
             let (slot, has_body) = (slot.0, !ranges.is_empty());
-            put(out, &PieceWantHead { slot, offset: *offset, round: *round, has_body, zero: [0; 7] });
-            PIECE_WANT
+            put(out, &ChunkRequestHeader { slot, offset: *offset, round: *round, has_body, zero: [0; 7] });
+            CHUNK_REQUEST
         }
-        Message::Piece { round, slot, stamp, offset, total, body } => {
+        Message::Chunk { round, slot, stamp, offset, total, body } => {
             let (slot, stamp, has_body) = (slot.0, stamp.0, !body.is_empty());
             let (offset, total, round) = (*offset, *total, *round);
-            put(out, &PieceHead { slot, stamp, offset, total, round, has_body, zero: [0; 7] });
-            PIECE
+            put(out, &ChunkHeader { slot, stamp, offset, total, round, has_body, zero: [0; 7] });
+            CHUNK
         }
         _ => unreachable!("the caller has looked"),
     }
 }
 
-fn encode_values(out: &mut Heads, message: &Message) -> u8 {
+fn encode_values(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Decided { entries, votes } => {
-            put(out, &DecidedHead { entries: entries.len() as u64 });
-            entries.iter().for_each(|entry| put(out, &EntryHead::of(entry)));
+            put(out, &DecidedHeader { entries: entries.len() as u64 });
+            entries.iter().for_each(|entry| put(out, &EntryHeader::of(entry)));
             votes.iter().for_each(|vote| put_vote(out, vote));
             DECIDED
         }
         Message::Have { entries } => {
-            entries.iter().for_each(|entry| put(out, &EntryHead::of(entry)));
+            entries.iter().for_each(|entry| put(out, &EntryHeader::of(entry)));
             HAVE
         }
         Message::Want { votes } => {
@@ -319,19 +319,19 @@ pub(super) fn decode(
     bytes: &mut &[u8],
     bodies: &mut dyn Bodies,
 ) -> Result<Message, CodecError> {
-    let listed = [PRE_PREPARE, PREPARE, COMMIT, BALLOT, COLLECTED, DECIDED, WANT, HAVE].contains(&kind);
+    let listed = [PRE_PREPARE, PREPARE, COMMIT, MAC_VOTES, COLLECTED, DECIDED, WANT, HAVE].contains(&kind);
     if !listed && count != 0 {
         return Err(CodecError::Entries { kind, entries: count });
     }
     match kind {
         PRE_PREPARE => {
-            let ViewHead { view } = take(bytes)?;
+            let ViewHeader { view } = take(bytes)?;
             let signature = take_signature(bytes)?;
             let proposals = take_proposals(count, bytes, bodies)?;
             Ok(Message::PrePrepare { view: View(view), proposals, signature })
         }
         PREPARE | COMMIT => {
-            let ViewHead { view } = take(bytes)?;
+            let ViewHeader { view } = take(bytes)?;
             let (view, votes) = (View(view), take_list(count as usize, VOTE, bytes, take_vote)?);
             Ok(if kind == PREPARE {
                 Message::Prepare { view, votes }
@@ -339,14 +339,14 @@ pub(super) fn decode(
                 Message::Commit { view, votes }
             })
         }
-        BALLOT => {
+        MAC_VOTES => {
             let votes = |bytes: &mut &[u8]| take_list(count as usize, VOTE, bytes, take_vote);
-            Ballot::decode(bytes, votes).map(Message::Ballot)
+            MacVotes::decode(bytes, votes).map(Message::MacVotes)
         }
         COLLECTED => Collected::decode(count, bytes).map(Message::Collected),
         CHECKPOINT | COSIGNED_CHECKPOINT => {
             let (vote, classical) = (take_vote(bytes)?, take_signature(bytes)?);
-            let KeptHead { kept, zero } = take(bytes)?;
+            let KeptHeader { kept, zero } = take(bytes)?;
             codec::all_zero(&zero)?;
             let cosignature = take_cosignature(kind == COSIGNED_CHECKPOINT, bodies)?;
             Ok(Message::checkpoint(vote, HybridSignature { classical, cosignature }, kept))
@@ -365,14 +365,14 @@ pub(super) fn decode(
         }
         DECIDED | WANT | HAVE => decode_values(kind, count, bytes, bodies),
         REQUEST => {
-            let head: BatchHead = take(bytes)?;
-            let batch: Batch = head.batch(bytes, bodies)?;
-            if head.attempt() == 0 { Ok(Message::Request { batch }) } else { Err(CodecError::Malformed) }
+            let header: BatchHeader = take(bytes)?;
+            let batch: Batch = header.batch(bytes, bodies)?;
+            if header.attempt() == 0 { Ok(Message::Request { batch }) } else { Err(CodecError::Malformed) }
         }
-        PIECE_WANT | PIECE => decode_piece(kind, bytes, bodies),
-        SHOWN => Ok(Message::Shown { words: body_of(true, bodies)? }),
+        CHUNK_REQUEST | CHUNK => decode_chunk(kind, bytes, bodies),
+        SHOWN => Ok(Message::Shown { proposals: body_of(true, bodies)? }),
         ACCUSE => Ok(Message::Accuse { proof: body_of(true, bodies)? }),
-        SUCCESSION | COSIGNED_SUCCESSION | CHARTER => decode_epoch(kind, bodies),
+        EPOCH_VOTE | COSIGNED_EPOCH_VOTE | EPOCH_CERTIFICATE => decode_epoch(kind, bodies),
         other => Err(CodecError::UnknownKind(other)),
     }
 }
@@ -384,21 +384,19 @@ fn take_cosignature(is_there: bool, bodies: &mut dyn Bodies) -> Result<Cosignatu
 }
 
 fn take_status(bytes: &mut &[u8]) -> Result<Status, CodecError> {
-    let StatusHead { view, stable, executed, spoilt, active, bodies, complains, directly, moves, zero } =
+    let StatusHeader { view, stable, executed, bad_macs, active, bodies, complains, directly, moves, zero } =
         take(bytes)?;
     codec::all_zero(&zero)?;
-    let (view, stable, executed, spoilt) = (View(view), Slot(stable), Slot(executed), NodeSet(spoilt));
-    Ok(Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt })
+    let (view, stable, executed, bad_macs) = (View(view), Slot(stable), Slot(executed), NodeSet(bad_macs));
+    Ok(Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs })
 }
 
 fn decode_epoch(kind: u8, bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
     let body = body_of(true, bodies)?;
-    let cosignature = take_cosignature(kind == COSIGNED_SUCCESSION, bodies)?;
+    let cosignature = take_cosignature(kind == COSIGNED_EPOCH_VOTE, bodies)?;
     let read = match kind {
-        CHARTER => EpochCertificate::decode(body.bytes()).map(Message::Charter),
-        _ => {
-            Succession::decode(body.bytes()).map(|succession| Message::succession((succession, cosignature)))
-        }
+        EPOCH_CERTIFICATE => EpochCertificate::decode(body.bytes()).map(Message::EpochCertificate),
+        _ => EpochVote::decode(body.bytes()).map(|epoch_vote| Message::epoch_vote((epoch_vote, cosignature))),
     };
     read.ok_or(CodecError::Malformed)
 }
@@ -413,7 +411,7 @@ fn decode_values(
         HAVE => Ok(Message::Have { entries: take_entries(count, bytes, bodies)? }),
         WANT => Ok(Message::Want { votes: take_list(count as usize, VOTE, bytes, take_vote)? }),
         _ => {
-            let DecidedHead { entries: whole } = take(bytes)?;
+            let DecidedHeader { entries: whole } = take(bytes)?;
             let whole = u32::try_from(whole).ok().filter(|whole| *whole <= count);
             let whole = whole.ok_or(CodecError::Malformed)?;
             let entries: Vec<Entry> = take_entries(whole, bytes, bodies)?;
@@ -423,17 +421,17 @@ fn decode_values(
     }
 }
 
-fn decode_piece(kind: u8, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
-    if kind == PIECE_WANT {
-        let PieceWantHead { slot, offset, round, has_body, zero } = take(bytes)?;
+fn decode_chunk(kind: u8, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
+    if kind == CHUNK_REQUEST {
+        let ChunkRequestHeader { slot, offset, round, has_body, zero } = take(bytes)?;
         codec::all_zero(&zero)?;
         let ranges = body_of(has_body, bodies)?;
-        return Ok(Message::PieceWant { slot: Slot(slot), offset, round, ranges });
+        return Ok(Message::ChunkRequest { slot: Slot(slot), offset, round, ranges });
     }
-    let PieceHead { slot, stamp, offset, total, round, has_body, zero } = take(bytes)?;
+    let ChunkHeader { slot, stamp, offset, total, round, has_body, zero } = take(bytes)?;
     codec::all_zero(&zero)?;
     let body = body_of(has_body, bodies)?;
-    Ok(Message::Piece { round, slot: Slot(slot), stamp: Stamp(stamp), offset, total, body })
+    Ok(Message::Chunk { round, slot: Slot(slot), stamp: Stamp(stamp), offset, total, body })
 }
 
 pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
@@ -444,17 +442,17 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
         }
         Message::ViewChange(change) => f(&change.body()),
         Message::NewView(view) => f(view.body()),
-        Message::Succession(word) => f(&word.body()),
+        Message::EpochVote(statement) => f(&statement.body()),
         Message::CosignedCheckpoint { signature, .. } => f(&signature.cosignature.body()),
-        Message::CosignedSuccession(succession, cosignature) => {
-            f(&succession.body());
+        Message::CosignedEpochVote(epoch_vote, cosignature) => {
+            f(&epoch_vote.body());
             f(&cosignature.body());
         }
-        Message::Charter(charter) => f(&charter.body()),
+        Message::EpochCertificate(certificate) => f(&certificate.body()),
         Message::Request { batch } => f(&batch.body),
-        Message::PieceWant { ranges: body, .. }
-        | Message::Piece { body, .. }
-        | Message::Shown { words: body }
+        Message::ChunkRequest { ranges: body, .. }
+        | Message::Chunk { body, .. }
+        | Message::Shown { proposals: body }
         | Message::Accuse { proof: body } => {
             f(body);
         }

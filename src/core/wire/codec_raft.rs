@@ -1,6 +1,8 @@
 //! The header encoding of [`raft::Message`](super::raft::Message).
 
-use super::codec::{Bodies, CodecError, Heads, OWN_HEAD_MAX, all_zero, body_of, put, take, take_entries};
+use super::codec::{
+    Bodies, CodecError, HeaderBuffer, OWN_HEADER_MAX, all_zero, body_of, put, take, take_entries,
+};
 use super::raft::{AppendOutcome, Message, Signal};
 use crate::base::{Body, Instant, NodeId, Slot, Stamp, Term};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -9,8 +11,8 @@ const VOTE: u8 = 1;
 const VOTE_REPLY: u8 = 2;
 const APPEND: u8 = 3;
 const APPEND_REPLY: u8 = 4;
-const PIECE: u8 = 5;
-const PIECE_REPLY: u8 = 6;
+const CHUNK: u8 = 5;
+const CHUNK_REPLY: u8 = 6;
 const READ_INDEX: u8 = 7;
 const READ_INDEX_REPLY: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
@@ -20,7 +22,7 @@ const SIGNAL: u8 = 12;
 const MARKER: u8 = 13;
 
 #[derive(Archive, Serialize, Deserialize)]
-struct VoteHead {
+struct VoteHeader {
     term: u64,
     last_slot: u64,
     last_term: u64,
@@ -29,14 +31,14 @@ struct VoteHead {
     zero: [u8; 6],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct VoteReplyHead {
+struct VoteReplyHeader {
     term: u64,
     granted: bool,
     pre: bool,
     zero: [u8; 6],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct AppendHead {
+struct AppendHeader {
     term: u64,
     prev_slot: u64,
     prev_term: u64,
@@ -44,7 +46,7 @@ struct AppendHead {
     round: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct AppendReplyHead {
+struct AppendReplyHeader {
     term: u64,
     round: u64,
     prev_slot: u64,
@@ -62,7 +64,7 @@ enum OutcomeKind {
     Stale,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct PieceHead {
+struct ChunkHeader {
     term: u64,
     slot: u64,
     slot_term: u64,
@@ -73,7 +75,7 @@ struct PieceHead {
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct PieceReplyHead {
+struct ChunkReplyHeader {
     term: u64,
     slot: u64,
     next: u64,
@@ -81,7 +83,7 @@ struct PieceReplyHead {
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct MarkerHead {
+struct MarkerHeader {
     term: u64,
     slot: u64,
     slot_term: u64,
@@ -90,12 +92,12 @@ struct MarkerHead {
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct ReadIndexHead {
+struct ReadIndexHeader {
     term: u64,
     id: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct ReadIndexReplyHead {
+struct ReadIndexReplyHeader {
     term: u64,
     id: u64,
     slot: u64,
@@ -103,17 +105,17 @@ struct ReadIndexReplyHead {
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct TimeoutNowHead {
+struct TimeoutNowHeader {
     term: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct HeartbeatHead {
+struct HeartbeatHeader {
     term: u64,
     commit: u64,
     round: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct HeartbeatReplyHead {
+struct HeartbeatReplyHeader {
     term: u64,
     round: u64,
     lags: bool,
@@ -121,7 +123,7 @@ struct HeartbeatReplyHead {
 }
 /// Fields that a kind does not have are zero.
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
-struct SignalHead {
+struct SignalHeader {
     term: u64,
     /// A commit index, an instant or a request's id.
     number: u64,
@@ -131,24 +133,24 @@ struct SignalHead {
     zero: u8,
     millis: u32,
 }
-const _: () = assert!(size_of::<ArchivedPieceHead>() <= OWN_HEAD_MAX);
-const _: () = assert!(size_of::<ArchivedAppendReplyHead>() <= OWN_HEAD_MAX);
+const _: () = assert!(size_of::<ArchivedChunkHeader>() <= OWN_HEADER_MAX);
+const _: () = assert!(size_of::<ArchivedAppendReplyHeader>() <= OWN_HEADER_MAX);
 
 /// Appends the kind's own head and says the kind. Entry heads follow (`codec`).
-pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
+pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Vote { term, last_slot, last_term, pre, transfer } => {
             let (last_slot, last_term, pre, transfer) = (last_slot.0, last_term.0, *pre, *transfer);
-            put(out, &VoteHead { term: term.0, last_slot, last_term, pre, transfer, zero: [0; 6] });
+            put(out, &VoteHeader { term: term.0, last_slot, last_term, pre, transfer, zero: [0; 6] });
             VOTE
         }
         Message::VoteReply { term, granted, pre } => {
-            put(out, &VoteReplyHead { term: term.0, granted: *granted, pre: *pre, zero: [0; 6] });
+            put(out, &VoteReplyHeader { term: term.0, granted: *granted, pre: *pre, zero: [0; 6] });
             VOTE_REPLY
         }
         Message::Append { term, prev_slot, prev_term, commit, entries: _, round } => {
             let (prev_slot, prev_term, commit) = (prev_slot.0, prev_term.0, commit.0);
-            put(out, &AppendHead { term: term.0, prev_slot, prev_term, commit, round: *round });
+            put(out, &AppendHeader { term: term.0, prev_slot, prev_term, commit, round: *round });
             APPEND
         }
         Message::AppendReply { term, outcome, round } => {
@@ -156,93 +158,93 @@ pub(super) fn encode(out: &mut Heads, message: &Message) -> u8 {
             APPEND_REPLY
         }
         Message::Heartbeat { term, commit, round } => {
-            put(out, &HeartbeatHead { term: term.0, commit: commit.0, round: *round });
+            put(out, &HeartbeatHeader { term: term.0, commit: commit.0, round: *round });
             HEARTBEAT
         }
         Message::HeartbeatReply { term, round, lags } => {
-            put(out, &HeartbeatReplyHead { term: term.0, round: *round, lags: *lags, zero: [0; 7] });
+            put(out, &HeartbeatReplyHeader { term: term.0, round: *round, lags: *lags, zero: [0; 7] });
             HEARTBEAT_REPLY
         }
-        Message::Piece { term, slot, slot_term, stamp, offset, total, body } => {
+        Message::Chunk { term, slot, slot_term, stamp, offset, total, body } => {
             let (term, slot, slot_term, stamp) = (term.0, slot.0, slot_term.0, stamp.0);
             let (offset, total, has_body) = (*offset, *total, !body.is_empty());
-            put(out, &PieceHead { term, slot, slot_term, stamp, offset, total, has_body, zero: [0; 7] });
-            PIECE
+            put(out, &ChunkHeader { term, slot, slot_term, stamp, offset, total, has_body, zero: [0; 7] });
+            CHUNK
         }
-        Message::PieceReply { term, slot, next, installed } => {
+        Message::ChunkReply { term, slot, next, installed } => {
             let (term, slot, next, installed) = (term.0, slot.0, *next, *installed);
-            put(out, &PieceReplyHead { term, slot, next, installed, zero: [0; 7] });
-            PIECE_REPLY
+            put(out, &ChunkReplyHeader { term, slot, next, installed, zero: [0; 7] });
+            CHUNK_REPLY
         }
         Message::Marker { term, slot, slot_term, stamp, members } => {
             let (term, slot, slot_term, stamp) = (term.0, slot.0, slot_term.0, stamp.0);
             put(
                 out,
-                &MarkerHead { term, slot, slot_term, stamp, has_body: !members.is_empty(), zero: [0; 7] },
+                &MarkerHeader { term, slot, slot_term, stamp, has_body: !members.is_empty(), zero: [0; 7] },
             );
             MARKER
         }
         Message::ReadIndex { term, id } => {
-            put(out, &ReadIndexHead { term: term.0, id: *id });
+            put(out, &ReadIndexHeader { term: term.0, id: *id });
             READ_INDEX
         }
         Message::ReadIndexReply { term, id, slot } => {
             let (leads, slot) = (slot.is_some(), slot.unwrap_or_default().0);
-            put(out, &ReadIndexReplyHead { term: term.0, id: *id, slot, leads, zero: [0; 7] });
+            put(out, &ReadIndexReplyHeader { term: term.0, id: *id, slot, leads, zero: [0; 7] });
             READ_INDEX_REPLY
         }
         Message::TimeoutNow { term } => {
-            put(out, &TimeoutNowHead { term: term.0 });
+            put(out, &TimeoutNowHeader { term: term.0 });
             TIMEOUT_NOW
         }
         Message::Signal { term, signal } => {
-            put(out, &signal_head(*term, *signal));
+            put(out, &signal_header(*term, *signal));
             SIGNAL
         }
     }
 }
 
-fn signal_head(term: Term, signal: Signal) -> SignalHead {
-    let head =
-        |kind| SignalHead { term: term.0, number: 0, kind, leader: 0, pinned: false, zero: 0, millis: 0 };
+fn signal_header(term: Term, signal: Signal) -> SignalHeader {
+    let header =
+        |kind| SignalHeader { term: term.0, number: 0, kind, leader: 0, pinned: false, zero: 0, millis: 0 };
     match signal {
-        Signal::Quiesce { commit, pinned } => SignalHead { number: commit.0, pinned, ..head(1) },
-        Signal::Quiesced { commit } => SignalHead { number: commit.0, ..head(2) },
-        Signal::Wake => head(3),
-        Signal::LeaderAlive { leader } => SignalHead { leader: leader.0, ..head(4) },
-        Signal::Claim => head(5),
-        Signal::Appoint => head(6),
-        Signal::Lease { asked } => SignalHead { number: asked.0, ..head(32) },
-        Signal::Promise { asked, millis } => SignalHead { number: asked.0, millis, ..head(33) },
-        Signal::LeaseIndex { id } => SignalHead { number: id, ..head(34) },
-        Signal::Welcome { generation } => SignalHead { number: generation.into(), ..head(9) },
-        Signal::Holdings { full } => head(7 + u8::from(full)),
+        Signal::Quiesce { commit, pinned } => SignalHeader { number: commit.0, pinned, ..header(1) },
+        Signal::Quiesced { commit } => SignalHeader { number: commit.0, ..header(2) },
+        Signal::Wake => header(3),
+        Signal::LeaderAlive { leader } => SignalHeader { leader: leader.0, ..header(4) },
+        Signal::Claim => header(5),
+        Signal::Appoint => header(6),
+        Signal::Lease { asked } => SignalHeader { number: asked.0, ..header(32) },
+        Signal::Promise { asked, millis } => SignalHeader { number: asked.0, millis, ..header(33) },
+        Signal::LeaseIndex { id } => SignalHeader { number: id, ..header(34) },
+        Signal::Welcome { generation } => SignalHeader { number: generation.into(), ..header(9) },
+        Signal::Holdings { full } => header(7 + u8::from(full)),
     }
 }
 
-fn decode_signal(head: &SignalHead) -> Result<Message, CodecError> {
-    let (term, commit) = (Term(head.term), Slot(head.number));
-    let signal = match head.kind {
-        1 => Signal::Quiesce { commit, pinned: head.pinned },
+fn decode_signal(header: &SignalHeader) -> Result<Message, CodecError> {
+    let (term, commit) = (Term(header.term), Slot(header.number));
+    let signal = match header.kind {
+        1 => Signal::Quiesce { commit, pinned: header.pinned },
         2 => Signal::Quiesced { commit },
         3 => Signal::Wake,
-        4 => Signal::LeaderAlive { leader: NodeId(head.leader) },
+        4 => Signal::LeaderAlive { leader: NodeId(header.leader) },
         5 => Signal::Claim,
         6 => Signal::Appoint,
-        32 => Signal::Lease { asked: Instant(head.number) },
-        33 => Signal::Promise { asked: Instant(head.number), millis: head.millis },
-        34 => Signal::LeaseIndex { id: head.number },
-        9 => Signal::Welcome { generation: head.number as u32 },
-        7 | 8 => Signal::Holdings { full: head.kind == 8 },
+        32 => Signal::Lease { asked: Instant(header.number) },
+        33 => Signal::Promise { asked: Instant(header.number), millis: header.millis },
+        34 => Signal::LeaseIndex { id: header.number },
+        9 => Signal::Welcome { generation: header.number as u32 },
+        7 | 8 => Signal::Holdings { full: header.kind == 8 },
         _ => return Err(CodecError::Malformed),
     };
-    if signal_head(term, signal) != *head {
+    if signal_header(term, signal) != *header {
         return Err(CodecError::Malformed);
     }
     Ok(Message::Signal { term, signal })
 }
 
-fn append_reply(term: Term, outcome: AppendOutcome, round: u64) -> AppendReplyHead {
+fn append_reply(term: Term, outcome: AppendOutcome, round: u64) -> AppendReplyHeader {
     let (outcome, prev_slot, slot, slot_term) = match outcome {
         AppendOutcome::Matched { slot } => (OutcomeKind::Matched, 0, slot.0, 0),
         AppendOutcome::Conflict { prev_slot, slot, term } => {
@@ -250,7 +252,7 @@ fn append_reply(term: Term, outcome: AppendOutcome, round: u64) -> AppendReplyHe
         }
         AppendOutcome::Stale => (OutcomeKind::Stale, 0, 0, 0),
     };
-    AppendReplyHead { term: term.0, round, prev_slot, slot, slot_term, outcome, zero: [0; 7] }
+    AppendReplyHeader { term: term.0, round, prev_slot, slot, slot_term, outcome, zero: [0; 7] }
 }
 
 pub(super) fn decode(
@@ -265,18 +267,18 @@ pub(super) fn decode(
     match kind {
         VOTE | VOTE_REPLY | TIMEOUT_NOW => decode_election(kind, bytes),
         HEARTBEAT => {
-            let HeartbeatHead { term, commit, round } = take(bytes)?;
+            let HeartbeatHeader { term, commit, round } = take(bytes)?;
             Ok(Message::Heartbeat { term: Term(term), commit: Slot(commit), round })
         }
         HEARTBEAT_REPLY => {
-            let HeartbeatReplyHead { term, round, lags, zero } = take(bytes)?;
+            let HeartbeatReplyHeader { term, round, lags, zero } = take(bytes)?;
             all_zero(&zero)?;
             Ok(Message::HeartbeatReply { term: Term(term), round, lags })
         }
         READ_INDEX | READ_INDEX_REPLY => decode_read(kind, bytes),
-        PIECE | PIECE_REPLY => decode_piece(kind, bytes, bodies),
+        CHUNK | CHUNK_REPLY => decode_chunk(kind, bytes, bodies),
         APPEND => {
-            let AppendHead { term, prev_slot, prev_term, commit, round } = take(bytes)?;
+            let AppendHeader { term, prev_slot, prev_term, commit, round } = take(bytes)?;
             Ok(Message::Append {
                 term: Term(term),
                 prev_slot: Slot(prev_slot),
@@ -287,7 +289,7 @@ pub(super) fn decode(
             })
         }
         MARKER => {
-            let MarkerHead { term, slot, slot_term, stamp, has_body, zero } = take(bytes)?;
+            let MarkerHeader { term, slot, slot_term, stamp, has_body, zero } = take(bytes)?;
             all_zero(&zero)?;
             let (term, slot, slot_term, stamp) = (Term(term), Slot(slot), Term(slot_term), Stamp(stamp));
             Ok(Message::Marker { term, slot, slot_term, stamp, members: body_of(has_body, bodies)? })
@@ -301,18 +303,18 @@ pub(super) fn decode(
 fn decode_election(kind: u8, bytes: &mut &[u8]) -> Result<Message, CodecError> {
     match kind {
         VOTE => {
-            let VoteHead { term, last_slot, last_term, pre, transfer, zero } = take(bytes)?;
+            let VoteHeader { term, last_slot, last_term, pre, transfer, zero } = take(bytes)?;
             all_zero(&zero)?;
             let (term, last_slot, last_term) = (Term(term), Slot(last_slot), Term(last_term));
             Ok(Message::Vote { term, last_slot, last_term, pre, transfer })
         }
         VOTE_REPLY => {
-            let VoteReplyHead { term, granted, pre, zero } = take(bytes)?;
+            let VoteReplyHeader { term, granted, pre, zero } = take(bytes)?;
             all_zero(&zero)?;
             Ok(Message::VoteReply { term: Term(term), granted, pre })
         }
         _ => {
-            let TimeoutNowHead { term } = take(bytes)?;
+            let TimeoutNowHeader { term } = take(bytes)?;
             Ok(Message::TimeoutNow { term: Term(term) })
         }
     }
@@ -320,10 +322,10 @@ fn decode_election(kind: u8, bytes: &mut &[u8]) -> Result<Message, CodecError> {
 
 fn decode_read(kind: u8, bytes: &mut &[u8]) -> Result<Message, CodecError> {
     if kind == READ_INDEX {
-        let ReadIndexHead { term, id } = take(bytes)?;
+        let ReadIndexHeader { term, id } = take(bytes)?;
         return Ok(Message::ReadIndex { term: Term(term), id });
     }
-    let ReadIndexReplyHead { term, id, slot, leads, zero } = take(bytes)?;
+    let ReadIndexReplyHeader { term, id, slot, leads, zero } = take(bytes)?;
     all_zero(&zero)?;
     if !leads && slot != 0 {
         return Err(CodecError::Malformed);
@@ -331,50 +333,50 @@ fn decode_read(kind: u8, bytes: &mut &[u8]) -> Result<Message, CodecError> {
     Ok(Message::ReadIndexReply { term: Term(term), id, slot: leads.then_some(Slot(slot)) })
 }
 
-fn decode_piece(kind: u8, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
-    if kind == PIECE_REPLY {
-        let PieceReplyHead { term, slot, next, installed, zero } = take(bytes)?;
+fn decode_chunk(kind: u8, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
+    if kind == CHUNK_REPLY {
+        let ChunkReplyHeader { term, slot, next, installed, zero } = take(bytes)?;
         all_zero(&zero)?;
-        return Ok(Message::PieceReply { term: Term(term), slot: Slot(slot), next, installed });
+        return Ok(Message::ChunkReply { term: Term(term), slot: Slot(slot), next, installed });
     }
-    let head: PieceHead = take(bytes)?;
-    all_zero(&head.zero)?;
-    Ok(Message::Piece {
-        term: Term(head.term),
-        slot: Slot(head.slot),
-        slot_term: Term(head.slot_term),
-        stamp: Stamp(head.stamp),
-        offset: head.offset,
-        total: head.total,
-        body: body_of(head.has_body, bodies)?,
+    let header: ChunkHeader = take(bytes)?;
+    all_zero(&header.zero)?;
+    Ok(Message::Chunk {
+        term: Term(header.term),
+        slot: Slot(header.slot),
+        slot_term: Term(header.slot_term),
+        stamp: Stamp(header.stamp),
+        offset: header.offset,
+        total: header.total,
+        body: body_of(header.has_body, bodies)?,
     })
 }
 
-fn decode_append_reply(head: &AppendReplyHead) -> Result<Message, CodecError> {
-    all_zero(&head.zero)?;
-    let slot = Slot(head.slot);
-    let outcome = match head.outcome {
+fn decode_append_reply(header: &AppendReplyHeader) -> Result<Message, CodecError> {
+    all_zero(&header.zero)?;
+    let slot = Slot(header.slot);
+    let outcome = match header.outcome {
         OutcomeKind::Matched => AppendOutcome::Matched { slot },
         OutcomeKind::Conflict => {
-            AppendOutcome::Conflict { prev_slot: Slot(head.prev_slot), slot, term: Term(head.slot_term) }
+            AppendOutcome::Conflict { prev_slot: Slot(header.prev_slot), slot, term: Term(header.slot_term) }
         }
         OutcomeKind::Stale => AppendOutcome::Stale,
     };
-    let unused = match head.outcome {
-        OutcomeKind::Matched => head.prev_slot | head.slot_term,
+    let unused = match header.outcome {
+        OutcomeKind::Matched => header.prev_slot | header.slot_term,
         OutcomeKind::Conflict => 0,
-        OutcomeKind::Stale => head.prev_slot | head.slot_term | head.slot,
+        OutcomeKind::Stale => header.prev_slot | header.slot_term | header.slot,
     };
     if unused != 0 {
         return Err(CodecError::Malformed);
     }
-    Ok(Message::AppendReply { term: Term(head.term), outcome, round: head.round })
+    Ok(Message::AppendReply { term: Term(header.term), outcome, round: header.round })
 }
 
 pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     match message {
         Message::Append { entries, .. } => entries.iter().for_each(|entry| f(&entry.body)),
-        Message::Piece { body, .. } | Message::Marker { members: body, .. } => f(body),
+        Message::Chunk { body, .. } | Message::Marker { members: body, .. } => f(body),
         _ => {}
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes a [`Record`] as a header and a body, which `log` stores without interpreting them.
 
-use super::codec::{self, CodecError, EntryHead, Heads};
+use super::codec::{self, CodecError, EntryHeader, HeaderBuffer};
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
 use super::pbft::{Note, Vote};
 use super::record::CATALOG_RECORDS;
@@ -10,14 +10,14 @@ use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 #[derive(Archive, Serialize, Deserialize)]
-struct VoteHead {
+struct VoteHeader {
     term: u64,
     vote: u8,
     voted: bool,
     zero: [u8; 6],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct FloorHead {
+struct CompactionHeader {
     term: u64,
     stamp: u64,
 }
@@ -39,7 +39,7 @@ enum NoteKind {
 }
 /// What every note's head begins with.
 #[derive(Archive, Serialize, Deserialize)]
-struct NoteHead {
+struct NoteHeader {
     view: u64,
     kind: NoteKind,
     /// A view has begun; a checkpoint is stable.
@@ -47,11 +47,11 @@ struct NoteHead {
     zero: [u8; 6],
 }
 #[derive(Archive, Serialize, Deserialize)]
-struct DigestHead {
+struct DigestHeader {
     digest: [u8; 32],
 }
 const _: () =
-    assert!(size_of::<super::codec::ArchivedEntryHead>() + size_of::<ArchivedNoteHead>() <= META_MAX);
+    assert!(size_of::<super::codec::ArchivedEntryHeader>() + size_of::<ArchivedNoteHeader>() <= META_MAX);
 
 /// Why a stored record cannot be read although its checksum holds: it was written by another version or a faulty one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -60,7 +60,7 @@ pub enum RecordError {
     #[error(
         "record {ticket} of kind {kind:?} has a malformed header: {why}; it was written by a different or faulty version"
     )]
-    Head {
+    Header {
         /// The record's ticket.
         ticket: Ticket,
         /// The record's kind.
@@ -83,51 +83,51 @@ pub enum RecordError {
 impl Record {
     /// The record as `log` takes it. The body is not copied.
     pub fn store(self, ticket: Ticket) -> Stored {
-        let mut head = Heads::with_capacity(META_MAX);
+        let mut header = HeaderBuffer::with_capacity(META_MAX);
         let (group, kind, place, body) = match self {
             Record::Vote { group, term, vote } => {
                 let (voted, vote) = (vote.is_some(), vote.unwrap_or_default().0);
-                codec::put(&mut head, &VoteHead { term: term.0, vote, voted, zero: [0; 6] });
+                codec::put(&mut header, &VoteHeader { term: term.0, vote, voted, zero: [0; 6] });
                 (group, RecordKind::Vote, Slot::ZERO, Body::EMPTY)
             }
             Record::Entry { group, entry } => {
-                codec::put(&mut head, &EntryHead::of(&entry));
+                codec::put(&mut header, &EntryHeader::of(&entry));
                 (group, RecordKind::Entry, entry.slot, entry.body)
             }
-            Record::Floor { group, slot, term, stamp, reset } => {
-                codec::put(&mut head, &FloorHead { term: term.0, stamp: stamp.0 });
+            Record::Compaction { group, slot, term, stamp, reset } => {
+                codec::put(&mut header, &CompactionHeader { term: term.0, stamp: stamp.0 });
                 (group, if reset { RecordKind::Reset } else { RecordKind::Floor }, slot, Body::EMPTY)
             }
             Record::Marker { group, slot, term, stamp, reset, members } => {
                 return Stored {
                     body: members,
-                    ..Record::Floor { group, slot, term, stamp, reset }.store(ticket)
+                    ..Record::Compaction { group, slot, term, stamp, reset }.store(ticket)
                 };
             }
             Record::Pbft { group, note } => {
                 let kind = kind_of(&note);
-                (group, kind, note.place(), put_note(&mut head, note))
+                (group, kind, note.place(), put_note(&mut header, note))
             }
             Record::Paxos { group, note } => {
-                let (kind, place, body) = codec_paxos::put_note(&mut head, note);
+                let (kind, place, body) = codec_paxos::put_note(&mut header, note);
                 (group, kind, place, body)
             }
             Record::HoneyBadger { group, note } => {
                 let place = note.place();
-                let (kind, body) = codec_honeybadger::put_note(&mut head, note);
+                let (kind, body) = codec_honeybadger::put_note(&mut header, note);
                 (group, kind, place, body)
             }
             // As a vote, so that the log keeps the newest and repeats it in every segment.
             Record::Catalog { body } => (CATALOG_RECORDS, RecordKind::Vote, Slot::ZERO, body),
             Record::Drop { group } => (group, RecordKind::Drop, Slot::ZERO, Body::EMPTY),
         };
-        Stored { ticket, group, kind, place, meta: Meta::new(&head), body }
+        Stored { ticket, group, kind, place, meta: Meta::new(&header), body }
     }
     /// Reads a record back.
     pub fn load(stored: &Stored) -> Result<Record, RecordError> {
-        let mut head = Heads::with_capacity(META_MAX);
-        head.extend_from_slice(stored.meta.bytes());
-        let record = load(stored, &head).map_err(|why| RecordError::Head {
+        let mut header = HeaderBuffer::with_capacity(META_MAX);
+        header.extend_from_slice(stored.meta.bytes());
+        let record = load(stored, &header).map_err(|why| RecordError::Header {
             ticket: stored.ticket,
             kind: stored.kind,
             why,
@@ -138,7 +138,7 @@ impl Record {
             Record::Paxos { note, .. } => note.place(),
             Record::HoneyBadger { note, .. } => note.place(),
             Record::Vote { .. }
-            | Record::Floor { .. }
+            | Record::Compaction { .. }
             | Record::Marker { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => stored.place,
@@ -151,49 +151,49 @@ impl Record {
     }
 }
 
-fn load(stored: &Stored, mut head: &[u8]) -> Result<Record, CodecError> {
+fn load(stored: &Stored, mut header: &[u8]) -> Result<Record, CodecError> {
     let group = stored.group;
     let record = match stored.kind {
         RecordKind::Vote if group == CATALOG_RECORDS => Record::Catalog { body: stored.body.clone() },
         RecordKind::Drop => Record::Drop { group },
         RecordKind::Vote => {
-            let VoteHead { term, vote, voted, zero } = codec::take(&mut head)?;
+            let VoteHeader { term, vote, voted, zero } = codec::take(&mut header)?;
             if zero != [0; 6] || (!voted && vote != 0) {
                 return Err(CodecError::Malformed);
             }
             Record::Vote { group, term: Term(term), vote: voted.then_some(NodeId(vote)) }
         }
         RecordKind::Entry => {
-            let entry: EntryHead = codec::take(&mut head)?;
+            let entry: EntryHeader = codec::take(&mut header)?;
             if entry.has_body() == stored.body.is_empty() {
                 return Err(CodecError::NoBody);
             }
             Record::Entry { group, entry: entry.entry(stored.body.clone())? }
         }
         RecordKind::Floor | RecordKind::Reset => {
-            let FloorHead { term, stamp } = codec::take(&mut head)?;
+            let CompactionHeader { term, stamp } = codec::take(&mut header)?;
             let reset = stored.kind == RecordKind::Reset;
             let (slot, term, stamp) = (stored.place, Term(term), Stamp(stamp));
             match stored.body.is_empty() {
-                true => Record::Floor { group, slot, term, stamp, reset },
+                true => Record::Compaction { group, slot, term, stamp, reset },
                 false => Record::Marker { group, slot, term, stamp, reset, members: stored.body.clone() },
             }
         }
-        RecordKind::Note | RecordKind::View | RecordKind::Value if codec_paxos::is_note(head) => {
-            Record::Paxos { group, note: codec_paxos::take_note(&mut head, stored)? }
+        RecordKind::Note | RecordKind::View | RecordKind::Value if codec_paxos::is_note(header) => {
+            Record::Paxos { group, note: codec_paxos::take_note(&mut header, stored)? }
         }
-        RecordKind::Note | RecordKind::Value if codec_honeybadger::is_note(head) => {
-            Record::HoneyBadger { group, note: codec_honeybadger::take_note(&mut head, stored)? }
+        RecordKind::Note | RecordKind::Value if codec_honeybadger::is_note(header) => {
+            Record::HoneyBadger { group, note: codec_honeybadger::take_note(&mut header, stored)? }
         }
         RecordKind::Note | RecordKind::View | RecordKind::Value => {
-            let note = take_note(&mut head, stored)?;
+            let note = take_note(&mut header, stored)?;
             if kind_of(&note) != stored.kind {
                 return Err(CodecError::Malformed);
             }
             Record::Pbft { group, note }
         }
     };
-    if head.is_empty() { Ok(record) } else { Err(CodecError::Trailing(head.len())) }
+    if header.is_empty() { Ok(record) } else { Err(CodecError::Trailing(header.len())) }
 }
 
 /// What a note does to the places of its group.
@@ -206,27 +206,27 @@ fn kind_of(note: &Note) -> RecordKind {
 }
 
 /// Appends a note's head and gives back its body.
-fn put_note(head: &mut Heads, note: Note) -> Body {
+fn put_note(header: &mut HeaderBuffer, note: Note) -> Body {
     let mut begin = |kind, view: View, flag| {
-        codec::put(head, &NoteHead { view: view.0, kind, flag, zero: [0; 6] });
+        codec::put(header, &NoteHeader { view: view.0, kind, flag, zero: [0; 6] });
     };
     let vote = match note {
         Note::View { view, active, proof } => {
             begin(NoteKind::View, view, active);
             return proof;
         }
-        Note::Epoch { charter, .. } => {
+        Note::Epoch { certificate, .. } => {
             begin(NoteKind::Epoch, View::ZERO, false);
-            return charter;
+            return certificate;
         }
         Note::PrePrepared { view, entry } => {
             begin(NoteKind::PrePrepared, view, false);
-            codec::put(head, &EntryHead::of(&entry));
+            codec::put(header, &EntryHeader::of(&entry));
             return entry.body;
         }
         Note::Learned { entry } => {
             begin(NoteKind::Learned, View::ZERO, false);
-            codec::put(head, &EntryHead::of(&entry));
+            codec::put(header, &EntryHeader::of(&entry));
             return entry.body;
         }
         Note::Assigned { view, vote } => {
@@ -250,12 +250,12 @@ fn put_note(head: &mut Heads, note: Note) -> Body {
             vote
         }
     };
-    codec::put(head, &DigestHead { digest: vote.digest.0 });
+    codec::put(header, &DigestHeader { digest: vote.digest.0 });
     Body::EMPTY
 }
 
-fn take_note(head: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
-    let NoteHead { view, kind, flag, zero } = codec::take(head)?;
+fn take_note(header: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
+    let NoteHeader { view, kind, flag, zero } = codec::take(header)?;
     codec::all_zero(&zero)?;
     let view = View(view);
     if !matches!(kind, NoteKind::View | NoteKind::Checkpoint | NoteKind::Kept) && flag {
@@ -266,10 +266,10 @@ fn take_note(head: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
     }
     if let NoteKind::Epoch = kind {
         let since = stored.place.0.checked_sub(1).map(Slot).ok_or(CodecError::Malformed)?;
-        return Ok(Note::Epoch { since, charter: stored.body.clone() });
+        return Ok(Note::Epoch { since, certificate: stored.body.clone() });
     }
     if let NoteKind::PrePrepared | NoteKind::Learned = kind {
-        let entry: EntryHead = codec::take(head)?;
+        let entry: EntryHeader = codec::take(header)?;
         if entry.has_body() == stored.body.is_empty() {
             return Err(CodecError::NoBody);
         }
@@ -277,7 +277,7 @@ fn take_note(head: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
         let is_learned = matches!(kind, NoteKind::Learned);
         return Ok(if is_learned { Note::Learned { entry } } else { Note::PrePrepared { view, entry } });
     }
-    let DigestHead { digest } = codec::take(head)?;
+    let DigestHeader { digest } = codec::take(header)?;
     let vote = Vote { slot: stored.place, digest: Digest(digest) };
     if let NoteKind::Checkpoint | NoteKind::Kept | NoteKind::Passed = kind {
         let slot = stored.place.0.checked_sub(1).map(Slot).ok_or(CodecError::Malformed)?;

@@ -35,7 +35,7 @@ impl Marker {
     /// It as an unsigned batch of the node `from`. `number` must rise.
     pub fn batch(self, from: Origin, number: u64) -> Batch {
         let (origin, sequence) = (Origin { lane: LANE, ..from }, 3 * number + self as u64);
-        Batch { origin, sequence, floor: sequence, body: Body::EMPTY, ..Batch::default() }
+        Batch { origin, sequence, min_pending: sequence, body: Body::EMPTY, ..Batch::default() }
     }
 }
 

@@ -37,7 +37,7 @@ pub struct Entry {
     /// The batch's number within the origin's life, from 1.
     pub sequence: u64,
     /// Sequences below it are settled or abandoned at the origin. Invariant: `floor <= sequence`.
-    pub floor: u64,
+    pub min_pending: u64,
     /// The proposer's memory limit for the group in MiB, or 0 for none. It is logged, so that a replay refuses the same commands after
     /// the setting has changed.
     pub memory_mib_max: u32,
@@ -53,7 +53,7 @@ pub struct Batch {
     /// Its number within the origin's life, from 1.
     pub sequence: u64,
     /// The lowest sequence that was still unsettled at its origin when this batch was made (see [`Entry`]).
-    pub floor: u64,
+    pub min_pending: u64,
     /// Upper bound of the logical bytes by which the commands can make a store grow. Travels to the leader, is not logged.
     pub growth: u64,
     /// The origin's signature, where the group's protocol asks for one (`bft::signed_batch`).

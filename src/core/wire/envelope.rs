@@ -10,7 +10,7 @@
 
 use super::frame::{HEADER_BYTES, Header};
 use crate::crypto::DirectionKeys;
-use crate::crypto::tag::{CIPHER_OVERHEAD, ContentKey};
+use crate::crypto::link_keys::{CIPHER_OVERHEAD, ContentKey};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -76,8 +76,8 @@ pub(super) fn decrypt(keys: &DirectionKeys, header: &Header, frame: &mut [u8]) -
 mod tests {
     use super::*;
     use crate::base::{Body, GroupId, NodeId};
-    use crate::crypto::tag::{LinkKeys, switch_to_aes, use_envelopes};
-    use crate::wire::frame::{FrameError, Lane};
+    use crate::crypto::link_keys::{LinkKeys, switch_to_aes, use_envelopes};
+    use crate::wire::frame::{FrameError, Priority};
     use crate::wire::{Message, forward, opener::Opener, sealer::Sealer};
 
     fn keys(secret: u8) -> LinkKeys {
@@ -99,8 +99,8 @@ mod tests {
             Link(Sealer::new(NodeId(1), keys.send), Opener::new(NodeId(1), keys.receive))
         }
         fn seal(&mut self, message: &Message, shared: &mut SharedBodies) -> Vec<Bytes> {
-            self.0.push(Lane::Bulk, GroupId(1), message).unwrap();
-            self.0.seal_sharing(Lane::Bulk, shared).parts
+            self.0.push(Priority::Bulk, GroupId(1), message).unwrap();
+            self.0.seal_sharing(Priority::Bulk, shared).parts
         }
         /// Returns the frame's last part.
         fn carry(&mut self, message: &Message, shared: &mut SharedBodies) -> Bytes {
@@ -117,7 +117,7 @@ mod tests {
         for (keys, tag_bytes) in [(keys(1), CIPHER_OVERHEAD), (switch_to_aes(keys(1)), 0)] {
             let (margin, mut link) = (2 * overhead(&keys.send), Link::new(use_envelopes(keys)));
             for length in BODY_BYTES_MIN - margin..BODY_BYTES_MIN + margin {
-                link.0.renew(Lane::Bulk);
+                link.0.renew(Priority::Bulk);
                 let last = link.carry(&message(7, length), &mut SharedBodies::default());
                 assert_eq!(last.len() == length + tag_bytes, BODY_BYTES_MIN <= length);
             }

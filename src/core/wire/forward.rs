@@ -76,7 +76,7 @@ pub enum Message {
     /// The newest committed members of group 1 that the sender knows, when they change and when a link comes up. Sent only where
     /// members change by joint consensus, so from feature level 3 on.
     Members {
-        /// An encoded `roster::Notice`.
+        /// An encoded `current_membership::Notice`.
         body: Body,
     },
     /// A probe, or a message between the admin threads of two nodes. Sent from feature level 3 on.

@@ -22,7 +22,7 @@
 //! authenticates the header's fields. Long bodies are encrypted separately; see [`super::envelope`].
 
 use super::Message;
-use super::codec::{CodecError, HEAD_ALIGN};
+use super::codec::{CodecError, HEADER_ALIGN};
 use super::{pbft, raft};
 use crate::base::NodeId;
 use crate::limits::NODES_MAX;
@@ -47,7 +47,7 @@ pub(crate) use crate::limits::REPLY_FRAME_BYTES_MAX;
 pub use crate::limits::{
     FRAME_BODIES_MAX as BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FRAME_MESSAGES_MAX as MESSAGES_MAX,
 };
-const _: () = assert!(HEADER_BYTES.is_multiple_of(HEAD_ALIGN) && TABLE_LINE.is_multiple_of(HEAD_ALIGN));
+const _: () = assert!(HEADER_BYTES.is_multiple_of(HEADER_ALIGN) && TABLE_LINE.is_multiple_of(HEADER_ALIGN));
 
 /// Bytes of the largest frame to this one. A member holds no more of a peer's; a native client has asked for what is longer.
 pub fn bytes_max(to: NodeId) -> usize {
@@ -57,40 +57,42 @@ pub fn bytes_max(to: NodeId) -> usize {
 /// Which queue of a link a message takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Lane {
+pub enum Priority {
     /// What keeps leaders known and windows moving: votes, heartbeats, replies. No bodies. Never dropped for the sake of bulk.
     Urgent = 0,
     /// Messages that carry data. Urgent frames may overtake them.
     Bulk = 1,
 }
 
-impl Lane {
+impl Priority {
     /// Both, urgent first.
-    pub const ALL: [Lane; 2] = [Lane::Urgent, Lane::Bulk];
+    pub const ALL: [Priority; 2] = [Priority::Urgent, Priority::Bulk];
 
     /// The lane of a message: bulk if its kind can carry data and it does.
-    pub fn of(message: &Message) -> Lane {
+    pub fn of(message: &Message) -> Priority {
         match message {
-            Message::Raft(raft::Message::Append { entries, .. }) if entries.is_empty() => Lane::Urgent,
-            Message::Raft(raft::Message::Append { .. } | raft::Message::Piece { .. }) => Lane::Bulk,
+            Message::Raft(raft::Message::Append { entries, .. }) if entries.is_empty() => Priority::Urgent,
+            Message::Raft(raft::Message::Append { .. } | raft::Message::Chunk { .. }) => Priority::Bulk,
             Message::Forward(
                 super::forward::Message::Batch { .. }
                 | super::forward::Message::Read { .. }
                 | super::forward::Message::StaleRead { .. }
                 | super::forward::Message::Compare { .. },
-            ) => Lane::Bulk,
-            Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => Lane::Bulk,
+            ) => Priority::Bulk,
+            Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => {
+                Priority::Bulk
+            }
             // A status must not overtake the updates that it counts.
-            Message::Eventual(_) => Lane::Bulk,
-            Message::Pbft(message) => Lane::of_pbft(message),
-            Message::HoneyBadger(message) if message.is_bulk() => Lane::Bulk,
-            Message::Paxos(message) if message.kind.is_bulk() => Lane::Bulk,
+            Message::Eventual(_) => Priority::Bulk,
+            Message::Pbft(message) => Priority::of_pbft(message),
+            Message::HoneyBadger(message) if message.is_bulk() => Priority::Bulk,
+            Message::Paxos(message) if message.kind.is_bulk() => Priority::Bulk,
             Message::Raft(_) | Message::Paxos(_) | Message::HoneyBadger(_) | Message::Forward(_) => {
-                Lane::Urgent
+                Priority::Urgent
             }
         }
     }
-    fn of_pbft(message: &pbft::Message) -> Lane {
+    fn of_pbft(message: &pbft::Message) -> Priority {
         match message {
             pbft::Message::PrePrepare { .. }
             | pbft::Message::ViewChange(_)
@@ -100,22 +102,22 @@ impl Lane {
             | pbft::Message::Request { .. }
             | pbft::Message::Shown { .. }
             | pbft::Message::Accuse { .. }
-            | pbft::Message::Charter(_)
-            | pbft::Message::Piece { .. } => Lane::Bulk,
-            pbft::Message::PieceWant { ranges, .. } if !ranges.is_empty() => Lane::Bulk,
+            | pbft::Message::EpochCertificate(_)
+            | pbft::Message::Chunk { .. } => Priority::Bulk,
+            pbft::Message::ChunkRequest { ranges, .. } if !ranges.is_empty() => Priority::Bulk,
             // Votes may overtake the pre-prepare that they are about: they are kept until it comes.
             pbft::Message::Prepare { .. }
             | pbft::Message::Commit { .. }
-            | pbft::Message::Ballot(_)
+            | pbft::Message::MacVotes(_)
             | pbft::Message::Collected(_)
             | pbft::Message::Checkpoint { .. }
-            | pbft::Message::Succession(_)
+            | pbft::Message::EpochVote(_)
             | pbft::Message::CosignedCheckpoint { .. }
-            | pbft::Message::CosignedSuccession(..)
+            | pbft::Message::CosignedEpochVote(..)
             | pbft::Message::Status(_)
             | pbft::Message::Idle { .. }
             | pbft::Message::Want { .. }
-            | pbft::Message::PieceWant { .. } => Lane::Urgent,
+            | pbft::Message::ChunkRequest { .. } => Priority::Urgent,
         }
     }
     /// Whether an urgent message must not overtake bulk ones that wait: an append without entries says where the receiver's log
@@ -172,7 +174,7 @@ pub enum FrameError {
     },
     /// Not made by the peer of this link, or changed on the way.
     #[error("the frame failed authentication: it is not from this peer, or was altered in transit")]
-    Tag,
+    Mac,
     /// A frame was repeated, lost or overtaken.
     #[error("frame counter is {found}, expected {expected}: a frame was repeated, lost or reordered")]
     Counter {
@@ -205,9 +207,9 @@ pub struct Header {
     /// The number of bodies in the frame.
     pub bodies: usize,
     /// The total size of the message headers, in bytes.
-    pub heads: usize,
+    pub headers_len: usize,
     /// The frame's priority.
-    pub lane: Lane,
+    pub priority: Priority,
     /// Whether what follows the header is hidden.
     pub encrypted: bool,
     /// The node that sent the frame.
@@ -215,7 +217,7 @@ pub struct Header {
     /// Its number in its direction and lane, from 0.
     pub counter: u64,
     /// Over everything but the bodies.
-    pub tag: [u8; 32],
+    pub mac: [u8; 32],
 }
 
 impl Header {
@@ -233,10 +235,10 @@ impl Header {
             length: u32_at(8) as usize,
             messages: u16_at(12).into(),
             bodies: u16_at(14).into(),
-            heads: u32_at(16) as usize,
-            lane: match bytes[6] {
-                0 => Lane::Urgent,
-                1 => Lane::Bulk,
+            headers_len: u32_at(16) as usize,
+            priority: match bytes[6] {
+                0 => Priority::Urgent,
+                1 => Priority::Bulk,
                 found => return Err(FrameError::Field { field: "lane", found }),
             },
             encrypted: match bytes[7] {
@@ -246,7 +248,7 @@ impl Header {
             },
             from: NodeId(bytes[20]),
             counter: u64::from_le_bytes(bytes[24..32].try_into().expect("eight bytes")),
-            tag: bytes[HEADER_BOUND..].try_into().expect("32 bytes"),
+            mac: bytes[HEADER_BOUND..].try_into().expect("32 bytes"),
         };
         if let Some(found) = bytes[21..24].iter().copied().find(|byte| *byte != 0) {
             return Err(FrameError::Field { field: "reserved", found });
@@ -258,7 +260,7 @@ impl Header {
             ("frame bytes", self.length, REPLY_FRAME_BYTES_MAX),
             ("messages", self.messages, MESSAGES_MAX),
             ("bodies", self.bodies, BODIES_MAX),
-            ("header bytes", self.heads, FRAME_BYTES_MAX),
+            ("header bytes", self.headers_len, FRAME_BYTES_MAX),
         ];
         for (what, found, limit) in limits {
             if limit < found {
@@ -266,7 +268,7 @@ impl Header {
             }
         }
         let sections = HEADER_BYTES + self.front();
-        if self.length < sections || !self.heads.is_multiple_of(HEAD_ALIGN) {
+        if self.length < sections || !self.headers_len.is_multiple_of(HEADER_ALIGN) {
             return Err(FrameError::Length { sections, length: self.length });
         }
         Ok(self)
@@ -276,24 +278,24 @@ impl Header {
         let mut bytes = [0; HEADER_BOUND];
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[4..6].copy_from_slice(&VERSION.to_le_bytes());
-        bytes[6] = self.lane as u8;
+        bytes[6] = self.priority as u8;
         bytes[7] = self.encrypted.into();
         bytes[8..12].copy_from_slice(&(self.length as u32).to_le_bytes());
         bytes[12..14].copy_from_slice(&(self.messages as u16).to_le_bytes());
         bytes[14..16].copy_from_slice(&(self.bodies as u16).to_le_bytes());
-        bytes[16..20].copy_from_slice(&(self.heads as u32).to_le_bytes());
+        bytes[16..20].copy_from_slice(&(self.headers_len as u32).to_le_bytes());
         bytes[20] = self.from.0;
         bytes[24..32].copy_from_slice(&self.counter.to_le_bytes());
         bytes
     }
     /// Bytes of table and heads.
     pub(super) fn front(&self) -> usize {
-        self.bodies * TABLE_LINE + self.heads
+        self.bodies * TABLE_LINE + self.headers_len
     }
     /// What the cipher must never see twice under one key.
     pub(super) fn nonce(&self) -> u64 {
         assert!(self.counter < 1 << 63);
-        (self.lane as u64) << 63 | self.counter
+        (self.priority as u64) << 63 | self.counter
     }
 }
 
@@ -310,12 +312,12 @@ mod tests {
             length: 4096,
             messages: 3,
             bodies: 2,
-            heads: 160,
-            lane: Lane::Bulk,
+            headers_len: 160,
+            priority: Priority::Bulk,
             encrypted: true,
             from: NodeId(5),
             counter: 77,
-            tag: [9; 32],
+            mac: [9; 32],
         };
         let bytes = |header: &Header| {
             let mut bytes = [9; HEADER_BYTES];
@@ -351,10 +353,10 @@ mod tests {
                 round: 0,
             })
         };
-        assert_eq!(Lane::of(&append(vec![])), Lane::Urgent);
-        assert_eq!(Lane::of(&append(vec![Entry::default()])), Lane::Bulk);
+        assert_eq!(Priority::of(&append(vec![])), Priority::Urgent);
+        assert_eq!(Priority::of(&append(vec![Entry::default()])), Priority::Bulk);
         let batch = crate::wire::Batch { body: Body::new(Bytes::from_static(b"x")), ..Default::default() };
-        assert_eq!(Lane::of(&forward::Message::Batch { batch, attempt: 0 }.into()), Lane::Bulk);
-        assert_eq!(Lane::of(&raft::Message::TimeoutNow { term: Term(1) }.into()), Lane::Urgent);
+        assert_eq!(Priority::of(&forward::Message::Batch { batch, attempt: 0 }.into()), Priority::Bulk);
+        assert_eq!(Priority::of(&raft::Message::TimeoutNow { term: Term(1) }.into()), Priority::Urgent);
     }
 }

@@ -78,7 +78,7 @@ impl Selection {
     /// Whether the next `push` for `group` will succeed.
     #[inline]
     pub fn has_space<T>(&self, ring: &mut Producer<T>, group: GroupId) -> bool {
-        usize::from(self.0 != group) < ring.room()
+        usize::from(self.0 != group) < ring.space()
     }
 
     /// Takes the next value and its group. It never returns a selector.

@@ -45,7 +45,7 @@ pub struct Hello {
     /// `CAPABILITY_*`. Unknown bits are ignored.
     pub capabilities: u64,
     /// Which of its lives this is.
-    pub boot: u64,
+    pub incarnation: u64,
 }
 
 /// Why a connection is turned down.
@@ -67,7 +67,7 @@ pub enum RefusalCode {
     /// The cryptographic handshake did not open.
     Handshake = 7,
     /// The node is in an earlier life than one that was met before: it has forgotten what it promised since.
-    Life = 8,
+    StaleIncarnation = 8,
     /// The member does not support the group's feature level.
     Level = 9,
 }
@@ -79,7 +79,7 @@ const CODES: [RefusalCode; 9] = [
     RefusalCode::Direction,
     RefusalCode::Key,
     RefusalCode::Handshake,
-    RefusalCode::Life,
+    RefusalCode::StaleIncarnation,
     RefusalCode::Level,
 ];
 
@@ -226,7 +226,7 @@ impl Hello {
         out.extend_from_slice(&self.cluster.0);
         out.extend_from_slice(&self.fingerprint.0);
         out.extend_from_slice(&self.capabilities.to_le_bytes());
-        out.extend_from_slice(&self.boot.to_le_bytes());
+        out.extend_from_slice(&self.incarnation.to_le_bytes());
     }
     fn decode(content: &[u8]) -> Option<Packet> {
         let version = u16::from_le_bytes(*content.first_chunk()?);
@@ -241,7 +241,7 @@ impl Hello {
                 cluster: ClusterId(content[8..24].try_into().expect("16 bytes")),
                 fingerprint: Fingerprint(content[24..56].try_into().expect("32 bytes")),
                 capabilities: u64_at(56),
-                boot: u64_at(64),
+                incarnation: u64_at(64),
             })
         })
     }
@@ -263,7 +263,7 @@ mod tests {
             cluster: ClusterId([1; 16]),
             fingerprint: Fingerprint([2; 32]),
             capabilities: CAPABILITY_ENCRYPT,
-            boot: 9,
+            incarnation: 9,
         };
         vec![
             Packet::Hello(hello),

@@ -160,7 +160,7 @@ impl Message {
         }
     }
     /// Whether the receiver may have to log much because of it.
-    pub(super) fn takes_room(&self) -> bool {
+    pub(super) fn needs_log_space(&self) -> bool {
         matches!(self, Message::Step { .. } | Message::Entries { .. }) && self.is_bulk()
     }
 }

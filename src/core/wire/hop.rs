@@ -15,13 +15,13 @@
 //! client that submitted it.
 
 use super::compare::{Command, Report};
-use super::frame::Lane;
-use super::members::Voices;
+use super::frame::Priority;
+use super::members::VoterSet;
 use super::sealer::Sealed;
 use super::{Entry, Message};
 use crate::base::{
-    Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Number, Origin, ReadMode, Slot, Stamp, Term,
-    Ticket,
+    Body, Digest, GroupId, Instant, JobId, NodeId, NodeSet, Origin, ReadMode, SharedCounter, Slot, Stamp,
+    Term, Ticket,
 };
 use crate::crypto::DirectionKeys;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub use super::opened::Opened;
 
 /// The metadata of a snapshot. A core that installs the snapshot needs it, because it has not seen the entries that produced the state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct StateHead {
+pub struct SnapshotMeta {
     /// The group's members, as [`super::members::Members`] encodes them. It is empty if they have never changed.
     pub members: Body,
     /// For each origin, the sequence number of its last batch that took effect.
@@ -122,7 +122,7 @@ pub struct SealedFrame {
     /// The link whose keys authenticated the frame.
     pub link: LinkId,
     /// The priority queue in which the frame waits.
-    pub lane: Lane,
+    pub priority: Priority,
     /// The encoded and authenticated frame.
     pub sealed: Sealed,
 }
@@ -156,31 +156,31 @@ pub enum LinkEvent {
 /// The feedback about one peer that flows between the network agents and the replica. Each field is a shared counter, of which only the
 /// latest value matters.
 #[derive(Clone, Debug, Default)]
-pub struct PeerNumbers {
+pub struct PeerCounters {
     /// Increases when the link is reestablished or a message for the peer is dropped, so earlier messages may be lost. The replica reads
     /// it.
-    pub lost: Number,
+    pub lost: SharedCounter,
     /// The bytes of frames that have left `tx`, summed over all links to the peer. `seal` reads it to bound the backlog.
-    pub left: Number,
+    pub left: SharedCounter,
     /// The last link that delivered an invalid frame. `rx` reads it and closes that link.
-    pub refused: Number,
+    pub refused: SharedCounter,
     /// The last link on which nothing more could be sent. `rx` reads it and closes that link.
-    pub stalled: Number,
+    pub stalled: SharedCounter,
     /// The time (`base::Instant`) until which the replica blocks the peer for flooding. `rx` reads it and allows no link until then.
-    pub barred: Number,
+    pub blocked_until: SharedCounter,
     /// The highest feature level that the peer supports, or 0 while there is no link. `rx` writes it.
-    pub level: Number,
+    pub level: SharedCounter,
     /// The peer's wall clock minus this node's monotonic clock, in milliseconds and wrapping. It is 0 while unknown.
-    pub clock_offset: Number,
+    pub clock_offset: SharedCounter,
     /// The peer's incarnation on its latest link. It is set before any `position` of that incarnation.
-    pub incarnation: Number,
+    pub incarnation: SharedCounter,
     /// The highest durable log position that the peer has reported.
-    pub position: Number,
+    pub position: SharedCounter,
     /// The generation (`members::MemberId`) of the member that `incarnation` and `position` describe.
-    pub generation: Number,
+    pub generation: SharedCounter,
 }
 
-impl PeerNumbers {
+impl PeerCounters {
     /// The peer's wall clock at `now`, if it is known.
     pub fn clock(&self, now: Instant) -> Option<Stamp> {
         let offset = self.clock_offset.get();
@@ -207,13 +207,13 @@ impl PeerNumbers {
 
 /// A follower's replication progress as its leader sees it, for reports to clients and operators. The replica updates it about every 50 ms.
 #[derive(Clone, Debug, Default)]
-pub struct FollowerNumbers {
+pub struct FollowerCounters {
     /// The last slot up to which the follower's durable log matches the leader's (Raft's `matchIndex`).
-    pub matched: Number,
+    pub matched: SharedCounter,
     /// When the follower last replied, by this node's clock (`base::Instant`).
-    pub heard: Number,
+    pub heard: SharedCounter,
     /// It is 1 while the follower is sent a snapshot, because the entries that it needs have been compacted.
-    pub restored: Number,
+    pub restored: SharedCounter,
 }
 
 /// replica -> seal: a message that may be sent now. One turn's messages for the same peer share a frame.
@@ -371,7 +371,7 @@ pub enum Answer {
         /// When the replies were produced.
         made: Instant,
         /// The epoch in which the batch took effect, with its voters. It is `None` in the initial epoch, whose members no state records.
-        voices: Option<Voices>,
+        voices: Option<VoterSet>,
     },
     /// The concatenated replies to a batch of reads.
     Read {
@@ -580,7 +580,7 @@ pub enum Keep {
     End,
     /// A chunk of the leader's snapshot, which the manager stages. Once the snapshot is complete and verified, the manager makes it
     /// durable, passes it to the store and answers with `Kept::Installed`.
-    Piece {
+    PeerChunk {
         /// The snapshot that the chunk belongs to.
         id: SnapshotId,
         /// The chunk's offset, in bytes. An offset of 0 restarts the transfer.
@@ -662,7 +662,7 @@ pub enum Kept {
         /// The snapshot's size, in bytes.
         bytes: u64,
         /// The snapshot's membership and client sessions.
-        head: StateHead,
+        meta: SnapshotMeta,
     },
     /// Chunks of the leader's snapshot did not reach the disk, because of a full ring, a full disk or corruption. The transfer must resume
     /// at `next`, where 0 restarts it.
@@ -702,7 +702,7 @@ pub enum Kept {
         /// The group that is read from.
         group: GroupId,
         /// The snapshot, its size, the chunk's offset and the chunk's bytes. It is `None` if the snapshot no longer exists.
-        piece: Option<(SnapshotId, u64, u64, Body)>,
+        chunk: Option<(SnapshotId, u64, u64, Body)>,
     },
 }
 

@@ -1,10 +1,12 @@
 //! The encodings that only a post-quantum cluster uses.
 
-use super::frame::Lane;
+use super::frame::Priority;
 use super::hello::Packet;
 use super::members::{Member, Membership};
 use super::opener::Opener;
-use super::pbft::{Accusation, Change, EpochCertificate, Message, NewView, Proof, Succession, Vote, Words};
+use super::pbft::{
+    Accusation, Change, EpochCertificate, EpochVote, Message, NewView, Proof, SignedProposals, Vote,
+};
 use super::sealer::Sealer;
 use crate::base::hex::to_hex;
 use crate::base::{Body, Digest, GROUP_ONE, NodeId, Slot, View};
@@ -17,8 +19,8 @@ fn messages() -> Vec<Message> {
     let (node, stable) = (NodeId(2), Slot(8));
     let change =
         Change { view, node, stable, checkpoints, prepared, accepted, signature, cosignature: cosignature() };
-    let words = Words { view, votes: vec![vote], signature, cosignature: cosignature() };
-    assert_eq!(Words::decode(&words.encode()).as_ref(), Some(&words));
+    let proposals = SignedProposals { view, votes: vec![vote], signature, cosignature: cosignature() };
+    assert_eq!(SignedProposals::decode(&proposals.encode()).as_ref(), Some(&proposals));
     let proof = Proof::Checkpoints((vote, signature), (vote, signature));
     let accusation =
         Accusation { group: GROUP_ONE, accused: node, proof, cosignatures: vec![cosignature(); 2] };
@@ -29,17 +31,17 @@ fn messages() -> Vec<Message> {
     let (signatures, cosignatures) = (vec![(node, signature)], vec![cosignature()]);
     vec![
         Message::checkpoint(vote, HybridSignature { classical: signature, cosignature: cosignature() }, true),
-        Message::CosignedSuccession(
-            Succession { epoch: 1, vote, members: vote.digest, signature },
+        Message::CosignedEpochVote(
+            EpochVote { epoch: 1, vote, members: vote.digest, signature },
             cosignature(),
         ),
         Message::ViewChange(change.clone()),
         Message::NewView(
             NewView { view, changes: vec![change], signature, cosignature: cosignature() }.into(),
         ),
-        Message::Shown { words: Body::new(words.encode()) },
+        Message::Shown { proposals: Body::new(proposals.encode()) },
         Message::Accuse { proof: Body::new(accusation.encode()) },
-        Message::Charter(EpochCertificate { vote, membership, signatures, cosignatures }),
+        Message::EpochCertificate(EpochCertificate { vote, membership, signatures, cosignatures }),
     ]
 }
 
@@ -50,12 +52,12 @@ fn cosigned_messages_and_renewed_frames_keep_their_encoding() {
     let (mut sealer, mut opener) = (Sealer::new(NodeId(3), keys()), Opener::new(NodeId(3), keys()));
     let mut frames = Vec::new();
     for message in messages().into_iter().map(super::Message::from) {
-        sealer.push(Lane::Bulk, GROUP_ONE, &message).unwrap();
+        sealer.push(Priority::Bulk, GROUP_ONE, &message).unwrap();
         let sealed = if frames.is_empty() {
-            sealer.seal(Lane::Bulk)
+            sealer.seal(Priority::Bulk)
         } else {
-            sealer.renew(Lane::Bulk);
-            sealer.seal(Lane::Bulk)
+            sealer.renew(Priority::Bulk);
+            sealer.seal(Priority::Bulk)
         };
         let (frame, mut opened) = (sealed.parts.concat(), Vec::new());
         opener.open(frame.clone().into(), &mut opened).unwrap();

@@ -42,7 +42,12 @@ impl Vote {
     }
     /// The vote as an unsigned batch.
     pub fn batch(&self) -> Batch {
-        Batch { origin: self.origin(), sequence: self.sequence(), floor: self.sequence(), ..Batch::default() }
+        Batch {
+            origin: self.origin(),
+            sequence: self.sequence(),
+            min_pending: self.sequence(),
+            ..Batch::default()
+        }
     }
     /// The vote that a batch or a row of the session table stands for, if it is one.
     pub fn of(origin: Origin, sequence: u64) -> Option<Vote> {

@@ -1,4 +1,4 @@
-//! The replicated membership of a group. An [`Amendment`] is a reconfiguration request:
+//! The replicated membership of a group. An [`ReconfigRequest`] is a reconfiguration request:
 //! the operator signs it, the log orders it like any batch, and it lists the whole next [`Membership`].
 //! [`Members`] is the membership as the replicated state holds it.
 //!
@@ -134,7 +134,7 @@ impl Member {
 
 /// Whose word counts in an epoch, and how many of them may lie.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Voices {
+pub struct VoterSet {
     /// The epoch's number.
     pub epoch: u64,
     /// The members that vote in this epoch.
@@ -147,7 +147,7 @@ pub struct Voices {
 /// worth something in one place only: the cluster that it names, the group that its batch's signature names, and there as what follows
 /// the epoch before its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Amendment {
+pub struct ReconfigRequest {
     /// The cluster for which the request is valid.
     pub cluster: ClusterId,
     /// The group's window and the distance of its checkpoints, by which the slot is found at which it takes effect. Replicas order
@@ -169,7 +169,7 @@ pub struct Signed {
     /// Of two for one epoch the later has the higher one.
     number: u64,
     signature: Signature,
-    amendment: Vec<u8>,
+    reconfig: Vec<u8>,
 }
 
 /// What a state knows of its members: nothing in epoch 0.
@@ -228,8 +228,8 @@ impl Membership {
         NodeSet(self.nodes().0 | self.retired.0).iter().find(is_reused)
     }
     /// Returns the voter set of this membership.
-    pub fn voices(&self) -> Voices {
-        Voices { epoch: self.epoch, nodes: self.nodes(), faulty: self.faulty }
+    pub fn voter_set(&self) -> VoterSet {
+        VoterSet { epoch: self.epoch, nodes: self.nodes(), faulty: self.faulty }
     }
     /// Everybody whose signature counts: members, native clients and the operator.
     pub fn signing_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
@@ -352,21 +352,21 @@ impl Member {
     }
 }
 
-impl Amendment {
+impl ReconfigRequest {
     /// The operator's batch, not signed. Each epoch's amendments count as a life of the operator's own.
     pub fn batch(&self, number: u64) -> Batch {
         let origin = Origin { node: OPERATOR, lane: 0, boot: self.membership.epoch };
         let body = Body::new(self.encode().into());
-        Batch { origin, sequence: number, floor: number, body, ..Batch::default() }
+        Batch { origin, sequence: number, min_pending: number, body, ..Batch::default() }
     }
-    /// The batch with the operator's signature of [`Amendment::batch`]. A batch has no field for the cosignature, so it ends the body.
+    /// The batch with the operator's signature of [`ReconfigRequest::batch`]. A batch has no field for the cosignature, so it ends the body.
     pub fn batch_with(&self, number: u64, signature: &HybridSignature) -> Batch {
         let body = Body::new([&self.encode(), signature.cosignature.bytes()].concat().into());
         Batch { signature: signature.classical, body, ..self.batch(number) }
     }
     /// Whether the operator in `keys` has signed a batch for this group.
     pub(crate) fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
-        let Some((_, cosignature)) = Amendment::split(batch.body.bytes()) else { return false };
+        let Some((_, cosignature)) = ReconfigRequest::split(batch.body.bytes()) else { return false };
         let length = batch.body.len() - cosignature.bytes().len();
         let request = Batch { body: Body::new(batch.body.bytes().slice(..length)), ..batch.clone() };
         keys.verify_both(OPERATOR, &signed_batch(group, &request), &batch.signature, &cosignature)
@@ -380,17 +380,17 @@ impl Amendment {
         out
     }
     /// Reads it back. `None` when no group could be so.
-    pub fn decode(bytes: &[u8]) -> Option<Amendment> {
-        Amendment::split(bytes).map(|(amendment, _)| amendment)
+    pub fn decode(bytes: &[u8]) -> Option<ReconfigRequest> {
+        ReconfigRequest::split(bytes).map(|(reconfig, _)| reconfig)
     }
-    fn split(mut bytes: &[u8]) -> Option<(Amendment, Cosignature)> {
+    fn split(mut bytes: &[u8]) -> Option<(ReconfigRequest, Cosignature)> {
         let cluster = ClusterId(array(&mut bytes)?);
         let window = u64::from_le_bytes(array(&mut bytes)?);
         let checkpoint_every = u64::from_le_bytes(array(&mut bytes)?);
         let membership = Membership::take(&mut bytes)?;
         let cosignature = Cosignature::from_bytes(bytes)?;
         let whole = 0 < checkpoint_every && (window == 0 || !membership.has_roles());
-        whole.then_some((Amendment { cluster, window, checkpoint_every, membership }, cosignature))
+        whole.then_some((ReconfigRequest { cluster, window, checkpoint_every, membership }, cosignature))
     }
     /// The last slot of the old epoch, if it is ordered at `slot`: the first checkpoint a whole window above. Whoever has not executed
     /// the amendment has its window below that, so nobody takes part in a later slot without knowing of it.
@@ -401,31 +401,31 @@ impl Amendment {
 
 impl Signed {
     /// Signs an amendment for a group of the cluster that it names.
-    pub fn new(amendment: &Amendment, number: u64, group: GroupId, key: &SigningKey) -> Signed {
-        Signed::with(amendment, number, &key.sign_hybrid(&signed_batch(group, &amendment.batch(number))))
+    pub fn new(reconfig: &ReconfigRequest, number: u64, group: GroupId, key: &SigningKey) -> Signed {
+        Signed::with(reconfig, number, &key.sign_hybrid(&signed_batch(group, &reconfig.batch(number))))
     }
     /// An amendment with the operator's signature of its batch.
-    pub fn with(amendment: &Amendment, number: u64, signature: &HybridSignature) -> Signed {
-        let batch = amendment.batch_with(number, signature);
-        Signed { number, signature: batch.signature, amendment: batch.body.bytes().to_vec() }
+    pub fn with(reconfig: &ReconfigRequest, number: u64, signature: &HybridSignature) -> Signed {
+        let batch = reconfig.batch_with(number, signature);
+        Signed { number, signature: batch.signature, reconfig: batch.body.bytes().to_vec() }
     }
     /// A request without a signature, for a protocol that needs none.
-    pub fn unsigned(amendment: &Amendment, number: u64) -> Signed {
-        Signed { number, signature: Signature::default(), amendment: amendment.encode() }
+    pub fn unsigned(reconfig: &ReconfigRequest, number: u64) -> Signed {
+        Signed { number, signature: Signature::default(), reconfig: reconfig.encode() }
     }
     /// Encodes the number, the signature and the request.
     pub fn bytes(&self) -> Vec<u8> {
         let mut out = self.number.to_le_bytes().to_vec();
         out.put_slice(&self.signature.0);
-        out.put_slice(&self.amendment);
+        out.put_slice(&self.reconfig);
         out
     }
     /// Reads the batch that it is to become. `None` when it is no amendment; its signature is not looked at.
     pub fn decode(mut bytes: &[u8]) -> Option<Batch> {
         let number = u64::from_le_bytes(array(&mut bytes)?);
         let classical = Signature(array(&mut bytes)?);
-        let (amendment, cosignature) = Amendment::split(bytes)?;
-        let batch = amendment.batch_with(number, &HybridSignature { classical, cosignature });
+        let (reconfig, cosignature) = ReconfigRequest::split(bytes)?;
+        let batch = reconfig.batch_with(number, &HybridSignature { classical, cosignature });
         // One amendment has one form: what is signed is what was sent.
         (*batch.body.bytes() == *bytes).then_some(batch)
     }
@@ -454,10 +454,10 @@ impl Members {
     }
     /// Takes an operator's batch that stands at `slot`; whether it has an effect. One for another epoch than the next has none, nor one
     /// while another is to come, nor one that calls back who has left.
-    pub fn amend(&mut self, slot: Slot, body: &[u8]) -> bool {
-        let Some(amendment) = Amendment::decode(body) else { return false };
-        let Some(boundary) = amendment.boundary(slot) else { return false };
-        let next = amendment.membership;
+    pub fn reconfigure(&mut self, slot: Slot, body: &[u8]) -> bool {
+        let Some(reconfig) = ReconfigRequest::decode(body) else { return false };
+        let Some(boundary) = reconfig.boundary(slot) else { return false };
+        let next = reconfig.membership;
         let keeps_ids = self.now.as_ref().is_none_or(|(_, now)| now.reused_by(&next).is_none());
         let follows = next.epoch == self.epoch() + 1 && keeps_ids;
         let takes_effect = self.next.is_none() && follows;
@@ -594,8 +594,8 @@ mod tests {
         next.admit(id, membership(1, [id.position().0], 0).members.remove(0));
         next
     }
-    fn amendment_to(membership: &Membership) -> Vec<u8> {
-        Amendment {
+    fn reconfig_to(membership: &Membership) -> Vec<u8> {
+        ReconfigRequest {
             cluster: ClusterId([1; 16]),
             window: 0,
             checkpoint_every: 1,
@@ -610,7 +610,7 @@ mod tests {
         now.clients.clear();
         for slot in (1..=200).map(Slot) {
             let next = replaced(&now);
-            assert!(state.amend(slot, &amendment_to(&next)));
+            assert!(state.reconfigure(slot, &reconfig_to(&next)));
             taken_over += state.taken_over_after(slot).len();
             assert!(state.reach(slot));
             assert_eq!(Members::decode(&state.bytes()), Some(state.clone()));
@@ -623,7 +623,8 @@ mod tests {
         let mut refuses = |change: &dyn Fn(&mut Membership)| {
             let mut next = replaced(&now);
             change(&mut next);
-            Amendment::decode(&amendment_to(&next)).is_some() && !state.amend(Slot(201), &amendment_to(&next))
+            ReconfigRequest::decode(&reconfig_to(&next)).is_some()
+                && !state.reconfigure(Slot(201), &reconfig_to(&next))
         };
         let rename = |from: u32, to: u32| {
             move |next: &mut Membership| {
@@ -649,19 +650,22 @@ mod tests {
         assert_eq!(crate::base::hex::to_hex(&encoded), crate::base::hex::to_hex(&bytes));
         assert_eq!(Membership::take(&mut &bytes[..]), Some(expected));
     }
-    fn amendment(membership: Membership) -> Vec<u8> {
-        Amendment { cluster: ClusterId([7; 16]), window: 8, checkpoint_every: 4, membership }.encode()
+    fn reconfig(membership: Membership) -> Vec<u8> {
+        ReconfigRequest { cluster: ClusterId([7; 16]), window: 8, checkpoint_every: 4, membership }.encode()
     }
 
     #[test]
     fn an_amendment_takes_effect_at_the_first_checkpoint_a_window_above_its_slot() {
         let mut members = Members::default();
         let first = membership(1, 1..=5, 0);
-        assert!(members.amend(Slot(5), &amendment(first.clone())));
+        assert!(members.reconfigure(Slot(5), &reconfig(first.clone())));
         assert_eq!((members.epoch(), members.next()), (0, Some(&(Slot(16), first.clone()))));
         assert!(!members.reach(Slot(15)) && members.reach(Slot(16)) && !members.reach(Slot(16)));
         assert_eq!((members.now(), members.next()), (Some(&(Slot(16), first)), None));
-        assert!(members.amend(Slot(20), &amendment(membership(2, 1..=4, 1 << 5))), "20 + 8 is a checkpoint");
+        assert!(
+            members.reconfigure(Slot(20), &reconfig(membership(2, 1..=4, 1 << 5))),
+            "20 + 8 is a checkpoint"
+        );
         assert_eq!(members.next().map(|(slot, _)| *slot), Some(Slot(28)));
     }
 
@@ -670,17 +674,17 @@ mod tests {
         let mut members = Members::default();
         let refused = |members: &mut Members, membership| {
             let before = members.clone();
-            assert!(!members.amend(Slot(30), &amendment(membership)));
+            assert!(!members.reconfigure(Slot(30), &reconfig(membership)));
             assert_eq!(*members, before);
         };
         refused(&mut members, membership(2, 1..=4, 0));
-        assert!(members.amend(Slot(1), &amendment(membership(1, 1..=4, 0))));
+        assert!(members.reconfigure(Slot(1), &reconfig(membership(1, 1..=4, 0))));
         refused(&mut members, membership(1, 1..=4, 0));
         refused(&mut members, membership(2, 1..=4, 0));
         members.reach(Slot(12));
         refused(&mut members, membership(1, 1..=4, 0));
         refused(&mut members, membership(2, 2..=5, 0));
-        assert!(members.amend(Slot(30), &amendment(membership(2, 2..=5, 1 << 1))));
+        assert!(members.reconfigure(Slot(30), &reconfig(membership(2, 2..=5, 1 << 1))));
         members.reach(Slot(40));
         refused(&mut members, membership(3, 2..=5, 0));
         refused(&mut members, membership(3, 1..=5, 1 << 1));
@@ -689,11 +693,11 @@ mod tests {
     #[test]
     fn groups_that_cannot_be_are_not_read() {
         let sound = membership(1, 1..=4, 0);
-        assert!(Amendment::decode(&amendment(sound.clone())).is_some());
+        assert!(ReconfigRequest::decode(&reconfig(sound.clone())).is_some());
         let bad = |change: &dyn Fn(&mut Membership)| {
             let mut bad = sound.clone();
             change(&mut bad);
-            assert_eq!(Amendment::decode(&amendment(bad)), None);
+            assert_eq!(ReconfigRequest::decode(&reconfig(bad)), None);
         };
         bad(&|m| m.faulty = 2);
         bad(&|m| m.members.swap(0, 1));
@@ -714,11 +718,12 @@ mod tests {
     fn what_an_operator_hands_in_is_read_as_it_was_signed_and_in_no_other_form() {
         let (key, number) = (SigningKey::from_entropy([3; 32]), 77);
         let membership = membership(4, 1..=4, 0);
-        let amendment = Amendment { cluster: ClusterId([7; 16]), window: 8, checkpoint_every: 4, membership };
-        let bytes = Signed::new(&amendment, number, GroupId(1), &key).bytes();
+        let reconfig =
+            ReconfigRequest { cluster: ClusterId([7; 16]), window: 8, checkpoint_every: 4, membership };
+        let bytes = Signed::new(&reconfig, number, GroupId(1), &key).bytes();
         let batch = Signed::decode(&bytes).expect("it is whole");
         assert_eq!((batch.origin.node, batch.origin.boot, batch.sequence), (OPERATOR, 4, number));
-        assert_eq!(Amendment::decode(batch.body.bytes()), Some(amendment));
+        assert_eq!(ReconfigRequest::decode(batch.body.bytes()), Some(reconfig));
         let ring = crate::crypto::Keyring::new(key.clone(), [(OPERATOR, key.public())]);
         let holds =
             |group, batch: &Batch| ring.verify(OPERATOR, &signed_batch(group, batch), &batch.signature);
@@ -735,10 +740,10 @@ mod tests {
     fn a_state_survives_its_bytes_and_no_cut_does() {
         let mut members = Members::default();
         assert_eq!((members.bytes(), Members::decode(&[])), (Vec::new(), Some(Members::default())));
-        members.amend(Slot(1), &amendment(membership(1, 1..=4, 0)));
+        members.reconfigure(Slot(1), &reconfig(membership(1, 1..=4, 0)));
         assert_eq!(Members::decode(&members.bytes()), Some(members.clone()));
         members.reach(Slot(12));
-        members.amend(Slot(13), &amendment(membership(2, 1..=7, 0)));
+        members.reconfigure(Slot(13), &reconfig(membership(2, 1..=7, 0)));
         let bytes = members.bytes();
         assert!(bytes.len() <= STATE_BYTES_MAX);
         assert_eq!(Members::decode(&bytes), Some(members));

@@ -4,7 +4,7 @@
 //! - [`Message`]: a message between replicas. Each protocol has its own file.
 //! - `hop`: the values that a node's agents pass to each other over rings.
 //! - [`Record`]: state that a protocol core asks to persist.
-//! - `roster`: the current membership, shared with all agents of a node.
+//! - `current_membership`: the current membership, shared with all agents of a node.
 //! - `frame`, `sealer`, `opener`: the frame format, and how frames are built and verified.
 //! - `opened`: the type of a message that was authenticated and well formed.
 //!
@@ -23,6 +23,7 @@ mod codec_record;
 pub mod compaction;
 pub mod compare;
 pub mod crdt;
+pub mod current_membership;
 pub(crate) mod entry;
 pub mod envelope;
 pub mod forward;
@@ -39,8 +40,8 @@ pub(crate) mod opened;
 pub mod opener;
 pub mod paxos;
 pub mod pbft;
-mod pbft_ballot;
 mod pbft_change;
+mod pbft_collect;
 mod pbft_proof;
 mod pbft_shared;
 pub mod peek;
@@ -48,7 +49,6 @@ pub mod raft;
 pub mod record;
 pub mod reply_parts;
 mod roles;
-pub mod roster;
 pub mod sealer;
 pub mod sequence;
 
@@ -80,7 +80,7 @@ pub enum Message {
 }
 impl Message {
     /// Whether whoever takes it in may have to store much: what it says can be said again when there is room for that.
-    pub fn takes_room(&self) -> bool {
+    pub fn needs_log_space(&self) -> bool {
         match self {
             Message::Raft(raft::Message::Append { .. }) => true,
             Message::Pbft(message) => match message {
@@ -88,9 +88,9 @@ impl Message {
                 pbft::Message::Decided { entries, .. } => !entries.is_empty(),
                 _ => false,
             },
-            Message::Paxos(message) => message.kind.takes_room(),
-            Message::HoneyBadger(message) => message.takes_room(),
-            Message::Eventual(packet) => packet.takes_room(),
+            Message::Paxos(message) => message.kind.needs_log_space(),
+            Message::HoneyBadger(message) => message.needs_log_space(),
+            Message::Eventual(packet) => packet.needs_log_space(),
             Message::Raft(_) | Message::Forward(_) => false,
         }
     }

@@ -3,14 +3,14 @@
 //! Each check relies only on those before it: lengths and version, the MAC, the counter, the bodies' digests,
 //! and last the message headers. A frame that fails a check has no effect except the error.
 
-use super::codec::{self, HEAD_ALIGN, Heads};
+use super::codec::{self, HEADER_ALIGN, HeaderBuffer};
 use super::envelope;
 use super::frame::{FrameError, HEADER_BYTES, Header, RENEWAL_STEP, TABLE_LINE};
 use super::opened::Opened;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, NodeId};
 use crate::crypto::DirectionKeys;
-use crate::crypto::tag::CIPHER_OVERHEAD;
+use crate::crypto::link_keys::CIPHER_OVERHEAD;
 use bytes::{Bytes, BytesMut};
 
 /// Whoever keeps a slice keeps the whole frame. So a body stays a slice only of a frame that is at most so many times as long, or short.
@@ -32,7 +32,7 @@ pub struct Opener {
 impl Opener {
     /// For a link that just came up.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Opener {
-        Opener { from, keys: keys.into_lanes(), counters: [0; 2], bodies: Vec::new() }
+        Opener { from, keys: keys.split_by_priority(), counters: [0; 2], bodies: Vec::new() }
     }
     /// Opens a whole frame and appends its messages. After an error the link is to be closed: its counters no longer fit.
     pub fn open(&mut self, frame: Bytes, out: &mut Vec<Opened>) -> Result<Header, FrameError> {
@@ -57,7 +57,7 @@ impl Opener {
         if header.from != self.from {
             return Err(FrameError::Field { field: "sender", found: header.from.0 });
         }
-        if header.encrypted != self.keys[header.lane as usize].encrypts() {
+        if header.encrypted != self.keys[header.priority as usize].encrypts() {
             return Err(FrameError::Field { field: "flags", found: header.encrypted.into() });
         }
         Ok(header)
@@ -76,34 +76,34 @@ impl Opener {
         }
         if 1 << 63 <= header.counter {
             return Err(FrameError::Counter {
-                expected: self.counters[header.lane as usize],
+                expected: self.counters[header.priority as usize],
                 found: header.counter,
             });
         }
-        let plain = envelope::decrypt(keys, header, &mut frame).ok_or(FrameError::Tag)?;
+        let plain = envelope::decrypt(keys, header, &mut frame).ok_or(FrameError::Mac)?;
         Ok(frame.freeze().slice(plain))
     }
     /// Returns what follows the header. Renewed keys take effect only with a frame that they authenticate.
     fn authenticate(&mut self, header: &Header, frame: Bytes) -> Result<Bytes, FrameError> {
-        let lane = header.lane as usize;
-        let is_renewed = header.counter.checked_sub(self.counters[lane]) == Some(RENEWAL_STEP);
-        let renewed = is_renewed.then(|| self.keys[lane].renewed());
-        let keys = renewed.as_ref().unwrap_or(&self.keys[lane]);
+        let priority = header.priority as usize;
+        let is_renewed = header.counter.checked_sub(self.counters[priority]) == Some(RENEWAL_STEP);
+        let renewed = is_renewed.then(|| self.keys[priority].renewed());
+        let keys = renewed.as_ref().unwrap_or(&self.keys[priority]);
         let payload = if header.encrypted {
             self.uncover(keys, header, frame.into())?
         } else {
             frame.slice(HEADER_BYTES..)
         };
-        let mut tagger = keys.tagger();
-        tagger.add(&header.bound_bytes());
-        tagger.add(&payload[..header.front()]);
-        if !tagger.matches(&header.tag) {
-            return Err(FrameError::Tag);
+        let mut hasher = keys.mac_hasher();
+        hasher.add(&header.bound_bytes());
+        hasher.add(&payload[..header.front()]);
+        if !hasher.matches(&header.mac) {
+            return Err(FrameError::Mac);
         }
         if let Some(renewed) = renewed {
-            (self.keys[lane], self.counters[lane]) = (renewed, header.counter);
+            (self.keys[priority], self.counters[priority]) = (renewed, header.counter);
         }
-        let expected = &mut self.counters[lane];
+        let expected = &mut self.counters[priority];
         if header.counter != *expected && !canary::on(Canary::FrameReplayed) {
             return Err(FrameError::Counter { expected: *expected, found: header.counter });
         }
@@ -139,22 +139,22 @@ impl Opener {
         }
     }
     fn messages(&mut self, header: &Header, payload: &[u8], out: &mut Vec<Opened>) -> Result<(), FrameError> {
-        let heads = &payload[header.bodies * TABLE_LINE..header.front()];
+        let headers = &payload[header.bodies * TABLE_LINE..header.front()];
         // The system's allocator aligns frames. Other memory costs one copy of the heads.
-        let mut aligned = Heads::new();
-        let mut heads = if (heads.as_ptr() as usize).is_multiple_of(HEAD_ALIGN) {
-            heads
+        let mut aligned = HeaderBuffer::new();
+        let mut headers = if (headers.as_ptr() as usize).is_multiple_of(HEADER_ALIGN) {
+            headers
         } else {
-            aligned.extend_from_slice(heads);
+            aligned.extend_from_slice(headers);
             &aligned
         };
         let mut bodies = self.bodies.drain(..);
         for _ in 0..header.messages {
-            let (group, message) = codec::decode(&mut heads, &mut bodies)?;
+            let (group, message) = codec::decode(&mut headers, &mut bodies)?;
             out.push(Opened::new(self.from, group, message));
         }
-        if !heads.is_empty() {
-            return Err(codec::CodecError::Trailing(heads.len()).into());
+        if !headers.is_empty() {
+            return Err(codec::CodecError::Trailing(headers.len()).into());
         }
         match bodies.count() {
             0 => Ok(()),

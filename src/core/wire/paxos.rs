@@ -177,7 +177,7 @@ pub enum Kind {
         entries: Vec<Entry>,
     },
     /// A chunk of a snapshot.
-    Piece {
+    Chunk {
         /// The request's id if this message ends its window, else zero.
         ends: u64,
         /// The snapshot's last slot.
@@ -206,12 +206,12 @@ impl Kind {
         }
     }
     /// Whether a replica with a full disk drops it. Its answer to `Probe` would only bring the dropped values again.
-    pub(super) fn takes_room(&self) -> bool {
+    pub(super) fn needs_log_space(&self) -> bool {
         matches!(self, Kind::Prepare { .. } | Kind::Accept { .. } | Kind::Decided { .. } | Kind::Probe { .. })
     }
     /// Whether it carries values or a chunk of a snapshot.
     pub(super) fn is_bulk(&self) -> bool {
-        matches!(self, Kind::Piece { .. }) || !self.entries().is_empty()
+        matches!(self, Kind::Chunk { .. }) || !self.entries().is_empty()
     }
     /// Whether it refers to the `Accept`s before it, and so must not overtake them.
     pub(super) fn follows_accepts(&self) -> bool {

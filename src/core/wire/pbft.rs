@@ -10,10 +10,10 @@ use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Authenticator, Cosignature, HybridSignature, Signature};
 
 pub(crate) use super::bft::signed_by_origins;
-pub use super::bft::{EpochCertificate, NULL, Succession, Vote, signed_batch};
-pub use super::pbft_ballot::{Ballot, Certificate, Collected, Phase, tagged_vote};
+pub use super::bft::{EpochCertificate, EpochVote, NULL, Vote, signed_batch};
 pub use super::pbft_change::{Accepted, Begun, Change, NewView, Prepared};
-pub use super::pbft_proof::{Accusation, Proof, Words};
+pub use super::pbft_collect::{Certificate, Collected, MacVotes, Phase, vote_mac_input};
+pub use super::pbft_proof::{Accusation, Proof, SignedProposals};
 pub use super::pbft_shared::SharedView;
 
 /// A value and the signature of the node whose batch it carries.
@@ -58,7 +58,7 @@ pub enum Message {
         votes: Vec<Vote>,
     },
     /// Votes for the primary to count and to pass on: what `Prepare` or `Commit` would say to each.
-    Ballot(Ballot),
+    MacVotes(MacVotes),
     /// What a quorum has voted, passed on.
     Collected(Collected),
     /// "After applying `slot` my state has this digest."
@@ -106,7 +106,7 @@ pub enum Message {
         batch: Batch,
     },
     /// Asks for a piece of the outline of the state at a certified checkpoint, or of some of its ranges.
-    PieceWant {
+    ChunkRequest {
         /// The checkpoint's slot.
         slot: Slot,
         /// Where the piece begins, in bytes of what is asked for.
@@ -117,7 +117,7 @@ pub enum Message {
         ranges: Body,
     },
     /// A piece of what was asked for: of an outline, or of ranges one after the other, each behind its length (32 bits).
-    Piece {
+    Chunk {
         /// The `round` of the request that this answers.
         round: u64,
         /// The checkpoint's slot.
@@ -134,8 +134,8 @@ pub enum Message {
     /// "This is what I have signed", from a primary; "this is what your view's primary signed for me", to a replica that says it was assigned
     /// something else; and without a signature, to the primary, "sign this, for I have it of you".
     Shown {
-        /// [`Words`], as bytes.
-        words: Body,
+        /// [`SignedProposals`], as bytes.
+        proposals: Body,
     },
     /// Proof that a replica lies, for everybody to see for themselves.
     Accuse {
@@ -143,9 +143,9 @@ pub enum Message {
         proof: Body,
     },
     /// The sender has come to the end of its epoch.
-    Succession(Succession),
+    EpochVote(EpochVote),
     /// How an epoch began, for those who have not come there.
-    Charter(EpochCertificate),
+    EpochCertificate(EpochCertificate),
     /// [`Message::Checkpoint`] in a post-quantum cluster.
     CosignedCheckpoint {
         /// The checkpoint's slot and state digest.
@@ -155,8 +155,8 @@ pub enum Message {
         /// Whether the state has a snapshot.
         kept: bool,
     },
-    /// [`Message::Succession`] in a post-quantum cluster.
-    CosignedSuccession(Succession, Cosignature),
+    /// [`Message::EpochVote`] in a post-quantum cluster.
+    CosignedEpochVote(EpochVote, Cosignature),
 }
 
 impl Message {
@@ -168,10 +168,10 @@ impl Message {
         }
     }
     /// A succession in the form that its signature needs.
-    pub(crate) fn succession((succession, cosignature): (Succession, Cosignature)) -> Message {
+    pub(crate) fn epoch_vote((epoch_vote, cosignature): (EpochVote, Cosignature)) -> Message {
         match cosignature.is_none() {
-            true => Message::Succession(succession),
-            false => Message::CosignedSuccession(succession, cosignature),
+            true => Message::EpochVote(epoch_vote),
+            false => Message::CosignedEpochVote(epoch_vote, cosignature),
         }
     }
 }
@@ -196,7 +196,7 @@ pub struct Status {
     /// Whether the sender is executing slot after slot, and says this only because it is time: what it lacks is on its way.
     pub moves: bool,
     /// Voters whose votes, as the primary passed them on in this view, had tags that do not hold for the sender.
-    pub spoilt: NodeSet,
+    pub bad_macs: NodeSet,
 }
 
 impl Status {
@@ -268,7 +268,7 @@ pub enum Note {
         /// The last slot before it.
         since: Slot,
         /// An [`EpochCertificate`], as bytes.
-        charter: Body,
+        certificate: Body,
     },
 }
 
@@ -297,7 +297,7 @@ pub fn digest(entry: &Entry) -> Digest {
     hasher.update(&[entry.kind as u8, entry.origin.node.0, entry.origin.lane]);
     hasher.update(&entry.origin.boot.to_le_bytes());
     hasher.update(&entry.sequence.to_le_bytes());
-    hasher.update(&entry.floor.to_le_bytes());
+    hasher.update(&entry.min_pending.to_le_bytes());
     hasher.update(&entry.body.digest().0);
     // Not where there is none: values were named so before there was one, and logs name them.
     if entry.memory_mib_max != 0 {
@@ -308,11 +308,11 @@ pub fn digest(entry: &Entry) -> Digest {
 
 /// The batch that a value carries, as its origin signed it.
 pub(crate) fn batch_of(proposal: &Proposal) -> Option<Batch> {
-    let Entry { kind, origin, sequence, floor, ref body, .. } = proposal.entry;
+    let Entry { kind, origin, sequence, min_pending, ref body, .. } = proposal.entry;
     (kind == EntryKind::Batch).then(|| Batch {
         origin,
         sequence,
-        floor,
+        min_pending,
         growth: 0,
         signature: proposal.signature,
         macs: proposal.macs.clone(),

@@ -16,7 +16,7 @@
 //!
 //! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no place for one, a third part lists them.
 
-use super::pbft::{Begun, Change, NewView, Succession, Vote};
+use super::pbft::{Begun, Change, EpochVote, NewView, Vote};
 use super::pbft_change::put_vote;
 use crate::base::{Digest, GroupId, NodeId, Slot, View};
 use crate::crypto::{COSIGNATURE_BYTES, Cosignature, Signature};
@@ -24,7 +24,7 @@ use bytes::{BufMut, Bytes};
 
 /// What a primary signed at once: view, assignments, signature.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Words {
+pub struct SignedProposals {
     /// The view in which the assignment was made.
     pub view: View,
     /// The slots and the digests assigned to them.
@@ -39,7 +39,7 @@ pub struct Words {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Proof {
     /// Two values for one slot of one view.
-    Proposals(Words, Words),
+    Proposals(SignedProposals, SignedProposals),
     /// Two states at one slot.
     Checkpoints((Vote, Signature), (Vote, Signature)),
     /// Two view-changes for one view.
@@ -49,7 +49,7 @@ pub enum Proof {
     /// Another state than the one that a quorum has signed.
     Checkpoint {
         /// The word that is false.
-        word: (Vote, Signature),
+        signed_vote: (Vote, Signature),
         /// What the others have there.
         digest: Digest,
         /// The quorum's signatures over `digest`.
@@ -58,7 +58,7 @@ pub enum Proof {
     /// Two beginnings of one view.
     NewViews(Begun, Begun),
     /// Two ends of one epoch.
-    Successions(Succession, Succession),
+    EpochVotes(EpochVote, EpochVote),
 }
 
 /// Who is convicted of what, in which group.
@@ -76,11 +76,11 @@ pub struct Accusation {
 
 const MAGIC: &[u8; 16] = b"quorate proof 1\n";
 const VOTE: usize = 40;
-const WORD: usize = VOTE + 64;
+const SIGNED_VOTE: usize = VOTE + 64;
 const _: () =
     assert!(!COSIGNATURE_BYTES.is_multiple_of(VOTE), "the length of `Words` shows whether they are cosigned");
 
-impl Words {
+impl SignedProposals {
     /// Encodes the view, the signature and the assignments.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(72 + VOTE * self.votes.len());
@@ -91,7 +91,7 @@ impl Words {
         bytes.into()
     }
     /// Reads them back. `None` when the bytes are not exactly what `encode` gives.
-    pub fn decode(bytes: &[u8]) -> Option<Words> {
+    pub fn decode(bytes: &[u8]) -> Option<SignedProposals> {
         let (view, rest) = bytes.split_first_chunk::<8>()?;
         let (signature, rest) = rest.split_first_chunk::<64>()?;
         let trailer = if rest.len().is_multiple_of(VOTE) { 0 } else { COSIGNATURE_BYTES };
@@ -100,7 +100,12 @@ impl Words {
         let (votes, left) = rest.as_chunks::<VOTE>();
         let votes = votes.iter().map(read_vote).collect();
         let view = View(u64::from_le_bytes(*view));
-        left.is_empty().then_some(Words { view, votes, signature: Signature(*signature), cosignature })
+        left.is_empty().then_some(SignedProposals {
+            view,
+            votes,
+            signature: Signature(*signature),
+            cosignature,
+        })
     }
 }
 
@@ -109,23 +114,23 @@ fn read_vote(bytes: &[u8; VOTE]) -> Vote {
     let slot = u64::from_le_bytes(slot.try_into().expect("eight bytes"));
     Vote { slot: Slot(slot), digest: Digest(digest.try_into().expect("the rest")) }
 }
-fn word((vote, signature): &(Vote, Signature)) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(WORD);
+fn encode_signed_vote((vote, signature): &(Vote, Signature)) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(SIGNED_VOTE);
     put_vote(&mut bytes, vote);
     bytes.put_slice(&signature.0);
     bytes
 }
-fn read_word(bytes: &[u8]) -> Option<(Vote, Signature)> {
+fn read_signed_vote(bytes: &[u8]) -> Option<(Vote, Signature)> {
     let (vote, signature) = bytes.split_first_chunk::<VOTE>()?;
     Some((read_vote(vote), Signature(signature.try_into().ok()?)))
 }
 
 /// A view stands where a word has its slot.
 fn begun(Begun { view, digest, signature }: &Begun) -> Vec<u8> {
-    word(&(Vote { slot: Slot(view.0), digest: *digest }, *signature))
+    encode_signed_vote(&(Vote { slot: Slot(view.0), digest: *digest }, *signature))
 }
 fn read_begun(bytes: &[u8]) -> Option<Begun> {
-    let (Vote { slot, digest }, signature) = read_word(bytes)?;
+    let (Vote { slot, digest }, signature) = read_signed_vote(bytes)?;
     Some(Begun { view: View(slot.0), digest, signature })
 }
 
@@ -138,33 +143,33 @@ impl Proof {
             Proof::NewView(_) => 4,
             Proof::Checkpoint { .. } => 5,
             Proof::NewViews(..) => 6,
-            Proof::Successions(..) => 7,
+            Proof::EpochVotes(..) => 7,
         }
     }
     /// The number of its signatures that have no cosignature beside them.
     pub(crate) fn bare_signatures(&self) -> usize {
         match self {
             Proof::Proposals(..) | Proof::Changes(..) | Proof::NewView(_) => 0,
-            Proof::Checkpoints(..) | Proof::NewViews(..) | Proof::Successions(..) => 2,
+            Proof::Checkpoints(..) | Proof::NewViews(..) | Proof::EpochVotes(..) => 2,
             Proof::Checkpoint { others, .. } => 1 + others.len(),
         }
     }
     /// The view that it is about, where it is about one.
     pub(crate) fn view(&self) -> Option<View> {
         match self {
-            Proof::Proposals(words, _) => Some(words.view),
+            Proof::Proposals(proposals, _) => Some(proposals.view),
             Proof::Changes(change, _) => Some(change.view),
             Proof::NewView(view) => Some(view.view),
             Proof::NewViews(one, _) => Some(one.view),
             // The members of the epoch that ends say who follows.
-            Proof::Successions(one, _) => Some(View::first_of(one.epoch.saturating_sub(1))),
+            Proof::EpochVotes(one, _) => Some(View::first_of(one.epoch.saturating_sub(1))),
             Proof::Checkpoints(..) | Proof::Checkpoint { .. } => None,
         }
     }
     /// A slot that it is about; zero where it is about a view.
     pub(crate) fn slot(&self) -> Slot {
         match self {
-            Proof::Checkpoints((vote, _), _) | Proof::Checkpoint { word: (vote, _), .. } => vote.slot,
+            Proof::Checkpoints((vote, _), _) | Proof::Checkpoint { signed_vote: (vote, _), .. } => vote.slot,
             _ => Slot::ZERO,
         }
     }
@@ -177,7 +182,7 @@ impl Proof {
             Proof::NewView(_) => "bad-new-view",
             Proof::Checkpoint { .. } => "wrong-checkpoint",
             Proof::NewViews(..) => "two-new-views",
-            Proof::Successions(..) => "two-successions",
+            Proof::EpochVotes(..) => "two-successions",
         }
     }
     /// What was done where, for people.
@@ -198,14 +203,14 @@ impl Proof {
                     view.view
                 )
             }
-            Proof::Checkpoint { word: (vote, _), others, .. } => {
+            Proof::Checkpoint { signed_vote: (vote, _), others, .. } => {
                 let count = others.len();
                 format!("its checkpoint at slot {} differs from that of {count} other replicas", vote.slot)
             }
             Proof::NewViews(one, _) => {
                 format!("it sent two different new-view messages for view {}", one.view)
             }
-            Proof::Successions(one, _) => {
+            Proof::EpochVotes(one, _) => {
                 format!("it signed two different initial states or memberships for epoch {}", one.epoch)
             }
         }
@@ -213,30 +218,34 @@ impl Proof {
     fn parts(&self) -> Vec<Vec<u8>> {
         match self {
             Proof::Proposals(one, other) => vec![one.encode().into(), other.encode().into()],
-            Proof::Checkpoints(one, other) => vec![word(one), word(other)],
+            Proof::Checkpoints(one, other) => vec![encode_signed_vote(one), encode_signed_vote(other)],
             Proof::Changes(one, other) => vec![one.encode(), other.encode()],
             Proof::NewView(view) => vec![view.encode()],
-            Proof::Checkpoint { word: lie, digest, others } => {
+            Proof::Checkpoint { signed_vote: false_vote, digest, others } => {
                 let mut truth = digest.0.to_vec();
                 for (node, signature) in others {
                     truth.put_u8(node.0);
                     truth.put_slice(&signature.0);
                 }
-                vec![word(lie), truth]
+                vec![encode_signed_vote(false_vote), truth]
             }
             Proof::NewViews(one, other) => vec![begun(one), begun(other)],
-            Proof::Successions(one, other) => [one, other].map(|word| word.body().bytes().to_vec()).into(),
+            Proof::EpochVotes(one, other) => {
+                [one, other].map(|statement| statement.body().bytes().to_vec()).into()
+            }
         }
     }
     fn read(kind: u8, parts: &[&[u8]]) -> Option<Proof> {
         match (kind, parts) {
-            (1, [one, other]) => Some(Proof::Proposals(Words::decode(one)?, Words::decode(other)?)),
-            (2, [one, other]) => Some(Proof::Checkpoints(read_word(one)?, read_word(other)?)),
+            (1, [one, other]) => {
+                Some(Proof::Proposals(SignedProposals::decode(one)?, SignedProposals::decode(other)?))
+            }
+            (2, [one, other]) => Some(Proof::Checkpoints(read_signed_vote(one)?, read_signed_vote(other)?)),
             (3, [one, other]) => {
                 Some(Proof::Changes(Box::new(Change::decode(one)?), Box::new(Change::decode(other)?)))
             }
             (4, [view]) => Some(Proof::NewView(Box::new(NewView::decode(view)?))),
-            (5, [lie, truth]) => {
+            (5, [false_vote, truth]) => {
                 let (digest, rest) = truth.split_first_chunk::<32>()?;
                 let (others, left) = rest.as_chunks::<65>();
                 let one = |bytes: &[u8; 65]| {
@@ -245,13 +254,11 @@ impl Proof {
                 };
                 let others: Vec<(NodeId, Signature)> = others.iter().map(one).collect();
                 let whole = left.is_empty() && others.is_sorted_by(|a, b| a.0 < b.0);
-                let (word, digest) = (read_word(lie)?, Digest(*digest));
-                whole.then_some(Proof::Checkpoint { word, digest, others })
+                let (signed_vote, digest) = (read_signed_vote(false_vote)?, Digest(*digest));
+                whole.then_some(Proof::Checkpoint { signed_vote, digest, others })
             }
             (6, [one, other]) => Some(Proof::NewViews(read_begun(one)?, read_begun(other)?)),
-            (7, [one, other]) => {
-                Some(Proof::Successions(Succession::decode(one)?, Succession::decode(other)?))
-            }
+            (7, [one, other]) => Some(Proof::EpochVotes(EpochVote::decode(one)?, EpochVote::decode(other)?)),
             _ => None,
         }
     }
@@ -312,7 +319,7 @@ mod tests {
 
     #[test]
     fn every_kind_survives_its_bytes_and_every_cut_is_noticed() {
-        let words = |value| Words {
+        let proposals = |value| SignedProposals {
             view: View(3),
             votes: vec![vote(7, 1), vote(8, value)],
             signature: signature(value),
@@ -335,14 +342,14 @@ mod tests {
             cosignature: Default::default(),
         };
         let begun = |value| Begun { view: View(4), digest: Digest([value; 32]), signature: signature(value) };
-        let succession = |value| Succession {
+        let epoch_vote = |value| EpochVote {
             epoch: 2,
             vote: vote(8, value),
             members: Digest([1; 32]),
             signature: signature(value),
         };
         let all = [
-            (Proof::Proposals(words(2), words(3)), "it assigned two values to slot 8 of view 3"),
+            (Proof::Proposals(proposals(2), proposals(3)), "it assigned two values to slot 8 of view 3"),
             (
                 Proof::Checkpoints((vote(8, 1), signature(1)), (vote(8, 2), signature(2))),
                 "it signed two states at slot 8",
@@ -357,7 +364,7 @@ mod tests {
             ),
             (
                 Proof::Checkpoint {
-                    word: (vote(8, 1), signature(1)),
+                    signed_vote: (vote(8, 1), signature(1)),
                     digest: Digest([2; 32]),
                     others: vec![(NodeId(1), signature(2)), (NodeId(3), signature(3))],
                 },
@@ -365,12 +372,12 @@ mod tests {
             ),
             (Proof::NewViews(begun(1), begun(2)), "it sent two different new-view messages for view 4"),
             (
-                Proof::Successions(succession(1), succession(2)),
+                Proof::EpochVotes(epoch_vote(1), epoch_vote(2)),
                 "it signed two different initial states or memberships for epoch 2",
             ),
         ];
-        for (proof, words) in all {
-            assert_eq!(proof.describe(), words);
+        for (proof, expected) in all {
+            assert_eq!(proof.describe(), expected);
             let accusation =
                 Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
             let bytes = accusation.encode();

@@ -2,7 +2,7 @@
 //! [`super::opened::Opened`].
 
 use super::Message;
-use super::codec::{self, Heads};
+use super::codec::{self, HeaderBuffer};
 use super::frame::{HEADER_BYTES, Header, TABLE_LINE};
 use crate::base::Body;
 use bytes::Bytes;
@@ -22,10 +22,10 @@ pub fn peek(frame: &[u8]) -> Option<Vec<Message>> {
         bodies.push(Body::new(payload.slice(at..at + len)));
         at += len;
     }
-    let mut aligned = Heads::new();
+    let mut aligned = HeaderBuffer::new();
     aligned.extend_from_slice(payload.get(table..header.front())?);
-    let (mut heads, mut bodies) = (&aligned[..], bodies.into_iter());
-    let message = |_| codec::decode(&mut heads, &mut bodies).ok().map(|(_, message)| message);
+    let (mut headers, mut bodies) = (&aligned[..], bodies.into_iter());
+    let message = |_| codec::decode(&mut headers, &mut bodies).ok().map(|(_, message)| message);
     (0..header.messages).map(message).collect()
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
     use crate::base::{GroupId, NodeId, Term};
     use crate::crypto::DirectionKeys;
-    use crate::wire::frame::Lane;
+    use crate::wire::frame::Priority;
     use crate::wire::raft;
     use crate::wire::sealer::Sealer;
 
@@ -43,8 +43,8 @@ mod tests {
         for is_encrypted in [false, true] {
             let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], is_encrypted));
             let message: Message = raft::Message::TimeoutNow { term: Term(5) }.into();
-            sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
-            let frame = sealer.seal(Lane::Urgent).parts.concat();
+            sealer.push(Priority::Urgent, GroupId(1), &message).expect("it fits");
+            let frame = sealer.seal(Priority::Urgent).parts.concat();
             assert_eq!(peek(&frame), (!is_encrypted).then_some(vec![message]));
             assert_eq!(peek(&frame[..frame.len() - 1]), None);
         }

@@ -71,7 +71,7 @@ pub enum Message {
         lags: bool,
     },
     /// A piece of a snapshot (5.1), for a follower whose next entry has left the leader's log.
-    Piece {
+    Chunk {
         /// The leader's term.
         term: Term,
         /// The snapshot's last slot.
@@ -88,7 +88,7 @@ pub enum Message {
         body: Body,
     },
     /// How far the pieces have come; the leader goes on from there (resumable).
-    PieceReply {
+    ChunkReply {
         /// The follower's term.
         term: Term,
         /// The last slot of the snapshot.

@@ -24,7 +24,7 @@ pub enum Record {
     },
     /// A durable snapshot holds everything up to `slot`: older records may go. With `reset`, everything above goes too (a leader's
     /// snapshot replaced a log that did not agree with it).
-    Floor {
+    Compaction {
         /// The group that this belongs to.
         group: GroupId,
         /// The snapshot's last slot.

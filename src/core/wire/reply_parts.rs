@@ -35,8 +35,9 @@ pub struct Assembly {
 impl Assembly {
     /// Returns the reply with its last part. A part that does not continue the others discards them.
     pub fn add(&mut self, part: &Reply) -> Option<Reply> {
-        let (mut head, more) = part.body.bytes().split_at_checked(9)?;
-        let (lane, offset, total) = (head.get_u8(), head.get_u32_le() as usize, head.get_u32_le() as usize);
+        let (mut header, more) = part.body.bytes().split_at_checked(9)?;
+        let (lane, offset, total) =
+            (header.get_u8(), header.get_u32_le() as usize, header.get_u32_le() as usize);
         let of = (part.boot, lane, part.sequence);
         if (of, offset) != (self.of, self.bytes.len()) {
             *self = Assembly { of, bytes: Vec::new() };

@@ -3,7 +3,7 @@
 //! To change a group, edit a copy of its membership and pass it to [`Membership::change_to`]. If the voters differ, the result is a
 //! *joint* configuration (Raft thesis 4.3), and the leader appends its [`Membership::target`] once it is committed.
 
-use super::members::{Amendment, Membership, array};
+use super::members::{Membership, ReconfigRequest, array};
 use crate::base::{Arrange, NodeId, NodeSet};
 use crate::crypto::{ClusterId, HybridSignature};
 use bytes::BufMut;
@@ -135,10 +135,10 @@ impl Membership {
     }
 }
 
-impl Amendment {
+impl ReconfigRequest {
     /// A request for `Reconfiguration::Joint` or `Windowed`. The state machine records it at its own slot.
-    pub fn immediate(cluster: ClusterId, membership: Membership) -> Amendment {
-        Amendment { cluster, window: 0, checkpoint_every: 1, membership }
+    pub fn immediate(cluster: ClusterId, membership: Membership) -> ReconfigRequest {
+        ReconfigRequest { cluster, window: 0, checkpoint_every: 1, membership }
     }
     /// Whether it is of that kind.
     pub(crate) fn is_immediate(&self) -> bool {

@@ -1,15 +1,15 @@
 //! Builds and authenticates outgoing frames, with one [`Sealer`] per link.
 
 use super::Message;
-use super::codec::{self, Heads};
+use super::codec::{self, HeaderBuffer};
 use super::envelope::{self, SharedBodies};
 use super::frame::{
-    BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, HEADER_BOUND, HEADER_BYTES, Header, Lane, MESSAGES_MAX,
+    BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, HEADER_BOUND, HEADER_BYTES, Header, MESSAGES_MAX, Priority,
     RENEWAL_STEP, TABLE_LINE, bytes_max,
 };
 use crate::base::{Body, GroupId, NodeId};
 use crate::crypto::DirectionKeys;
-use crate::crypto::tag::CIPHER_OVERHEAD;
+use crate::crypto::link_keys::CIPHER_OVERHEAD;
 use bytes::Bytes;
 
 /// Seals what this node says over one link.
@@ -30,7 +30,7 @@ struct Draft {
     /// The next frame's number.
     counter: u64,
     table: Vec<u8>,
-    heads: Heads,
+    headers: HeaderBuffer,
     bodies: Vec<Bytes>,
     body_bytes: usize,
     messages: usize,
@@ -64,25 +64,25 @@ pub enum NotTaken {
 impl Sealer {
     /// For a link that just came up.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Sealer {
-        let keys = keys.into_lanes();
+        let keys = keys.split_by_priority();
         Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default(), bodies: Vec::new() }
     }
     /// Uses the lane's next keys from the next frame on. Call it at most once per frame. The receiver must support feature level 3.
-    pub fn renew(&mut self, lane: Lane) {
-        self.keys[lane as usize] = self.keys[lane as usize].renewed();
-        self.drafts[lane as usize].counter += RENEWAL_STEP;
+    pub fn renew(&mut self, priority: Priority) {
+        self.keys[priority as usize] = self.keys[priority as usize].renewed();
+        self.drafts[priority as usize].counter += RENEWAL_STEP;
     }
     /// Frames may be as long as this one takes them.
     pub fn allow(&mut self, to: NodeId) {
         self.most = bytes_max(to);
     }
     /// Adds a message to the lane's next frame.
-    pub fn push(&mut self, lane: Lane, group: GroupId, message: &Message) -> Result<(), NotTaken> {
-        let overhead = overhead(&self.keys[lane as usize], usize::MAX);
-        let draft = &mut self.drafts[lane as usize];
+    pub fn push(&mut self, priority: Priority, group: GroupId, message: &Message) -> Result<(), NotTaken> {
+        let overhead = overhead(&self.keys[priority as usize], usize::MAX);
+        let draft = &mut self.drafts[priority as usize];
         // Once only: the body of a view-change is made and hashed for it.
         codec::for_each_body(message, |body| self.bodies.push(body.clone()));
-        let bytes = codec::heads_bound(message)
+        let bytes = codec::headers_bound(message)
             + self.bodies.iter().map(|body| TABLE_LINE + body.len()).sum::<usize>();
         let (bodies, taken) = (self.bodies.len(), self.bodies.drain(..));
         let alone = HEADER_BYTES + overhead + bytes;
@@ -95,7 +95,7 @@ impl Sealer {
         if full && 0 < draft.messages {
             return Err(NotTaken::Full);
         }
-        codec::encode(&mut draft.heads, group, message);
+        codec::encode(&mut draft.headers, group, message);
         for body in taken {
             draft.table.extend_from_slice(&body.digest().0);
             draft.table.extend_from_slice(&(body.len() as u32).to_le_bytes());
@@ -107,42 +107,42 @@ impl Sealer {
         Ok(())
     }
     /// Messages that wait in the lane's next frame.
-    pub fn waiting(&self, lane: Lane) -> usize {
-        self.drafts[lane as usize].messages
+    pub fn waiting(&self, priority: Priority) -> usize {
+        self.drafts[priority as usize].messages
     }
     /// The bytes of the messages that wait in both lanes.
     pub fn waiting_bytes(&self) -> usize {
         self.drafts.iter().map(|draft| draft.bytes() - HEADER_BYTES).sum()
     }
     /// Seals the lane's next frame, with or without messages in it: an empty one says that this node lives.
-    pub fn seal(&mut self, lane: Lane) -> Sealed {
-        self.seal_sharing(lane, &mut SharedBodies::default())
+    pub fn seal(&mut self, priority: Priority) -> Sealed {
+        self.seal_sharing(priority, &mut SharedBodies::default())
     }
     /// Like [`Sealer::seal`], but reuses the ciphertext if another link has just sealed the same bodies.
-    pub fn seal_sharing(&mut self, lane: Lane, shared: &mut SharedBodies) -> Sealed {
-        let (draft, keys) = (&mut self.drafts[lane as usize], &self.keys[lane as usize]);
+    pub fn seal_sharing(&mut self, priority: Priority, shared: &mut SharedBodies) -> Sealed {
+        let (draft, keys) = (&mut self.drafts[priority as usize], &self.keys[priority as usize]);
         let encrypted = keys.encrypts();
         let header = Header {
             length: draft.bytes() + overhead(keys, draft.body_bytes),
             messages: draft.messages,
             bodies: draft.bodies.len(),
-            heads: draft.heads.len(),
-            lane,
+            headers_len: draft.headers.len(),
+            priority,
             encrypted,
             from: self.from,
             counter: draft.counter,
-            tag: [0; 32],
+            mac: [0; 32],
         };
         assert!(header.length <= self.most);
-        assert_eq!(draft.table.len() + draft.heads.len(), header.front());
+        assert_eq!(draft.table.len() + draft.headers.len(), header.front());
         let bound = header.bound_bytes();
-        let mut tagger = keys.tagger();
-        [&bound[..], &draft.table, &draft.heads].iter().for_each(|part| tagger.add(part));
-        let tag = tagger.tag();
+        let mut hasher = keys.mac_hasher();
+        [&bound[..], &draft.table, &draft.headers].iter().for_each(|part| hasher.add(part));
+        let mac = hasher.mac();
         let sealed = if encrypted {
-            draft.hidden(&header, &bound, &tag, keys, shared)
+            draft.hidden(&header, &bound, &mac, keys, shared)
         } else {
-            draft.open_to_read(&header, &bound, &tag)
+            draft.open_to_read(&header, &bound, &mac)
         };
         draft.start_next();
         sealed
@@ -161,19 +161,19 @@ fn overhead(keys: &DirectionKeys, body_bytes: usize) -> usize {
 impl Draft {
     /// The frame's bytes, without encryption.
     fn bytes(&self) -> usize {
-        HEADER_BYTES + self.table.len() + self.heads.len() + self.body_bytes
+        HEADER_BYTES + self.table.len() + self.headers.len() + self.body_bytes
     }
     fn start_next(&mut self) {
         self.counter += 1;
         self.table.clear();
-        self.heads.clear();
+        self.headers.clear();
         self.bodies.clear();
         self.body_bytes = 0;
         self.messages = 0;
     }
-    fn open_to_read(&mut self, header: &Header, bound: &[u8; HEADER_BOUND], tag: &[u8; 32]) -> Sealed {
+    fn open_to_read(&mut self, header: &Header, bound: &[u8; HEADER_BOUND], mac: &[u8; 32]) -> Sealed {
         let mut front = Vec::with_capacity(HEADER_BYTES + header.front());
-        [&bound[..], tag, &self.table, &self.heads].iter().for_each(|part| front.extend_from_slice(part));
+        [&bound[..], mac, &self.table, &self.headers].iter().for_each(|part| front.extend_from_slice(part));
         let mut parts = Vec::with_capacity(1 + self.bodies.len());
         parts.push(Bytes::from(front));
         parts.append(&mut self.bodies);
@@ -184,7 +184,7 @@ impl Draft {
         &mut self,
         header: &Header,
         bound: &[u8; HEADER_BOUND],
-        tag: &[u8; 32],
+        mac: &[u8; 32],
         keys: &DirectionKeys,
         shared: &mut SharedBodies,
     ) -> Sealed {
@@ -192,7 +192,7 @@ impl Draft {
             .then(|| shared.encrypt(keys, header, &self.table, &self.bodies));
         let (key, inline) = content.map_or((&[][..], &self.bodies[..]), |it| (it.key.bytes(), &[]));
         let mut frame = Vec::with_capacity(header.length - content.map_or(0, |it| it.ciphertext.len()));
-        [&bound[..], tag, key, &self.table, &self.heads]
+        [&bound[..], mac, key, &self.table, &self.headers]
             .iter()
             .for_each(|part| frame.extend_from_slice(part));
         inline.iter().for_each(|body| frame.extend_from_slice(body));

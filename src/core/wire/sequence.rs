@@ -17,11 +17,11 @@ pub enum Verdict {
     Gap,
 }
 
-/// Judges the batch `sequence`, made when all below `floor` were settled or given up, of an origin whose last applied batch is `last`.
-pub fn judge(last: u64, sequence: u64, floor: u64) -> Verdict {
+/// Judges the batch `sequence`, made when all below `min_pending` were settled or given up, of an origin whose last applied batch is `last`.
+pub fn classify(last: u64, sequence: u64, min_pending: u64) -> Verdict {
     if sequence <= last && !canary::on(Canary::DuplicateApplied) {
         Verdict::Duplicate
-    } else if floor.max(last + 1) < sequence {
+    } else if min_pending.max(last + 1) < sequence {
         Verdict::Gap
     } else {
         Verdict::Applied
@@ -34,11 +34,11 @@ mod tests {
 
     #[test]
     fn each_sequence_takes_effect_once_and_in_order() {
-        assert_eq!(judge(0, 1, 1), Verdict::Applied);
-        assert_eq!(judge(1, 1, 1), Verdict::Duplicate);
-        assert_eq!(judge(1, 3, 1), Verdict::Gap, "2 may still come");
-        assert_eq!(judge(1, 3, 2), Verdict::Gap, "2 is still alive at its origin");
-        assert_eq!(judge(1, 3, 3), Verdict::Applied, "2 was given up");
-        assert_eq!(judge(3, 2, 2), Verdict::Duplicate, "given up means never after 3");
+        assert_eq!(classify(0, 1, 1), Verdict::Applied);
+        assert_eq!(classify(1, 1, 1), Verdict::Duplicate);
+        assert_eq!(classify(1, 3, 1), Verdict::Gap, "2 may still come");
+        assert_eq!(classify(1, 3, 2), Verdict::Gap, "2 is still alive at its origin");
+        assert_eq!(classify(1, 3, 3), Verdict::Applied, "2 was given up");
+        assert_eq!(classify(3, 2, 2), Verdict::Duplicate, "given up means never after 3");
     }
 }

@@ -2,12 +2,12 @@
 //! panics.
 
 use super::frame::{
-    BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FrameError, HEADER_BYTES, Lane, MESSAGES_MAX,
+    BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FrameError, HEADER_BYTES, MESSAGES_MAX, Priority,
 };
 use super::hop::Meta;
 use super::members::{Member, Membership};
 use super::opener::Opener;
-use super::pbft::{self, EpochCertificate, Note, Succession, Vote};
+use super::pbft::{self, EpochCertificate, EpochVote, Note, Vote};
 use super::raft::{self, AppendOutcome};
 use super::sealer::{NotTaken, Sealed, Sealer};
 use super::{Batch, Entry, EntryKind, Message, Opened, Record, codec, forward};
@@ -53,7 +53,7 @@ prop_compose! {
             kind: if batch { EntryKind::Batch } else { EntryKind::Empty },
             origin: Origin { node: NodeId(node), lane, boot: numbers[3] },
             sequence: numbers[4],
-            floor: numbers[5],
+            min_pending: numbers[5],
             memory_mib_max,
             body,
         }
@@ -102,7 +102,7 @@ fn raft_message() -> impl Strategy<Value = raft::Message> {
             round: n[1],
             lags
         }),
-        (any::<[u64; 6]>(), body()).prop_map(|(n, body)| M::Piece {
+        (any::<[u64; 6]>(), body()).prop_map(|(n, body)| M::Chunk {
             term: Term(n[0]),
             slot: Slot(n[1]),
             slot_term: Term(n[2]),
@@ -111,7 +111,7 @@ fn raft_message() -> impl Strategy<Value = raft::Message> {
             total: n[5],
             body
         }),
-        any::<([u64; 3], bool)>().prop_map(|(n, installed)| M::PieceReply {
+        any::<([u64; 3], bool)>().prop_map(|(n, installed)| M::ChunkReply {
             term: Term(n[0]),
             slot: Slot(n[1]),
             next: n[2],
@@ -170,7 +170,7 @@ fn forward_message() -> impl Strategy<Value = forward::Message> {
                     batch: Batch {
                         origin,
                         sequence: n[1],
-                        floor: n[2],
+                        min_pending: n[2],
                         growth: n[3],
                         signature: signature(n[3]),
                         macs,
@@ -228,18 +228,18 @@ fn certificate() -> impl Strategy<Value = pbft::Certificate> {
     })
 }
 
-fn ballots() -> impl Strategy<Value = pbft::Message> {
+fn mac_votes() -> impl Strategy<Value = pbft::Message> {
     let (votes, macs) = (prop::collection::vec(vote(), 0..6), prop::collection::vec(any::<[u8; 16]>(), 0..9));
-    let ballot = |((view, is_commit), votes, macs): ((u64, bool), Vec<Vote>, Vec<[u8; 16]>)| {
+    let to_message = |((view, is_commit), votes, macs): ((u64, bool), Vec<Vote>, Vec<[u8; 16]>)| {
         let macs = macs.into_iter().map(Mac).collect();
-        pbft::Message::Ballot(pbft::Ballot { phase: phase(is_commit), view: View(view), votes, macs })
+        pbft::Message::MacVotes(pbft::MacVotes { phase: phase(is_commit), view: View(view), votes, macs })
     };
     let collected = |((view, is_commit), certificates): ((u64, bool), Vec<pbft::Certificate>)| {
         let (phase, view) = (phase(is_commit), View(view));
         pbft::Message::Collected(pbft::Collected { phase, view, certificates })
     };
     prop_oneof![
-        (any::<(u64, bool)>(), votes, macs).prop_map(ballot),
+        (any::<(u64, bool)>(), votes, macs).prop_map(to_message),
         (any::<(u64, bool)>(), prop::collection::vec(certificate(), 0..4)).prop_map(collected),
     ]
 }
@@ -276,8 +276,8 @@ fn proposal() -> impl Strategy<Value = pbft::Proposal> {
 
 fn status() -> impl Strategy<Value = pbft::Status> {
     any::<([u64; 4], [bool; 5])>().prop_map(|(n, [active, bodies, complains, directly, moves])| {
-        let (view, stable, executed, spoilt) = (View(n[0]), Slot(n[1]), Slot(n[2]), NodeSet(n[3]));
-        pbft::Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt }
+        let (view, stable, executed, bad_macs) = (View(n[0]), Slot(n[1]), Slot(n[2]), NodeSet(n[3]));
+        pbft::Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs }
     })
 }
 
@@ -295,7 +295,7 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         }),
         (any::<u64>(), votes()).prop_map(|(view, votes)| M::Prepare { view: View(view), votes }),
         (any::<u64>(), votes()).prop_map(|(view, votes)| M::Commit { view: View(view), votes }),
-        ballots(),
+        mac_votes(),
         (vote(), any::<(u64, bool)>()).prop_map(|(vote, (n, kept))| M::Checkpoint {
             vote,
             signature: signature(n),
@@ -317,13 +317,13 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             forward::Message::Batch { batch, .. } => Some(M::Request { batch }),
             _ => None,
         }),
-        (any::<[u64; 3]>(), body()).prop_map(|(n, ranges)| M::PieceWant {
+        (any::<[u64; 3]>(), body()).prop_map(|(n, ranges)| M::ChunkRequest {
             slot: Slot(n[0]),
             offset: n[1],
             round: n[2],
             ranges
         }),
-        (any::<[u64; 5]>(), body()).prop_map(|(n, body)| M::Piece {
+        (any::<[u64; 5]>(), body()).prop_map(|(n, body)| M::Chunk {
             round: n[4],
             slot: Slot(n[0]),
             stamp: Stamp(n[1]),
@@ -331,16 +331,16 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
             total: n[3],
             body
         }),
-        filled().prop_map(|words| M::Shown { words }),
+        filled().prop_map(|proposals| M::Shown { proposals }),
         filled().prop_map(|proof| M::Accuse { proof }),
-        succession().prop_map(M::Succession),
-        (succession(), prop::collection::btree_map(1..64_u8, any::<u8>(), 0..5)).prop_map(
-            |(word, signers)| {
+        epoch_vote().prop_map(M::EpochVote),
+        (epoch_vote(), prop::collection::btree_map(1..64_u8, any::<u8>(), 0..5)).prop_map(
+            |(statement, signers)| {
                 let signatures =
                     signers.into_iter().map(|(node, n)| (NodeId(node), Signature([n; 64]))).collect();
-                M::Charter(EpochCertificate {
-                    vote: word.vote,
-                    membership: membership(word.epoch),
+                M::EpochCertificate(EpochCertificate {
+                    vote: statement.vote,
+                    membership: membership(statement.epoch),
                     signatures,
                     cosignatures: Vec::new(),
                 })
@@ -349,8 +349,8 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
     ]
 }
 
-fn succession() -> impl Strategy<Value = Succession> {
-    (1..u64::MAX, vote(), any::<[u8; 32]>(), any::<u8>()).prop_map(|(epoch, vote, members, n)| Succession {
+fn epoch_vote() -> impl Strategy<Value = EpochVote> {
+    (1..u64::MAX, vote(), any::<[u8; 32]>(), any::<u8>()).prop_map(|(epoch, vote, members, n)| EpochVote {
         epoch,
         vote,
         members: Digest(members),
@@ -381,7 +381,7 @@ fn note() -> impl Strategy<Value = Note> {
         vote().prop_map(|vote| Note::Committed { vote }),
         entry().prop_map(|entry| Note::Learned { entry }),
         (any::<u64>(), filled())
-            .prop_map(|(since, charter)| Note::Epoch { since: Slot(since >> 1), charter }),
+            .prop_map(|(since, certificate)| Note::Epoch { since: Slot(since >> 1), certificate }),
         (vote(), any::<[bool; 2]>()).prop_map(|(vote, [stable, kept])| Note::Checkpoint {
             vote: Vote { slot: Slot(vote.slot.0 >> 1), ..vote },
             stable,
@@ -403,11 +403,11 @@ fn messages() -> impl Strategy<Value = Vec<(GroupId, Message)>> {
     prop::collection::vec((any::<u32>().prop_map(GroupId), message()), 0..6)
 }
 
-fn sealed(sealer: &mut Sealer, lane: Lane, messages: &[(GroupId, Message)]) -> Sealed {
+fn sealed(sealer: &mut Sealer, priority: Priority, messages: &[(GroupId, Message)]) -> Sealed {
     for (group, message) in messages {
-        sealer.push(lane, *group, message).expect("a few small messages fit");
+        sealer.push(priority, *group, message).expect("a few small messages fit");
     }
-    sealer.seal(lane)
+    sealer.seal(priority)
 }
 
 proptest! {
@@ -416,7 +416,7 @@ proptest! {
     #[test]
     fn what_was_sealed_opens_to_the_same_messages(messages in messages(), encrypt: bool, misaligned: bool) {
         let (mut sealer, mut opener) = ends(encrypt);
-        let frame = joined(&sealed(&mut sealer, Lane::Bulk, &messages));
+        let frame = joined(&sealed(&mut sealer, Priority::Bulk, &messages));
         let frame = if misaligned { Bytes::from([&[0], &frame[..]].concat()).slice(1..) } else { frame.into() };
         let mut out = Vec::new();
         let header = opener.open(frame, &mut out).expect("it is authentic");
@@ -430,7 +430,7 @@ proptest! {
         messages in messages(), encrypt: bool, place: prop::sample::Index, bit in 0..8u32,
     ) {
         let (mut sealer, mut opener) = ends(encrypt);
-        let mut frame = joined(&sealed(&mut sealer, Lane::Urgent, &messages));
+        let mut frame = joined(&sealed(&mut sealer, Priority::Urgent, &messages));
         let place = place.index(frame.len());
         frame[place] ^= 1 << bit;
         let mut out = Vec::new();
@@ -441,7 +441,7 @@ proptest! {
     #[test]
     fn a_frame_that_was_cut_or_lengthened_is_refused(messages in messages(), place: prop::sample::Index) {
         let (mut sealer, mut opener) = ends(false);
-        let mut frame = joined(&sealed(&mut sealer, Lane::Urgent, &messages));
+        let mut frame = joined(&sealed(&mut sealer, Priority::Urgent, &messages));
         let cut = frame[..place.index(frame.len())].to_vec();
         prop_assert!(opener.open(cut.into(), &mut Vec::new()).is_err());
         frame.push(0);
@@ -459,13 +459,13 @@ proptest! {
     fn changed_heads_are_read_without_panic_and_have_one_encoding(
         message in message(), changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
-        let mut heads = codec::Heads::new();
-        codec::encode(&mut heads, GroupId(1), &message);
+        let mut headers = codec::HeaderBuffer::new();
+        codec::encode(&mut headers, GroupId(1), &message);
         for (place, byte) in changes {
-            let place = place.index(heads.len());
-            heads[place] = byte;
+            let place = place.index(headers.len());
+            headers[place] = byte;
         }
-        only_canonical(&heads)?;
+        only_canonical(&headers)?;
     }
 
     /// The worst peer: it has the keys, so what it changes passes the tag.
@@ -476,17 +476,17 @@ proptest! {
         in_front: bool,
     ) {
         let (mut sealer, mut opener) = ends(false);
-        let sealed = sealed(&mut sealer, Lane::Bulk, &messages);
+        let sealed = sealed(&mut sealer, Priority::Bulk, &messages);
         let front = sealed.parts[0].len();
         let mut frame = joined(&sealed);
         for (place, byte) in changes {
             let place = place.index(if in_front { front } else { frame.len() });
             frame[place] = byte;
         }
-        let mut tagger = DirectionKeys::derive(&[7; 32], false).tagger();
-        tagger.add(&frame[..32]);
-        tagger.add(&frame[HEADER_BYTES..front]);
-        frame[32..HEADER_BYTES].copy_from_slice(&tagger.tag());
+        let mut hasher = DirectionKeys::derive(&[7; 32], false).mac_hasher();
+        hasher.add(&frame[..32]);
+        hasher.add(&frame[HEADER_BYTES..front]);
+        frame[32..HEADER_BYTES].copy_from_slice(&hasher.mac());
         let mut out = Vec::new();
         let opened = opener.open(frame.into(), &mut out);
         prop_assert_eq!(opened.map_or(0, |header| header.messages), out.len());
@@ -506,7 +506,7 @@ proptest! {
             Record::Entry { group, entry },
             Record::Pbft { group, note },
             Record::Vote { group, term, vote: vote.map(NodeId) },
-            Record::Floor { group, slot, term, stamp, reset },
+            Record::Compaction { group, slot, term, stamp, reset },
         ] {
             let stored = record.clone().store(Ticket(9));
             prop_assert_eq!(stored.ticket, Ticket(9));
@@ -529,12 +529,12 @@ proptest! {
 
 /// Decodes heads of any content; what is accepted must encode to the same bytes.
 fn only_canonical(bytes: &[u8]) -> Result<(), TestCaseError> {
-    let mut aligned = codec::Heads::new();
+    let mut aligned = codec::HeaderBuffer::new();
     aligned.extend_from_slice(bytes);
     let spare = Body::new(Bytes::from_static(b"spare"));
     let mut rest = &aligned[..];
     if let Ok((group, message)) = codec::decode(&mut rest, &mut std::iter::repeat(spare)) {
-        let mut again = codec::Heads::new();
+        let mut again = codec::HeaderBuffer::new();
         codec::encode(&mut again, group, &message);
         prop_assert_eq!(&again[..], &aligned[..aligned.len() - rest.len()]);
     }
@@ -557,9 +557,10 @@ fn append(bodies: usize, len: usize) -> Message {
 fn a_repeated_a_missing_and_an_overtaken_frame_end_the_link_but_lanes_may_overtake() {
     let (mut sealer, mut opener) = ends(false);
     let mut out = Vec::new();
-    let mut next = |lane| Bytes::from(joined(&sealed(&mut sealer, lane, &[(GroupId(1), append(1, 10))])));
-    let (bulk_0, bulk_1, bulk_2) = (next(Lane::Bulk), next(Lane::Bulk), next(Lane::Bulk));
-    let urgent_0 = next(Lane::Urgent);
+    let mut next =
+        |priority| Bytes::from(joined(&sealed(&mut sealer, priority, &[(GroupId(1), append(1, 10))])));
+    let (bulk_0, bulk_1, bulk_2) = (next(Priority::Bulk), next(Priority::Bulk), next(Priority::Bulk));
+    let urgent_0 = next(Priority::Urgent);
     assert!(opener.open(urgent_0, &mut out).is_ok(), "urgent overtakes bulk");
     assert!(opener.open(bulk_0.clone(), &mut out).is_ok());
     let counter = |expected, found| Err(FrameError::Counter { expected, found });
@@ -571,10 +572,10 @@ fn a_repeated_a_missing_and_an_overtaken_frame_end_the_link_but_lanes_may_overta
 
 #[test]
 fn a_frame_of_another_link_another_node_or_another_mode_is_refused() {
-    let frame = |sealer: &mut Sealer| Bytes::from(joined(&sealer.seal(Lane::Urgent)));
+    let frame = |sealer: &mut Sealer| Bytes::from(joined(&sealer.seal(Priority::Urgent)));
     let (mut sealer, _) = ends(false);
     let keys = |split| DirectionKeys::derive(&[split; 32], false);
-    assert_eq!(Opener::new(SELF, keys(8)).open(frame(&mut sealer), &mut Vec::new()), Err(FrameError::Tag));
+    assert_eq!(Opener::new(SELF, keys(8)).open(frame(&mut sealer), &mut Vec::new()), Err(FrameError::Mac));
     let sender = Err(FrameError::Field { field: "sender", found: 3 });
     assert_eq!(Opener::new(NodeId(4), keys(7)).open(frame(&mut sealer), &mut Vec::new()), sender);
     let flags = |found| Err(FrameError::Field { field: "flags", found });
@@ -586,7 +587,7 @@ fn a_frame_of_another_link_another_node_or_another_mode_is_refused() {
 fn bodies_are_references_on_the_way_out_and_slices_of_the_frame_on_the_way_in() {
     let (mut sealer, mut opener) = ends(false);
     let message = append(2, 1000);
-    let out = sealed(&mut sealer, Lane::Bulk, &[(GroupId(1), message.clone())]);
+    let out = sealed(&mut sealer, Priority::Bulk, &[(GroupId(1), message.clone())]);
     let Message::Raft(raft::Message::Append { entries, .. }) = &message else { unreachable!() };
     assert_eq!(out.parts[1].as_ptr(), entries[0].body.bytes().as_ptr());
     let frame = Bytes::from(joined(&out));
@@ -600,7 +601,7 @@ fn bodies_are_references_on_the_way_out_and_slices_of_the_frame_on_the_way_in() 
 fn who_keeps_a_short_body_does_not_keep_the_long_frame_in_which_it_came() {
     let (mut sealer, mut opener) = ends(false);
     let messages = [10, 100_000].map(|len| (GroupId(1), append(1, len)));
-    let frame = Bytes::from(joined(&sealed(&mut sealer, Lane::Bulk, &messages)));
+    let frame = Bytes::from(joined(&sealed(&mut sealer, Priority::Bulk, &messages)));
     let mut opened = Vec::new();
     opener.open(frame.clone(), &mut opened).expect("authentic");
     let is_slice = |opened: &Opened| {
@@ -614,24 +615,24 @@ fn who_keeps_a_short_body_does_not_keep_the_long_frame_in_which_it_came() {
 fn a_frame_is_full_at_each_of_its_limits_and_a_message_that_fits_in_none_is_not_taken() {
     let group = GroupId(1);
     let mut sealer = ends(false).0;
-    let push = |sealer: &mut Sealer, m: &Message| sealer.push(Lane::Bulk, group, m);
+    let push = |sealer: &mut Sealer, m: &Message| sealer.push(Priority::Bulk, group, m);
     let half = append(1, FRAME_BYTES_AIM / 2);
     assert_eq!(push(&mut sealer, &half), Ok(()));
     assert_eq!(push(&mut sealer, &half), Err(NotTaken::Full));
-    assert_eq!(sealer.seal(Lane::Bulk).messages, 1);
+    assert_eq!(sealer.seal(Priority::Bulk).messages, 1);
     assert_eq!(push(&mut sealer, &append(1, FRAME_BYTES_AIM * 2)), Ok(()), "alone it may pass the aim");
     assert_eq!(push(&mut sealer, &append(0, 0)), Err(NotTaken::Full));
-    sealer.seal(Lane::Bulk);
+    sealer.seal(Priority::Bulk);
     let large = push(&mut sealer, &append(1, FRAME_BYTES_MAX));
     assert!(matches!(large, Err(NotTaken::TooLarge { bodies: 1, .. })));
     let many = push(&mut sealer, &append(BODIES_MAX + 1, 1));
     assert!(matches!(many, Err(NotTaken::TooLarge { .. })));
     assert_eq!(push(&mut sealer, &append(BODIES_MAX, 1)), Ok(()));
     assert_eq!(push(&mut sealer, &append(1, 1)), Err(NotTaken::Full));
-    sealer.seal(Lane::Bulk);
+    sealer.seal(Priority::Bulk);
     (0..MESSAGES_MAX).for_each(|_| assert_eq!(push(&mut sealer, &append(0, 0)), Ok(())));
     assert_eq!(push(&mut sealer, &append(0, 0)), Err(NotTaken::Full));
-    assert_eq!(sealer.waiting(Lane::Bulk), MESSAGES_MAX);
+    assert_eq!(sealer.waiting(Priority::Bulk), MESSAGES_MAX);
 }
 
 /// Its length is a liar's choice, and the log of whoever takes it relies on the limit.
@@ -639,7 +640,8 @@ fn a_frame_is_full_at_each_of_its_limits_and_a_message_that_fits_in_none_is_not_
 fn a_batch_that_no_log_would_take_ends_the_link_however_it_comes() {
     let opened = |length: usize, way: fn(Body) -> Message| {
         let (mut sealer, mut opener) = ends(false);
-        let frame = sealed(&mut sealer, Lane::Bulk, &[(GroupId(1), way(Body::new(vec![1; length].into())))]);
+        let frame =
+            sealed(&mut sealer, Priority::Bulk, &[(GroupId(1), way(Body::new(vec![1; length].into())))]);
         opener.open(joined(&frame).into(), &mut Vec::new()).map(|frame| frame.messages)
     };
     let ways: [fn(Body) -> Message; 4] = [
@@ -663,7 +665,7 @@ fn a_batch_that_no_log_would_take_ends_the_link_however_it_comes() {
 #[test]
 fn an_empty_frame_says_that_its_sender_lives() {
     let (mut sealer, mut opener) = ends(false);
-    let alive = sealer.seal(Lane::Urgent);
+    let alive = sealer.seal(Priority::Urgent);
     assert_eq!(alive.bytes, HEADER_BYTES);
     let mut out = Vec::new();
     assert_eq!(opener.open(joined(&alive).into(), &mut out).expect("authentic").messages, 0);
@@ -680,9 +682,9 @@ fn messages_of_quiescence_keep_their_encoding() {
     let status = pbft::Status::at(View(5), commit);
     let idle = [false, true].map(|wants_reply| Message::Pbft(pbft::Message::Idle { status, wants_reply }));
     let line = |message: &Message| {
-        let mut heads = codec::Heads::new();
-        codec::encode(&mut heads, GroupId(7), message);
-        to_hex(&heads) + "\n"
+        let mut headers = codec::HeaderBuffer::new();
+        codec::encode(&mut headers, GroupId(7), message);
+        to_hex(&headers) + "\n"
     };
     assert_eq!(signals.iter().chain(&idle).map(line).collect::<String>(), include_str!("quiescence.hex"));
 }
@@ -692,13 +694,13 @@ fn messages_of_leases_keep_their_encoding() {
     use raft::Signal::*;
     let asked = crate::base::Instant(9);
     let line = |signal| {
-        let mut heads = codec::Heads::new();
+        let mut headers = codec::HeaderBuffer::new();
         codec::encode(
-            &mut heads,
+            &mut headers,
             GroupId(7),
             &Message::Raft(raft::Message::Signal { term: Term(5), signal }),
         );
-        to_hex(&heads) + "\n"
+        to_hex(&headers) + "\n"
     };
     let signals = [Lease { asked }, Promise { asked, millis: 150 }, LeaseIndex { id: 9 }];
     assert_eq!(signals.map(line).concat(), include_str!("leases.hex"));

@@ -1,6 +1,6 @@
 //! Counts what each connection sends, for fault detection. The cost is per read from a socket, not per command.
 
-use crate::session::{Counters, Desk};
+use crate::session::{Counters, SessionContext};
 use quorate_core::base::Instant;
 use quorate_learn::detect::ClientSample;
 use std::time::Duration;
@@ -27,24 +27,28 @@ pub(crate) fn totals(counters: &Counters) -> (u64, u64) {
 impl Activity {
     /// Charges a seat with `bytes`, and with what the desk has counted since `before`.
     #[inline]
-    pub fn count(&mut self, desk: &Desk, seat: usize, before: (u64, u64), bytes: usize) {
-        let Some(Some(identity)) = desk.directory.get(seat) else { return };
-        if self.places.len() <= seat {
-            self.places.resize(seat + 1, 0);
+    pub fn count(&mut self, context: &SessionContext, conn_id: usize, before: (u64, u64), bytes: usize) {
+        let Some(Some(identity)) = context.directory.get(conn_id) else { return };
+        if self.places.len() <= conn_id {
+            self.places.resize(conn_id + 1, 0);
         }
-        if self.samples.get(usize::from(self.places[seat])).is_none_or(|sample| sample.client != identity.id)
+        if self
+            .samples
+            .get(usize::from(self.places[conn_id]))
+            .is_none_or(|sample| sample.client != identity.id)
         {
-            if self.samples.len() == SAMPLES_MAX || !desk.fronts.activity.clients.is_consumed() {
+            if self.samples.len() == SAMPLES_MAX || !context.front_ends.activity.clients.is_consumed() {
                 return;
             }
-            self.places[seat] = self.samples.len() as u16;
+            self.places[conn_id] = self.samples.len() as u16;
             self.samples.push(ClientSample {
                 client: identity.id,
                 address: identity.peer.clone(),
                 ..ClientSample::default()
             });
         }
-        let (sample, after) = (&mut self.samples[usize::from(self.places[seat])], totals(&desk.counters));
+        let (sample, after) =
+            (&mut self.samples[usize::from(self.places[conn_id])], totals(&context.counters));
         sample.commands += after.0 - before.0;
         sample.errors += after.1 - before.1;
         sample.bytes += bytes as u64;
@@ -52,10 +56,10 @@ impl Activity {
 
     /// Hands the samples to the admin thread once per period.
     #[inline]
-    pub fn publish(&mut self, desk: &Desk) {
-        if self.due <= desk.now && !self.samples.is_empty() {
-            self.due = desk.now.after(PERIOD);
-            desk.fronts.activity.clients.push(std::mem::take(&mut self.samples));
+    pub fn publish(&mut self, context: &SessionContext) {
+        if self.due <= context.now && !self.samples.is_empty() {
+            self.due = context.now.after(PERIOD);
+            context.front_ends.activity.clients.push(std::mem::take(&mut self.samples));
         }
     }
 }

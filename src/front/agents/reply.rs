@@ -67,9 +67,9 @@ impl Reply {
     /// Takes what has come over the rings. `Take` runs on this thread, so each answer has had its plans.
     fn hear(&mut self, now: Instant) -> usize {
         let mut planned = 0;
-        while let Some(Planned { seat, plan }) = self.plans.pop() {
+        while let Some(Planned { conn_id, plan }) = self.plans.pop() {
             self.collector.matcher.iter_mut().for_each(|matcher| matcher.planned(&plan));
-            self.order.plan(seat, plan);
+            self.order.plan(conn_id, plan);
             planned += 1;
         }
         let deliver = |(kind, number, outcome), made: Option<Instant>| {
@@ -83,11 +83,11 @@ impl Reply {
     }
 
     /// Sends to a seat, or closes it.
-    fn act(&mut self, seat: u32, driver: &mut dyn Driver) {
-        let Some(line) = self.order.line(seat) else { return };
+    fn act(&mut self, conn_id: u32, driver: &mut dyn Driver) {
+        let Some(line) = self.order.line(conn_id) else { return };
         if line.is_over() {
-            driver.submit(Op::Close { fd: line.fd }, token(self.slot, seat, line.life));
-            return self.order.close(seat);
+            driver.submit(Op::Close { fd: line.fd }, token(self.slot, conn_id, line.generation));
+            return self.order.close(conn_id);
         }
         if line.sending || line.outbox.is_empty() {
             return;
@@ -95,12 +95,12 @@ impl Reply {
         let parts = line.outbox.take();
         line.handed(parts.iter().map(|p| p.len() as u64).sum());
         self.sends += 1;
-        driver.submit(Op::Send { fd: line.fd, parts }, token(self.slot, seat, line.life));
+        driver.submit(Op::Send { fd: line.fd, parts }, token(self.slot, conn_id, line.generation));
     }
 }
 
-fn token(slot: u8, seat: u32, life: u32) -> Token {
-    Token { agent: slot, value: u64::from(life) << 32 | u64::from(seat) }
+fn token(slot: u8, conn_id: u32, generation: u32) -> Token {
+    Token { agent: slot, value: u64::from(generation) << 32 | u64::from(conn_id) }
 }
 
 impl Agent for Reply {
@@ -114,8 +114,8 @@ impl Agent for Reply {
     }
 
     fn complete(&mut self, completion: Completion, _driver: &mut dyn Driver) {
-        let (seat, life) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
-        let Some(line) = self.order.line_of(seat, life) else { return };
+        let (conn_id, generation) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let Some(line) = self.order.line_of(conn_id, generation) else { return };
         match completion.outcome {
             io::Outcome::Sent { bytes, parts } => {
                 let was_under_way = line.sent(bytes as u64);
@@ -123,11 +123,11 @@ impl Agent for Reply {
                 self.bytes_out += bytes as u64;
                 self.unreported_bytes += bytes as u64;
                 self.order.sent(was_under_way);
-                self.order.list(seat);
+                self.order.list(conn_id);
             }
             _ => {
                 line.failed();
-                self.order.break_off(seat);
+                self.order.break_off(conn_id);
             }
         }
     }
@@ -143,8 +143,8 @@ impl Agent for Reply {
             }
         }
         let mut done = self.hear(driver.now()) + self.order.release_held();
-        while let Some(seat) = self.order.next_ready() {
-            self.act(seat, driver);
+        while let Some(conn_id) = self.order.next_ready() {
+            self.act(conn_id, driver);
             done += 1;
         }
         done += self.order.advance_delays(driver.now()) + self.order.publish(&self.settled);

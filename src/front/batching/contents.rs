@@ -11,7 +11,7 @@ use std::ops::Range;
 #[derive(Debug)]
 pub(crate) struct Outbound {
     pub to: Destination,
-    pub demand: Demand,
+    pub payload: Demand,
     pub contents: Option<Box<Contents>>,
 }
 

@@ -77,14 +77,14 @@ impl Lingering {
 
 /// One of the two roads to the store.
 #[derive(Debug)]
-pub(crate) struct Road {
+pub(crate) struct BatchQueue {
     bytes: Vec<u8>,
     count: u32,
     /// The commands of the batch that left last.
     last_count: u32,
     cost: Cost,
     /// The batch takes no further command.
-    is_sealed: bool,
+    is_closed: bool,
     /// The batch holds a command that must run in a full store too.
     must_run: bool,
     /// The number of the batch that is being gathered.
@@ -144,14 +144,14 @@ pub(crate) struct Mark {
     reply: u64,
 }
 
-impl Road {
-    fn new() -> Road {
-        Road {
+impl BatchQueue {
+    fn new() -> BatchQueue {
+        BatchQueue {
             bytes: Vec::new(),
             count: 0,
             last_count: 0,
             cost: Cost::default(),
-            is_sealed: false,
+            is_closed: false,
             must_run: false,
             number: 1,
             expected: 0,
@@ -198,7 +198,7 @@ impl Road {
     #[inline]
     pub fn is_full(&self, bytes: usize, reply: u64, bytes_max: usize) -> bool {
         0 < self.count
-            && (self.is_sealed
+            && (self.is_closed
                 || bytes_max.min(self.balanced_bytes()) < self.bytes.len() + bytes
                 || REPLIES_AIM < self.cost.reply + reply)
     }
@@ -209,8 +209,8 @@ impl Road {
         if self.load_bytes < 2 * LARGE_BYTES { usize::MAX } else { self.load_bytes / 32 * 17 }
     }
     /// Makes the last command the end of its batch: a group at feature level 1 would drop whatever follows it (`client::level`).
-    pub fn seal(&mut self) {
-        self.is_sealed = true;
+    pub fn close_batch(&mut self) {
+        self.is_closed = true;
     }
     /// Where the road is now.
     pub fn mark(&self) -> Mark {
@@ -249,7 +249,7 @@ impl Road {
         self.pending_bytes += bytes.len() as u64;
         self.pending_cost += cost;
         self.number += 1;
-        (self.last_count, self.count, self.is_sealed) = (self.count, 0, false);
+        (self.last_count, self.count, self.is_closed) = (self.count, 0, false);
         // A leader refuses a whole batch by its growth. Without one, the store decides for each command.
         let growth = if std::mem::take(&mut self.must_run) { 0 } else { cost.growth };
         Some((number, Bytes::from(bytes), growth))
@@ -280,8 +280,8 @@ impl Mark {
 pub(crate) struct Gather {
     /// Moves with the members.
     pub lingering: Lingering,
-    pub writes: Road,
-    pub reads: Road,
+    pub writes: BatchQueue,
+    pub reads: BatchQueue,
     /// The mode of the gathered reads.
     pub read_mode: ReadMode,
     /// Whether they are searches. Those get batches of their own, which other reads can overtake.
@@ -301,8 +301,8 @@ impl Gather {
         let read_mode = ReadMode::default();
         Gather {
             lingering,
-            writes: Road::new(),
-            reads: Road::new(),
+            writes: BatchQueue::new(),
+            reads: BatchQueue::new(),
             read_mode,
             has_searches: false,
             reader: 0,
@@ -317,11 +317,11 @@ impl Gather {
         let moved = self.reads.count - mark.count;
         self.writes.bytes.extend_from_slice(&self.reads.bytes[mark.bytes..]);
         self.writes.count += moved;
-        self.writes.is_sealed |= self.reads.is_sealed;
+        self.writes.is_closed |= self.reads.is_closed;
         self.writes.cost.reply += self.reads.cost.reply - mark.reply;
         self.reads.bytes.truncate(mark.bytes);
         self.reads.count = mark.count;
-        self.reads.is_sealed &= moved == 0;
+        self.reads.is_closed &= moved == 0;
         self.reads.cost.reply = mark.reply;
         moved
     }
@@ -334,14 +334,14 @@ impl Gather {
         let is_ready = if self.writes.pending.is_empty() { !self.is_refilling() } else { self.is_refilled() };
         if is_ready || self.due().is_some_and(|at| at <= now) { self.leave_writes(now) } else { None }
     }
-    /// Like `Road::settle`, for a write batch that was sent at `left`.
+    /// Like `BatchQueue::settle`, for a write batch that was sent at `left`.
     pub fn settle_writes(&mut self, number: u64, left: Instant, now: Instant) -> (usize, Cost) {
         self.clients_back_by = now.after(REFILL_WITHIN.min(now.since(left) / 2));
         self.writes.settle(number)
     }
     /// Whether only the first clients of the last batch are back. Sending their commands would cost a small batch of its own.
     fn is_refilling(&self) -> bool {
-        let Road { refilled_bytes, answered_bytes, bytes, count, last_count, .. } = &self.writes;
+        let BatchQueue { refilled_bytes, answered_bytes, bytes, count, last_count, .. } = &self.writes;
         let had_many = MANY_COMMANDS <= *last_count && 1 < *count;
         if self.is_serial {
             let had_others_waiting = (1..*refilled_bytes).contains(answered_bytes);
@@ -354,7 +354,7 @@ impl Gather {
     }
     /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
     fn is_refilled(&self) -> bool {
-        let Road { pending, refilled_bytes, bytes, .. } = &self.writes;
+        let BatchQueue { pending, refilled_bytes, bytes, .. } = &self.writes;
         pending.len() < self.lingering.open_max.min(2)
             && LARGE_BYTES.max(*refilled_bytes) <= bytes.len()
             && self.lingering.few <= self.writes.count
@@ -365,7 +365,7 @@ impl Gather {
             return Some(self.clients_back_by);
         }
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
-        let Road { pending, pending_bytes, answered_bytes, last_count, .. } = &self.writes;
+        let BatchQueue { pending, pending_bytes, answered_bytes, last_count, .. } = &self.writes;
         let are_large = (LARGE_BYTES * pending.len().max(1)) as u64 <= *pending_bytes;
         let linger = if few == 0 && are_large && MANY_COMMANDS <= *last_count {
             // The group is busy, so a small batch would only add its fixed costs. All-to-all groups have `few` for that.
@@ -408,7 +408,7 @@ impl Gather {
     /// Bytes of the replies to everything that is gathered, or has left and is not answered, at most.
     #[inline]
     pub fn pending_reply(&self) -> u64 {
-        let of = |road: &Road| road.cost.reply + road.pending_cost.reply;
+        let of = |queue: &BatchQueue| queue.cost.reply + queue.pending_cost.reply;
         of(&self.writes) + of(&self.reads)
     }
     /// Whether everything that left is answered.
@@ -435,12 +435,12 @@ impl Batcher {
     }
     /// Adds commands, or returns the batch that must leave first.
     pub fn add(&mut self, now: Instant, commands: u32, bytes: usize, bytes_max: usize) -> Option<Demand> {
-        let road = &mut self.0.writes;
-        if road.is_full(bytes, 0, bytes_max) {
+        let queue = &mut self.0.writes;
+        if queue.is_full(bytes, 0, bytes_max) {
             return self.0.leave_writes(now);
         }
-        road.bytes.resize(road.bytes.len() + bytes, 0);
-        road.count += commands;
+        queue.bytes.resize(queue.bytes.len() + bytes, 0);
+        queue.count += commands;
         None
     }
     /// Returns the pending batch, if it has waited long enough.
@@ -679,12 +679,12 @@ mod tests {
 
     #[test]
     fn a_leader_cannot_refuse_a_deletion_for_the_growth_of_its_batch() {
-        let mut road = Road::new();
+        let mut queue = BatchQueue::new();
         let mut growth_of = |commands: &[(Op, u64)]| {
             for (op, growth) in commands {
-                road.add(*op, 0, cost(*growth, 7), std::iter::empty());
+                queue.add(*op, 0, cost(*growth, 7), std::iter::empty());
             }
-            road.leave().unwrap().2
+            queue.leave().unwrap().2
         };
         assert_eq!([growth_of(&[(Op::Set, 9), (Op::Del, 0)]), growth_of(&[(Op::Set, 9)])], [0, 9]);
     }

@@ -2,8 +2,8 @@
 //!
 //! If some commands must wait for a partition or for a late transaction, their connections go on in a transaction of their own.
 
-use super::link::Answer;
 use super::locking::{Commands, Obstacle, Request, Share, Tries};
+use super::runtime::Answer;
 use super::split::{self, Atomic, OK, group_of, reach};
 use super::transaction::items;
 use super::{Job, Task};

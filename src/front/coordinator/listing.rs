@@ -4,8 +4,8 @@
 //! commit. If so, the next runs under a barrier, which waits in the queues for locks like a transaction and so cannot starve.
 
 use super::Job;
-use super::link::last_reply;
 use super::locking::{Request, Tries};
+use super::runtime::last_reply;
 use super::transaction::{Transaction, items};
 use crate::replies::merge::{End, Layout, Merge};
 use crate::replies::order::failure_text;
@@ -53,8 +53,8 @@ impl<'j> Attempts<'j> {
 
     /// Whether the replies so far may show half of a transaction.
     pub fn is_torn(&self) -> bool {
-        let (routes, class) = (self.job.link.routes(), self.class.first_group);
-        let is_whole = |sum| routes.fronts.transactions().is_balanced(sum, std::iter::once(class));
+        let (routes, class) = (self.job.runtime.routes(), self.class.first_group);
+        let is_whole = |sum| routes.front_ends.transactions().is_balanced(sum, std::iter::once(class));
         (self.has_changed || !self.sum().is_none_or(is_whole)) && !canary::on(Canary::ListingIgnoresBalance)
     }
 
@@ -68,9 +68,13 @@ impl<'j> Attempts<'j> {
         if let Some(barrier) = self.barrier.take() {
             match (release(barrier).await, self.sum().filter(|_| !self.has_changed)) {
                 // No transaction was under way, so a forced recovery has lost a part of one.
-                (true, Some(sum)) => {
-                    self.job.link.routes().fronts.transactions().set_imbalance(self.class.first_group, sum)
-                }
+                (true, Some(sum)) => self
+                    .job
+                    .runtime
+                    .routes()
+                    .front_ends
+                    .transactions()
+                    .set_imbalance(self.class.first_group, sum),
                 _ => tries.count_timeout(),
             }
         }
@@ -92,7 +96,7 @@ pub(super) async fn run(job: &Job, class: &Class, op: Op, batch: &[u8]) -> Vec<u
     let (mut attempts, batch) = (Attempts::new(job, class), Bytes::copy_from_slice(batch));
     loop {
         let round = class.groups().map(|group| (group, batch.clone())).collect();
-        let results = job.link.call(round, Some(ReadMode::Linearizable)).await;
+        let results = job.runtime.call(round, Some(ReadMode::Linearizable)).await;
         let mut merge = Merge::new(op, true);
         for (group, result) in class.groups().zip(results) {
             let reply = result.map_or_else(|why| failure_text(why).into(), last_reply);

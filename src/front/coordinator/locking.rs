@@ -4,8 +4,8 @@
 //! without any locks, so that it holds up nobody else.
 
 use super::Job;
-use super::link::{Answer, Link, Round, answer_of, integer, pause_after, to_all};
-use super::transaction::{PATIENCE, Transaction, Verdict, is_uncertain, items, status};
+use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
+use super::transaction::{TAKEOVER_TIMEOUT, Transaction, Verdict, is_uncertain, items, status};
 use crate::replies::order::failure_text;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
@@ -17,9 +17,9 @@ use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb,
 use quorate_resp::read;
 use std::time::Duration;
 
-const PATIENCE_MAX: Duration = Duration::from_secs(4);
+const TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// A barrier that is taken over fails its backup, and its replica may first have to catch up.
-const BARRIER_PATIENCE: Duration = Duration::from_secs(2);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_WITHIN: Duration = Duration::from_secs(10);
 const CONTENDED: &str =
     "-TRYAGAIN other transactions kept the keys locked for 10 s; this attempt was not executed\r\n";
@@ -80,12 +80,12 @@ pub(super) struct Tries<'j> {
 
 impl<'j> Tries<'j> {
     pub fn new(job: &'j Job) -> Tries<'j> {
-        let (begun, priority) = (job.link.now(), job.link.state().log_time);
+        let (begun, priority) = (job.runtime.now(), job.runtime.state().log_time);
         Tries { job, begun, priority, timeouts: 0 }
     }
 
     fn waited(&self) -> Duration {
-        self.job.link.now().since(self.begun)
+        self.job.runtime.now().since(self.begun)
     }
 
     pub fn is_over(&self) -> bool {
@@ -99,14 +99,14 @@ impl<'j> Tries<'j> {
 
     /// Gets the locks. Otherwise it has none, and no command has had an effect. Without an obstacle, all may try again.
     pub async fn lock(&mut self, request: &Request<'_>) -> Result<Transaction<'j>, Vec<Obstacle>> {
-        let (link, groups) = (&*self.job.link, Vec::from_iter(request.shares.keys().copied()));
+        let (runtime, groups) = (&*self.job.runtime, Vec::from_iter(request.shares.keys().copied()));
         let all = |group: &GroupId, error: Option<&'static str>| Obstacle {
             group: *group,
             commands: Commands::All,
             error: error.map(Bytes::from),
         };
         let silent = Vec::from_iter(
-            link.state().silent.iter().filter(|it| groups.contains(it)).map(|it| all(it, None)),
+            runtime.state().silent.iter().filter(|it| groups.contains(it)).map(|it| all(it, None)),
         );
         if self.is_over() || !silent.is_empty() {
             return Err(if self.is_over() {
@@ -115,15 +115,16 @@ impl<'j> Tries<'j> {
                 silent
             });
         }
-        let routes = link.routes();
+        let routes = runtime.routes();
         let has_queue = |group| routes.groups.get(group).is_some_and(|it| level::CAPACITY <= it.level.get());
         let (has_queues, transaction) =
-            (groups.iter().all(has_queue), Transaction::new(link, link.new_id(), groups.clone()));
-        let least = 3 * link.round_time() + if request.is_barrier { BARRIER_PATIENCE } else { PATIENCE };
-        let patience = PATIENCE_MAX.min(least * (1 << self.timeouts.min(5)));
-        let first = self.first_round(&transaction, request, has_queues, patience);
+            (groups.iter().all(has_queue), Transaction::new(runtime, runtime.new_id(), groups.clone()));
+        let least =
+            3 * runtime.round_time() + if request.is_barrier { BARRIER_TIMEOUT } else { TAKEOVER_TIMEOUT };
+        let timeout = TIMEOUT_MAX.min(least * (1 << self.timeouts.min(5)));
+        let first = self.first_round(&transaction, request, has_queues, timeout);
         let answers = match has_queues {
-            true => self.wait_in_queues(&transaction, first, patience).await,
+            true => self.wait_in_queues(&transaction, first, timeout).await,
             false => self.repeat_attempts(&transaction, first).await,
         };
         let is_granted = |answer: &Answer| status(answer) == Ok(Status::Ok);
@@ -138,11 +139,11 @@ impl<'j> Tries<'j> {
             || !answers.iter().all(|it| is_granted(it) || is_uncertain(it))
             || canary::on(Canary::AbortOnTimeout)
         {
-            link.post(abort);
+            runtime.post(abort);
         } else {
             match transaction.inquire().await {
                 Verdict::Committed(_) => return Ok(transaction),
-                Verdict::Aborted if link.ask(abort).await.iter().any(is_granted) => {}
+                Verdict::Aborted if runtime.ask(abort).await.iter().any(is_granted) => {}
                 _ => {
                     return Err(groups
                         .iter()
@@ -158,17 +159,17 @@ impl<'j> Tries<'j> {
 
     /// Waits until another try is worth it. Returns the errors for groups that stay unavailable.
     pub async fn pause(&self, request: &Request<'_>) -> Vec<Obstacle> {
-        let link = &*self.job.link;
+        let runtime = &*self.job.runtime;
         let silent = Vec::from_iter(
-            request.shares.keys().copied().filter(|group| link.state().silent.contains(group)),
+            request.shares.keys().copied().filter(|group| runtime.state().silent.contains(group)),
         );
         self.job.delay();
-        link.sleep(Duration::from_millis(1) + pause_after(self.waited())).await;
-        let sent = link.now();
+        runtime.sleep(Duration::from_millis(1) + pause_after(self.waited())).await;
+        let sent = runtime.now();
         // It changes nothing, but needs a quorum.
-        let answers = link.ask(to_all(&silent, Message::new(Verb::Forget, Id::default()))).await;
-        if !answers.is_empty() && answers.iter().all(Result::is_ok) && link.round_time().is_zero() {
-            link.state().round_time = link.now().since(sent);
+        let answers = runtime.ask(to_all(&silent, Message::new(Verb::Forget, Id::default()))).await;
+        if !answers.is_empty() && answers.iter().all(Result::is_ok) && runtime.round_time().is_zero() {
+            runtime.state().round_time = runtime.now().since(sent);
         }
         let error = |(group, answer): (GroupId, Answer)| {
             let why = match answer.err()? {
@@ -199,15 +200,15 @@ impl<'j> Tries<'j> {
         transaction: &Transaction<'_>,
         request: &Request<'_>,
         has_queues: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Round {
         let groups = &Vec::from_iter(transaction.groups.iter().flat_map(|group| group.0.to_le_bytes()));
         let verb = if has_queues { Verb::Enqueue } else { Verb::Prepare };
         let (message, mut program) =
             (Message { number: 1, ..Message::new(verb, transaction.id) }, request.program);
-        let (priority, patience_ms, is_barrier) =
-            (self.priority, patience.as_millis() as u32, request.is_barrier);
-        let (routes, count) = (transaction.link.routes(), request.shares.len());
+        let (priority, timeout_ms, is_barrier) =
+            (self.priority, timeout.as_millis() as u32, request.is_barrier);
+        let (routes, count) = (transaction.runtime.routes(), request.shares.len());
         let has_balance =
             |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
         let is_counted = request.may_write() && transaction.groups.iter().all(has_balance);
@@ -216,7 +217,7 @@ impl<'j> Tries<'j> {
             let known = |lock: &u64| if *lock == UNDECLARED && !has_queues { WHOLE } else { *lock };
             let (locks, program) =
                 (&Locks::new(locks.iter().map(known).collect()).encode(), std::mem::take(&mut program));
-            let part = Part { priority, patience_ms, is_barrier, groups, locks, commands, program, amount };
+            let part = Part { priority, timeout_ms, is_barrier, groups, locks, commands, program, amount };
             (*group, Message { body: &part.encode(), ..message }.encode().into())
         };
         request.shares.iter().zip(amounts).map(encode).collect()
@@ -231,14 +232,14 @@ impl<'j> Tries<'j> {
 
     /// Below feature level 5, a group grants locks only in an attempt. Returns the last answers.
     async fn repeat_attempts(&self, transaction: &Transaction<'_>, mut round: Round) -> Vec<Answer> {
-        let (link, mut message) =
-            (transaction.link, Message { number: 1, ..Message::new(Verb::Prepare, transaction.id) });
+        let (runtime, mut message) =
+            (transaction.runtime, Message { number: 1, ..Message::new(Verb::Prepare, transaction.id) });
         loop {
-            let answers = timed(link, round, None).await;
+            let answers = timed(runtime, round, None).await;
             if !self.must_wait(&answers) {
                 return answers;
             }
-            link.sleep(pause_after(self.waited())).await;
+            runtime.sleep(pause_after(self.waited())).await;
             message.number += 1;
             round = to_all(&transaction.groups, message);
         }
@@ -250,30 +251,30 @@ impl<'j> Tries<'j> {
         &self,
         transaction: &Transaction<'_>,
         first: Round,
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<Answer> {
-        let Transaction { link, id, groups, .. } = transaction;
-        let (mut renew_at, mut attempts) = (link.now().after(patience / 2), vec![1; groups.len()]);
-        let mut answers = timed(link, first, Some(patience)).await;
+        let Transaction { runtime, id, groups, .. } = transaction;
+        let (mut renew_at, mut attempts) = (runtime.now().after(timeout / 2), vec![1; groups.len()]);
+        let mut answers = timed(runtime, first, Some(timeout)).await;
         let round = |verb, attempts: &[u32], positions: &[usize]| -> Round {
             let message = |at: usize| Message { number: attempts[at], ..Message::new(verb, *id) }.encode();
             positions.iter().map(|at| (groups[*at], message(*at).into())).collect()
         };
         while self.must_wait(&answers) {
-            let renews = renew_at <= link.now();
+            let renews = renew_at <= runtime.now();
             let repeated = Vec::from_iter((0..groups.len()).filter(|at| renews || is_wanted(&answers[*at])));
             if repeated.is_empty() {
                 let polled = self.await_news(transaction, &answers, renew_at).await;
-                let sent = link.send(round(Verb::Poll, &attempts, &polled), Some(ReadMode::Local));
+                let sent = runtime.send(round(Verb::Poll, &attempts, &polled), Some(ReadMode::Local));
                 sent.wait(Some(renew_at)).await;
                 for (at, result) in polled.into_iter().zip(sent.take()) {
                     result.and_then(|it| answer_of(it).ok()).into_iter().for_each(|it| answers[at] = Ok(it));
                 }
                 continue;
             }
-            renew_at = if renews { link.now().after(patience / 2) } else { renew_at };
+            renew_at = if renews { runtime.now().after(timeout / 2) } else { renew_at };
             repeated.iter().for_each(|at| attempts[*at] += 1);
-            let new = link.ask_within(round(Verb::Enqueue, &attempts, &repeated), Some(patience)).await;
+            let new = runtime.ask_within(round(Verb::Enqueue, &attempts, &repeated), Some(timeout)).await;
             repeated.into_iter().zip(new).for_each(|(at, answer)| answers[at] = answer);
         }
         answers
@@ -286,17 +287,17 @@ impl<'j> Tries<'j> {
         answers: &[Answer],
         end: Instant,
     ) -> Vec<usize> {
-        let (Transaction { link, id, groups, .. }, routes) = (transaction, transaction.link.routes());
+        let (Transaction { runtime, id, groups, .. }, routes) = (transaction, transaction.runtime.routes());
         let is_remote = |at: &usize| routes.groups.get(&groups[*at]).is_some_and(|view| !view.is_member);
         let mut polled = Vec::from_iter((0..groups.len()).filter(is_remote));
         let pause = match polled.iter().any(|at| status(&answers[*at]) == Ok(Status::Wait)) {
             true => pause_after(self.waited()),
-            false => pause_after(self.waited()).max(link.round_time()),
+            false => pause_after(self.waited()).max(runtime.round_time()),
         };
-        let end = if polled.is_empty() { end } else { end.min(link.now().after(pause)) };
-        let has_news = || link.state().news.iter().any(|(other, _)| other == id);
-        link.until(&|| has_news() || link.is_past(end)).await;
-        for (_, group) in link.state().news.extract_if(.., |(other, _)| other == id) {
+        let end = if polled.is_empty() { end } else { end.min(runtime.now().after(pause)) };
+        let has_news = || runtime.state().news.iter().any(|(other, _)| other == id);
+        runtime.until(&|| has_news() || runtime.is_past(end)).await;
+        for (_, group) in runtime.state().news.extract_if(.., |(other, _)| other == id) {
             polled.extend(groups.binary_search(&group).ok().filter(|at| !is_remote(at)));
         }
         polled
@@ -304,12 +305,12 @@ impl<'j> Tries<'j> {
 }
 
 /// Asks for locks, and notes what the answers show of the groups' time and speed.
-async fn timed(link: &Link, round: Round, limit: Option<Duration>) -> Vec<Answer> {
-    let sent = link.now();
-    let answers = link.ask_within(round, limit).await;
+async fn timed(runtime: &Runtime, round: Round, limit: Option<Duration>) -> Vec<Answer> {
+    let sent = runtime.now();
+    let answers = runtime.ask_within(round, limit).await;
     if answers.iter().all(|answer| matches!(status(answer), Ok(Status::Ok | Status::Wait))) {
         let times = answers.iter().flatten().filter_map(|(_, items)| integer(&mut &items[..]));
-        let mut state = link.state();
+        let mut state = runtime.state();
         (state.log_time, state.round_time) = (times.min().unwrap_or(0) as u64, state.now.since(sent));
     }
     answers

@@ -1,21 +1,21 @@
 //! [`Coordinator`]: runs one front end's commands across partitions. `docs/internals/groups.md#transactions` has the protocol.
 //!
-//! Each transaction is a future that sees only its [`Link`]: the time, and the replies of groups. So the simulator runs it unchanged.
+//! Each transaction is a future that sees only its [`Runtime`]: the time, and the replies of groups. So the simulator runs it unchanged.
 
 mod batch;
 mod commands;
-mod link;
 mod listing;
 mod locking;
 pub(crate) mod offline;
 mod program;
 mod recovery;
+mod runtime;
 mod search;
 mod single;
 pub(crate) mod split;
 mod transaction;
 
-pub(crate) use link::{Ticket, answer_of, pause_after};
+pub(crate) use runtime::{Ticket, answer_of, pause_after};
 
 use crate::batching::contents::Contents;
 use crate::batching::destination::{Coordination, Destination};
@@ -24,10 +24,10 @@ use crate::shared::caller::{Call, Callback};
 use crate::shared::routes::Routes;
 use crate::shared::transactions::Signal;
 use bytes::Bytes;
-use link::Link;
 use quorate_core::base::{GroupId, Instant, Latest, NodeId, lock};
 use quorate_core::wire::hop::{Demand, Failure};
 use quorate_resp::coordination::locks::Locks;
+use runtime::Runtime;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -44,7 +44,7 @@ type Target = (GroupId, Coordination);
 
 /// One batch, as the future that runs it sees it.
 struct Job {
-    link: Arc<Link>,
+    runtime: Arc<Runtime>,
     /// The front end's number for it; `None` for a call from another thread.
     number: Option<u64>,
     is_delayed: AtomicBool,
@@ -53,14 +53,14 @@ struct Job {
 impl Job {
     /// Sends some replies ahead of the others.
     fn deliver(&self, parts: Outcome) {
-        self.link.state().outcomes.extend(self.number.map(|number| (number, parts)));
+        self.runtime.state().outcomes.extend(self.number.map(|number| (number, parts)));
     }
 
     /// It waits for a partition or a late transaction, so later batches must not wait for it.
     fn delay(&self) {
         if !self.is_delayed.swap(true, Relaxed) {
             self.deliver(Outcome::DELAYED);
-            self.link.signal.is_raised.store(true, Relaxed);
+            self.runtime.signal.is_raised.store(true, Relaxed);
         }
     }
 }
@@ -77,7 +77,7 @@ struct Entry {
 }
 
 pub(crate) struct Coordinator {
-    link: Arc<Link>,
+    runtime: Arc<Runtime>,
     /// Only the first front end gets calls from other threads.
     calls: Option<Receiver<Call>>,
     entries: Vec<Entry>,
@@ -91,31 +91,32 @@ type Output = (Vec<(GroupId, Demand, Ticket)>, Vec<(u64, Outcome)>);
 
 impl Coordinator {
     pub fn new(
-        front: u8,
+        front_end: u8,
         routes: Latest<Routes>,
         signal: Arc<Signal>,
         calls: Option<Receiver<Call>>,
     ) -> Coordinator {
-        let link = Arc::new(Link::new(routes, signal.clone()));
-        let mut chores: Vec<Task<()>> = vec![Box::pin(recovery::forget_committed(link.clone()))];
-        if front == 0 {
-            *lock(&link.routes().fronts.transactions().watcher) = Some(signal);
-            chores.push(Box::pin(recovery::watch(link.clone())));
+        let runtime = Arc::new(Runtime::new(routes, signal.clone()));
+        let mut chores: Vec<Task<()>> = vec![Box::pin(recovery::forget_committed(runtime.clone()))];
+        if front_end == 0 {
+            *lock(&runtime.routes().front_ends.transactions().watcher) = Some(signal);
+            chores.push(Box::pin(recovery::watch(runtime.clone())));
         }
-        Coordinator { link, calls, entries: Vec::new(), chores, deadline: None }
+        Coordinator { runtime, calls, entries: Vec::new(), chores, deadline: None }
     }
 
-    /// Gives it the name that its transactions begin with. `generation` differs for each start of a node.
-    pub fn identify(&self, node: NodeId, front: u8, generation: u64) {
-        let name = &mut self.link.state().name;
-        name.copy_from_slice(&[&[node.0, front][..], &generation.to_be_bytes()].concat());
-        lock(&self.link.routes().fronts.transactions().coordinators).insert(*name, self.link.signal.clone());
+    /// Gives it the name that its transactions begin with. `incarnation` differs for each start of a node.
+    pub fn identify(&self, node: NodeId, front_end: u8, incarnation: u64) {
+        let name = &mut self.runtime.state().name;
+        name.copy_from_slice(&[&[node.0, front_end][..], &incarnation.to_be_bytes()].concat());
+        lock(&self.runtime.routes().front_ends.transactions().coordinators)
+            .insert(*name, self.runtime.signal.clone());
     }
 
     /// Takes the front end's batch with this number.
     pub fn submit(&mut self, target: Target, number: u64, body: Bytes, contents: Option<Box<Contents>>) {
         self.add(target, (Some(number), None), body, contents);
-        self.link.signal.is_raised.store(true, Relaxed);
+        self.runtime.signal.is_raised.store(true, Relaxed);
     }
 
     fn add(
@@ -126,14 +127,14 @@ impl Coordinator {
         contents: Option<Box<Contents>>,
     ) {
         let keys = if target.1 == Coordination::Single { split::named_keys(&body) } else { Locks::default() };
-        let job = Arc::new(Job { link: self.link.clone(), number, is_delayed: false.into() });
+        let job = Arc::new(Job { runtime: self.runtime.clone(), number, is_delayed: false.into() });
         let task = Box::pin(run(job.clone(), target, body, contents));
         self.entries.push(Entry { job, target, callback, keys, task, is_running: false, outcome: None });
     }
 
     /// Takes a group's answer to one of its batches.
     pub fn answer(&mut self, ticket: Ticket, outcome: Outcome) {
-        self.link.answer(ticket, outcome.into_result());
+        self.runtime.answer(ticket, outcome.into_result());
     }
 
     /// When `work` must run although nothing has arrived.
@@ -143,12 +144,12 @@ impl Coordinator {
 
     #[inline]
     pub fn has_work(&self, now: Instant) -> bool {
-        self.link.signal.is_raised.load(Relaxed) || self.deadline.is_some_and(|at| at <= now)
+        self.runtime.signal.is_raised.load(Relaxed) || self.deadline.is_some_and(|at| at <= now)
     }
 
     /// Advances all transactions.
     pub fn work(&mut self, now: Instant) -> Output {
-        self.link.begin_turn(now);
+        self.runtime.begin_turn(now);
         while let Some(Call { to, batch, callback, .. }) =
             self.calls.as_ref().and_then(|it| it.try_recv().ok())
         {
@@ -165,7 +166,7 @@ impl Coordinator {
                 }
             }
         }
-        self.chores.append(&mut self.link.state().spawned);
+        self.chores.append(&mut self.runtime.state().spawned);
         self.chores.retain_mut(|chore| chore.as_mut().poll(context).is_pending());
         for Entry { job, callback, outcome, .. } in
             self.entries.extract_if(.., |entry| entry.outcome.is_some())
@@ -175,8 +176,8 @@ impl Coordinator {
                 (None, outcome) => job.deliver(outcome),
             }
         }
-        let mut state = self.link.state();
-        self.deadline = if self.link.signal.is_raised.load(SeqCst) { Some(now) } else { state.wake_at };
+        let mut state = self.runtime.state();
+        self.deadline = if self.runtime.signal.is_raised.load(SeqCst) { Some(now) } else { state.wake_at };
         (std::mem::take(&mut state.outbox), std::mem::take(&mut state.outcomes))
     }
 
@@ -204,8 +205,8 @@ async fn run(
     body: Bytes,
     contents: Option<Box<Contents>>,
 ) -> Outcome {
-    let routes = job.link.routes();
-    let may_run = routes.fronts.transactions().begin();
+    let routes = job.runtime.routes();
+    let may_run = routes.front_ends.transactions().begin();
     let outcome = match (routes.router.class_with(class), coordination) {
         _ if !may_run => Outcome::Failed(Failure::Draining),
         (None, _) => Outcome::Failed(Failure::NoGroup),
@@ -213,6 +214,6 @@ async fn run(
         (Some(class), Coordination::Single) => single::run(&job, class, &body).await,
         (Some(class), Coordination::Batched) => batch::run(&job, class, &body, contents.as_deref()).await,
     };
-    routes.fronts.transactions().end();
+    routes.front_ends.transactions().end();
     outcome
 }

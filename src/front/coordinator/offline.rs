@@ -1,7 +1,7 @@
 //! Settles a transaction on the states of a stopped cluster. Unlike running groups, those may lack entries that were committed.
 
-use super::link::Link;
 use super::program;
+use super::runtime::Runtime;
 use super::transaction::{Transaction, status};
 use crate::outcome::Replies;
 use crate::shared::routes::Routes;
@@ -31,21 +31,21 @@ type Call<'a> = &'a mut dyn FnMut(GroupId, Bytes) -> Option<quorate_core::machin
 
 /// Finishes a transaction if any of its groups has begun to run it, and undoes it otherwise.
 pub fn settle_offline(routes: Latest<Routes>, id: Id, groups: Vec<GroupId>, call: Call<'_>) -> Settlement {
-    let (link, mut now) = (Link::new(routes, Signal::new(Arc::new(NoDoorbell))), Instant::ZERO);
-    let mut task = std::pin::pin!(settle(&link, id, groups));
+    let (runtime, mut now) = (Runtime::new(routes, Signal::new(Arc::new(NoDoorbell))), Instant::ZERO);
+    let mut task = std::pin::pin!(settle(&runtime, id, groups));
     loop {
-        link.begin_turn(now);
+        runtime.begin_turn(now);
         let poll = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        let outbox = std::mem::take(&mut link.state().outbox);
+        let outbox = std::mem::take(&mut runtime.state().outbox);
         if outbox.is_empty() {
-            now = link.state().wake_at.unwrap_or(now);
+            now = runtime.state().wake_at.unwrap_or(now);
         }
-        for (group, demand, ticket) in outbox {
-            let Demand::Write { body, .. } = demand else {
+        for (group, request, ticket) in outbox {
+            let Demand::Write { body, .. } = request else {
                 unreachable!("the steps of a transaction are writes")
             };
             let replies = call(group, body.bytes().clone()).ok_or(Failure::NoGroup);
-            link.answer(ticket, replies.map(|it| Replies { bytes: it.bytes.into(), ends: it.ends }));
+            runtime.answer(ticket, replies.map(|it| Replies { bytes: it.bytes.into(), ends: it.ends }));
         }
         if let Poll::Ready(settlement) = poll {
             return settlement;
@@ -53,12 +53,12 @@ pub fn settle_offline(routes: Latest<Routes>, id: Id, groups: Vec<GroupId>, call
     }
 }
 
-async fn settle(link: &Link, id: Id, groups: Vec<GroupId>) -> Settlement {
-    let transaction = Transaction::new(link, id, groups);
-    let parts = link.ask(transaction.to_all(Verb::Inquire)).await;
+async fn settle(runtime: &Runtime, id: Id, groups: Vec<GroupId>) -> Settlement {
+    let transaction = Transaction::new(runtime, id, groups);
+    let parts = runtime.ask(transaction.to_all(Verb::Inquire)).await;
     let has_run = |answer| matches!(status(answer), Ok(Status::Running | Status::Committed));
     if !parts.iter().any(has_run) {
-        link.ask(transaction.to_all(Verb::Abort)).await;
+        runtime.ask(transaction.to_all(Verb::Abort)).await;
         return Settlement::Undone;
     }
     transaction.set_committed();
@@ -66,15 +66,15 @@ async fn settle(link: &Link, id: Id, groups: Vec<GroupId>) -> Settlement {
         let mut items = &items[..];
         read::item(&mut items).and_then(|_| read::item(&mut items)).map(|program| program.bytes)
     });
-    let class = link.routes().router.catalog().whole_of(transaction.groups[0].0);
+    let class = runtime.routes().router.catalog().whole_of(transaction.groups[0].0);
     let mut is_whole = match program.filter(|program| !program.is_empty()).zip(class) {
         Some((program, class)) => program::run(&transaction, &class, program).await.is_some(),
         None => true,
     };
-    link.ask(transaction.to_all(Verb::Confirm)).await;
+    runtime.ask(transaction.to_all(Verb::Confirm)).await;
     let commit =
-        super::link::to_all(&transaction.groups, Message { number: 1, ..Message::new(Verb::Commit, id) });
+        super::runtime::to_all(&transaction.groups, Message { number: 1, ..Message::new(Verb::Commit, id) });
     is_whole &=
-        link.ask(commit).await.iter().all(|it| matches!(status(it), Ok(Status::Ok | Status::Committed)));
+        runtime.ask(commit).await.iter().all(|it| matches!(status(it), Ok(Status::Ok | Status::Committed)));
     if is_whole { Settlement::Finished } else { Settlement::Partial }
 }

@@ -1,7 +1,7 @@
 //! Finishes the transactions whose coordinators have fallen silent, and removes what committed ones have left.
 
-use super::link::{Link, answer_of, integer, to_all};
 use super::program;
+use super::runtime::{Runtime, answer_of, integer, to_all};
 use super::transaction::{Transaction, Verdict};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap};
@@ -20,7 +20,7 @@ struct Listed<'a> {
     id: Id,
     /// Negative once it has committed.
     progress: i64,
-    patience: Duration,
+    timeout: Duration,
     groups: &'a [u8],
 }
 
@@ -29,7 +29,7 @@ fn take_listed<'a>(items: &mut &'a [u8]) -> Option<Listed<'a>> {
     Some(Listed {
         id,
         progress,
-        patience: Duration::from_millis(integer(items)? as u64),
+        timeout: Duration::from_millis(integer(items)? as u64),
         groups: read::item(items)?.bytes,
     })
 }
@@ -42,30 +42,33 @@ struct Seen {
 }
 
 /// Looks at the local replicas while they have open parts.
-pub(super) async fn watch(link: Arc<Link>) {
-    let (fronts, mut seen) = (link.routes().fronts.clone(), SortedMap::<(Id, GroupId), Seen>::new());
+pub(super) async fn watch(runtime: Arc<Runtime>) {
+    let (front_ends, mut seen) =
+        (runtime.routes().front_ends.clone(), SortedMap::<(Id, GroupId), Seen>::new());
     let mut running = Vec::<(Id, Vec<GroupId>)>::new();
     loop {
-        link.until(&|| !fronts.transactions().announced().is_empty()).await;
-        link.sleep(LOOK_EVERY).await;
-        let (routes, mut groups) = (link.routes(), fronts.transactions().announced());
+        runtime.until(&|| !front_ends.transactions().announced().is_empty()).await;
+        runtime.sleep(LOOK_EVERY).await;
+        let (routes, mut groups) = (runtime.routes(), front_ends.transactions().announced());
         groups.retain(|group| {
             routes.groups.get(group).is_some_and(|view| view.is_member && view.loaded.get() != 0)
         });
-        let lists =
-            link.call(to_all(&groups, Message::new(Verb::List, Id::default())), Some(ReadMode::Local)).await;
-        let (now, before, silent) = (link.now(), std::mem::take(&mut seen), link.state().silent.clone());
-        running.retain(|(id, _)| link.state().owned.contains(id));
+        let lists = runtime
+            .call(to_all(&groups, Message::new(Verb::List, Id::default())), Some(ReadMode::Local))
+            .await;
+        let (now, before, silent) =
+            (runtime.now(), std::mem::take(&mut seen), runtime.state().silent.clone());
+        running.retain(|(id, _)| runtime.state().owned.contains(id));
         for (group, list) in groups.into_iter().zip(lists) {
             let Ok((_, items)) = answer_of(list) else { continue };
-            let is_follower = ![0, link.node().0.into()].contains(&routes.groups[&group].leader.get());
+            let is_follower = ![0, runtime.node().0.into()].contains(&routes.groups[&group].leader.get());
             let mut items = &items[..];
-            while let Some(Listed { id, progress, patience, groups }) = take_listed(&mut items) {
+            while let Some(Listed { id, progress, timeout, groups }) = take_listed(&mut items) {
                 let unchanged = before.get(&(id, group)).filter(|part| part.progress == progress);
                 let mut part = unchanged.copied().unwrap_or(Seen { progress, since: now, is_tried: false });
-                if link.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
+                if runtime.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
                     part.since = now;
-                } else if patience <= now.since(part.since) && running.len() < RECOVERIES_MAX {
+                } else if timeout <= now.since(part.since) && running.len() < RECOVERIES_MAX {
                     // Every replica sees the same parts, so followers take one at a time. A silent group may be overloaded, so it gets
                     // one repetition at a time.
                     let groups = decode_groups(groups);
@@ -74,7 +77,7 @@ pub(super) async fn watch(link: Arc<Link>) {
                             || (part.is_tried && silent.contains(asked) && groups.contains(asked))
                     };
                     if !running.iter().flat_map(|(_, groups)| groups).any(must_wait) {
-                        link.spawn(Box::pin(recover(link.clone(), id, groups.clone(), progress < 0)));
+                        runtime.spawn(Box::pin(recover(runtime.clone(), id, groups.clone(), progress < 0)));
                         running.push((id, groups));
                         (part.since, part.is_tried) = (now, true);
                     }
@@ -86,8 +89,8 @@ pub(super) async fn watch(link: Arc<Link>) {
 }
 
 /// `is_old` says that the transaction has committed long ago, so that nobody waits for its replies.
-async fn recover(link: Arc<Link>, id: Id, groups: Vec<GroupId>, is_old: bool) {
-    let (routes, transaction) = (link.routes(), Transaction::new(&link, id, groups));
+async fn recover(runtime: Arc<Runtime>, id: Id, groups: Vec<GroupId>, is_old: bool) {
+    let (routes, transaction) = (runtime.routes(), Transaction::new(&runtime, id, groups));
     let Some(class) = &transaction.groups.first().and_then(|group| routes.router.catalog().whole_of(group.0))
     else {
         return;
@@ -99,30 +102,30 @@ async fn recover(link: Arc<Link>, id: Id, groups: Vec<GroupId>, is_old: bool) {
     }
     match transaction.inquire().await {
         Verdict::Unknown => {}
-        Verdict::Aborted => _ = link.ask(transaction.to_all(Verb::Abort)).await,
+        Verdict::Aborted => _ = runtime.ask(transaction.to_all(Verb::Abort)).await,
         Verdict::Committed(program) => {
             if program.is_empty() || program::run(&transaction, class, &program).await.is_some() {
                 // An enqueued part that was taken over runs only after `Confirm`. Below feature level 5, that has no effect.
                 let [confirm, commit] =
                     [Verb::Confirm, Verb::Commit].map(|verb| Message { number: 1, ..Message::new(verb, id) });
                 let batch = Bytes::from([confirm.encode(), commit.encode()].concat());
-                link.ask(transaction.groups.iter().map(|group| (*group, batch.clone())).collect()).await;
+                runtime.ask(transaction.groups.iter().map(|group| (*group, batch.clone())).collect()).await;
             }
         }
     }
 }
 
 /// A group must remember a commit until all others have it too.
-pub(super) async fn forget_committed(link: Arc<Link>) {
+pub(super) async fn forget_committed(runtime: Arc<Runtime>) {
     loop {
-        link.until(&|| !link.state().forgets.is_empty()).await;
-        link.sleep(FORGET_EVERY).await;
-        let (now, mut round) = (link.now(), Vec::new());
-        link.state().forgets.retain(|group, (since, batch)| {
+        runtime.until(&|| !runtime.state().forgets.is_empty()).await;
+        runtime.sleep(FORGET_EVERY).await;
+        let (now, mut round) = (runtime.now(), Vec::new());
+        runtime.state().forgets.retain(|group, (since, batch)| {
             let is_due = since.after(FORGET_EVERY) <= now;
             round.extend(is_due.then(|| (*group, std::mem::take(batch).into())));
             !is_due
         });
-        link.post(round);
+        runtime.post(round);
     }
 }

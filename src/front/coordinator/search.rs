@@ -1,9 +1,9 @@
 //! Carries the rounds of a command on an index that spans partitions. Outside a transaction, `listing` keeps its reads consistent.
 
 use super::Job;
-use super::link::{Link, last_reply, pause_after};
 use super::listing::Attempts;
 use super::program::Program;
+use super::runtime::{Runtime, last_reply, pause_after};
 use bytes::Bytes;
 use quorate_core::base::lock;
 use quorate_core::base::{GroupId, ReadMode};
@@ -23,7 +23,7 @@ const OVERLOAD_MAX: Duration = Duration::from_secs(5);
 type Results = Vec<Result<Bytes, Failure>>;
 
 struct Direct<'a> {
-    link: &'a Link,
+    runtime: &'a Runtime,
     mode: ReadMode,
     /// `None` if the class has no transactions across partitions, or the client accepts stale reads.
     attempts: Option<Attempts<'a>>,
@@ -34,13 +34,13 @@ struct Steps<'a, 'p>(Option<&'a mut Program<'p>>);
 
 impl Partitions for Direct<'_> {
     fn keep(&mut self, cursor: Cursor) -> Result<u64, String> {
-        let fronts = &self.link.routes().fronts;
-        lock(&fronts.cursors).keep(self.link.now(), &fronts.users().0.table.latest(), cursor)
+        let front_ends = &self.runtime.routes().front_ends;
+        lock(&front_ends.cursors).keep(self.runtime.now(), &front_ends.users().0.table.latest(), cursor)
     }
 
     fn take(&mut self, id: u64, scope: &[u8]) -> Option<Cursor> {
-        let fronts = &self.link.routes().fronts;
-        lock(&fronts.cursors).take(self.link.now(), &fronts.users().0.table.latest(), id, scope)
+        let front_ends = &self.runtime.routes().front_ends;
+        lock(&front_ends.cursors).take(self.runtime.now(), &front_ends.users().0.table.latest(), id, scope)
     }
 
     fn ask(&mut self, commands: Vec<(GroupId, Vec<u8>)>, access: Access) -> Pending<'_, Results> {
@@ -49,21 +49,21 @@ impl Partitions for Direct<'_> {
         } else {
             ReadMode::Linearizable
         });
-        let (link, attempts) = (self.link, self.attempts.as_mut().filter(|_| access == Access::Read));
+        let (runtime, attempts) = (self.runtime, self.attempts.as_mut().filter(|_| access == Access::Read));
         let encode =
             |command: Vec<u8>| if attempts.is_some() { asking_for_balance(&command) } else { command };
         let round = Vec::from_iter(commands.into_iter().map(|(group, it)| (group, Bytes::from(encode(it)))));
         Box::pin(async move {
-            let (begun, mut results) = (link.now(), vec![Err(Failure::Overloaded); round.len()]);
+            let (begun, mut results) = (runtime.now(), vec![Err(Failure::Overloaded); round.len()]);
             let mut missing = Vec::from_iter(0..round.len());
             loop {
-                let new = link.call(missing.iter().map(|at| round[*at].clone()).collect(), mode).await;
+                let new = runtime.call(missing.iter().map(|at| round[*at].clone()).collect(), mode).await;
                 missing.iter().zip(new).for_each(|(at, result)| results[*at] = result.map(last_reply));
                 missing.retain(|at| results[*at] == Err(Failure::Overloaded));
-                if missing.is_empty() || OVERLOAD_MAX <= link.now().since(begun) {
+                if missing.is_empty() || OVERLOAD_MAX <= runtime.now().since(begun) {
                     break;
                 }
-                link.sleep(Duration::from_millis(1) + pause_after(link.now().since(begun))).await;
+                runtime.sleep(Duration::from_millis(1) + pause_after(runtime.now().since(begun))).await;
             }
             let Some(attempts) = attempts else { return results };
             let note = |((group, _), result): (&(GroupId, Bytes), Result<Bytes, Failure>)| {
@@ -107,9 +107,9 @@ pub(super) async fn run(
     let mut args = Vec::from_iter(command.args());
     let mode: ReadMode = args.pop().and_then(read::number).unwrap_or_default();
     let sent = frame(command.op as u8, command.flags, &args);
-    let (scatter, command) = job.link.scatter().zip(Reader::new(&sent).next()).ok_or(Failure::NoGroup)?;
+    let (scatter, command) = job.runtime.scatter().zip(Reader::new(&sent).next()).ok_or(Failure::NoGroup)?;
     let attempts = (is_transactional(class) && !mode.allows_stale()).then(|| Attempts::new(job, class));
-    let mut direct = Direct { link: &job.link, mode, attempts };
+    let mut direct = Direct { runtime: &job.runtime, mode, attempts };
     loop {
         let reply = scatter(&mut direct, class, scope, command).await;
         let Some(attempts) = &mut direct.attempts else { return reply };
@@ -123,7 +123,7 @@ pub(super) async fn run(
 
 impl Program<'_> {
     pub async fn search(&mut self, command: &Command<'_>) -> Option<Vec<u8>> {
-        let (scatter, class, scope) = (self.transaction.link.scatter()?, self.class, self.scope);
+        let (scatter, class, scope) = (self.transaction.runtime.scatter()?, self.class, self.scope);
         let mut steps = Steps(Some(self));
         let reply = scatter(&mut steps, class, scope, *command).await.ok();
         steps.0.and(reply)

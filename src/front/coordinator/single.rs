@@ -1,8 +1,8 @@
 //! Runs a batch of one command, which may need several rounds under its locks, and the barrier of a backup.
 
 use super::batch::{self, push_reply};
-use super::link::Link;
 use super::locking::{Request, Tries};
+use super::runtime::Runtime;
 use super::split::{self, Atomic, OK, group_of, needs_program};
 use super::{Job, listing, program, search};
 use crate::outcome::Outcome;
@@ -23,9 +23,9 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
     else {
         return Outcome::Failed(Failure::NoGroup);
     };
-    let link = &job.link;
+    let runtime = &job.runtime;
     let reply = if command.op == Op::Peek {
-        peek(link, class, &command).await.unwrap_or_else(|why| failure_text(why).into())
+        peek(runtime, class, &command).await.unwrap_or_else(|why| failure_text(why).into())
     } else if names_index(command.op) {
         search::run(job, class, item.scope, &command).await.unwrap_or_else(|why| failure_text(why).into())
     } else if balance::can_report(command.op) {
@@ -52,7 +52,7 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
 async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Command<'_>)) -> Vec<u8> {
     let mut shares = Atomic::of(class, command).shares;
     shares.values_mut().for_each(|share| share.commands = Vec::new());
-    let routes = job.link.routes();
+    let routes = job.runtime.routes();
     let can_undo = |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
     let program = &program::encode(program, !command.op.is_read() && shares.keys().all(can_undo));
     let (request, mut tries) = (Request { shares, program, is_barrier: false }, Tries::new(job));
@@ -79,8 +79,8 @@ pub(super) async fn barrier(job: &Job, class: &Class, read: Bytes) -> Outcome {
         return Outcome::Failed(Failure::NoLeader);
     };
     // No node has every partition of a spread class, so its other members must see the read too.
-    let mode = (!job.link.routes().router.catalog().is_spread(class)).then_some(ReadMode::Linearizable);
-    let reads = job.link.call(class.groups().map(|group| (group, read.clone())).collect(), mode).await;
+    let mode = (!job.runtime.routes().router.catalog().is_spread(class)).then_some(ReadMode::Linearizable);
+    let reads = job.runtime.call(class.groups().map(|group| (group, read.clone())).collect(), mode).await;
     match listing::release(barrier).await && reads.iter().all(Result::is_ok) {
         true => Outcome::Replies(Bytes::new(), Vec::new()),
         false => Outcome::Failed(Failure::Indeterminate),
@@ -88,14 +88,14 @@ pub(super) async fn barrier(job: &Job, class: &Class, read: Bytes) -> Outcome {
 }
 
 /// Asks for a blocked client whether an attempt is worth it. That needs no locks.
-async fn peek(link: &Link, class: &Class, command: &Command<'_>) -> Result<Vec<u8>, Failure> {
+async fn peek(runtime: &Runtime, class: &Class, command: &Command<'_>) -> Result<Vec<u8>, Failure> {
     let (args, mut batches) = (Vec::from_iter(command.args()), SortedMap::<GroupId, Vec<u8>>::new());
     let [question, subject, keys @ ..] = &args[..] else { return Err(Failure::NoGroup) };
     for key in keys {
         batches.entry(group_of(class, key)).or_default().extend(encode(Op::Peek, &[question, subject, key]));
     }
     let groups = Vec::from_iter(batches.keys().copied());
-    let results = link
+    let results = runtime
         .call(
             batches.into_iter().map(|(group, batch)| (group, batch.into())).collect(),
             Some(ReadMode::Linearizable),

@@ -2,8 +2,8 @@
 //!
 //! In a batch for the coordinator, the first argument of `WATCH` and `EXEC` has one frame for each watched group: `[group u32] [ticket] [locks]`.
 
-use super::link::integer;
 use super::locking::Share;
+use super::runtime::integer;
 use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::catalog::{Class, key_slot};
 use quorate_resp::Op;

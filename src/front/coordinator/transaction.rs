@@ -4,7 +4,7 @@
 //! fails meanwhile leaves no lock behind in the others. A transaction of feature level 4 is committed once all groups have granted the
 //! same attempt.
 
-use super::link::{Answer, Link, Round, answer_of, integer, pause_after, to_all};
+use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
 use bytes::Bytes;
 use quorate_core::base::GroupId;
 use quorate_core::base::canary::{self, Canary};
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Others take a transaction over after this long without progress, plus a few rounds. It is about an election timeout.
-pub(super) const PATIENCE: Duration = Duration::from_millis(200);
+pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(200);
 /// A message that must get through is repeated for this long. Then recovery takes over.
 const REPEAT_FOR: Duration = Duration::from_secs(5);
 
@@ -25,7 +25,7 @@ pub(super) type Progress<'a> = &'a mut (dyn FnMut(&[Answer]) + Send);
 
 /// A transaction that this node runs or recovers.
 pub(super) struct Transaction<'l> {
-    pub link: &'l Link,
+    pub runtime: &'l Runtime,
     pub id: Id,
     pub groups: Vec<GroupId>,
     is_committed: AtomicBool,
@@ -55,9 +55,9 @@ pub(super) fn items(answer: &Answer) -> Option<&Bytes> {
 }
 
 impl<'l> Transaction<'l> {
-    pub fn new(link: &'l Link, id: Id, groups: Vec<GroupId>) -> Transaction<'l> {
-        link.state().owned.push(id);
-        Transaction { link, id, groups, is_committed: false.into(), may_be_committed: false.into() }
+    pub fn new(runtime: &'l Runtime, id: Id, groups: Vec<GroupId>) -> Transaction<'l> {
+        runtime.state().owned.push(id);
+        Transaction { runtime, id, groups, is_committed: false.into(), may_be_committed: false.into() }
     }
 
     pub fn to_all(&self, verb: Verb) -> Round {
@@ -72,14 +72,14 @@ impl<'l> Transaction<'l> {
     pub fn abort_if_unrun(&self) -> bool {
         let is_unrun = !self.is_committed.load(Relaxed) && !self.may_be_committed.load(Relaxed);
         if is_unrun {
-            self.link.post(self.to_all(Verb::Abort));
+            self.runtime.post(self.to_all(Verb::Abort));
         }
         is_unrun
     }
 
     /// Takes it over, and settles whether it is committed. Every node that asks comes to the same verdict.
     pub async fn inquire(&self) -> Verdict {
-        let answers = self.link.ask(self.to_all(Verb::Inquire)).await;
+        let answers = self.runtime.ask(self.to_all(Verb::Inquire)).await;
         let any = |wanted: Status| answers.iter().any(|answer| status(answer) == Ok(wanted));
         let parse = |(_, items): &(Status, Bytes)| {
             let mut rest = &items[..];
@@ -105,7 +105,7 @@ impl<'l> Transaction<'l> {
     /// Sends steps or commits, and repeats those that fail. A group in which another node has taken the transaction over runs them only
     /// once it has been told that the transaction is committed.
     pub async fn run(&self, round: Round, progress: Progress<'_>) -> Vec<Answer> {
-        let (link, begun) = (self.link, self.link.now());
+        let (runtime, begun) = (self.runtime, self.runtime.now());
         let mut answers = vec![Err(Failure::NoLeader); round.len()];
         let mut missing = Vec::from_iter(0..round.len());
         loop {
@@ -122,27 +122,28 @@ impl<'l> Transaction<'l> {
                 }
                 other => !matches!(other, Ok(_) | Err(Failure::Draining | Failure::NoGroup)),
             }));
-            if missing.is_empty() || REPEAT_FOR <= link.now().since(begun) {
+            if missing.is_empty() || REPEAT_FOR <= runtime.now().since(begun) {
                 return answers;
             }
             progress(&answers);
-            link.post(to_all(&taken_over, Message::new(Verb::Confirm, self.id)));
-            link.sleep(Duration::from_millis(1) + pause_after(link.now().since(begun))).await;
+            runtime.post(to_all(&taken_over, Message::new(Verb::Confirm, self.id)));
+            runtime.sleep(Duration::from_millis(1) + pause_after(runtime.now().since(begun))).await;
         }
     }
 
     /// Sends the messages at `positions` once, and stores their answers.
     async fn send(&self, round: &Round, positions: &[usize], answers: &mut [Answer], progress: Progress<'_>) {
-        let sent = match self.link.shorten(positions.iter().map(|at| round[*at].clone()).collect()).await {
-            Ok(round) => self.link.send(round, None),
+        let sent = match self.runtime.shorten(positions.iter().map(|at| round[*at].clone()).collect()).await {
+            Ok(round) => self.runtime.send(round, None),
             Err(why) => return positions.iter().for_each(|at| answers[*at] = Err(why)),
         };
-        let mut end = Some(self.link.now().after(PATIENCE + 3 * self.link.round_time()));
+        let mut end = Some(self.runtime.now().after(TAKEOVER_TIMEOUT + 3 * self.runtime.round_time()));
         loop {
             let is_complete = sent.wait(end.take()).await;
             for (at, result) in positions.iter().zip(sent.take()) {
                 if result.is_some() || !is_complete {
-                    self.link.note_silence(std::iter::once((round[*at].0, !matches!(result, Some(Ok(_))))));
+                    self.runtime
+                        .note_silence(std::iter::once((round[*at].0, !matches!(result, Some(Ok(_))))));
                 }
                 result.into_iter().for_each(|result| answers[*at] = answer_of(result));
             }
@@ -161,7 +162,7 @@ impl<'l> Transaction<'l> {
         let answers = self.run(self.to_all(Verb::Commit), progress).await;
         let has_ended = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed | Status::Gone));
         if self.is_committed.load(Relaxed) && answers.iter().all(has_ended) {
-            let (forget, mut state) = (Message::new(Verb::Forget, self.id).encode(), self.link.state());
+            let (forget, mut state) = (Message::new(Verb::Forget, self.id).encode(), self.runtime.state());
             let now = state.now;
             for group in &self.groups {
                 state.forgets.entry(*group).or_insert_with(|| (now, Vec::new())).1.extend(&forget);
@@ -173,7 +174,7 @@ impl<'l> Transaction<'l> {
 
 impl Drop for Transaction<'_> {
     fn drop(&mut self) {
-        let mut state = self.link.state();
+        let mut state = self.runtime.state();
         state.owned.retain(|id| *id != self.id);
         state.news.retain(|(id, _)| *id != self.id);
     }

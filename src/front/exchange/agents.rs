@@ -12,7 +12,7 @@ pub struct Dispatch {
     /// Takes the batches of all front ends.
     pub submitter: Submitter,
     /// To the replica.
-    pub demands: Producer<Demand>,
+    pub requests: Producer<Demand>,
 }
 
 /// Runs after the store, on its thread.
@@ -28,7 +28,7 @@ impl Agent for Dispatch {
         "dispatch"
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        self.submitter.work(driver.now(), &mut Default::default(), &mut self.demands)
+        self.submitter.work(driver.now(), &mut Default::default(), &mut self.requests)
     }
     fn deadline(&self) -> Option<Instant> {
         self.submitter.deadline()

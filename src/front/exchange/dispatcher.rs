@@ -1,8 +1,8 @@
 //! [`Dispatcher`]: sends each batch of a front end to the shard of its group, or to the front end's coordinator.
 
 use super::queued::Queued;
-use super::{Link, Request, Requester, Submitter, WAITING_MAX, flush_all};
-use crate::Fronts;
+use super::{Request, Requester, RingSender, Submitter, WAITING_MAX, flush_all};
+use crate::FrontEnds;
 use crate::batching::contents::Outbound;
 use crate::batching::destination::Destination;
 use crate::coordinator::{Coordinator, Ticket};
@@ -37,10 +37,10 @@ pub struct Dispatcher {
 
 /// What a dispatcher needs to reach several groups and shards.
 pub(super) struct Shared {
-    front: u8,
-    fronts: Fronts,
+    front_end: u8,
+    front_ends: FrontEnds,
     /// By shard; `None` for the one that runs inside this front end.
-    links: Vec<Option<Link<Request>>>,
+    senders: Vec<Option<RingSender<Request>>>,
     coordinator: Coordinator,
     /// To the collector, the outcomes that no shard has made.
     outcomes: Queued<Finished>,
@@ -73,8 +73,8 @@ impl Dispatcher {
     }
 
     /// Tells its coordinator which node it runs on. Returns false if it has none.
-    pub(crate) fn identify(&self, node: NodeId, generation: u64) -> bool {
-        self.shared.as_ref().inspect(|it| it.coordinator.identify(node, it.front, generation)).is_some()
+    pub(crate) fn identify(&self, node: NodeId, incarnation: u64) -> bool {
+        self.shared.as_ref().inspect(|it| it.coordinator.identify(node, it.front_end, incarnation)).is_some()
     }
 
     /// How many more batches the front end should make now. `send` accepts any number. With one group and one front end, a busy replica
@@ -84,26 +84,26 @@ impl Dispatcher {
             _ if self.paused_until.is_some() => 0,
             (_, Some(submitter)) if submitter.is_blocked() => 0,
             (Some(_), submitter) if submitter.as_ref().is_none_or(Submitter::is_shared) => WAITING_MAX,
-            _ => replica.room().saturating_sub(self.local.len()),
+            _ => replica.space().saturating_sub(self.local.len()),
         }
     }
 
     /// Accepts a batch of its front end. It leaves in the next call of `work`.
-    pub(crate) fn send(&mut self, Outbound { to, demand, contents }: Outbound) {
-        let (kind, number) = match demand {
+    pub(crate) fn send(&mut self, Outbound { to, payload, contents }: Outbound) {
+        let (kind, number) = match payload {
             Demand::Write { sequence, .. } => (Kind::Write, sequence),
             Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
             Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
         };
         self.has_sent = true;
-        match (&mut self.shared, to, demand) {
+        match (&mut self.shared, to, payload) {
             (Some(shared), Destination::Class(class, coordination), Demand::Write { body, .. }) => {
                 shared.coordinator.submit((class, coordination), number, body.bytes().clone(), contents)
             }
-            (shared, _, demand) => {
-                let front = shared.as_ref().map_or(0, |shared| shared.front);
-                let requester = Requester::Front { front, kind, number, contents, is_part: false };
-                let request = Request { group: to.group(), demand, requester };
+            (shared, _, payload) => {
+                let front_end = shared.as_ref().map_or(0, |shared| shared.front_end);
+                let requester = Requester::FrontEnd { front_end, kind, number, contents, is_part: false };
+                let request = Request { group: to.group(), payload, requester };
                 match shared {
                     Some(shared) => shared.route(request, &mut self.local),
                     None => self.local.push_back(request),
@@ -123,7 +123,7 @@ impl Dispatcher {
         if shared.coordinator.has_work(now) {
             done += shared.coordinate(now, &mut self.local);
         }
-        let (sent, is_blocked) = flush_all(&mut shared.links);
+        let (sent, is_blocked) = flush_all(&mut shared.senders);
         done += sent + usize::from(shared.outcomes.flush());
         if let Some(submitter) = &mut self.submitter {
             done += submitter.work(now, &mut self.local, replica);
@@ -131,7 +131,7 @@ impl Dispatcher {
         self.retry_at = is_blocked.then(|| now.after(FULL_PAUSE));
         // The end of a pause counts as work, so that the front end gets another turn.
         done += usize::from(self.paused_until.take_if(|until| *until <= now).is_some());
-        if std::mem::take(&mut self.has_sent) && shared.fronts.is_rate_limited() {
+        if std::mem::take(&mut self.has_sent) && shared.front_ends.is_rate_limited() {
             self.paused_until.get_or_insert(now.after(RATE_LIMIT_PAUSE));
         }
         done
@@ -139,9 +139,9 @@ impl Dispatcher {
 
     fn work_alone(&mut self, replica: &mut Producer<Demand>) -> usize {
         let waiting = self.local.len();
-        while let Some(Request { group, demand, requester }) = self.local.pop_front() {
-            if let Err(demand) = self.selection.push(replica, group, demand) {
-                self.local.push_front(Request { group, demand, requester });
+        while let Some(Request { group, payload, requester }) = self.local.pop_front() {
+            if let Err(payload) = self.selection.push(replica, group, payload) {
+                self.local.push_front(Request { group, payload, requester });
                 break;
             }
         }
@@ -158,21 +158,24 @@ impl Dispatcher {
 
 impl Shared {
     pub fn new(
-        front: u8,
-        fronts: Fronts,
-        links: Vec<Option<Link<Request>>>,
+        front_end: u8,
+        front_ends: FrontEnds,
+        senders: Vec<Option<RingSender<Request>>>,
         coordinator: Coordinator,
         (outcomes, answers): (Queued<Finished>, Consumer<(Ticket, Outcome)>),
     ) -> Shared {
-        Shared { front, fronts, links, coordinator, outcomes, answers }
+        Shared { front_end, front_ends, senders, coordinator, outcomes, answers }
     }
 
     fn route(&mut self, request: Request, local: &mut VecDeque<Request>) {
         let refusal = Outcome::Failed(Failure::Overloaded);
-        match (&mut self.links[usize::from(self.fronts.shard_map().of(request.group))], &request.requester) {
+        match (
+            &mut self.senders[usize::from(self.front_ends.shard_map().of(request.group))],
+            &request.requester,
+        ) {
             (None, _) if local.len() < WAITING_MAX => local.push_back(request),
-            (Some(link), _) if link.queue.waiting() < WAITING_MAX => link.queue.push(request),
-            (_, Requester::Front { kind, number, .. }) => self.outcomes.push((*kind, *number, refusal)),
+            (Some(sender), _) if sender.queue.waiting() < WAITING_MAX => sender.queue.push(request),
+            (_, Requester::FrontEnd { kind, number, .. }) => self.outcomes.push((*kind, *number, refusal)),
             (_, Requester::Coordinator { ticket, .. }) => self.coordinator.answer(*ticket, refusal),
             (_, Requester::Call(_) | Requester::Gate(..)) => unreachable!("these begin at a shard"),
         }
@@ -183,9 +186,9 @@ impl Shared {
     fn coordinate(&mut self, now: Instant, local: &mut VecDeque<Request>) -> usize {
         let (batches, outcomes) = self.coordinator.work(now);
         let count = batches.len() + outcomes.len();
-        for (group, demand, ticket) in batches {
-            let requester = Requester::Coordinator { front: self.front, ticket };
-            self.route(Request { group, demand, requester }, local);
+        for (group, payload, ticket) in batches {
+            let requester = Requester::Coordinator { front_end: self.front_end, ticket };
+            self.route(Request { group, payload, requester }, local);
         }
         outcomes.into_iter().for_each(|(number, outcome)| self.outcomes.push((Kind::Write, number, outcome)));
         count

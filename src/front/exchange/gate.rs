@@ -61,11 +61,11 @@ impl Returns {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Connection {
-        front: u8,
+        front_end: u8,
         index: u32,
     },
     /// The connections of a batch without [`Contents`].
-    Front(u8),
+    FrontEnd(u8),
     /// The node itself. What needs no lock, such as a message for subscribers, does not depend on what does.
     Node {
         needs_locks: bool,
@@ -98,8 +98,8 @@ pub(super) struct Gates {
     pub finished: Vec<(Requester, Outcome)>,
 }
 
-fn body_of(demand: &Demand) -> &Bytes {
-    match demand {
+fn body_of(payload: &Demand) -> &Bytes {
+    match payload {
         Demand::Write { body, .. } => body.bytes(),
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body,
         Demand::Group(_) => unreachable!("a request names its group beside its batch"),
@@ -107,26 +107,26 @@ fn body_of(demand: &Demand) -> &Bytes {
 }
 
 /// Whether a batch has messages of transactions, which no lock stops.
-pub(super) fn is_message(demand: &Demand) -> bool {
-    body_of(demand).first() == Some(&OPCODE)
+pub(super) fn is_message(payload: &Demand) -> bool {
+    body_of(payload).first() == Some(&OPCODE)
 }
 
 /// Whether a batch must keep its place behind one that waits for a lock.
-pub(super) fn is_ordered(demand: &Demand, requester: &Requester) -> bool {
-    match demand {
-        Demand::Write { .. } => !is_message(demand),
+pub(super) fn is_ordered(payload: &Demand, requester: &Requester) -> bool {
+    match payload {
+        Demand::Write { .. } => !is_message(payload),
         Demand::ReadAs { mode, .. } if mode.allows_stale() => false,
         _ => {
-            let first = Scoped::all(body_of(demand)).next().and_then(|first| first.frame.command());
-            matches!(requester, Requester::Front { .. })
+            let first = Scoped::all(body_of(payload)).next().and_then(|first| first.frame.command());
+            matches!(requester, Requester::FrontEnd { .. })
                 && first.is_some_and(|first| first.op.group() != Group::Search)
         }
     }
 }
 
 /// Sends a read through the log. That keeps a repeated one in order with the writes, and within the gate's reservation.
-pub(super) fn logged(demand: Demand, left: Instant) -> Demand {
-    match demand {
+pub(super) fn logged(payload: Demand, left: Instant) -> Demand {
+    match payload {
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
             Demand::Write { sequence: 0, body: Body::new(body), growth: 0, left }
         }
@@ -146,13 +146,13 @@ fn add_locks(commands: &[u8], out: &mut Vec<u64>) {
 impl Request {
     /// Its commands, by owner.
     fn runs(&self) -> Vec<(Owner, &[u8])> {
-        let body = &body_of(&self.demand)[..];
+        let body = &body_of(&self.payload)[..];
         match &self.requester {
-            Requester::Front { front, contents: Some(contents), .. } => {
-                let owner = |run: &Run| Owner::Connection { front: *front, index: run.connection };
+            Requester::FrontEnd { front_end, contents: Some(contents), .. } => {
+                let owner = |run: &Run| Owner::Connection { front_end: *front_end, index: run.connection };
                 contents.runs.iter().map(|run| (owner(run), &body[run.bytes.clone()])).collect()
             }
-            Requester::Front { front, .. } => vec![(Owner::Front(*front), body)],
+            Requester::FrontEnd { front_end, .. } => vec![(Owner::FrontEnd(*front_end), body)],
             _ => {
                 let mut needed = Vec::new();
                 add_locks(body, &mut needed);
@@ -173,15 +173,16 @@ impl Request {
 
     /// A batch of some of its runs.
     fn select(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Request> {
-        let Requester::Front { front, kind, number, contents: Some(ref all), .. } = self.requester else {
+        let Requester::FrontEnd { front_end, kind, number, contents: Some(ref all), .. } = self.requester
+        else {
             return None;
         };
         let (mut bytes, mut runs) = (Vec::new(), Vec::new());
         for (_, run) in all.runs.iter().enumerate().filter(|(at, _)| is_wanted(*at)) {
             runs.push(Run { bytes: bytes.len()..bytes.len() + run.bytes.len(), ..run.clone() });
-            bytes.extend_from_slice(&body_of(&self.demand)[run.bytes.clone()]);
+            bytes.extend_from_slice(&body_of(&self.payload)[run.bytes.clone()]);
         }
-        let demand = match self.demand {
+        let payload = match self.payload {
             Demand::Write { left, .. } => {
                 Demand::Write { sequence: 0, body: Body::new(bytes.into()), growth: 0, left }
             }
@@ -189,8 +190,8 @@ impl Request {
             _ => Demand::Read { id: 0, body: bytes.into() },
         };
         let contents = Some(Box::new(Contents { runs, commands: Vec::new() }));
-        let requester = Requester::Front { front, kind, number, contents, is_part: true };
-        Some(Request { group: self.group, demand, requester })
+        let requester = Requester::FrontEnd { front_end, kind, number, contents, is_part: true };
+        Some(Request { group: self.group, payload, requester })
     }
 }
 
@@ -202,7 +203,7 @@ impl Gate {
     /// When the command that has waited longest left its front end.
     fn since(&self, now: Instant) -> Instant {
         let left =
-            |request: &Request| if let Demand::Write { left, .. } = request.demand { left } else { now };
+            |request: &Request| if let Demand::Write { left, .. } = request.payload { left } else { now };
         self.requests().map(left).fold(now, Instant::min)
     }
 
@@ -214,17 +215,17 @@ impl Gate {
         finished: &mut Vec<(Requester, Outcome)>,
     ) -> Option<Request> {
         let (free, waiting) = request.divide(&self.waiting);
-        let Some(Request { group, demand, requester }) = waiting else { return free };
+        let Some(Request { group, payload, requester }) = waiting else { return free };
         if PARKED_BYTES_MAX < self.parked_bytes {
             finished.push((requester, Outcome::Failed(Failure::Overloaded)));
             return free;
         }
-        if let Requester::Front { front, kind, number, .. } = requester {
-            let whole = Requester::Front { front, kind, number, contents: None, is_part: false };
+        if let Requester::FrontEnd { front_end, kind, number, .. } = requester {
+            let whole = Requester::FrontEnd { front_end, kind, number, contents: None, is_part: false };
             finished.push((whole, Outcome::DELAYED));
         }
-        self.parked_bytes += body_of(&demand).len();
-        self.parked.push(Request { group, demand: logged(demand, now), requester });
+        self.parked_bytes += body_of(&payload).len();
+        self.parked.push(Request { group, payload: logged(payload, now), requester });
         free
     }
 
@@ -270,7 +271,7 @@ impl Gates {
     #[inline]
     pub fn pass(&mut self, request: Request, now: Instant) -> Option<Request> {
         match self.gates.get_mut(&request.group) {
-            Some(gate) if is_ordered(&request.demand, &request.requester) => match gate.is_closed {
+            Some(gate) if is_ordered(&request.payload, &request.requester) => match gate.is_closed {
                 true => gate.held.push(request),
                 false => return gate.sift(request, now, &mut self.finished),
             },
@@ -287,8 +288,8 @@ impl Gates {
     pub fn work(&mut self, now: Instant) {
         while let Ok(returned) = self.receiver.try_recv() {
             match returned {
-                Returned::Batch(Request { group, demand, requester }) => {
-                    let request = Request { group, demand: logged(demand, now), requester };
+                Returned::Batch(Request { group, payload, requester }) => {
+                    let request = Request { group, payload: logged(payload, now), requester };
                     self.close(group, now).returned.push(request)
                 }
                 Returned::Answer(group, question, result) => {
@@ -312,7 +313,7 @@ impl Gates {
         let gate = self.gates.entry(group).or_insert_with(|| Gate { ask_at: Some(now), ..Gate::default() });
         if !std::mem::replace(&mut gate.is_closed, true) {
             // A full ring may have kept batches here that the gate has let go.
-            let is_held = |it: &Request| it.group == group && is_ordered(&it.demand, &it.requester);
+            let is_held = |it: &Request| it.group == group && is_ordered(&it.payload, &it.requester);
             let (held, others): (VecDeque<_>, _) = self.ready.drain(..).partition(is_held);
             (gate.held, self.ready, gate.ask_at) = (held.into(), others, gate.ask_at.map(|_| now));
         }
@@ -357,8 +358,8 @@ impl Gates {
     /// Submits the parked commands of all but the `blocked` owners, and then a question whose answer shows that they have run or are back.
     fn resubmit(&mut self, group: GroupId, gate: &mut Gate, blocked: SortedSet<Owner>, now: Instant) {
         (gate.waiting, gate.parked_bytes, gate.is_closed) = (blocked, 0, true);
-        for Request { group, demand, requester } in std::mem::take(&mut gate.parked) {
-            let request = Request { group, demand: logged(demand, now), requester };
+        for Request { group, payload, requester } in std::mem::take(&mut gate.parked) {
+            let request = Request { group, payload: logged(payload, now), requester };
             self.ready.extend(gate.sift(request, now, &mut self.finished));
         }
         let question = if gate.waiting.is_empty() { Question::Release } else { Question::Probe };
@@ -380,7 +381,7 @@ fn ask(group: GroupId, gate: &mut Gate, question: Question, now: Instant) -> Req
     let number = u32::from(question == Question::Probe);
     let message =
         Message { number, extra: &waited_ms.to_le_bytes(), body, ..Message::new(verb, Id::default()) };
-    let demand =
+    let payload =
         Demand::Write { sequence: 0, body: Body::new(message.encode().into()), growth: 0, left: now };
-    Request { group, demand, requester: Requester::Gate(group, question) }
+    Request { group, payload, requester: Requester::Gate(group, question) }
 }

@@ -1,7 +1,7 @@
 //! [`Matcher`]: matches the answers of one shard's store and replica with the batches that were submitted, and returns each outcome.
 
 use super::gate::{Question, Returned, Returns, is_ordered};
-use super::{Link, Notice, Open, Request, Requester, Response, flush_all};
+use super::{Notice, Open, Request, Requester, Response, RingSender, flush_all};
 use crate::outcome::{Key, Kind, Outcome};
 use crate::replies::plan::Plan;
 use crate::verify::{Verification, Verifier};
@@ -22,7 +22,7 @@ pub struct Matcher {
     shard: u8,
     source: Source,
     /// By front end; `None` for the one that it runs in. A queue in front of a ring holds only answers that the front end has budgeted for.
-    links: Vec<Option<Link<Response>>>,
+    senders: Vec<Option<RingSender<Response>>>,
     /// The batches without an answer.
     open: SortedMap<Key, Open>,
     /// Only of groups that have a batch under verification.
@@ -67,7 +67,7 @@ impl Matcher {
             shard: 0,
             unverified: verification.as_ref().map(|_| Unverified::default()),
             source: Source::Plans { last: [0; 2], verification },
-            links: vec![None],
+            senders: vec![None],
             open: SortedMap::new(),
             verifiers: SortedMap::new(),
             selected: [GROUP_ONE; 2],
@@ -80,13 +80,13 @@ impl Matcher {
 
     pub(super) fn new(
         shard: u8,
-        links: Vec<Option<Link<Response>>>,
+        senders: Vec<Option<RingSender<Response>>>,
         notices: Consumer<Notice>,
         returns: Returns,
         verifies: bool,
     ) -> Matcher {
         let (source, unverified) = (Source::Submitter(notices, returns), verifies.then(Unverified::default));
-        Matcher { shard, source, links, unverified, ..Matcher::alone(None) }
+        Matcher { shard, source, senders, unverified, ..Matcher::alone(None) }
     }
 
     /// Shows it a plan of this shard's front end.
@@ -101,7 +101,8 @@ impl Matcher {
         };
         let last = &mut last[kind as usize];
         for number in *last + 1..=batch {
-            let requester = Requester::Front { front: 0, kind, number, contents: None, is_part: false };
+            let requester =
+                Requester::FrontEnd { front_end: 0, kind, number, contents: None, is_part: false };
             self.open.insert(
                 (GROUP_ONE, kind, number),
                 Open { requester, verification: verification.clone(), copy: None, made: None },
@@ -177,7 +178,8 @@ impl Matcher {
             }
             Answer::Vouched { sequence, from, epoch, digest } => {
                 let verifier = self.verifier(write(sequence));
-                let outcome = verifier.and_then(|verifier| verifier.vouched(sequence, from, (epoch, digest)));
+                let outcome =
+                    verifier.and_then(|verifier| verifier.attested(sequence, from, (epoch, digest)));
                 outcome.into_iter().for_each(|outcome| self.finish(write(sequence), outcome));
             }
             Answer::Read { id, replies, ends } => self.finish(read(id), Outcome::Replies(replies, ends)),
@@ -198,7 +200,7 @@ impl Matcher {
             self.fail_up_to((group, Kind::Read, u64::MAX), Failure::NoGroup);
             count += 1;
         }
-        let (sent, is_blocked) = flush_all(&mut self.links);
+        let (sent, is_blocked) = flush_all(&mut self.senders);
         self.retry_at = is_blocked.then(|| now.after(FULL_PAUSE));
         count + sent
     }
@@ -276,29 +278,31 @@ impl Matcher {
     }
 
     fn give_back(&self, group: GroupId, Open { requester, copy, .. }: Open) {
-        if let (Source::Submitter(_, returns), Some(demand)) = (&self.source, copy) {
-            returns.send(Returned::Batch(Request { group, demand: *demand, requester }));
+        if let (Source::Submitter(_, returns), Some(payload)) = (&self.source, copy) {
+            returns.send(Returned::Batch(Request { group, payload: *payload, requester }));
         }
     }
 
     fn deliver(&mut self, requester: Requester, outcome: Outcome, made: Option<Instant>) {
-        let (front, response) = match requester {
-            Requester::Front { front, kind, number, contents: Some(contents), is_part: true } => {
+        let (front_end, response) = match requester {
+            Requester::FrontEnd { front_end, kind, number, contents: Some(contents), is_part: true } => {
                 let parts = outcome.divide(contents.runs.into_iter().map(|run| run.positions));
-                (front, Response::Clients((kind, number, Outcome::Parts(parts)), made))
+                (front_end, Response::Clients((kind, number, Outcome::Parts(parts)), made))
             }
-            Requester::Front { front, kind, number, .. } => {
-                (front, Response::Clients((kind, number, outcome), made))
+            Requester::FrontEnd { front_end, kind, number, .. } => {
+                (front_end, Response::Clients((kind, number, outcome), made))
             }
-            Requester::Coordinator { front, ticket } => (front, Response::Coordinator(ticket, outcome)),
+            Requester::Coordinator { front_end, ticket } => {
+                (front_end, Response::Coordinator(ticket, outcome))
+            }
             Requester::Call(callback) => return callback(outcome.into_result()),
             Requester::Gate(group, question) => {
                 let Source::Submitter(_, returns) = &self.source else { return };
                 return returns.send(Returned::Answer(group, question, outcome.into_result()));
             }
         };
-        match &mut self.links[usize::from(front)] {
-            Some(link) => link.queue.push(response),
+        match &mut self.senders[usize::from(front_end)] {
+            Some(sender) => sender.queue.push(response),
             None => self.local.push(response),
         }
     }

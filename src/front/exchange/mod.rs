@@ -54,21 +54,21 @@ const WAITING_MAX: usize = GROUPS_MAX as usize;
 /// A batch for a group, and who waits for its answer.
 struct Request {
     group: GroupId,
-    demand: Demand,
+    payload: Demand,
     requester: Requester,
 }
 
 enum Requester {
     /// The clients of a front end. If `is_part`, the batch has only some runs of the one with this number.
-    Front {
-        front: u8,
+    FrontEnd {
+        front_end: u8,
         kind: Kind,
         number: u64,
         contents: Option<Box<Contents>>,
         is_part: bool,
     },
     Coordinator {
-        front: u8,
+        front_end: u8,
         ticket: Ticket,
     },
     Call(Callback),
@@ -102,12 +102,12 @@ enum Notice {
 }
 
 /// The writing end of a ring to another thread.
-struct Link<T> {
+struct RingSender<T> {
     queue: Queued<T>,
     doorbell: Arc<dyn Doorbell>,
 }
 
-impl<T> Link<T> {
+impl<T> RingSender<T> {
     /// Moves queued values into the ring, and wakes the other thread if it got any since the last call. Returns whether it did.
     fn flush(&mut self) -> bool {
         let has_sent = self.queue.flush();
@@ -121,7 +121,7 @@ impl<T> Link<T> {
 /// The ends of the rings that one front end or shard writes, by the number of their reader, and of those that it reads.
 struct Ends<Out, In> {
     /// `None` between a shard and the front end that it runs in.
-    outgoing: Vec<Option<Link<Out>>>,
+    outgoing: Vec<Option<RingSender<Out>>>,
     incoming: Vec<Consumer<In>>,
 }
 
@@ -137,7 +137,7 @@ pub struct ShardDoorbells {
 /// The parts of a node's exchange.
 pub struct Exchange {
     /// For each front end.
-    pub fronts: Vec<(Dispatcher, Collector)>,
+    pub front_ends: Vec<(Dispatcher, Collector)>,
     /// For each shard. It is empty if they run inside the front ends.
     pub shards: Vec<(Submitter, Matcher)>,
     /// The way in for other threads.
@@ -152,30 +152,32 @@ pub(crate) fn connect(
     routes: &Latest<Routes>,
     doorbells: &[Arc<dyn Doorbell>],
 ) -> (Vec<(Dispatcher, Collector)>, Caller) {
-    let Exchange { fronts, caller, .. } =
+    let Exchange { front_ends, caller, .. } =
         Exchange::new(capacity, routes, doorbells, None).with_stores(routes, doorbells);
-    (fronts, caller)
+    (front_ends, caller)
 }
 
 impl Exchange {
-    /// `fronts` wakes each front end. Without `shards`, each shard runs inside the front end with its number.
+    /// `front_ends` wakes each front end. Without `shards`, each shard runs inside the front end with its number.
     pub fn new(
         capacity: usize,
         routes: &Latest<Routes>,
-        fronts: &[Arc<dyn Doorbell>],
+        front_ends: &[Arc<dyn Doorbell>],
         shards: Option<&[ShardDoorbells]>,
     ) -> Exchange {
         let (latest, is_apart) = (routes.latest(), shards.is_some());
-        let inside =
-            |front: &Arc<dyn Doorbell>| ShardDoorbells { submitter: front.clone(), matcher: front.clone() };
-        let shards = shards.map_or_else(|| fronts.iter().map(inside).collect(), Vec::from);
-        assert_eq!((fronts.len(), shards.len()), (latest.fronts.count(), latest.shards.into()));
-        let signals = Vec::from_iter(fronts.iter().cloned().map(Signal::new));
+        let inside = |front_end: &Arc<dyn Doorbell>| ShardDoorbells {
+            submitter: front_end.clone(),
+            matcher: front_end.clone(),
+        };
+        let shards = shards.map_or_else(|| front_ends.iter().map(inside).collect(), Vec::from);
+        assert_eq!((front_ends.len(), shards.len()), (latest.front_ends.count(), latest.shards.into()));
+        let signals = Vec::from_iter(front_ends.iter().cloned().map(Signal::new));
         let mut takers = Vec::from_iter(shards.iter().map(|it| it.submitter.clone()));
         takers.push(signals[0].clone());
-        let (caller, mut calls) = Caller::new(&takers, latest.fronts.shard_map().clone());
+        let (caller, mut calls) = Caller::new(&takers, latest.front_ends.shard_map().clone());
         let mut class_calls = calls.pop();
-        let (front_ends, shard_ends) = mesh(capacity.min(CROSSING_MAX), fronts, &shards, is_apart);
+        let (client_ends, shard_ends) = mesh(capacity.min(CROSSING_MAX), front_ends, &shards, is_apart);
         let verifies = latest.groups.values().any(|view| view.verification.is_some());
         let mut of_shards =
             shard_ends.into_iter().zip(calls).zip(shards).zip(0..).map(|(((ends, calls), bells), shard)| {
@@ -183,27 +185,33 @@ impl Exchange {
                     || ShardDoorbells { submitter: Arc::new(NoDoorbell), matcher: Arc::new(NoDoorbell) };
                 let (bells, (notify, notices)) = (if is_apart { bells } else { unneeded() }, ring(capacity));
                 let (gates, returns) = gate::Gates::new(bells.submitter);
-                let notify = Link { queue: Queued::new(notify), doorbell: bells.matcher };
+                let notify = RingSender { queue: Queued::new(notify), doorbell: bells.matcher };
                 let submitter = Submitter::new(shard, routes.clone(), (ends.incoming, calls), notify, gates);
                 (submitter, Matcher::new(shard, ends.outgoing, notices, returns, verifies))
             });
-        let fronts = front_ends.into_iter().zip(signals).zip(0..).map(|((ends, signal), front): (_, u8)| {
-            let (submitter, matcher) = if is_apart { None } else { of_shards.next() }.unzip();
-            let coordinator = Coordinator::new(front, routes.clone(), signal, class_calls.take());
-            let (answers, outcomes) = (ring(CROSSING_MAX), ring(CROSSING_MAX));
-            let (shard, loop_back) = (front % latest.shards, (Queued::new(outcomes.0), answers.1));
-            let shared =
-                dispatcher::Shared::new(front, latest.fronts.clone(), ends.outgoing, coordinator, loop_back);
-            let collector =
-                Collector::new(shard, ends.incoming, (Queued::new(answers.0), outcomes.1), matcher);
-            (Dispatcher::new(shard, shared, submitter), collector)
-        });
-        Exchange { fronts: fronts.collect(), shards: of_shards.collect(), caller }
+        let front_ends =
+            client_ends.into_iter().zip(signals).zip(0..).map(|((ends, signal), front_end): (_, u8)| {
+                let (submitter, matcher) = if is_apart { None } else { of_shards.next() }.unzip();
+                let coordinator = Coordinator::new(front_end, routes.clone(), signal, class_calls.take());
+                let (answers, outcomes) = (ring(CROSSING_MAX), ring(CROSSING_MAX));
+                let (shard, loop_back) = (front_end % latest.shards, (Queued::new(outcomes.0), answers.1));
+                let shared = dispatcher::Shared::new(
+                    front_end,
+                    latest.front_ends.clone(),
+                    ends.outgoing,
+                    coordinator,
+                    loop_back,
+                );
+                let collector =
+                    Collector::new(shard, ends.incoming, (Queued::new(answers.0), outcomes.1), matcher);
+                (Dispatcher::new(shard, shared, submitter), collector)
+            });
+        Exchange { front_ends: front_ends.collect(), shards: of_shards.collect(), caller }
     }
 
     /// Lets the events of the node's stores wake the front ends. A native client has none.
-    pub fn with_stores(self, routes: &Latest<Routes>, fronts: &[Arc<dyn Doorbell>]) -> Exchange {
-        routes.latest().fronts.hub().connect(fronts, Some(self.caller.clone()));
+    pub fn with_stores(self, routes: &Latest<Routes>, front_ends: &[Arc<dyn Doorbell>]) -> Exchange {
+        routes.latest().front_ends.hub().connect(front_ends, Some(self.caller.clone()));
         self
     }
 }
@@ -211,31 +219,37 @@ impl Exchange {
 type Mesh = (Vec<Ends<Request, Response>>, Vec<Ends<Response, Request>>);
 
 /// The ends of each front end, and of each shard.
-fn mesh(capacity: usize, fronts: &[Arc<dyn Doorbell>], shards: &[ShardDoorbells], is_apart: bool) -> Mesh {
-    let mut of_fronts = Vec::from_iter(fronts.iter().map(|_| Ends { outgoing: vec![], incoming: vec![] }));
+fn mesh(
+    capacity: usize,
+    front_ends: &[Arc<dyn Doorbell>],
+    shards: &[ShardDoorbells],
+    is_apart: bool,
+) -> Mesh {
+    let mut client_ends =
+        Vec::from_iter(front_ends.iter().map(|_| Ends { outgoing: vec![], incoming: vec![] }));
     let mut of_shards = Vec::from_iter(shards.iter().map(|_| Ends { outgoing: vec![], incoming: vec![] }));
-    for (front, of_front) in of_fronts.iter_mut().enumerate() {
+    for (front_end, client_end) in client_ends.iter_mut().enumerate() {
         for (shard, of_shard) in of_shards.iter_mut().enumerate() {
-            if front == shard && !is_apart {
-                of_front.outgoing.push(None);
+            if front_end == shard && !is_apart {
+                client_end.outgoing.push(None);
                 of_shard.outgoing.push(None);
                 continue;
             }
             let (requests, responses) = (ring(capacity), ring(capacity));
-            let (there, back) = (shards[shard].submitter.clone(), fronts[front].clone());
-            of_front.outgoing.push(Some(Link { queue: Queued::new(requests.0), doorbell: there }));
-            of_shard.outgoing.push(Some(Link { queue: Queued::new(responses.0), doorbell: back }));
+            let (there, back) = (shards[shard].submitter.clone(), front_ends[front_end].clone());
+            client_end.outgoing.push(Some(RingSender { queue: Queued::new(requests.0), doorbell: there }));
+            of_shard.outgoing.push(Some(RingSender { queue: Queued::new(responses.0), doorbell: back }));
             of_shard.incoming.push(requests.1);
-            of_front.incoming.push(responses.1);
+            client_end.incoming.push(responses.1);
         }
     }
-    (of_fronts, of_shards)
+    (client_ends, of_shards)
 }
 
 /// Flushes all links. Returns how many have sent, and whether values still wait, for which no reader wakes the writer.
-fn flush_all<T>(links: &mut [Option<Link<T>>]) -> (usize, bool) {
-    links.iter_mut().flatten().fold((0, false), |(count, is_blocked), link| {
-        (count + usize::from(link.flush()), is_blocked || 0 < link.queue.waiting())
+fn flush_all<T>(senders: &mut [Option<RingSender<T>>]) -> (usize, bool) {
+    senders.iter_mut().flatten().fold((0, false), |(count, is_blocked), sender| {
+        (count + usize::from(sender.flush()), is_blocked || 0 < sender.queue.waiting())
     })
 }
 

@@ -20,7 +20,7 @@ impl<T> Queued<T> {
     }
     /// Whether the next value would enter the ring at once.
     pub fn has_space(&mut self) -> bool {
-        self.waiting.is_empty() && 0 < self.ring.room()
+        self.waiting.is_empty() && 0 < self.ring.space()
     }
     pub fn push(&mut self, value: T) {
         match if self.waiting.is_empty() { self.ring.push(value) } else { Err(value) } {

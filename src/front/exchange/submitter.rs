@@ -1,7 +1,7 @@
 //! [`Submitter`]: takes the batches for one shard's groups from all front ends and callers, and submits them to the replica.
 
 use super::gate::Gates;
-use super::{Link, Notice, Open, Request, Requester};
+use super::{Notice, Open, Request, Requester, RingSender};
 use crate::outcome::{Kind, Outcome};
 use crate::shared::caller::Call;
 use crate::shared::routes::Routes;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 /// The number of batches that one turn takes from each source.
-const BURST_MAX: usize = 4096;
+const TURN_INPUTS_MAX: usize = 4096;
 
 /// The way into one shard.
 pub struct Submitter {
@@ -26,7 +26,7 @@ pub struct Submitter {
     /// From the front ends on other threads.
     requests: Vec<Consumer<Request>>,
     calls: Receiver<Call>,
-    notices: Link<Notice>,
+    notices: RingSender<Notice>,
     selection: Selection,
     /// The last write number and read number of each group that has been used, and whether its class has partitions.
     numbers: SortedMap<GroupId, ([u64; 2], bool)>,
@@ -44,7 +44,7 @@ impl Submitter {
         shard: u8,
         latest: Latest<Routes>,
         (requests, calls): (Vec<Consumer<Request>>, Receiver<Call>),
-        notices: Link<Notice>,
+        notices: RingSender<Notice>,
         gates: Gates,
     ) -> Submitter {
         Submitter {
@@ -134,10 +134,10 @@ impl Submitter {
     ) -> usize {
         let sources = self.requests.len() + 2;
         let (mut count, mut empty) = (0, 0);
-        while empty < sources && count < BURST_MAX * sources {
+        while empty < sources && count < TURN_INPUTS_MAX * sources {
             // A batch may need a selector too, unless group 1 is the only group there has ever been.
             let needed = if self.routes.router.catalog().next_group == GroupId(2) { 1 } else { 2 };
-            if replica.room() < needed || !self.notices.queue.has_space() {
+            if replica.space() < needed || !self.notices.queue.has_space() {
                 self.retry_at = Some(now.after(FULL_PAUSE));
                 break;
             }
@@ -162,8 +162,8 @@ impl Submitter {
             let group = request.group;
             if !self.selection.has_space(replica, group) || !self.notices.queue.has_space() {
                 self.refuse(request.requester);
-            } else if let Some(demand) = self.register(request, now) {
-                assert!(self.selection.push(replica, group, demand).is_ok(), "the ring had space");
+            } else if let Some(payload) = self.register(request, now) {
+                assert!(self.selection.push(replica, group, payload).is_ok(), "the ring had space");
             }
         }
         count
@@ -176,11 +176,11 @@ impl Submitter {
             Some(0) => local.pop_front(),
             Some(_) => {
                 let Call { to, batch, is_write, mode, callback } = self.calls.try_recv().ok()?;
-                let demand = match is_write {
+                let payload = match is_write {
                     true => Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left: now },
                     false => Demand::read(0, batch, mode),
                 };
-                Some(Request { group: to.group(), demand, requester: Requester::Call(callback) })
+                Some(Request { group: to.group(), payload, requester: Requester::Call(callback) })
             }
         }
     }
@@ -188,20 +188,20 @@ impl Submitter {
     /// Gives a batch its group's next number and tells the matcher. Returns the batch for the replica, unless its group does not exist.
     fn register(
         &mut self,
-        Request { group, mut demand, requester }: Request,
+        Request { group, mut payload, requester }: Request,
         now: Instant,
     ) -> Option<Demand> {
-        let is_here = self.routes.fronts.shard_map().of(group) == self.shard;
+        let is_here = self.routes.front_ends.shard_map().of(group) == self.shard;
         let Some(view) = self.routes.groups.get(&group).filter(|_| is_here) else {
             // A batch for a group that was unknown may also have come to the wrong shard.
             self.refuse(requester);
             return None;
         };
         // Only replies to log entries can be verified. A front end has made that choice itself.
-        if view.verification.is_some() && !matches!(requester, Requester::Front { .. }) {
-            demand = super::gate::logged(demand, now);
+        if view.verification.is_some() && !matches!(requester, Requester::FrontEnd { .. }) {
+            payload = super::gate::logged(payload, now);
         }
-        let (kind, number) = match &mut demand {
+        let (kind, number) = match &mut payload {
             Demand::Write { sequence, .. } => (Kind::Write, sequence),
             Demand::Read { id, .. } | Demand::ReadAs { id, .. } => (Kind::Read, id),
             Demand::Group(_) => unreachable!("front ends name the group beside each batch"),
@@ -213,9 +213,9 @@ impl Submitter {
         *number = numbers[kind as usize];
         self.has_partitions |= *is_partition;
         let key = (group, kind, *number);
-        let copy = (*is_partition && !super::gate::is_message(&demand)).then(|| Box::new(demand.clone()));
+        let copy = (*is_partition && !super::gate::is_message(&payload)).then(|| Box::new(payload.clone()));
         let open = Open { requester, verification: view.verification.clone(), copy, made: None };
         self.notices.queue.push(Notice::Submitted(key, open));
-        Some(demand)
+        Some(payload)
     }
 }

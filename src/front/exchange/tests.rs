@@ -2,19 +2,19 @@
 
 use super::matcher::DROPPED_WAIT;
 use super::*;
-use crate::Fronts;
+use crate::FrontEnds;
 use crate::batching::contents::Outbound;
 use crate::shared::caller::{CALLS_MAX, Replies};
 use crate::shared::routes::GroupView;
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
-use quorate_core::base::{Body, Digest, Instant, NodeId, NodeSet, Number, Prng};
+use quorate_core::base::{Body, Digest, Instant, NodeId, NodeSet, Prng, SharedCounter};
 use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Failure};
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use std::time::Duration;
 const VERIFIED: GroupId = GroupId(6);
 const WITHIN: Duration = Duration::from_secs(1);
 
-struct Bell(Number);
+struct Bell(SharedCounter);
 
 impl Doorbell for Bell {
     fn ring(&self) {
@@ -33,10 +33,10 @@ impl Doorbell for Bell {
 
 fn routes(shards: u8, groups: u32) -> Routes {
     let class = Class::new_default(ProtocolKind::Raft, groups, NodeSet(0b10), 3);
-    let first = Voices { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
+    let first = VoterSet { epoch: 0, nodes: NodeSet(0b11110), faulty: 1 };
     let view = |group| GroupView {
         is_member: true,
-        loaded: Number::new(1),
+        loaded: SharedCounter::new(1),
         verification: (group == VERIFIED).then_some(Verification {
             me: NodeId(1),
             first,
@@ -47,17 +47,17 @@ fn routes(shards: u8, groups: u32) -> Routes {
     };
     let groups = class.groups().map(|group| (group, Arc::new(view(group)))).collect();
     let router = Router::new(Arc::new(Catalog::genesis(ClusterId([1; 16]), class, &[])));
-    Routes { router, shards, fronts: Fronts::new(shards), groups }
+    Routes { router, shards, front_ends: FrontEnds::new(shards), groups }
 }
 
 /// One shard, whose replica is played by the test.
 struct Shard {
     dispatcher: Dispatcher,
     collector: Collector,
-    demands: (Producer<Demand>, Consumer<Demand>),
+    requests: (Producer<Demand>, Consumer<Demand>),
     answers: (Producer<Answer>, [Consumer<Answer>; 2]),
     selection: Selection,
-    rings: Number,
+    rings: SharedCounter,
     /// The outcomes that its front end has got, as text.
     outcomes: Vec<(Kind, u64, String)>,
 }
@@ -78,14 +78,14 @@ impl Shard {
 impl Node {
     fn new(shards: u8, groups: u32, capacity: usize) -> Node {
         let routes = Latest::new(routes(shards, groups));
-        let rings: Vec<Number> = (0..shards).map(|_| Number::default()).collect();
+        let rings: Vec<SharedCounter> = (0..shards).map(|_| SharedCounter::default()).collect();
         let bells: Vec<_> = rings.iter().map(|rings| Arc::new(Bell(rings.clone())) as _).collect();
         let (halves, caller) = connect(capacity, &routes, &bells);
         let shard = |((dispatcher, collector), rings)| {
-            let (demands, selection) = (ring(capacity), Selection::default());
+            let (requests, selection) = (ring(capacity), Selection::default());
             let (of_store, answers) = ring(64);
             let answers = (of_store, [answers, ring(2).1]);
-            Shard { dispatcher, collector, demands, answers, selection, rings, outcomes: Vec::new() }
+            Shard { dispatcher, collector, requests, answers, selection, rings, outcomes: Vec::new() }
         };
         Node {
             shards: halves.into_iter().zip(rings).map(shard).collect(),
@@ -96,18 +96,18 @@ impl Node {
     }
     fn send(&mut self, shard: usize, group: u32, kind: Kind, number: u64) {
         let body = Bytes::from(format!("{shard}:{number}"));
-        let demand = match kind {
+        let payload = match kind {
             Kind::Write => {
                 Demand::Write { sequence: number, body: Body::new(body), growth: 0, left: self.now }
             }
             Kind::Read => Demand::Read { id: number, body },
         };
-        self.shards[shard].dispatcher.send(Outbound { to: GroupId(group).into(), demand, contents: None });
+        self.shards[shard].dispatcher.send(Outbound { to: GroupId(group).into(), payload, contents: None });
     }
     fn turn(&mut self, shard: usize) -> usize {
-        let (Shard { dispatcher, collector, demands, answers, outcomes, .. }, now) =
+        let (Shard { dispatcher, collector, requests, answers, outcomes, .. }, now) =
             (&mut self.shards[shard], self.now);
-        let done = dispatcher.work(now, &mut demands.0);
+        let done = dispatcher.work(now, &mut requests.0);
         let text = |outcome| match outcome {
             Outcome::Replies(bytes, _) => String::from_utf8_lossy(&bytes).into_owned(),
             other => format!("{other:?}"),
@@ -118,9 +118,9 @@ impl Node {
     fn settle(&mut self) {
         while 0 < (0..self.shards.len()).map(|shard| self.turn(shard)).sum::<usize>() {}
     }
-    fn demand(&mut self, shard: usize) -> Option<(GroupId, Demand)> {
-        let Shard { demands, selection, .. } = &mut self.shards[shard];
-        selection.pop(&mut demands.1)
+    fn pop_request(&mut self, shard: usize) -> Option<(GroupId, Demand)> {
+        let Shard { requests, selection, .. } = &mut self.shards[shard];
+        selection.pop(&mut requests.1)
     }
     fn answer(&mut self, shard: usize, group: GroupId, answer: Answer) {
         for answer in [Answer::Group(group), answer] {
@@ -129,8 +129,8 @@ impl Node {
     }
     /// Answers the next batch of a shard with its own body. Returns the batch's name.
     fn echo(&mut self, shard: usize) -> Option<Key> {
-        let (group, demand) = self.demand(shard)?;
-        let (kind, number, answer) = match demand {
+        let (group, payload) = self.pop_request(shard)?;
+        let (kind, number, answer) = match payload {
             Demand::Write { sequence, body, .. } => {
                 let (replies, made) = (body.bytes().clone(), self.now);
                 (Kind::Write, sequence, Answer::Write { sequence, replies, ends: vec![], made, voices: None })
@@ -206,8 +206,8 @@ fn a_stalled_shard_delays_no_other_and_its_queue_has_a_limit() {
     assert!(node.shards[0].dispatcher.deadline().is_some(), "it tries the full ring again");
     node.echo(0);
     assert_eq!(node.outcomes(0), [format!("{excess} Failed(Overloaded)"), "1 0:1".into()]);
-    let Shard { dispatcher, demands, .. } = &mut node.shards[0];
-    assert_eq!(dispatcher.space(&mut demands.0), WAITING_MAX);
+    let Shard { dispatcher, requests, .. } = &mut node.shards[0];
+    assert_eq!(dispatcher.space(&mut requests.0), WAITING_MAX);
 }
 
 #[test]
@@ -215,8 +215,8 @@ fn with_one_group_a_full_ring_holds_the_front_end_back() {
     let mut node = Node::new(1, 1, 4);
     (1..=4).for_each(|number| node.send(0, 1, Kind::Write, number));
     node.settle();
-    let Shard { dispatcher, demands, .. } = &mut node.shards[0];
-    assert_eq!((dispatcher.space(&mut demands.0), demands.1.len()), (0, 4));
+    let Shard { dispatcher, requests, .. } = &mut node.shards[0];
+    assert_eq!((dispatcher.space(&mut requests.0), requests.1.len()), (0, 4));
 }
 
 #[test]

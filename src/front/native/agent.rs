@@ -2,18 +2,18 @@
 
 use super::core::{Core, Counters};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{Instant, Number};
+use quorate_core::base::{Instant, SharedCounter};
 use quorate_core::protocol::bft::CertificateChain;
 use quorate_core::wire::Message;
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::hop::{Answer, Demand, Opened, Outgoing};
-use quorate_core::wire::roster::{Roll, Roster};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 use std::collections::VecDeque;
 
 /// Most values of each ring in a turn.
-const BURST_MAX: usize = 256;
+const TURN_INPUTS_MAX: usize = 256;
 
 /// The ends of the rings that meet in this agent, and its numbers.
 pub struct Ports {
@@ -26,13 +26,13 @@ pub struct Ports {
     /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
     /// Heard: 1 once the process is to end.
-    pub drain: Number,
+    pub drain: SharedCounter,
     /// Published: 1 when it is to end and everything is answered.
-    pub drained: Number,
+    pub drained: SharedCounter,
     /// Published: who is in the group, as far as this client knows.
-    pub roster: Roster,
+    pub roster: SharedMembership,
     /// Published: how many they are.
-    pub replicas: Number,
+    pub replicas: SharedCounter,
 }
 
 /// The agent that connects a native client's [`Core`] to the rings of its process.
@@ -44,7 +44,7 @@ pub struct ClientAgent {
     /// Answers found no room then.
     blocked_at: Option<Instant>,
     /// Published: the feature level up to which the front may batch commands freely.
-    level: Number,
+    level: SharedCounter,
 }
 
 impl ClientAgent {
@@ -57,11 +57,11 @@ impl ClientAgent {
             answers_waiting: VecDeque::new(),
             dropped: 0,
             blocked_at: None,
-            level: Number::default(),
+            level: SharedCounter::default(),
         }
     }
     /// Publishes the feature level in `level`, once the group has shown that it is above 1. From then on replicas check the level.
-    pub fn publishing_level(self, level: Number) -> ClientAgent {
+    pub fn publishing_level(self, level: SharedCounter) -> ClientAgent {
         ClientAgent { level, ..self }
     }
 
@@ -72,7 +72,7 @@ impl ClientAgent {
         if self.blocked_at.is_some() {
             return count;
         }
-        for _ in 0..BURST_MAX {
+        for _ in 0..TURN_INPUTS_MAX {
             let Some(opened) = self.ports.opened.pop() else { break };
             match opened.message {
                 Message::Forward(message) => self.core.receive(now, opened.from, message),
@@ -84,12 +84,12 @@ impl ClientAgent {
             }
             count += 1;
         }
-        for _ in 0..BURST_MAX {
+        for _ in 0..TURN_INPUTS_MAX {
             if !self.core.has_room() {
                 break;
             }
-            let Some(demand) = self.ports.demands.pop() else { break };
-            self.core.demand(now, demand);
+            let Some(request) = self.ports.demands.pop() else { break };
+            self.core.demand(now, request);
             count += 1;
         }
         if self.core.deadline() <= now {
@@ -107,10 +107,10 @@ impl ClientAgent {
 
     /// Lets the other agents know when other members are in force.
     fn tell_members(&mut self) {
-        let (lineage, known) = (self.core.lineage(), self.ports.roster.latest());
-        if known.membership.epoch != lineage.latest().epoch {
-            self.ports.replicas.set(lineage.latest().members.len() as u64);
-            self.ports.roster.put(roll(&known, lineage));
+        let (chain, known) = (self.core.lineage(), self.ports.roster.latest());
+        if known.membership.epoch != chain.latest().epoch {
+            self.ports.replicas.set(chain.latest().members.len() as u64);
+            self.ports.roster.put(current_membership(&known, chain));
         }
     }
 
@@ -134,9 +134,9 @@ impl ClientAgent {
 }
 
 /// What is known of the group now.
-fn roll(before: &Roll, lineage: &CertificateChain) -> Roll {
-    let base = lineage.charters().last().map_or(before.base, |charter| charter.vote);
-    Roll { membership: lineage.latest().clone(), base, ..before.clone() }
+fn current_membership(before: &CurrentMembership, chain: &CertificateChain) -> CurrentMembership {
+    let base = chain.charters().last().map_or(before.base, |certificate| certificate.vote);
+    CurrentMembership { membership: chain.latest().clone(), base, ..before.clone() }
 }
 
 impl Agent for ClientAgent {

@@ -123,7 +123,7 @@ struct Pending {
     sent: Option<Instant>,
     attempts: u32,
     /// How long a silence is borne after that.
-    patience: Duration,
+    timeout: Duration,
     tally: Tally,
     /// Replies as they came, one a digest.
     replies: Vec<Body>,
@@ -134,7 +134,7 @@ struct Pending {
 impl Pending {
     fn new(now: Instant, asked: Asked, body: Body, growth: u64) -> Pending {
         let (awaited, tally, replies) = (NodeSet::default(), Tally::default(), Vec::new());
-        let (sent, attempts, patience, agreed_at) = (None, 0, Duration::ZERO, None);
+        let (sent, attempts, timeout, agreed_at) = (None, 0, Duration::ZERO, None);
         Pending {
             asked,
             body,
@@ -144,7 +144,7 @@ impl Pending {
             awaited,
             sent,
             attempts,
-            patience,
+            timeout,
             tally,
             replies,
             agreed_at,
@@ -169,7 +169,7 @@ impl Pending {
         self.sent.is_some() && self.silent_at(settings) <= now
     }
     fn silent_at(&self, settings: &Settings) -> Instant {
-        let again = self.sent.map_or(Instant::ZERO, |sent| sent.after(self.patience));
+        let again = self.sent.map_or(Instant::ZERO, |sent| sent.after(self.timeout));
         again.min(self.submitted.after(settings.answer_within + self.extension))
     }
     /// Whether it is decided, and only the reply itself has not come.
@@ -180,9 +180,9 @@ impl Pending {
         let doublings = self.attempts.saturating_sub(1).min(DOUBLINGS_MAX);
         self.agreed_at.map(|at| at.after(BODY_PAUSE * (1 << doublings)))
     }
-    /// Records that an attempt is sent now, with `patience` as its timeout.
-    fn send(&mut self, now: Instant, patience: Duration) {
-        (self.sent, self.patience) = (Some(now), patience);
+    /// Records that an attempt is sent now, with `timeout` as its timeout.
+    fn send(&mut self, now: Instant, timeout: Duration) {
+        (self.sent, self.timeout) = (Some(now), timeout);
         self.attempts += 1;
     }
     /// How long it took, if it is clear which time of sending was answered.
@@ -199,7 +199,7 @@ impl Pending {
 
 /// Batches of one sequence.
 #[derive(Debug, Default)]
-struct Lane {
+struct Pipeline {
     last: u64,
     open: SortedMap<u64, Pending>,
 }
@@ -231,7 +231,7 @@ pub struct Core {
     /// The own one, and those of the members.
     keys: Keyring,
     /// How the members came about that are asked, believed and counted.
-    lineage: CertificateChain,
+    chain: CertificateChain,
     /// Its latest members; rising.
     members: Vec<NodeId>,
     /// How many of them must agree.
@@ -244,9 +244,9 @@ pub struct Core {
     asked: Option<Instant>,
     /// One has named a later epoch since.
     is_behind: bool,
-    writes: Lane,
-    ordered_reads: Lane,
-    fast_reads: Lane,
+    writes: Pipeline,
+    ordered_reads: Pipeline,
+    fast_reads: Pipeline,
     /// How long ordered batches take, and reads that are not ordered.
     ordered: Latency,
     unordered: Latency,
@@ -267,11 +267,11 @@ pub struct Core {
 
 impl Core {
     /// A client that signs with `key`, of the group whose members came about so.
-    pub fn new(settings: Settings, lineage: CertificateChain, key: SigningKey) -> Core {
-        let members: Vec<NodeId> = lineage.latest().nodes().iter().collect();
+    pub fn new(settings: Settings, chain: CertificateChain, key: SigningKey) -> Core {
+        let members: Vec<NodeId> = chain.latest().nodes().iter().collect();
         assert!(!members.is_empty() && !members.contains(&settings.me));
-        let (primary, quorum) = (members[0], lineage.quorum());
-        let lane = Lane::default;
+        let (primary, quorum) = (members[0], chain.quorum());
+        let pipeline = Pipeline::default;
         let latency = Latency::new(settings.retry_after, settings.answer_within);
         // Nobody else can make this signature.
         let secret = key.sign(format!("quorate v1 dice {}", settings.boot).as_bytes());
@@ -281,17 +281,17 @@ impl Core {
                 .next()
                 .expect("one is registered"),
             settings,
-            keys: Keyring::new(key, lineage.latest().signing_keys()),
-            lineage,
+            keys: Keyring::new(key, chain.latest().signing_keys()),
+            chain,
             ranked: members.clone(),
             missed: NodeSet::default(),
             members,
             quorum,
             asked: None,
             is_behind: false,
-            writes: lane(),
-            ordered_reads: lane(),
-            fast_reads: lane(),
+            writes: pipeline(),
+            ordered_reads: pipeline(),
+            fast_reads: pipeline(),
             ordered: latency.clone(),
             unordered: latency,
             hints: SortedMap::new(),
@@ -331,7 +331,7 @@ impl Core {
     }
     /// How the members came about, as far as this client knows.
     pub fn lineage(&self) -> &CertificateChain {
-        &self.lineage
+        &self.chain
     }
     /// Who leads, as far as this client knows.
     pub fn primary(&self) -> NodeId {
@@ -370,8 +370,8 @@ impl Core {
     }
 
     /// Somebody wants something. Write sequences rise.
-    pub fn demand(&mut self, now: Instant, demand: Demand) {
-        match demand {
+    pub fn demand(&mut self, now: Instant, request: Demand) {
+        match request {
             Demand::Group(_) => unreachable!("the caller removes selectors"),
             Demand::Write { sequence, body, growth, .. } => {
                 assert!(self.writes.last < sequence, "sequences rise");
@@ -381,9 +381,9 @@ impl Core {
             }
             Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
                 let (fast, body) = (self.settings.fast_reads, Body::new(body));
-                let lane = if fast { &mut self.fast_reads } else { &mut self.ordered_reads };
-                lane.last += 1;
-                lane.open.insert(lane.last, Pending::new(now, Asked::Read(id), body, 0));
+                let pipeline = if fast { &mut self.fast_reads } else { &mut self.ordered_reads };
+                pipeline.last += 1;
+                pipeline.open.insert(pipeline.last, Pending::new(now, Asked::Read(id), body, 0));
             }
         }
         self.flush(now);
@@ -407,7 +407,7 @@ impl Core {
         if !self.expects(from, reply.boot) {
             return;
         }
-        let epoch = self.lineage.latest().epoch;
+        let epoch = self.chain.latest().epoch;
         self.is_behind |= epoch < reply.epoch;
         if reply.epoch != epoch && !canary::on(Canary::ClientCountsOtherEpochs) {
             self.counters.of_other_epochs += 1;
@@ -415,16 +415,16 @@ impl Core {
         }
         self.hear_hint(from, reply.leader);
         let enough = if reply.lane == FAST_READS { self.enough_unordered() } else { self.enough() };
-        let (lane, latency) = match reply.lane {
+        let (pipeline, latency) = match reply.lane {
             WRITES => (&mut self.writes, &mut self.ordered),
             ORDERED_READS => (&mut self.ordered_reads, &mut self.ordered),
             FAST_READS => (&mut self.fast_reads, &mut self.unordered),
             _ => return,
         };
-        let Some(pending) = lane.open.get_mut(&reply.sequence) else { return };
+        let Some(pending) = pipeline.open.get_mut(&reply.sequence) else { return };
         pending.hear(from, &reply);
         if let Some(agreed) = pending.agreed(enough) {
-            let pending = lane.open.remove(&reply.sequence).expect("it is there");
+            let pending = pipeline.open.remove(&reply.sequence).expect("it is there");
             if let Some(took) = pending.took(now) {
                 latency.sample(took);
             }
@@ -467,16 +467,16 @@ impl Core {
     }
 
     /// Somebody shows how an epoch began. That its members of the epoch before have signed it is what counts, not who shows it.
-    pub fn chartered(&mut self, now: Instant, charter: &EpochCertificate) {
-        if self.lineage.follow(charter) {
+    pub fn chartered(&mut self, now: Instant, certificate: &EpochCertificate) {
+        if self.chain.follow(certificate) {
             self.enter_epoch(now);
         }
     }
 
-    /// Continues from the last members of `lineage`, which the caller trusts, if they are of a later epoch.
-    pub fn skip_to(&mut self, now: Instant, lineage: CertificateChain) {
-        if self.lineage.latest().epoch < lineage.latest().epoch {
-            self.lineage = lineage;
+    /// Continues from the last members of `chain`, which the caller trusts, if they are of a later epoch.
+    pub fn skip_to(&mut self, now: Instant, chain: CertificateChain) {
+        if self.chain.latest().epoch < chain.latest().epoch {
+            self.chain = chain;
             self.enter_epoch(now);
         }
     }
@@ -506,23 +506,23 @@ impl Core {
     /// Holds another key, to sign with in the epochs that list it.
     pub fn hold(&mut self, key: SigningKey) {
         self.keys =
-            self.keys.clone().with_spare(key).renewed(self.settings.me, self.lineage.latest().signing_keys());
+            self.keys.clone().with_spare(key).renewed(self.settings.me, self.chain.latest().signing_keys());
     }
 
     fn enter_epoch(&mut self, now: Instant) {
-        let latest = self.lineage.latest();
+        let latest = self.chain.latest();
         self.keys = self.keys.renewed(self.settings.me, latest.signing_keys());
         self.members = latest.nodes().iter().collect();
         self.ranked.clone_from(&self.members);
         self.missed = NodeSet::default();
-        self.quorum = self.lineage.quorum();
+        self.quorum = self.chain.quorum();
         // An epoch begins in its first view.
         self.primary = self.members[0];
         self.hints.clear();
         // There may be more to follow.
         (self.asked, self.is_behind) = (None, false);
-        for lane in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
-            for pending in lane.open.values_mut() {
+        for pipeline in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
+            for pending in pipeline.open.values_mut() {
                 pending.forget_replies();
                 pending.sent = None;
             }
@@ -538,13 +538,15 @@ impl Core {
         oldest.map_or(regular, |oldest| regular.min(oldest.max(asked).after(ASK_OPEN)))
     }
     fn pending(&self) -> impl Iterator<Item = &Pending> {
-        [&self.writes, &self.ordered_reads, &self.fast_reads].into_iter().flat_map(|lane| lane.open.values())
+        [&self.writes, &self.ordered_reads, &self.fast_reads]
+            .into_iter()
+            .flat_map(|pipeline| pipeline.open.values())
     }
 
     /// Says in which epoch this client is, as a replica does that may have slept: who knows of a later one shows how it began.
-    fn ask_for_charters(&mut self, now: Instant) {
+    fn request_certificates(&mut self, now: Instant) {
         (self.asked, self.is_behind) = (Some(now), false);
-        let Some(message) = self.protocol.certificate_request(self.lineage.latest().epoch) else { return };
+        let Some(message) = self.protocol.certificate_request(self.chain.latest().epoch) else { return };
         let group = self.settings.group;
         let to = self.members.iter();
         self.outgoing.extend(to.map(|to| Outgoing { to: *to, group, message: message.clone() }));
@@ -557,8 +559,8 @@ impl Core {
             return;
         }
         self.settings.auth = Auth::Sign;
-        for lane in [&mut self.writes, &mut self.ordered_reads] {
-            lane.open.values_mut().for_each(|pending| pending.sent = None);
+        for pipeline in [&mut self.writes, &mut self.ordered_reads] {
+            pipeline.open.values_mut().for_each(|pending| pending.sent = None);
         }
         self.flush(now);
     }
@@ -566,8 +568,8 @@ impl Core {
     /// A replica's word about who leads counts when a correct one says the same.
     fn hear_hint(&mut self, from: NodeId, leader: NodeId) {
         self.hints.insert(from, leader);
-        let voices = self.hints.values().filter(|hint| **hint == leader).count();
-        if self.quorum.weak() <= voices && self.members.contains(&leader) {
+        let votes = self.hints.values().filter(|hint| **hint == leader).count();
+        if self.quorum.weak() <= votes && self.members.contains(&leader) {
             self.primary = leader;
         }
     }
@@ -608,26 +610,27 @@ impl Core {
         }
         let Some(read) = self.fast_reads.open.remove(&sequence) else { return };
         self.counters.fallen_back += 1;
-        let lane = &mut self.ordered_reads;
-        lane.last += 1;
+        let pipeline = &mut self.ordered_reads;
+        pipeline.last += 1;
         let pending = Pending { submitted: read.submitted, ..Pending::new(now, read.asked, read.body, 0) };
-        lane.open.insert(lane.last, pending);
+        pipeline.open.insert(pipeline.last, pending);
         self.flush(now);
     }
 
     /// What was said over the link to `peer` may be lost: what is not answered goes again when it is due, to all.
     pub fn timeout(&mut self, now: Instant) {
         let within = self.settings.answer_within;
-        for lane in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
-            let late = lane
+        for pipeline in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
+            let late = pipeline
                 .open
                 .iter()
                 .filter(|(_, pending)| within + pending.extension <= now.since(pending.submitted));
             let late: Vec<u64> = late.map(|(sequence, _)| *sequence).collect();
-            let gone: Vec<Pending> = late.iter().filter_map(|sequence| lane.open.remove(sequence)).collect();
+            let gone: Vec<Pending> =
+                late.iter().filter_map(|sequence| pipeline.open.remove(sequence)).collect();
             if !gone.is_empty() {
                 // Those behind them were made while they were alive, and would wait for them: they go again.
-                lane.open.values_mut().for_each(|pending| pending.sent = None);
+                pipeline.open.values_mut().for_each(|pending| pending.sent = None);
             }
             self.counters.indeterminate += gone.len() as u64;
             self.answers.extend(gone.iter().map(|pending| failed(pending.asked, Failure::Indeterminate)));
@@ -638,26 +641,28 @@ impl Core {
         for sequence in slow.map(|(sequence, _)| *sequence).collect::<Vec<u64>>() {
             self.fall_back(now, sequence);
         }
-        for lane in [&mut self.writes, &mut self.ordered_reads] {
+        for pipeline in [&mut self.writes, &mut self.ordered_reads] {
             // A batch takes effect only behind those before it (`wire::sequence`). Where one is lost, so are all behind it, and if each
             // went again in its own time, those that are sent meanwhile would be lost in turn, for ever.
-            let behind = lane.open.values_mut().skip_while(|pending| !pending.is_silent(now, &self.settings));
+            let behind =
+                pipeline.open.values_mut().skip_while(|pending| !pending.is_silent(now, &self.settings));
             behind.for_each(|pending| pending.sent = None);
             // Whoever is asked again replies at length. Nothing is lost, so those behind it need not go again.
-            for pending in lane.open.values_mut().filter(|pending| pending.lacks_reply(now)) {
+            for pending in pipeline.open.values_mut().filter(|pending| pending.lacks_reply(now)) {
                 (pending.sent, pending.agreed_at) = (None, None);
             }
         }
         self.flush(now);
         if self.ask_at() <= now {
-            self.ask_for_charters(now);
+            self.request_certificates(now);
         }
     }
 
     /// However much is not answered in time, it is one silence.
     fn back_off(&mut self, now: Instant) {
         let settings = &self.settings;
-        let is_silent = |lane: &Lane| lane.open.values().any(|pending| pending.is_silent(now, settings));
+        let is_silent =
+            |pipeline: &Pipeline| pipeline.open.values().any(|pending| pending.is_silent(now, settings));
         if is_silent(&self.writes) || is_silent(&self.ordered_reads) {
             self.ordered.back_off();
             if self.is_leaderless() {
@@ -678,17 +683,18 @@ impl Core {
     /// Sends what is to be sent.
     fn flush(&mut self, now: Instant) {
         let Settings { group, me, boot, auth, .. } = self.settings;
-        let (patience, awaited) = (self.ordered.silence(), self.awaited());
+        let (timeout, awaited) = (self.ordered.silence(), self.awaited());
         // Without a primary to monitor, a batch that goes to all could only overtake its predecessors.
         let has_primary = !self.is_leaderless();
-        for (number, lane) in [(WRITES, &mut self.writes), (ORDERED_READS, &mut self.ordered_reads)] {
-            let Some(floor) = lane.open.keys().next().copied() else { continue };
-            for (&sequence, pending) in lane.open.iter_mut().filter(|(_, pending)| pending.sent.is_none()) {
-                pending.send(now, patience);
+        for (number, pipeline) in [(WRITES, &mut self.writes), (ORDERED_READS, &mut self.ordered_reads)] {
+            let Some(min_pending) = pipeline.open.keys().next().copied() else { continue };
+            for (&sequence, pending) in pipeline.open.iter_mut().filter(|(_, pending)| pending.sent.is_none())
+            {
+                pending.send(now, timeout);
                 let (attempt, growth, body) = (pending.attempts, pending.growth, pending.body.clone());
                 self.counters.again += u64::from(1 < attempt);
                 let origin = Origin { node: me, lane: number, boot };
-                let mut batch = Batch { origin, sequence, floor, growth, body, ..Batch::default() };
+                let mut batch = Batch { origin, sequence, min_pending, growth, body, ..Batch::default() };
                 let is_shown = 1 < attempt || (has_primary && self.show_at <= now);
                 if is_shown {
                     let more = self.dice.below(SHOW_EVERY.as_nanos() as u64);

@@ -82,19 +82,19 @@ impl Outbox {
     pub fn take(&mut self) -> Vec<Bytes> {
         self.close_small();
         let mut parts = std::mem::take(&mut self.spare);
-        let (mut room, ready) = (SEND_BYTES_MAX, self.gaps.front_mut().unwrap_or(&mut self.parts));
-        while 0 < room
+        let (mut space, ready) = (SEND_BYTES_MAX, self.gaps.front_mut().unwrap_or(&mut self.parts));
+        while 0 < space
             && parts.len() < PARTS_MAX
             && let Some(first) = ready.front_mut()
         {
-            let part = first.split_to(room.min(first.len()));
+            let part = first.split_to(space.min(first.len()));
             if first.is_empty() {
                 ready.pop_front();
             }
-            room -= part.len();
+            space -= part.len();
             parts.push(part);
         }
-        self.bytes -= (SEND_BYTES_MAX - room) as u64;
+        self.bytes -= (SEND_BYTES_MAX - space) as u64;
         parts
     }
     /// Gives a vector back for its capacity.

@@ -5,7 +5,7 @@ use super::receivers::Receivers;
 use super::stream::Streams;
 use crate::outcome::{ChunkError, Kind};
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Number};
+use quorate_core::base::{GroupId, SharedCounter};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
 use quorate_runtime::io::Fd;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 #[derive(Debug)]
 pub struct Planned {
     /// The connection's place in both agents' tables. Used anew only after `Flow::is_gone`.
-    pub seat: u32,
+    pub conn_id: u32,
     /// What to send or do.
     pub plan: Plan,
 }
@@ -94,7 +94,7 @@ pub(crate) enum Boundary {
     /// The next range changes users, in the write batch with this number. Its reply waits until all leases on the old users have ended.
     Delay(u64),
     /// Later replies wait until the number has reached the value.
-    Until(Number, u64),
+    Until(SharedCounter, u64),
     /// The first command of the next range publishes.
     Receivers(Box<Receivers>),
 }
@@ -233,15 +233,15 @@ impl Flow {
 #[derive(Clone, Debug, Default)]
 pub struct Settled {
     /// Every write batch up to this sequence is answered.
-    pub writes: Number,
+    pub writes: SharedCounter,
     /// Every read batch up to this id is answered.
-    pub reads: Number,
+    pub reads: SharedCounter,
     /// Bytes that are made and not yet sent, of all connections.
-    pub unsent: Number,
+    pub unsent: SharedCounter,
     /// How many connections have broken (`Flow::is_broken`) since the start.
-    pub broken: Number,
+    pub broken: SharedCounter,
     /// From take: 1 while the node is cut off from a quorum, so that errors can say so.
-    pub(crate) cut_off: Number,
+    pub(crate) cut_off: SharedCounter,
     /// From take: where errors and bytes are counted.
     pub(crate) statistics: Arc<std::sync::OnceLock<Arc<crate::shared::statistics::Statistics>>>,
     /// Batches that were answered before one with a lower number. No more than are in flight.

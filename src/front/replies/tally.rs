@@ -2,7 +2,7 @@
 
 use super::order::failure_text;
 use super::plan::Range;
-use crate::Fronts;
+use crate::FrontEnds;
 use crate::outcome::Outcome;
 use crate::shared::outcomes::{Outcomes, Reason, Served};
 use quorate_core::base::{GroupId, SortedMap};
@@ -70,19 +70,19 @@ impl Tally {
 /// Counts the commands of native clients, whose replies pass no front end of a node.
 #[derive(Debug)]
 pub struct NativeTally {
-    fronts: Fronts,
+    front_ends: FrontEnds,
     tally: Tally,
 }
 
 impl NativeTally {
     /// It counts among the outcomes of this node's clients.
-    pub fn new(fronts: Fronts) -> NativeTally {
-        NativeTally { fronts, tally: Tally::default() }
+    pub fn new(front_ends: FrontEnds) -> NativeTally {
+        NativeTally { front_ends, tally: Tally::default() }
     }
 
     /// Counts a batch that the store has answered. `ends` has the end of each reply.
     pub fn count(&mut self, group: GroupId, batch: &[u8], replies: &[u8], ends: &[u32]) {
-        let outcomes = &self.fronts.statistics().outcomes;
+        let outcomes = &self.front_ends.statistics().outcomes;
         let (mut reads, mut writes, mut start) = (0, 0, 0);
         for (frame, end) in Frames::new(batch).zip(ends) {
             let reply = &replies[std::mem::replace(&mut start, *end as usize)..*end as usize];
@@ -107,7 +107,7 @@ impl NativeTally {
             count += 1;
             writes += u32::from(!unnamed(command).op.is_read());
         }
-        self.fronts.statistics().outcomes.count_failure(group, reason, count, writes);
+        self.front_ends.statistics().outcomes.count_failure(group, reason, count, writes);
     }
 }
 
@@ -122,14 +122,14 @@ mod tests {
 
     #[test]
     fn a_native_clients_commands_count_without_its_internal_ones() {
-        let (fronts, group, mut body) = (Fronts::new(1), GroupId(2), Vec::new());
+        let (front_ends, group, mut body) = (FrontEnds::new(1), GroupId(2), Vec::new());
         for op in [Op::Scope, Op::Set, Op::Incr, Op::Exists] {
             batch::write(&mut body, op, 0, [&b"key"[..]].into_iter());
         }
-        let mut tally = NativeTally::new(fronts.clone());
+        let mut tally = NativeTally::new(front_ends.clone());
         tally.count(group, &body, REPLIES.as_bytes(), &ENDS);
         tally.count_refused(group, &body, Failure::DiskFull);
-        let totals = &fronts.outcomes()[&group];
+        let totals = &front_ends.outcomes()[&group];
         assert_eq!((totals.reads, totals.writes), (1, 1));
         let failed = |cause| (totals.failures[&cause].commands, totals.failures[&cause].writes);
         assert_eq!([Cause::ClassFull, Cause::DiskFull].map(failed), [(1, 1), (3, 2)]);

@@ -10,12 +10,12 @@
 //! the same name, and the store returns the elements that the first one took.
 
 use super::groups::Handle;
-use super::{Burst, Desk, Refusal, Replies, Session, Stop, Taken};
+use super::{CommandCounts, Refusal, Replies, Session, SessionContext, Stop, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::{Coordination, Destination};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::SMALL_BYTES;
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::order::failure_text;
 use crate::replies::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
 use crate::shared::hub::Turn;
@@ -27,7 +27,7 @@ use quorate_resp::command::Group;
 use quorate_resp::events::{PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
 use quorate_resp::named::{ClientId, Name, Owner, decimal};
 use quorate_resp::waiting::{
-    self, NOTICE_HEAD, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option,
+    self, NOTICE_HEADER, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option,
 };
 use std::time::Duration;
 
@@ -135,15 +135,16 @@ fn awaited<'a>(op: Op, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'
 }
 
 impl Blocked {
-    fn begin(desk: &mut Desk, seat: u32, op: Op, args: Args, timeout_ms: u64) -> Blocked {
-        let origin = format!("{}.{:x}.{}.{seat}", desk.view.node.0, desk.view.generation, desk.shard);
-        let (hub, now, connection) = (desk.fronts.hub(), desk.now, hash(origin.as_bytes()));
-        desk.waiters.add(
-            (hub, desk.shard),
-            seat,
+    fn begin(context: &mut SessionContext, conn_id: u32, op: Op, args: Args, timeout_ms: u64) -> Blocked {
+        let origin =
+            format!("{}.{:x}.{}.{conn_id}", context.view.node.0, context.view.incarnation, context.shard);
+        let (hub, now, connection) = (context.front_ends.hub(), context.now, hash(origin.as_bytes()));
+        context.waiters.add(
+            (hub, context.shard),
+            conn_id,
             awaited(op, args).filter(|_| op.is_read()).map(hash).collect(),
         );
-        hub.queues().begin(connection, (desk.shard, seat));
+        hub.queues().begin(connection, (context.shard, conn_id));
         let needs_ids =
             op == Op::Xread && args.from(args.len() - awaited(op, args).count()).any(|id| id == b"$");
         Blocked {
@@ -177,12 +178,12 @@ impl Blocked {
     /// Takes the outcome of a probe. Fails with the client's reply if the command ends.
     fn learn(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (op, args): (Op, Args),
         step: Step,
         outcome: Dropped,
     ) -> Result<(), Bytes> {
-        let now = desk.now;
+        let now = context.now;
         self.pause = (2 * self.pause).min(POLL_MAX);
         let reply = match outcome {
             Dropped::Reply(reply) => reply,
@@ -206,9 +207,9 @@ impl Blocked {
                     (Some(reply.slice(1..reply.len().saturating_sub(2).max(1))), Some(Step::Attempt));
             }
             (Step::Resolve, _) => return Err(reply),
-            (Step::Peek, _) => self.learn_from_peek(desk, (op, args), &reply),
+            (Step::Peek, _) => self.learn_from_peek(context, (op, args), &reply),
             (Step::Attempt, first) if first != Some(&b'-') || reply.starts_with(b"-WRONGTYPE") => {
-                let status = desk.fronts.hub().queues().take_status(self.connection);
+                let status = context.front_ends.hub().queues().take_status(self.connection);
                 // As in Redis, a key of another type ends the wait only together with a key that is ready.
                 let is_unready = match op {
                     Op::Xread => !self.was_woken || awaited(op, args).count() == 1,
@@ -220,7 +221,7 @@ impl Blocked {
                 (self.has_waited, self.is_uncertain, self.name, self.known_ids) = (true, false, None, None);
                 self.is_polling = !op.is_read() && status.is_none();
                 if self.is_polling || status == Some(Status::WrongType) {
-                    self.keep_place(desk, op, args);
+                    self.keep_place(context, op, args);
                 }
             }
             (Step::Attempt, _) if self.is_uncertain => {
@@ -233,7 +234,7 @@ impl Blocked {
         Ok(())
     }
 
-    fn learn_from_peek(&mut self, desk: &Desk, (op, args): (Op, Args), reply: &Bytes) {
+    fn learn_from_peek(&mut self, context: &SessionContext, (op, args): (Op, Args), reply: &Bytes) {
         match &reply[..] {
             b":0\r\n" if op == Op::Xreadgroup && self.stream_question == PEEK_ENTRIES => {
                 (self.stream_question, self.next) = (PEEK_GROUP, Some(Step::Peek));
@@ -250,22 +251,22 @@ impl Blocked {
             other => self.has_seen = other != b":0\r\n",
         }
         if !self.has_seen && self.was_woken {
-            self.keep_place(desk, op, args);
+            self.keep_place(context, op, args);
         }
     }
 
     /// Tells the other nodes that a pop still waits, or has given up. Returns whether it could.
-    fn announce(&self, desk: &mut Desk, status: Status) -> bool {
+    fn announce(&self, context: &mut SessionContext, status: Status) -> bool {
         let exists = |to: &Destination| {
             !to.is_class()
-                && desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(&to.group()))
+                && context.groups.routes().is_none_or(|routes| routes.groups.contains_key(&to.group()))
         };
-        let may_tell = self.has_waited && self.failing.is_none() && !desk.draining;
+        let may_tell = self.has_waited && self.failing.is_none() && !context.draining;
         let Some(group) = self.popped_group.filter(exists).filter(|_| may_tell) else { return false };
-        let (head, notice) = (NOTICE_HEAD.encode(), Notice::of_status(self.connection, status).encode());
+        let (header, notice) = (NOTICE_HEADER.encode(), Notice::of_status(self.connection, status).encode());
         let (batch, cost) =
-            ((desk.groups.select(group), Road::Write), Cost { growth: 0, reply: SMALL_BYTES });
-        desk.send_internal(batch, Purpose::Notice, cost, &[&head, &notice]).is_ok()
+            ((context.groups.select(group), BatchKind::Write), Cost { growth: 0, reply: SMALL_BYTES });
+        context.send_internal(batch, Purpose::Notice, cost, &[&header, &notice]).is_ok()
     }
 
     fn error(&self, why: Failure) -> Bytes {
@@ -273,30 +274,35 @@ impl Blocked {
     }
 
     /// Tells the queues that a pop has found nothing, where the log does not give it a place.
-    fn keep_place(&self, desk: &Desk, op: Op, args: Args) {
+    fn keep_place(&self, context: &SessionContext, op: Op, args: Args) {
         // The replica may have seen a push since the attempt, so only a client that polls reports the keys as empty.
         let notice =
             Notice::of_attempt((self.connection, Status::Waits), op, args.from(1), |_| !self.is_polling);
         if let Some(group) = self.popped_group {
-            desk.fronts.hub().queues().apply(group, &notice, self.is_polling);
+            context.front_ends.hub().queues().apply(group, &notice, self.is_polling);
         }
     }
 
     /// The probe to send now. Fails with the time at which to ask again.
-    fn step_after_pause(&mut self, desk: &mut Desk, seat: u32, op: Op) -> Result<Step, Instant> {
+    fn step_after_pause(
+        &mut self,
+        context: &mut SessionContext,
+        conn_id: u32,
+        op: Op,
+    ) -> Result<Step, Instant> {
         let has_seen = std::mem::take(&mut self.has_seen);
-        let turn = if desk.waiters.take_change(seat) {
+        let turn = if context.waiters.take_change(conn_id) {
             Turn::Called
         } else if op.is_read() || self.failing.is_some() {
             Turn::Idle
         } else {
-            desk.fronts.hub().queues().turn(self.connection, has_seen, desk.now)
+            context.front_ends.hub().queues().turn(self.connection, has_seen, context.now)
         };
         self.was_woken = turn == Turn::Called;
         match turn {
             Turn::Behind(deadline) => Err(deadline),
             _ if has_seen => Ok(Step::Attempt),
-            Turn::Idle if desk.now < self.retry_at => Err(self.retry_at),
+            Turn::Idle if context.now < self.retry_at => Err(self.retry_at),
             _ if self.needs_ids && self.ids.is_none() => Ok(Step::Resolve),
             _ if op.is_read() || self.is_uncertain || !self.has_waited => Ok(Step::Attempt),
             Turn::Called if !self.is_polling => Ok(Step::Attempt),
@@ -326,22 +332,23 @@ impl Session {
     #[inline(never)]
     pub(crate) fn take_blocking(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (handle, op): (Handle, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Option<Taken> {
         let wait = timeout_ms(op, args);
         // A probe must be alone in its range. And a long aggregation follows the entry that closes the round, so a model's read within
         // that entry would miss the connection's own push.
-        if burst.answered < self.in_flight.sequence.last() && (wait.is_some() || op.group() == Group::Model) {
+        if counts.answered < self.in_flight.sequence.last() && (wait.is_some() || op.group() == Group::Model)
+        {
             return Some(Taken::Not(Stop::Waiting));
         }
         let is_limited = self.current.blocked.is_none() && op.group() != Group::Model;
         let wait = match wait? {
-            Ok(wait) if !is_limited || wait <= (i64::MAX as u64).saturating_sub(desk.clock.0) => wait,
+            Ok(wait) if !is_limited || wait <= (i64::MAX as u64).saturating_sub(context.clock.0) => wait,
             other => {
-                self.error(desk, other.err().unwrap_or("ERR timeout is out of range"));
+                self.error(context, other.err().unwrap_or("ERR timeout is out of range"));
                 return Some(Taken::Yes);
             }
         };
@@ -349,51 +356,52 @@ impl Session {
             .current
             .blocked
             .take()
-            .unwrap_or_else(|| Box::new(Blocked::begin(desk, self.seat, op, args, wait)));
-        let outcome = match self.next_step(desk, &mut blocked, (handle, op), args) {
-            Ok(Some(step)) => self.probe(desk, (&mut blocked, step), (handle, op), args, burst),
+            .unwrap_or_else(|| Box::new(Blocked::begin(context, self.conn_id, op, args, wait)));
+        let outcome = match self.next_step(context, &mut blocked, (handle, op), args) {
+            Ok(Some(step)) => self.probe(context, (&mut blocked, step), (handle, op), args, counts),
             Ok(None) => Err(Refusal::Wait(Stop::Blocked)),
             Err(reply) => {
-                self.reply(desk, |out| out.raw(&reply));
+                self.reply(context, |out| out.raw(&reply));
                 self.input.is_closing |= self.input.is_ending;
                 Ok(())
             }
         };
         self.current.blocked = Some(blocked);
-        Some(self.taken(desk, outcome))
+        Some(self.taken(context, outcome))
     }
 
     /// The next probe, or `None` while the connection is parked. Fails with the client's reply if the command ends.
     fn next_step(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         blocked: &mut Blocked,
         (handle, op): (Handle, Op),
         args: Args,
     ) -> Result<Option<Step>, Bytes> {
-        let (now, has_learned) = (desk.now, blocked.probe.is_some());
+        let (now, has_learned) = (context.now, blocked.probe.is_some());
         if let Some((step, _)) = blocked.probe.take() {
             let outcome = self.flow.dropped().take().expect("the probe's reply was dropped");
-            blocked.learn(desk, (op, args), step, outcome)?;
+            blocked.learn(context, (op, args), step, outcome)?;
             if blocked.has_waited {
-                desk.waiters.show(desk.fronts.hub(), self.seat);
+                context.waiters.show(context.front_ends.hub(), self.conn_id);
             }
-            let has_replica = desk.groups[handle].view.is_member && desk.fronts.hub().is_connected();
+            let has_replica =
+                context.groups[handle].view.is_member && context.front_ends.hub().is_connected();
             let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
             blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
         // After a resize, it must queue up in the key's new group.
-        let group = desk.groups[handle].id.group();
+        let group = context.groups[handle].id.group();
         if blocked.popped_group.take_if(|old| old.group() != group).is_some() {
-            desk.fronts.hub().queues().end(blocked.connection);
-            desk.fronts.hub().queues().begin(blocked.connection, (desk.shard, self.seat));
+            context.front_ends.hub().queues().end(blocked.connection);
+            context.front_ends.hub().queues().begin(blocked.connection, (context.shard, self.conn_id));
             blocked.next = Some(Step::Attempt);
         }
         // Stale reads succeed during an outage, so they would find nothing for ever.
         let is_idle = has_learned && blocked.has_waited && blocked.failing.is_none() && !blocked.has_seen;
         if is_idle
             && self.settings.read_mode.allows_stale()
-            && matches!(desk.groups[handle].id, Destination::Group(id) if desk.is_down(id))
+            && matches!(context.groups[handle].id, Destination::Group(id) if context.is_down(id))
         {
             return Err(blocked.error(Failure::NoLeader));
         }
@@ -419,12 +427,12 @@ impl Session {
             });
         }
         if blocked.next.is_none() {
-            match blocked.step_after_pause(desk, self.seat, op) {
+            match blocked.step_after_pause(context, self.conn_id, op) {
                 Ok(step) => blocked.next = Some(step),
-                Err(at) => desk.waiters.park(self.seat, until.map_or(at, |until| until.min(at))),
+                Err(at) => context.waiters.park(self.conn_id, until.map_or(at, |until| until.min(at))),
             }
         }
-        if blocked.next.is_none() && blocked.renew_at <= now && blocked.announce(desk, Status::Waits) {
+        if blocked.next.is_none() && blocked.renew_at <= now && blocked.announce(context, Status::Waits) {
             blocked.renew_at = now.after(Duration::from_millis(RENEW_MS));
         }
         Ok(blocked.next)
@@ -433,16 +441,16 @@ impl Session {
     /// Submits a probe. The command goes on waiting unless that gives an error.
     fn probe(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (blocked, step): (&mut Blocked, Step),
         (handle, op): (Handle, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let (replies, handle) = (self.output.replies, desk.coordinated(handle, Coordination::Single));
+        let (replies, handle) = (self.output.replies, context.coordinated(handle, Coordination::Single));
         if step == Step::Attempt {
-            self.attempt(desk, blocked, (handle, op), args, burst)?;
-            blocked.popped_group = (!op.is_read()).then_some(desk.groups[handle].id);
+            self.attempt(context, blocked, (handle, op), args, counts)?;
+            blocked.popped_group = (!op.is_read()).then_some(context.groups[handle].id);
         } else {
             let mut arguments: Vec<&[u8]> = match op {
                 Op::Xread => vec![PEEK_IDS, b""],
@@ -453,13 +461,13 @@ impl Session {
                 _ => vec![PEEK_KEYS, b"zset"],
             };
             arguments.extend(awaited(op, args).map(|key| -> &[u8] { key }));
-            let mut peek = desk.submission(handle, Op::Peek, arguments.iter().copied());
+            let mut peek = context.submission(handle, Op::Peek, arguments.iter().copied());
             peek.cost.reply = SMALL_BYTES + ID_BYTES * arguments.len() as u64;
-            self.submit(desk, peek, arguments.iter().copied(), burst)?;
+            self.submit(context, peek, arguments.iter().copied(), counts)?;
         }
         // The probe's range is the last plan.
         let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
-        desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
+        context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
         (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.output.planned)), None, true);
         // `CLIENT REPLY SKIP` holds until the command ends.
         (self.current.upload, self.output.replies) = (None, replies);
@@ -468,28 +476,33 @@ impl Session {
 
     fn attempt(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         blocked: &mut Blocked,
         (handle, op): (Handle, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         let name = blocked.is_named.then(|| {
             *blocked.name.get_or_insert_with(|| {
                 // Starting from the clock keeps sequences rising even in a cluster that was restored from a backup.
-                desk.attempts = (desk.attempts + 1).max(desk.clock.0 << 10);
-                (Stamp(desk.clock.0 - desk.clock.0 % CLIENT_ID_MS), desk.attempts.wrapping_mul(SEQUENCE_STEP))
+                context.attempts = (context.attempts + 1).max(context.clock.0 << 10);
+                (
+                    Stamp(context.clock.0 - context.clock.0 % CLIENT_ID_MS),
+                    context.attempts.wrapping_mul(SEQUENCE_STEP),
+                )
             })
         });
         let arguments = blocked.arguments(op, args);
         let (submission, arguments) =
-            (desk.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
-        let Some((created, sequence)) = name else { return self.submit(desk, submission, arguments, burst) };
+            (context.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
+        let Some((created, sequence)) = name else {
+            return self.submit(context, submission, arguments, counts);
+        };
         let id = format!("{}-{}", created.0, blocked.origin);
         let client = ClientId { bytes: id.as_bytes(), created };
         let name =
-            desk.address(Name { op, is_full: false, sequence, quota: 0, client }, handle, Owner::NODES);
-        self.submit_as(desk, name, submission, arguments, burst)
+            context.address(Name { op, is_full: false, sequence, quota: 0, client }, handle, Owner::NODES);
+        self.submit_as(context, name, submission, arguments, counts)
     }
 
     /// Whether the blocked command has got its reply. `None` while its probe is unanswered.
@@ -512,23 +525,23 @@ impl Session {
 
     /// Forgets the blocked command, if there is one. Only with `may_plan` does it tell the other nodes.
     #[inline]
-    pub(crate) fn end_blocking(&mut self, desk: &mut Desk, may_plan: bool) {
+    pub(crate) fn end_blocking(&mut self, context: &mut SessionContext, may_plan: bool) {
         if let Some(blocked) = self.current.blocked.take() {
-            self.leave_queues(desk, &blocked, may_plan);
+            self.leave_queues(context, &blocked, may_plan);
         }
     }
 
     #[inline(never)]
-    fn leave_queues(&mut self, desk: &mut Desk, blocked: &Blocked, may_plan: bool) {
+    fn leave_queues(&mut self, context: &mut SessionContext, blocked: &Blocked, may_plan: bool) {
         let is_served = self.flow.dropped().take().is_none() && blocked.probe.is_some();
         if self.output.replies == Replies::SkipNext {
             self.output.replies = Replies::On;
         }
-        desk.waiters.remove((desk.fronts.hub(), desk.shard), self.seat);
-        desk.fronts.hub().queues().end(blocked.connection);
+        context.waiters.remove((context.front_ends.hub(), context.shard), self.conn_id);
+        context.front_ends.hub().queues().end(blocked.connection);
         if !is_served && may_plan {
             // Without it, the other nodes wait for this client once, until their deadline.
-            blocked.announce(desk, Status::Done);
+            blocked.announce(context, Status::Done);
         }
     }
 }

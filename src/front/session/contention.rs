@@ -12,10 +12,10 @@
 //! clients, which is about 1,300 with one key each; such a node does not give way to those that came while the list was full.
 
 use super::fairness::{Effect, pause_after};
-use super::{Burst, Desk, Refusal, Session, Stop};
+use super::{CommandCounts, Refusal, Session, SessionContext, Stop};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::SMALL_BYTES;
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::{Dropped, Purpose, Settled};
 use crate::shared::hub::{GRACE, QueueId};
 use crate::shared::users::UserSource;
@@ -105,7 +105,7 @@ impl Question {
     }
 }
 
-impl Desk {
+impl SessionContext {
     /// Follows the routes, and takes the answers that nobody has waited for.
     #[inline]
     pub(crate) fn refresh_remote_waiters(&mut self, settled: &Settled) {
@@ -160,7 +160,7 @@ impl Desk {
 
     fn peek_in_batch(&mut self, group: GroupId, purpose: Purpose, args: &[&[u8]]) {
         let reply = SMALL_BYTES + if purpose == Purpose::Awaited { LISTED_BYTES_MAX } else { 0 };
-        let batch = (self.groups.select(group), Road::Write);
+        let batch = (self.groups.select(group), BatchKind::Write);
         // A later command asks again.
         let _is_sent = self.send_internal(batch, purpose, Cost { growth: 0, reply }, args);
     }
@@ -170,56 +170,62 @@ impl Session {
     /// Returns why a command must wait for the blocked clients of a group without a replica here.
     pub(crate) fn give_way_remotely(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         effect: &Effect,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Option<Stop> {
         let inquiry = self.fairness.inquiry()?;
         let open = effect.takes.iter().filter(|(id, _)| !inquiry.settled.contains_key(id));
-        let Some(group) = open.clone().find_map(|(_, key)| desk.remote_group(key)) else {
+        let Some(group) = open.clone().find_map(|(_, key)| context.remote_group(key)) else {
             let question =
-                inquiry.repeat.take().filter(|it| desk.remote_waiters.groups.contains_key(&it.group))?;
+                inquiry.repeat.take().filter(|it| context.remote_waiters.groups.contains_key(&it.group))?;
             let args = Vec::from_iter(question.args.iter().map(Vec::as_slice));
-            desk.peek_in_batch(question.group, Purpose::Overtaking, &args);
+            context.peek_in_batch(question.group, Purpose::Overtaking, &args);
             return None;
         };
-        if let Some(at) = inquiry.ask_at.filter(|at| desk.now < *at) {
-            return Some(self.park(desk, at));
+        if let Some(at) = inquiry.ask_at.filter(|at| context.now < *at) {
+            return Some(self.park(context, at));
         }
-        let missed_at = desk.remote_waiters.groups.get(&group).map_or(0, |group| group.missed_at);
-        let queues = open.filter(|(_, key)| desk.group_of(key) == group);
+        let missed_at = context.remote_waiters.groups.get(&group).map_or(0, |group| group.missed_at);
+        let queues = open.filter(|(_, key)| context.group_of(key) == group);
         let question = Question::new(group, [missed_at, inquiry.began.unwrap_or(u64::MAX)], queues);
-        self.ask_store(desk, Question { is_polling: effect.is_polling, ..question }, burst)
+        self.ask_store(context, Question { is_polling: effect.is_polling, ..question }, counts)
     }
 
     /// Waits for the turn of a queue's clients to end, and checks meanwhile that the key has something for them.
     pub(crate) fn await_turn(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         queue: (&QueueId, &Vec<u8>),
         until: Instant,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Stop {
-        let Some(inquiry) = self.fairness.inquiry() else { return self.park(desk, until) };
-        let ask_at = *inquiry.ask_at.get_or_insert(desk.now.after(CHECK_AFTER));
-        if desk.now < ask_at {
-            return self.park(desk, until.min(ask_at));
+        let Some(inquiry) = self.fairness.inquiry() else { return self.park(context, until) };
+        let ask_at = *inquiry.ask_at.get_or_insert(context.now.after(CHECK_AFTER));
+        if context.now < ask_at {
+            return self.park(context, until.min(ask_at));
         }
-        let changes = Some(desk.fronts.hub().queues().changes());
-        let question = Question::new(desk.group_of(queue.1), [0, u64::MAX], std::iter::once(queue));
-        self.ask_store(desk, Question { changes, ..question }, burst)
-            .unwrap_or_else(|| self.park(desk, until))
+        let changes = Some(context.front_ends.hub().queues().changes());
+        let question = Question::new(context.group_of(queue.1), [0, u64::MAX], std::iter::once(queue));
+        self.ask_store(context, Question { changes, ..question }, counts)
+            .unwrap_or_else(|| self.park(context, until))
     }
 
-    pub(crate) fn park(&self, desk: &mut Desk, until: Instant) -> Stop {
-        desk.waiters.park(self.seat, until);
+    pub(crate) fn park(&self, context: &mut SessionContext, until: Instant) -> Stop {
+        context.waiters.park(self.conn_id, until);
         Stop::Blocked
     }
 
     /// `None` if the group takes no question now.
-    fn ask_store(&mut self, desk: &mut Desk, question: Question, burst: &Burst) -> Option<Stop> {
-        let handle = desk.groups.select(question.group);
-        match self.submit_probe(desk, (handle, Op::Peek), question.args.iter().map(Vec::as_slice), burst) {
+    fn ask_store(
+        &mut self,
+        context: &mut SessionContext,
+        question: Question,
+        counts: &CommandCounts,
+    ) -> Option<Stop> {
+        let handle = context.groups.select(question.group);
+        match self.submit_probe(context, (handle, Op::Peek), question.args.iter().map(Vec::as_slice), counts)
+        {
             Ok(()) => {
                 self.fairness.question = Some((self.output.planned, Box::new(question)));
                 Some(Stop::Waiting)
@@ -231,7 +237,7 @@ impl Session {
 
     /// Takes the answer to the open question. Returns false while there is none. After a failure the command goes ahead.
     #[inline(never)]
-    pub(crate) fn take_contention(&mut self, desk: &mut Desk, answered: u64) -> bool {
+    pub(crate) fn take_contention(&mut self, context: &mut SessionContext, answered: u64) -> bool {
         let Some((_, question)) = self.fairness.question.take_if(|(at, _)| *at <= answered) else {
             return false;
         };
@@ -239,14 +245,15 @@ impl Session {
             Some(Dropped::Reply(reply)) => bulk(&reply).and_then(Contention::decode),
             _ => None,
         };
-        let (Some(inquiry), remote, now) = (self.fairness.inquiry(), &mut desk.remote_waiters, desk.now)
+        let (Some(inquiry), remote, now) =
+            (self.fairness.inquiry(), &mut context.remote_waiters, context.now)
         else {
             return true;
         };
         inquiry.ask_at = None;
         if let Some(changes) = question.changes {
             if answer.is_some_and(|answer| !answer.is_ready) {
-                desk.fronts.hub().queues().cancel_turn(question.ids[0], changes);
+                context.front_ends.hub().queues().cancel_turn(question.ids[0], changes);
             }
             return true;
         }

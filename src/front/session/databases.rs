@@ -3,7 +3,7 @@
 use super::acl::guard::named;
 use super::groups::FIRST;
 use super::local::{NOT_AN_INTEGER, client, integer};
-use super::{Desk, Session};
+use super::{Session, SessionContext};
 use crate::arguments::Args;
 use quorate_core::base::level;
 use quorate_resp::command::Kind;
@@ -28,24 +28,24 @@ impl Session {
         self.settings.version.flags() | database::flags(self.settings.database)
     }
 
-    pub(super) fn select(&mut self, desk: &mut Desk, args: Args) {
+    pub(super) fn select(&mut self, context: &mut SessionContext, args: Args) {
         match integer(args.at(1)).map(database::of_number) {
-            None => self.error(desk, NOT_AN_INTEGER),
-            Some(None) => self.error(desk, database::OUT_OF_RANGE),
+            None => self.error(context, NOT_AN_INTEGER),
+            Some(None) => self.error(context, database::OUT_OF_RANGE),
             Some(Some(database)) => {
                 // Each command checks the level again.
-                let refusal = desk.groups[FIRST].level_refusal("select", level::METERING);
-                if let Some(error) = refusal.filter(|_| database != 0 && desk.knows_level()) {
-                    return self.error(desk, &error);
+                let refusal = context.groups[FIRST].level_refusal("select", level::METERING);
+                if let Some(error) = refusal.filter(|_| database != 0 && context.knows_level()) {
+                    return self.error(context, &error);
                 }
-                self.set_database(desk, database);
-                self.reply(desk, |out| out.ok());
+                self.set_database(context, database);
+                self.reply(context, |out| out.ok());
             }
         }
     }
 
-    pub(super) fn set_database(&mut self, desk: &mut Desk, database: u8) {
+    pub(super) fn set_database(&mut self, context: &mut SessionContext, database: u8) {
         self.settings.database = database;
-        client::identity(self, desk).into_iter().for_each(|identity| identity.database = database);
+        client::identity(self, context).into_iter().for_each(|identity| identity.database = database);
     }
 }

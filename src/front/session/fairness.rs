@@ -8,7 +8,7 @@
 //! ms, doubling with each loss up to 256 ms. Blocking pops pause from the fourth loss on.
 
 use super::contention::{Inquiry, Question};
-use super::{Burst, Desk, Session, Stop};
+use super::{CommandCounts, Session, SessionContext, Stop};
 use crate::arguments::Args;
 use crate::shared::hub::QueueId;
 use quorate_core::base::{Instant, SortedMap};
@@ -47,7 +47,7 @@ impl Fairness {
 /// Commands that came together.
 #[derive(Debug, Default)]
 struct Pipeline {
-    /// `Burst::planned` of the run that continues it.
+    /// `CommandCounts::planned` of the run that continues it.
     position: u64,
     ticket: u64,
     inquiry: Inquiry,
@@ -68,7 +68,12 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
-    fn add<'a>(&mut self, desk: &mut Desk, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
+    fn add<'a>(
+        &mut self,
+        context: &mut SessionContext,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) {
         use Op::*;
         let is_plain_pop = matches!(op, Lpop | Rpop | Lmpop | Lmove | Rpoplpush | Zpopmin | Zpopmax | Zmpop)
             || op == Xreadgroup && stream_option("BLOCK", args.clone()).is_none();
@@ -93,10 +98,10 @@ impl Effect {
         for (position, key) in op.keys(args).enumerate() {
             let hash = hash(key);
             // The list of awaited keys may be old. A blocking pop waits for the commands before it anyway, so it asks to be sure.
-            let is_awaited = desk
+            let is_awaited = context
                 .is_awaited_remotely(key, hash)
                 .is_some_and(|is_listed| is_listed || is_blocking && self.is_pipelined)
-                || desk.fronts.hub().may_have_queue(hash);
+                || context.front_ends.hub().may_have_queue(hash);
             if is_awaited && position < sources {
                 self.takes.insert((hash, kind), key.to_vec());
                 self.is_polling |= !is_blocking;
@@ -109,11 +114,17 @@ impl Effect {
 impl Session {
     /// Returns why a command for the store must wait. Call it only while the hub has queues, or some group has no replica here.
     #[inline(never)]
-    pub(crate) fn give_way(&mut self, desk: &mut Desk, op: Op, args: Args, burst: &Burst) -> Option<Stop> {
+    pub(crate) fn give_way(
+        &mut self,
+        context: &mut SessionContext,
+        op: Op,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Option<Stop> {
         if op.group() == Group::String
             || self.current.blocked.is_some()
             || self.current.upload.is_some()
-            || desk.draining
+            || context.draining
         {
             return None;
         }
@@ -124,26 +135,26 @@ impl Session {
             },
             _ => (op, 1),
         };
-        self.fairness.pipeline.take_if(|pipeline| pipeline.position != burst.planned);
+        self.fairness.pipeline.take_if(|pipeline| pipeline.position != counts.planned);
         let is_pipelined =
-            burst.answered < self.in_flight.sequence.last() || self.fairness.pipeline.is_some();
+            counts.answered < self.in_flight.sequence.last() || self.fairness.pipeline.is_some();
         let mut effect = Effect { is_pipelined, ..Effect::default() };
         match &self.transaction {
-            None => effect.add(desk, op, args.from(first)),
+            None => effect.add(context, op, args.from(first)),
             Some(transaction) if op == Op::Exec => {
                 let steps = Frames::new(transaction.steps()).filter_map(|step| step.command());
-                steps.for_each(|step| effect.add(desk, step.op, step.args()));
+                steps.for_each(|step| effect.add(context, step.op, step.args()));
             }
             Some(_) => return None,
         }
         let stop = match effect.takes.is_empty() {
             true => None,
-            false => {
-                self.hold_back(desk, &effect, burst).or_else(|| self.give_way_remotely(desk, &effect, burst))
-            }
+            false => self
+                .hold_back(context, &effect, counts)
+                .or_else(|| self.give_way_remotely(context, &effect, counts)),
         };
         // A `PEEK` may have taken the command's place in the rings.
-        let stop = stop.or((!desk.has_room()).then_some(Stop::Full));
+        let stop = stop.or((!context.has_space()).then_some(Stop::Full));
         match &mut self.fairness.pipeline {
             Some(pipeline) if stop.is_some() => pipeline.position = self.output.planned,
             Some(pipeline) if effect.pushes => pipeline.inquiry.note_push(),
@@ -153,11 +164,17 @@ impl Session {
         stop
     }
 
-    fn hold_back(&mut self, desk: &mut Desk, effect: &Effect, burst: &Burst) -> Option<Stop> {
+    fn hold_back(
+        &mut self,
+        context: &mut SessionContext,
+        effect: &Effect,
+        counts: &CommandCounts,
+    ) -> Option<Stop> {
         let (Fairness { has_pushed, pipeline, .. }, mut queues) =
-            (&mut self.fairness, desk.fronts.hub().queues());
-        let new =
-            || Box::new(Pipeline { position: burst.planned, ticket: queues.ticket(), ..Pipeline::default() });
+            (&mut self.fairness, context.front_ends.hub().queues());
+        let new = || {
+            Box::new(Pipeline { position: counts.planned, ticket: queues.ticket(), ..Pipeline::default() })
+        };
         let pipeline = pipeline.get_or_insert_with(new);
         let ticket = pipeline.ticket;
         let ids: Vec<QueueId> = effect.takes.keys().flat_map(|id| queues.earlier(*id, ticket)).collect();
@@ -165,7 +182,7 @@ impl Session {
             return None;
         }
         if *has_pushed {
-            if burst.answered < self.in_flight.sequence.last() {
+            if counts.answered < self.in_flight.sequence.last() {
                 return Some(Stop::Waiting);
             }
             (*has_pushed, pipeline.has_polled) = (false, false);
@@ -174,19 +191,19 @@ impl Session {
             queues.poll(&ids);
         }
         let (held, losses) =
-            (queues.hold(&ids, ticket, (desk.shard, self.seat), desk.now), queues.losses(&ids));
+            (queues.hold(&ids, ticket, (context.shard, self.conn_id), context.now), queues.losses(&ids));
         let is_polled = held.is_some_and(|(id, _)| queues.is_polled(id));
         drop(queues);
         match held {
-            Some((_, until)) if is_polled => Some(self.park(desk, until)),
+            Some((_, until)) if is_polled => Some(self.park(context, until)),
             Some((id, until)) => {
                 let (_, key) = effect.takes.range((id.0, 0)..).next()?;
-                Some(self.await_turn(desk, (&id, key), until, burst))
+                Some(self.await_turn(context, (&id, key), until, counts))
             }
             None => {
                 let pause = pause_after(losses, effect.is_polling)?;
-                let until = *pipeline.paused_until.get_or_insert(desk.now.after(pause));
-                (desk.now < until).then(|| self.park(desk, until))
+                let until = *pipeline.paused_until.get_or_insert(context.now.after(pause));
+                (context.now < until).then(|| self.park(context, until))
             }
         }
     }

@@ -1,10 +1,10 @@
 //! Fetches the chunks of the large values that `replies::stream` sends.
 
-use super::Desk;
+use super::SessionContext;
 use super::groups::{FIRST, Handle};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::SMALL_BYTES;
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::{Flow, Purpose};
 use crate::replies::stream::Streams;
 use quorate_core::base::{GroupId, Instant, ReadMode};
@@ -49,27 +49,27 @@ impl Fetcher {
     }
 
     /// Submits the fetch and the holds that are due. `received` is the number of bytes that the client has sent.
-    pub fn step(&mut self, desk: &mut Desk, flow: &Flow, received: u64) -> Fetching {
-        let (mut streams, now) = (flow.streams(), desk.now);
+    pub fn step(&mut self, context: &mut SessionContext, flow: &Flow, received: u64) -> Fetching {
+        let (mut streams, now) = (flow.streams(), context.now);
         if flow.is_broken() || flow.is_gone() || streams.values.is_empty() {
             return Fetching::Done;
         }
         let progress = flow.sent() + received / CHUNK_BYTES as u64;
         if self.progress.0 != progress {
             self.progress = (progress, now);
-        } else if self.progress.1.after(desk.options.stall_max) <= now {
+        } else if self.progress.1.after(context.options.stall_max) <= now {
             return Fetching::Failed("it stopped reading a large value");
         }
         if self.retry.0 != streams.failures {
             self.retry = (streams.failures, if streams.failures == 0 { now } else { now.after(RETRY_AFTER) });
         }
-        let Some(handle) = select(desk, streams.values[0].group) else {
+        let Some(handle) = select(context, streams.values[0].group) else {
             return Fetching::Failed("the group of a large value was dropped");
         };
         if streams.fetching.is_none() && self.retry.1 <= now {
-            fetch(desk, handle, &mut streams);
+            fetch(context, handle, &mut streams);
         }
-        if self.hold_at <= now && renew(desk, &mut streams) {
+        if self.hold_at <= now && renew(context, &mut streams) {
             (self.hold_at, streams.renewed) = (now.after(HOLD_EVERY), 0);
         }
         let timers = [self.hold_at, self.retry.1].into_iter().filter(|at| now < *at);
@@ -77,17 +77,17 @@ impl Fetcher {
     }
 }
 
-fn select(desk: &mut Desk, group: GroupId) -> Option<Handle> {
-    match desk.groups.routes() {
-        Some(routes) => routes.groups.contains_key(&group).then(|| desk.groups.select(group)),
+fn select(context: &mut SessionContext, group: GroupId) -> Option<Handle> {
+    match context.groups.routes() {
+        Some(routes) => routes.groups.contains_key(&group).then(|| context.groups.select(group)),
         None => Some(FIRST),
     }
 }
 
-fn fetch(desk: &mut Desk, handle: Handle, streams: &mut Streams) {
+fn fetch(context: &mut SessionContext, handle: Handle, streams: &mut Streams) {
     // While the node holds too many replies, a connection gets one chunk at a time.
-    let is_short = desk.options.unsent_bytes_total_max < desk.unsent + FETCH_BYTES as u64;
-    let group = &desk.groups[handle];
+    let is_short = context.options.unsent_bytes_total_max < context.unsent + FETCH_BYTES as u64;
+    let group = &context.groups[handle];
     let len = match group.view.is_member {
         _ if is_short => CHUNK_BYTES,
         true => FETCH_BYTES,
@@ -96,33 +96,36 @@ fn fetch(desk: &mut Desk, handle: Handle, streams: &mut Streams) {
     if len as u64 <= streams.ready_bytes {
         return;
     }
-    let road = if group.reads_in_log { Road::Write } else { Road::Read };
+    let kind = if group.reads_in_log { BatchKind::Write } else { BatchKind::Read };
     // The replica that made the reference has the chunks, so it needs no read index.
     let mode =
         if group.view.is_member && streams.failures == 0 { ReadMode::Local } else { ReadMode::Linearizable };
-    if road == Road::Read
+    if kind == BatchKind::Read
         && group.gather.read_mode != mode
-        && (!desk.has_room()
-            || desk.groups.switch_read_mode(handle, (mode, false), desk.now, &mut desk.demands).is_err())
+        && (!context.has_space()
+            || context
+                .groups
+                .switch_read_mode(handle, (mode, false), context.now, &mut context.requests)
+                .is_err())
     {
         return;
     }
     let (window, mut encoded) = (streams.values[0].window().slice(streams.delivered, len), Vec::new());
     window.encode(&mut encoded);
     let cost = Cost { growth: 0, reply: window.len as u64 + SMALL_BYTES };
-    if desk.send_internal((handle, road), Purpose::Fetch, cost, &[&encoded]).is_ok() {
+    if context.send_internal((handle, kind), Purpose::Fetch, cost, &[&encoded]).is_ok() {
         streams.fetching = Some(window.len);
     }
 }
 
 /// Returns true once all values have been held in this round.
-fn renew(desk: &mut Desk, streams: &mut Streams) -> bool {
+fn renew(context: &mut SessionContext, streams: &mut Streams) -> bool {
     while let Some(source) = streams.values.get(streams.renewed) {
         let is_repeat = 0 < streams.renewed && *source == streams.values[streams.renewed - 1];
-        if let Some(handle) = select(desk, source.group).filter(|_| !is_repeat) {
+        if let Some(handle) = select(context, source.group).filter(|_| !is_repeat) {
             let (reference, cost) = (source.window().reference, Cost { growth: 0, reply: SMALL_BYTES });
             let encoded = Reference::encode(reference.parts());
-            if desk.send_internal((handle, Road::Write), Purpose::Hold, cost, &[&encoded]).is_err() {
+            if context.send_internal((handle, BatchKind::Write), Purpose::Hold, cost, &[&encoded]).is_err() {
                 return false;
             }
         }

@@ -9,14 +9,14 @@ use super::Stop;
 use crate::View;
 use crate::batching::contents::{Contents, Outbound, Routed};
 use crate::batching::destination::{Coordination, Destination};
-use crate::batching::gather::{Cost, Gather, Lingering, Mark, REPLIES_AIM, Road};
+use crate::batching::gather::{BatchQueue, Cost, Gather, Lingering, Mark, REPLIES_AIM};
 use crate::batching::reply_size::Largest;
 use crate::options::Options;
 use crate::outcome::Kind;
 use crate::replies::plan::Settled;
 use crate::shared::routes::{GroupView, Routes};
 use bytes::Bytes;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, Number, ReadMode, SortedMap, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, ReadMode, SharedCounter, SortedMap, level};
 use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::machine::quota::Eviction;
 use quorate_core::wire::hop::Demand;
@@ -90,7 +90,7 @@ pub(crate) struct Group {
 /// A batch that has left and is not answered.
 struct InFlight {
     group: Destination,
-    /// Its number in that group's `Road`.
+    /// Its number in that group's `BatchQueue`.
     number: u64,
     body: Bytes,
     begun: Instant,
@@ -193,7 +193,7 @@ impl Group {
 
     #[inline(never)]
     fn sum_up_partitions(&self) {
-        let sizes: [fn(&GroupView) -> &Number; 4] = [
+        let sizes: [fn(&GroupView) -> &SharedCounter; 4] = [
             |it| &it.extent.longest_key,
             |it| &it.extent.longest_string,
             |it| &it.extent.largest_record,
@@ -231,8 +231,8 @@ impl Group {
         }
         // With one group and one front end, the replica holds the front end back through its ring instead.
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
-        let is_alone = routes.groups.len() == 1 && routes.fronts.count() == 1;
-        self.batches_max = if is_alone { usize::MAX } else { (whole / routes.fronts.count()).max(1) };
+        let is_alone = routes.groups.len() == 1 && routes.front_ends.count() == 1;
+        self.batches_max = if is_alone { usize::MAX } else { (whole / routes.front_ends.count()).max(1) };
     }
 
     /// The error for a command that needs a higher feature level than the group is known to have.
@@ -253,7 +253,7 @@ impl Group {
     }
 
     #[inline]
-    fn road(&mut self, kind: Kind) -> &mut Road {
+    fn queue(&mut self, kind: Kind) -> &mut BatchQueue {
         match kind {
             Kind::Write => &mut self.gather.writes,
             Kind::Read => &mut self.gather.reads,
@@ -396,8 +396,9 @@ impl Groups {
             }
         }
         self.follow_routes();
-        self.are_reads_stopped = self.routes.as_ref().is_some_and(|routes| routes.fronts.are_reads_stopped());
-        self.has_cold_values = self.routes.as_ref().is_some_and(|routes| routes.fronts.has_cold_values());
+        self.are_reads_stopped =
+            self.routes.as_ref().is_some_and(|routes| routes.front_ends.are_reads_stopped());
+        self.has_cold_values = self.routes.as_ref().is_some_and(|routes| routes.front_ends.has_cold_values());
         self.states[FIRST.0].refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
         if 1 < self.states.len() {
             self.evict(now);
@@ -525,18 +526,18 @@ impl Groups {
         (handle, kind): (Handle, Kind),
         (bytes, reply): (usize, u64),
         (bytes_max, now): (usize, Instant),
-        demands: &mut Vec<Outbound>,
+        requests: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
         let group = &mut self[handle];
         let bytes_max =
             if kind == Kind::Write { bytes_max.min(group.gather.lingering.bytes_max) } else { bytes_max };
         // The replies to a node that is not a member must fit a frame, with a margin for estimates that are too low.
         let reply = if group.view.is_member { reply } else { reply + REPLIES_AIM / 2 };
-        if group.road(kind).is_full(bytes, reply, bytes_max) {
-            if group.batches_max <= group.road(kind).in_flight() {
+        if group.queue(kind).is_full(bytes, reply, bytes_max) {
+            if group.batches_max <= group.queue(kind).in_flight() {
                 return Err(Stop::Full);
             }
-            self.close(handle, kind, now, demands);
+            self.close(handle, kind, now, requests);
         }
         Ok(())
     }
@@ -547,25 +548,25 @@ impl Groups {
         handle: Handle,
         (mode, is_search): (ReadMode, bool),
         now: Instant,
-        demands: &mut Vec<Outbound>,
+        requests: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
         let Group { gather, batches_max, .. } = &self[handle];
         if 0 < gather.reads.count() && *batches_max <= gather.reads.in_flight() {
             return Err(Stop::Full);
         }
-        self.close(handle, Kind::Read, now, demands);
+        self.close(handle, Kind::Read, now, requests);
         self[handle].gather.read_mode = mode;
         self[handle].gather.has_searches = is_search;
         Ok(())
     }
 
     /// Closes the open read batch if it is another connection's, unless too many are in flight.
-    pub fn isolate_reads(&mut self, handle: Handle, now: Instant, demands: &mut Vec<Outbound>) {
+    pub fn isolate_reads(&mut self, handle: Handle, now: Instant, requests: &mut Vec<Outbound>) {
         let connection = self.connection;
         let Group { gather, batches_max, .. } = &mut self[handle];
         let is_other = std::mem::replace(&mut gather.reader, connection) != connection;
         if is_other && gather.reads.in_flight() + 1 < MEMBER_BATCHES_MAX.min(*batches_max) {
-            self.close(handle, Kind::Read, now, demands);
+            self.close(handle, Kind::Read, now, requests);
         }
     }
 
@@ -582,10 +583,10 @@ impl Groups {
             group.has_contents[kind as usize] = group.class.is_some() || group.id.is_class();
         }
         if group.has_contents[kind as usize] {
-            let (position, offset) = (group.road(kind).count(), group.road(kind).len());
+            let (position, offset) = (group.queue(kind).count(), group.queue(kind).len());
             group.contents[kind as usize].enter(self.connection, position, offset);
         }
-        (group.numbers[kind as usize], group.road(kind).count())
+        (group.numbers[kind as usize], group.queue(kind).count())
     }
 
     /// Appends a command to an open batch. Returns the batch's number and the command's position in it.
@@ -599,15 +600,16 @@ impl Groups {
         let place = self.place(handle, kind);
         let group = &mut self.states[handle.0];
         // An index is built, or its documents are deleted, in steps between entries.
-        let seals = level::FIRST < op.level()
+        let closes_batch = level::FIRST < op.level()
             && (group.view.level.get() == LEVEL_UNKNOWN
                 || matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex));
-        let seals = seals || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
-        let road = group.road(kind);
-        self.pending_bytes += road.add(op, flags, cost, args) as u64;
+        let closes_batch =
+            closes_batch || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
+        let queue = group.queue(kind);
+        self.pending_bytes += queue.add(op, flags, cost, args) as u64;
         self.pending_reply += cost.reply;
-        if seals {
-            road.seal();
+        if closes_batch {
+            queue.close_batch();
         }
         place
     }
@@ -636,22 +638,22 @@ impl Groups {
     // ---- batches leave ------------------------------------------------------------------------------------------
 
     /// Closes an open batch, if it holds anything.
-    pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, demands: &mut Vec<Outbound>) {
+    pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, requests: &mut Vec<Outbound>) {
         let gather = &mut self[handle].gather;
-        let demand = if kind == Kind::Write { gather.leave_writes(now) } else { gather.leave_reads() };
-        self.send(handle, demand, demands);
+        let payload = if kind == Kind::Write { gather.leave_writes(now) } else { gather.leave_reads() };
+        self.send(handle, payload, requests);
     }
 
     /// Closes every batch that need not wait for more commands or for earlier batches.
-    pub fn close_due(&mut self, now: Instant, demands: &mut Vec<Outbound>) {
+    pub fn close_due(&mut self, now: Instant, requests: &mut Vec<Outbound>) {
         self.due = None;
         let mut open = std::mem::take(&mut self.open);
         open.retain(|id| {
             let handle = self.select(*id);
             let writes = self[handle].gather.leave_due_writes(now);
-            self.send(handle, writes, demands);
+            self.send(handle, writes, requests);
             if self[handle].gather.reads.in_flight() < self[handle].batches_max {
-                self.close(handle, Kind::Read, now, demands);
+                self.close(handle, Kind::Read, now, requests);
             }
             let group = &mut self.states[handle.0];
             self.due = self.due.into_iter().chain(group.gather.due()).min();
@@ -663,10 +665,10 @@ impl Groups {
 
     /// Replaces the group's own number of a closed batch with the front end's.
     #[inline]
-    fn send(&mut self, handle: Handle, demand: Option<Demand>, demands: &mut Vec<Outbound>) {
-        let Some(mut demand) = demand else { return };
-        let is_stale = matches!(&demand, Demand::ReadAs { mode, .. } if mode.allows_stale());
-        let (kind, number, body, begun) = match &mut demand {
+    fn send(&mut self, handle: Handle, payload: Option<Demand>, requests: &mut Vec<Outbound>) {
+        let Some(mut payload) = payload else { return };
+        let is_stale = matches!(&payload, Demand::ReadAs { mode, .. } if mode.allows_stale());
+        let (kind, number, body, begun) = match &mut payload {
             Demand::Write { sequence, body, left, .. } => {
                 (Kind::Write, sequence, body.bytes().clone(), *left)
             }
@@ -677,7 +679,7 @@ impl Groups {
         };
         let group = &mut self.states[handle.0];
         let own = std::mem::replace(number, std::mem::take(&mut group.numbers[kind as usize]));
-        let (commands, left) = (group.road(kind).last_count(), self.turn.1.max(begun));
+        let (commands, left) = (group.queue(kind).last_count(), self.turn.1.max(begun));
         if let Some(tuning) = &group.view.tuning {
             tuning.count_sent(commands, is_stale);
         }
@@ -687,7 +689,7 @@ impl Groups {
         });
         let batch = InFlight { group: group.id, number: own, body, begun, commands, left };
         self.in_flight[kind as usize].insert(*number, batch);
-        demands.push(Outbound { to: group.id, demand, contents });
+        requests.push(Outbound { to: group.id, payload, contents });
     }
 }
 

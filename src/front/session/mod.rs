@@ -1,13 +1,13 @@
 //! [`Session`]: parses one connection's commands, and answers each or adds it to a batch.
 //!
-//! It does no I/O. [`Session::run`] gets the input, and leaves batches and planned replies on the [`Desk`].
+//! It does no I/O. [`Session::run`] gets the input, and leaves batches and planned replies on the [`SessionContext`].
 
 pub(crate) mod acl;
 pub(crate) mod blocking;
 pub(crate) mod contention;
+mod context;
 mod databases;
 pub(crate) mod deferred;
-mod desk;
 mod errors;
 pub(crate) mod fairness;
 pub(crate) mod fetch;
@@ -30,12 +30,12 @@ pub(crate) mod upload;
 mod uses;
 pub(crate) mod waiters;
 
-use super::{Fronts, View};
+use super::{FrontEnds, View};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::batch_bytes;
 use crate::options::Options;
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::{Flow, InternalPlan, Plan, Purpose, Range, Settled};
 use crate::shared::outages::Outages;
 use crate::shared::routes::Routes;
@@ -48,7 +48,7 @@ use errors::{protocol_error, unknown, wrong_number};
 use fairness::Fairness;
 use groups::{FIRST, Groups, Handle};
 use output::Output;
-use quorate_core::base::{Instant, Latest, Number, Prng, ReadMode, Stamp};
+use quorate_core::base::{Instant, Latest, Prng, ReadMode, SharedCounter, Stamp};
 use quorate_core::limits::ARGUMENT_BYTES_MAX;
 use quorate_resp::acl::{Account, PasswordHash, hash_password};
 use quorate_resp::command::{Command, Flags, Kind, Local};
@@ -65,7 +65,7 @@ use subscribers::Subscribers;
 use transaction::{Transaction, ends_transaction};
 use waiters::Waiters;
 
-pub(crate) use desk::{Counters, Desk, Identity};
+pub(crate) use context::{Counters, Identity, SessionContext};
 pub(crate) use output::Replies;
 pub(crate) use submit::{Refusal, Submission};
 
@@ -93,7 +93,7 @@ pub(super) enum Stop {
 
 /// What a run did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Ran {
+pub(super) struct RunOutcome {
     /// Bytes that were taken. What is left begins with a command.
     pub used: usize,
     pub commands: usize,
@@ -104,7 +104,7 @@ pub(super) struct Ran {
 #[derive(Debug)]
 pub(super) struct Session {
     /// The connection's index in its front end.
-    pub seat: u32,
+    pub conn_id: u32,
     pub flow: Arc<Flow>,
     pub login: Login,
     pub settings: Settings,
@@ -115,14 +115,14 @@ pub(super) struct Session {
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watch: Watch,
-    pub partition: Fallback,
+    pub fallback: Fallback,
     pub fairness: Fairness,
     /// Whether it has a subscription.
     pub is_subscriber: bool,
 }
 
 /// The connection's counts at the start of a run, for rule 3 of `front`.
-pub(super) struct Burst {
+pub(super) struct CommandCounts {
     /// Commands of the connection that were planned.
     pub planned: u64,
     /// Commands of the connection that were answered.
@@ -136,9 +136,9 @@ pub(super) enum Taken {
 }
 
 impl Session {
-    pub fn new(seat: u32, flow: Arc<Flow>, authenticated: bool) -> Session {
+    pub fn new(conn_id: u32, flow: Arc<Flow>, authenticated: bool) -> Session {
         Session {
-            seat,
+            conn_id,
             flow,
             login: Login::new(authenticated),
             settings: Settings::default(),
@@ -148,46 +148,46 @@ impl Session {
             current: Current::default(),
             transaction: None,
             watch: Watch::default(),
-            partition: Fallback::default(),
+            fallback: Fallback::default(),
             fairness: Fairness::default(),
             is_subscriber: false,
         }
     }
 
     /// Takes commands from `bytes`, which begin where the last run left off.
-    pub fn run(&mut self, parser: &mut Parser, desk: &mut Desk, bytes: &[u8]) -> Ran {
+    pub fn run(&mut self, parser: &mut Parser, context: &mut SessionContext, bytes: &[u8]) -> RunOutcome {
         // In this order, because a reply counts as unsent before it counts as answered.
         let answered = self.flow.answered();
         self.output.release(answered);
         let (unsent, before) = (self.flow.unsent(), self.output.reserved());
-        let burst = Burst { planned: self.output.planned, answered };
+        let counts = CommandCounts { planned: self.output.planned, answered };
         let (mut used, mut commands) = (0, 0);
-        (desk.composed, desk.groups.connection) = (0, self.seat);
-        let mut stop = match self.fairness.question.is_some() && !self.take_contention(desk, answered) {
+        (context.composed, context.groups.connection) = (0, self.conn_id);
+        let mut stop = match self.fairness.question.is_some() && !self.take_contention(context, answered) {
             true => Some(Stop::Waiting),
             false if bytes.is_empty() => None,
-            false => self.prepare_login(desk, &burst),
+            false => self.prepare_login(context, &counts),
         };
         let stop = loop {
             if let Some(stop) = stop.take().or(self.input.is_closing.then_some(Stop::Closing)) {
                 break stop;
             }
-            if !desk.has_room() {
+            if !context.has_space() {
                 break Stop::Full;
             }
-            if desk.options.burst_commands_max <= commands || COMPOSED_BYTES_MAX <= desk.composed {
+            if context.options.turn_commands_max <= commands || COMPOSED_BYTES_MAX <= context.composed {
                 break Stop::Budget;
             }
             let is_spanning = self.current.span.as_ref().is_some_and(|span| answered < span.resume_at);
             let is_staging = self.current.upload.as_ref().is_some_and(|upload| answered < upload.resume_at);
-            if desk.options.pipeline_max <= self.output.planned - answered || is_spanning || is_staging {
+            if context.options.pipeline_max <= self.output.planned - answered || is_spanning || is_staging {
                 break Stop::Waiting;
             }
-            if self.output.is_full(desk, unsent) {
+            if self.output.is_full(context, unsent) {
                 break Stop::Unread;
             }
             let limits =
-                if self.login.is_authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
+                if self.login.is_authenticated { &context.options.limits } else { &Limits::UNAUTHENTICATED };
             match parser.parse(&bytes[used..], limits) {
                 Ok(Parsed::Command { used: length }) => {
                     if self.settings.database != 0 {
@@ -195,141 +195,147 @@ impl Session {
                     }
                     let args = Args { parser, bytes: &bytes[used..] };
                     self.in_flight.partitions.has_more = used + length < bytes.len();
-                    if let Taken::Not(stop) = self.take(desk, args, &burst) {
+                    if let Taken::Not(stop) = self.take(context, args, &counts) {
                         break stop;
                     }
                     if self.output.failure.is_some() {
-                        self.count_failure(desk, args);
+                        self.count_failure(context, args);
                     }
                     if let Some(Transaction::Failed(refused)) = &mut self.transaction {
-                        refused.add_input(desk, args);
+                        refused.add_input(context, args);
                     }
-                    self.end_blocking(desk, true);
+                    self.end_blocking(context, true);
                     (self.current.upload, self.login.is_charged) = (None, false);
                     used += length;
                     commands += 1;
                 }
                 Ok(Parsed::Partial { .. }) => break Stop::Starved,
                 Err(error) => {
-                    desk.counters.protocol_errors += 1;
+                    context.counters.protocol_errors += 1;
                     let text = protocol_error(error, parser.excess(), limits, self.login.is_authenticated);
-                    self.give_up(desk, &text);
+                    self.give_up(context, &text);
                     used = bytes.len();
                     break Stop::Closing;
                 }
             }
         };
-        desk.counters.commands += commands as u64;
-        desk.flush_replies();
-        self.note(desk, commands);
+        context.counters.commands += commands as u64;
+        context.flush_replies();
+        self.note(context, commands);
         self.output.end_run(before);
-        Ran { used, commands, stop }
+        RunOutcome { used, commands, stop }
     }
 
     /// What CLIENT LIST shows of the run.
-    fn note(&self, desk: &mut Desk, commands: usize) {
+    fn note(&self, context: &mut SessionContext, commands: usize) {
         if 0 < commands
-            && let Some(Some(identity)) = desk.directory.get_mut(self.seat as usize)
+            && let Some(Some(identity)) = context.directory.get_mut(self.conn_id as usize)
         {
-            (identity.active, identity.command) = (desk.now, self.input.last_command);
+            (identity.active, identity.command) = (context.now, self.input.last_command);
             identity.queued = self.transaction.as_ref().map(Transaction::queued);
         }
     }
 
     #[inline]
-    fn take(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+    fn take(&mut self, context: &mut SessionContext, args: Args, counts: &CommandCounts) -> Taken {
         if self.current.span.is_some()
             && let Some(span) = self.current.span.take()
         {
-            return self.continue_span(desk, span, args, burst);
+            return self.continue_span(context, span, args, counts);
         }
-        if self.partition.waiting.is_some()
-            && let Some(taken) = self.resume_queued(desk)
+        if self.fallback.waiting.is_some()
+            && let Some(taken) = self.resume_queued(context)
         {
             return taken;
         }
-        match self.probe_outcome(burst.answered) {
+        match self.probe_outcome(counts.answered) {
             None => return Taken::Not(Stop::Waiting),
             Some(is_taken) if is_taken || args.len() == 0 => return Taken::Yes,
             Some(_) => {}
         }
-        let Some(command) = table::find(args.at(0)) else { return self.take_unknown(desk, args) };
+        let Some(command) = table::find(args.at(0)) else { return self.take_unknown(context, args) };
         self.input.last_command = command.name;
         if !command.accepts(args.len()) {
-            self.reject(desk, Some(command), &wrong_number(command.name));
+            self.reject(context, Some(command), &wrong_number(command.name));
             return Taken::Yes;
         }
-        if self.is_listening_only() && self.refuse_while_listening(desk, command) {
+        if self.is_listening_only() && self.refuse_while_listening(context, command) {
             return Taken::Yes;
         }
         if self.login.is_guarded
-            && let Some(taken) = self.guard(desk, command, args, burst)
+            && let Some(taken) = self.guard(context, command, args, counts)
         {
             return taken;
         }
         let is_open = command.flags.has(Flags::NO_AUTH);
         if !self.login.is_authenticated && !is_open {
-            return self.take_unauthenticated(desk, command, burst);
+            return self.take_unauthenticated(context, command, counts);
         }
-        if desk.pause.is_some() && self.wait_for_resize(desk, command, args) {
+        if context.pause.is_some() && self.wait_for_resize(context, command, args) {
             return Taken::Not(Stop::Blocked);
         }
-        if self.partition.is_on
-            && let Some(taken) = self.take_with_fallback(desk, command, args, burst)
+        if self.fallback.is_on
+            && let Some(taken) = self.take_with_fallback(context, command, args, counts)
         {
             return taken;
         }
         if let Kind::Data(op) = command.kind
-            && (desk.fronts.hub().has_queues() || desk.remote_waiters.has_groups)
-            && let Some(stop) = self.give_way(desk, op, args, burst)
+            && (context.front_ends.hub().has_queues() || context.remote_waiters.has_groups)
+            && let Some(stop) = self.give_way(context, op, args, counts)
         {
             return Taken::Not(stop);
         }
         match command.kind {
             Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
-                return self.take_for_queue(desk, what, args, burst);
+                return self.take_for_queue(context, what, args, counts);
             }
-            Kind::Data(Op::Once) => return self.take_named(desk, command, args, burst),
-            Kind::Data(op) => return self.take_data(desk, (command, op), args, burst),
-            _ if desk.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
-                self.reject(desk, Some(command), LOADING);
+            Kind::Data(Op::Once) => return self.take_named(context, command, args, counts),
+            Kind::Data(op) => return self.take_data(context, (command, op), args, counts),
+            _ if context.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
+                self.reject(context, Some(command), LOADING);
             }
             _ if ARGUMENT_BYTES_MAX < longest_argument(args) => {
-                self.reject(desk, Some(command), &upload::not_a_value(longest_argument(args)));
+                self.reject(context, Some(command), &upload::not_a_value(longest_argument(args)));
             }
-            Kind::Local(Local::Client) if !local::connections::is_ready(self, desk, args) => {
+            Kind::Local(Local::Client) if !local::connections::is_ready(self, context, args) => {
                 return Taken::Not(Stop::Full);
             }
             _ if self.transaction.is_some() && !ends_transaction(command) => {
-                return self.queue(desk, command, FIRST, args);
+                return self.queue(context, command, FIRST, args);
             }
-            Kind::Local(what) => return self.take_local(desk, what, args, burst),
+            Kind::Local(what) => return self.take_local(context, what, args, counts),
         }
         Taken::Yes
     }
 
-    fn take_local(&mut self, desk: &mut Desk, what: Local, args: Args, burst: &Burst) -> Taken {
+    fn take_local(
+        &mut self,
+        context: &mut SessionContext,
+        what: Local,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Taken {
         match what {
-            Local::Wait => local::wait::take(self, desk, args, burst),
-            Local::Config => local::config::take(self, desk, args, burst),
-            Local::Acl => self.take_acl(desk, args, burst),
-            Local::Auth | Local::Hello => local::log_in(what, self, desk, args, burst),
+            Local::Wait => local::wait::take(self, context, args, counts),
+            Local::Config => local::config::take(self, context, args, counts),
+            Local::Acl => self.take_acl(context, args, counts),
+            Local::Auth | Local::Hello => local::log_in(what, self, context, args, counts),
             _ => {
-                if let Err(stop) = self.await_setup(desk, what, args, burst) {
+                if let Err(stop) = self.await_setup(context, what, args, counts) {
                     return Taken::Not(stop);
                 }
-                local::answer(what, self, desk, args);
+                local::answer(what, self, context, args);
                 Taken::Yes
             }
         }
     }
 
     #[cold]
-    fn take_unknown(&mut self, desk: &mut Desk, args: Args) -> Taken {
+    fn take_unknown(&mut self, context: &mut SessionContext, args: Args) -> Taken {
         if args.is(0, "POST") || args.is(0, "Host:") {
-            self.give_up(desk, WEB);
+            self.give_up(context, WEB);
         } else {
-            self.reject(desk, None, &unknown(args));
+            self.reject(context, None, &unknown(args));
         }
         Taken::Yes
     }
@@ -338,63 +344,63 @@ impl Session {
     #[inline(always)]
     fn take_data(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (command, op): (&'static Command, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let handle = match self.route(desk, op, args) {
+        let handle = match self.route(context, op, args) {
             Target::Group(handle) => handle,
             Target::Several => {
-                self.partition.last_read.is_eventual &= !op.is_read();
-                return self.begin_span(desk, (command, op), args, burst);
+                self.fallback.last_read.is_eventual &= !op.is_read();
+                return self.begin_span(context, (command, op), args, counts);
             }
-            Target::Refused(error) => return self.refuse(desk, command, error),
+            Target::Refused(error) => return self.refuse(context, command, error),
         };
-        if let Some(error) = desk.refusal(handle, command, op) {
-            return self.refuse(desk, command, &error);
+        if let Some(error) = context.refusal(handle, command, op) {
+            return self.refuse(context, command, &error);
         }
         match op {
-            Op::Exec => return self.exec(desk, handle, None, burst),
-            _ if self.transaction.is_some() => return self.queue(desk, command, handle, args),
-            Op::Watch => return self.watch(desk, handle, args, burst),
-            Op::Publish | Op::Spublish => return self.publish(desk, (handle, op), args, burst),
-            _ if names_index(op) && desk.groups[handle].id.is_class() => {
-                return self.take_scattered(desk, (handle, op), args, burst);
+            Op::Exec => return self.exec(context, handle, None, counts),
+            _ if self.transaction.is_some() => return self.queue(context, command, handle, args),
+            Op::Watch => return self.watch(context, handle, args, counts),
+            Op::Publish | Op::Spublish => return self.publish(context, (handle, op), args, counts),
+            _ if names_index(op) && context.groups[handle].id.is_class() => {
+                return self.take_scattered(context, (handle, op), args, counts);
             }
             _ => {}
         }
         let may_block = matches!(op, Op::ModelAggregate | Op::ModelParams | Op::ModelInfo);
         if (may_block || command.flags.has(Flags::BLOCKING))
-            && let Some(taken) = self.take_blocking(desk, (handle, op), args, burst)
+            && let Some(taken) = self.take_blocking(context, (handle, op), args, counts)
         {
             return taken;
         }
-        let mut submission = desk.submission(handle, op, args.from(1));
-        if desk.groups[handle].class.is_some() {
-            self.choose_destination(desk, &mut submission, (args, 1), burst);
+        let mut submission = context.submission(handle, op, args.from(1));
+        if context.groups[handle].class.is_some() {
+            self.choose_destination(context, &mut submission, (args, 1), counts);
         }
-        let outcome = self.submit(desk, submission, args.from(1), burst);
-        self.taken(desk, outcome)
+        let outcome = self.submit(context, submission, args.from(1), counts);
+        self.taken(context, outcome)
     }
 
     /// Answers a command whose submission has failed.
     #[inline]
-    pub(super) fn taken(&mut self, desk: &mut Desk, outcome: Result<(), Refusal>) -> Taken {
+    pub(super) fn taken(&mut self, context: &mut SessionContext, outcome: Result<(), Refusal>) -> Taken {
         match outcome {
             Ok(()) => {}
-            Err(Refusal::Error(error)) => self.error(desk, self.honest(&error)),
+            Err(Refusal::Error(error)) => self.error(context, self.honest(&error)),
             Err(Refusal::Wait(stop)) => return Taken::Not(stop),
         }
         Taken::Yes
     }
 
     #[cold]
-    pub(super) fn refuse(&mut self, desk: &mut Desk, command: &Command, error: &str) -> Taken {
+    pub(super) fn refuse(&mut self, context: &mut SessionContext, command: &Command, error: &str) -> Taken {
         if command.kind == Kind::Data(Op::Watch) {
-            self.fail_watch(desk);
+            self.fail_watch(context);
         }
-        self.reject(desk, Some(command), self.honest(error));
+        self.reject(context, Some(command), self.honest(error));
         Taken::Yes
     }
 }

@@ -5,7 +5,7 @@ use super::local::pubsub::count_receivers;
 use super::retries::{Refused, handover_refusal, is_transient};
 use super::route::{CROSS_KEYS, owner};
 use super::transaction::{Transaction, discarded};
-use super::{Burst, Desk, Refusal, Session, Submission, Taken, wrong_number};
+use super::{CommandCounts, Refusal, Session, SessionContext, Submission, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
@@ -30,76 +30,83 @@ impl Session {
     #[inline(never)]
     pub(crate) fn take_named(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: &Command,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
         let (inner, is_discard) = match table::find(args.at(COMMAND_AT)) {
             Some(inner) if inner.kind == Kind::Local(Local::Discard) => (table::find(b"exec"), true),
             inner => (inner, false),
         };
-        let (name, inner) = match self.check_named(desk, inner, args) {
+        let (name, inner) = match self.check_named(context, inner, args) {
             Ok(checked) => checked,
             Err(error) => {
-                self.reject(desk, inner, &error);
+                self.reject(context, inner, &error);
                 return Taken::Yes;
             }
         };
         if let Some(Transaction::Failed(refused)) =
             self.transaction.take_if(|it| matches!(it, Transaction::Failed(_)))
         {
-            return self.refuse_named_exec(desk, name, refused, burst);
+            return self.refuse_named_exec(context, name, refused, counts);
         }
         let steps = Frames::new(self.transaction.as_ref().map_or(&[], Transaction::steps));
         let queued = steps.filter_map(|step| step.command()).flat_map(|step| step.keys());
         let keys = name.op.keys(args.from(COMMAND_AT + 1)).map(|key| -> &[u8] { key }).chain(queued);
-        if let Some(error) = handover_refusal(desk.handover_of(keys), &name) {
-            return self.refuse_attempt(desk, name.op, &error);
+        if let Some(error) = handover_refusal(context.handover_of(keys), &name) {
+            return self.refuse_attempt(context, name.op, &error);
         }
-        let handle = match self.route_named(desk, name.op, args) {
+        let handle = match self.route_named(context, name.op, args) {
             Ok(handle) => handle,
-            Err(error) => return self.refuse_named(desk, name, error, args, burst),
+            Err(error) => return self.refuse_named(context, name, error, args, counts),
         };
-        if let Some(error) = desk
+        if let Some(error) = context
             .refusal(handle, command, Op::Once)
-            .or_else(|| desk.groups[handle].level_refusal(inner.name, name.op.level()).map(Cow::Owned))
+            .or_else(|| context.groups[handle].level_refusal(inner.name, name.op.level()).map(Cow::Owned))
         {
             // Below the feature level that it needs, no attempt has run.
             return match is_transient(&error) {
-                true => self.refuse_attempt(desk, name.op, &error),
-                false => self.refuse(desk, inner, &error),
+                true => self.refuse_attempt(context, name.op, &error),
+                false => self.refuse(context, inner, &error),
             };
         }
-        let name = desk.address(name, handle, Owner::of_user(self.user_identity()));
+        let name = context.address(name, handle, Owner::of_user(self.user_identity()));
         if name.op != Op::Exec {
-            return self.submit_named(desk, name, handle, args, burst);
+            return self.submit_named(context, name, handle, args, counts);
         }
         // With a broken watch the transaction cannot run, so the reply is the recorded one or nil.
         if is_discard && self.transaction.is_some() {
-            self.fail_watch(desk);
+            self.fail_watch(context);
         }
-        self.exec(desk, handle, Some(name), burst)
+        self.exec(context, handle, Some(name), counts)
     }
 
     /// Answers a named command or transaction that has no destination.
-    fn refuse_named(&mut self, desk: &mut Desk, name: Name, error: &str, args: Args, burst: &Burst) -> Taken {
+    fn refuse_named(
+        &mut self,
+        context: &mut SessionContext,
+        name: Name,
+        error: &str,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Taken {
         if is_transient(error) {
-            return self.refuse_attempt(desk, name.op, error);
+            return self.refuse_attempt(context, name.op, error);
         }
         if let Some(transaction) = &self.transaction {
-            let refused = Refused::of_steps(desk, &discarded(error), transaction.steps());
-            return self.refuse_named_exec(desk, name, refused, burst);
+            let refused = Refused::of_steps(context, &discarded(error), transaction.steps());
+            return self.refuse_named_exec(context, name, refused, counts);
         }
-        let mut refused = Refused::new(desk, error);
-        refused.add(desk, name.op, args.from(COMMAND_AT + 1));
-        self.refuse_unless_run(desk, name, &refused, burst)
+        let mut refused = Refused::new(context, error);
+        refused.add(context, name.op, args.from(COMMAND_AT + 1));
+        self.refuse_unless_run(context, name, &refused, counts)
     }
 
     /// The name of the command `inner`, or why no attempt of it can run.
     fn check_named<'a, 'c>(
         &self,
-        desk: &Desk,
+        context: &SessionContext,
         inner: Option<&'c Command>,
         args: Args<'a>,
     ) -> Result<(Name<'a>, &'c Command), Cow<'static, str>> {
@@ -112,7 +119,7 @@ impl Session {
                 "ERR invalid client id '{}'; use <Unix time in ms>-<unique text> of at most {CLIENT_ID_BYTES_MAX} bytes, \
                  such as {}-7f3a9c01",
                 quoted(1),
-                desk.clock.0
+                context.clock.0
             )
         })?;
         let sequence = decimal(args.at(2)).ok_or_else(|| {
@@ -133,19 +140,24 @@ impl Session {
         Ok((Name { op, is_full: false, sequence, quota: 0, client }, inner))
     }
 
-    fn route_named(&mut self, desk: &mut Desk, op: Op, args: Args) -> Result<Handle, &'static str> {
-        let group = match desk.groups.routes() {
-            Some(_) if op == Op::Exec && !desk.groups.is_single() => {
-                self.transaction_group(desk)?.unwrap_or(GROUP_ONE.into())
+    fn route_named(
+        &mut self,
+        context: &mut SessionContext,
+        op: Op,
+        args: Args,
+    ) -> Result<Handle, &'static str> {
+        let group = match context.groups.routes() {
+            Some(_) if op == Op::Exec && !context.groups.is_single() => {
+                self.transaction_group(context)?.unwrap_or(GROUP_ONE.into())
             }
-            Some(routes) if !desk.groups.is_single() => {
+            Some(routes) if !context.groups.is_single() => {
                 match owner(&routes.router, op, args.from(COMMAND_AT + 1)) {
                     Some(group) => group.into(),
                     None if op.key_layout() == quorate_resp::command::keys::EVERY => {
                         return Err(SPANS_GROUPS);
                     }
                     None => {
-                        let group = desk
+                        let group = context
                             .class_for(op, &Vec::from_iter(args.from(COMMAND_AT + 1)))?
                             .ok_or(CROSS_KEYS)?;
                         group.with(Coordination::Single)
@@ -154,30 +166,30 @@ impl Session {
             }
             _ => return Ok(FIRST),
         };
-        Ok(desk.groups.select(group))
+        Ok(context.groups.select(group))
     }
 
     fn submit_named(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         name: Name,
         handle: Handle,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
         let arguments = args.from(COMMAND_AT + 1);
-        let largest = &mut desk.groups[handle].largest;
+        let largest = &mut context.groups[handle].largest;
         let bytes = batch_bytes(arguments.clone());
         let growth = largest.growth(name.op, (bytes, args.len() - COMMAND_AT), arguments.clone());
         let cost = Cost { growth, reply: largest.reply(name.op, arguments.clone()) };
         largest.note(bytes, name.op, arguments.clone());
         let mut inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
-        if desk.groups[handle].class.is_some() {
-            self.choose_destination(desk, &mut inner, (args, COMMAND_AT + 1), burst);
+        if context.groups[handle].class.is_some() {
+            self.choose_destination(context, &mut inner, (args, COMMAND_AT + 1), counts);
         }
-        match self.submit_as(desk, name, inner, arguments, burst) {
-            Ok(()) => count_receivers(desk, name.op, args.get(COMMAND_AT + 1).unwrap_or_default()),
-            Err(Refusal::Error(error)) => self.error(desk, &error),
+        match self.submit_as(context, name, inner, arguments, counts) {
+            Ok(()) => count_receivers(context, name.op, args.get(COMMAND_AT + 1).unwrap_or_default()),
+            Err(Refusal::Error(error)) => self.error(context, &error),
             Err(Refusal::Wait(stop)) => return Taken::Not(stop),
         }
         Taken::Yes
@@ -186,19 +198,19 @@ impl Session {
     /// Like `submit`, but wraps the command in a `ONCE`.
     pub(crate) fn submit_as<'a>(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         name: Name,
         inner: Submission,
         args: impl Iterator<Item = &'a [u8]> + Clone,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         let bytes = inner.bytes + 4 + name.encoded_len();
         // A full group must still answer the retry of a command that it has executed.
-        let is_full = name.is_full || desk.groups[inner.handle].is_full_by(inner.cost.growth);
+        let is_full = name.is_full || context.groups[inner.handle].is_full_by(inner.cost.growth);
         let cost = Cost { growth: if is_full { 0 } else { inner.cost.growth }, ..inner.cost };
         let mut buffer = [0; NAME_BYTES_MAX];
         let args = once(Name { is_full, ..name }.encode(&mut buffer)).chain(args.map(|arg| -> &[u8] { arg }));
-        self.submit(desk, Submission { op: Op::Once, bytes, cost, ..inner }, args, burst)
+        self.submit(context, Submission { op: Op::Once, bytes, cost, ..inner }, args, counts)
     }
 }
 
@@ -215,8 +227,8 @@ mod tests {
     fn sent(client: &mut Client) -> Vec<(Op, bool)> {
         client.leave();
         let mut sent = Vec::new();
-        for demand in client.demands.drain(..) {
-            let Demand::Write { body, .. } = demand else { panic!("named commands go through the log") };
+        for request in client.requests.drain(..) {
+            let Demand::Write { body, .. } = request else { panic!("named commands go through the log") };
             for command in Reader::new(body.bytes()) {
                 let name = command.args().next().and_then(Name::decode).expect("a name");
                 sent.push((name.op, name.is_full));
@@ -248,7 +260,7 @@ mod tests {
             assert!(reply.contains(error), "{line}: {reply}");
             assert!(client.session.transaction.is_none());
         }
-        client.desk.view.facts.level.set(level::TRANSACTIONS);
+        client.context.view.facts.level.set(level::TRANSACTIONS);
         assert!(client.ask("ONCE 1-a 1 INCR n").starts_with("-ERR 'once' needs feature level 3"));
         assert!(sent(&mut client).is_empty());
     }
@@ -258,7 +270,7 @@ mod tests {
         let mut client = Client::new();
         client.ask("ONCE 1-a 1 PUBLISH c m");
         client.leave();
-        let Demand::Write { body, .. } = &client.demands[0] else { panic!("it goes through the log") };
+        let Demand::Write { body, .. } = &client.requests[0] else { panic!("it goes through the log") };
         assert_eq!(Reader::new(body.bytes()).next().unwrap().args().last().unwrap(), b"m");
     }
 

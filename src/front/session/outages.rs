@@ -4,7 +4,7 @@
 //! some of its groups is closed once, so that its client knows of the gap. Subscribing succeeds meanwhile (`setup`): the subscriber gets
 //! its messages when the node catches up, or is closed.
 
-use super::Desk;
+use super::SessionContext;
 use crate::replies::scan;
 use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Topic, after_database};
@@ -52,7 +52,7 @@ fn is_silent(routes: &Routes, subscription: (Topic, &[u8]), is_down: impl Fn(Gro
     sources.peek().is_some() && sources.all(|is_silent| is_silent)
 }
 
-impl Desk {
+impl SessionContext {
     /// Whether the group has been unavailable to this node for a while, and still is.
     pub fn is_down(&self, group: GroupId) -> bool {
         let unlinked = NodeSet(self.view.facts.unlinked.get());

@@ -2,7 +2,7 @@
 
 use super::acl::guard::named;
 use super::groups::Handle;
-use super::{Desk, Session, Stop};
+use super::{Session, SessionContext, Stop};
 use crate::arguments::Args;
 use crate::shared::outcomes::Reason;
 use quorate_core::base::{GROUP_ONE, GroupId};
@@ -71,10 +71,10 @@ impl Output {
 
     /// Whether the client must read some replies before it gets more.
     #[inline]
-    pub(super) fn is_full(&self, desk: &Desk, unsent: u64) -> bool {
-        desk.options.unsent_bytes_max <= unsent + self.reserved
+    pub(super) fn is_full(&self, context: &SessionContext, unsent: u64) -> bool {
+        context.options.unsent_bytes_max <= unsent + self.reserved
             || ((0 < unsent || SHARE_BYTES < self.reserved)
-                && desk.options.unsent_bytes_total_max < desk.unsent)
+                && context.options.unsent_bytes_total_max < context.unsent)
     }
 
     /// Whether the current command gets no reply. Call it once for each command.
@@ -94,72 +94,77 @@ impl Output {
 impl Session {
     /// Checks that a reply of this many bytes fits the connection's limit and the node's.
     #[inline(always)]
-    pub(super) fn room_for(&self, desk: &Desk, handle: Handle, reply: u64) -> Result<(), Stop> {
+    pub(super) fn check_reply_space(
+        &self,
+        context: &SessionContext,
+        handle: Handle,
+        reply: u64,
+    ) -> Result<(), Stop> {
         let own = self.flow.unsent() + self.output.reserved;
-        if 0 < own && desk.options.unsent_bytes_max < own + reply {
+        if 0 < own && context.options.unsent_bytes_max < own + reply {
             return Err(Stop::Unread);
         }
-        if desk.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
+        if context.groups.fits_reply(handle, reply) { Ok(()) } else { Err(Stop::Full) }
     }
 
     /// Answers a command locally, in the order of the connection.
-    pub fn reply(&mut self, desk: &mut Desk, write: impl FnOnce(&mut Writer)) {
+    pub fn reply(&mut self, context: &mut SessionContext, write: impl FnOnce(&mut Writer)) {
         if let Some(captured) = &mut self.output.captured {
             write(&mut Writer::new(captured, self.settings.version));
-            desk.composed += captured.len();
+            context.composed += captured.len();
             return;
         }
-        let start = desk.replies.len();
-        write(&mut Writer::new(&mut desk.replies, self.settings.version));
-        desk.composed += desk.replies.len() - start;
+        let start = context.replies.len();
+        write(&mut Writer::new(&mut context.replies, self.settings.version));
+        context.composed += context.replies.len() - start;
         if self.output.is_silent() {
-            desk.replies.truncate(start);
+            context.replies.truncate(start);
         }
-        self.output.reserved += (desk.replies.len() - start) as u64;
-        desk.replied += 1;
+        self.output.reserved += (context.replies.len() - start) as u64;
+        context.replied += 1;
         self.output.planned += 1;
     }
 
     /// Answers a command with pushes, which `CLIENT REPLY` does not suppress.
-    pub fn reply_with_pushes(&mut self, desk: &mut Desk, pushes: &[u8]) {
+    pub fn reply_with_pushes(&mut self, context: &mut SessionContext, pushes: &[u8]) {
         let was_off = std::mem::take(&mut self.output.replies) == Replies::Off;
-        self.reply(desk, |out| out.raw(pushes));
+        self.reply(context, |out| out.raw(pushes));
         self.output.replies = if was_off { Replies::Off } else { Replies::On };
     }
 
     /// Takes a command that gets no reply at all.
-    pub fn no_reply(&mut self, desk: &mut Desk) {
-        desk.replied += 1;
+    pub fn no_reply(&mut self, context: &mut SessionContext) {
+        context.replied += 1;
         self.output.planned += 1;
     }
 
     /// Sends a last error, after input that cannot be parsed.
-    pub fn give_up(&mut self, desk: &mut Desk, text: &str) {
+    pub fn give_up(&mut self, context: &mut SessionContext, text: &str) {
         self.output.replies = Replies::On;
-        self.error(desk, text);
+        self.error(context, text);
         (self.input.is_closing, self.input.is_malformed) = (true, true);
     }
 
     /// Answers a command with an error.
-    pub fn error(&mut self, desk: &mut Desk, text: &str) {
-        desk.fronts.statistics().count_error(text.as_bytes(), 1);
+    pub fn error(&mut self, context: &mut SessionContext, text: &str) {
+        context.front_ends.statistics().count_error(text.as_bytes(), 1);
         self.output.failure = Reason::of(text.as_bytes());
-        self.reply(desk, |out| out.error(text));
+        self.reply(context, |out| out.error(text));
     }
 
     /// Counts a command for the store that was refused before it reached a batch, in the group of its first key.
     #[cold]
-    pub(super) fn count_failure(&mut self, desk: &Desk, args: Args) {
+    pub(super) fn count_failure(&mut self, context: &SessionContext, args: Args) {
         let (Some(reason), Some(outer)) = (self.output.failure.take(), args.get(0).and_then(table::find))
         else {
             return;
         };
         let (command, first) = named(outer, args.from(1));
         let (Kind::Data(op), false) = (command.kind, self.login.is_console) else { return };
-        let group = match (op.keys(args.from(first)).next(), desk.groups.routes()) {
+        let group = match (op.keys(args.from(first)).next(), context.groups.routes()) {
             (Some(key), Some(routes)) => routes.router.group_of(key),
             _ => self.output.queued_for.filter(|_| op == Op::Exec).unwrap_or(GROUP_ONE),
         };
-        desk.fronts.statistics().outcomes.count_failure(group, reason, 1, u32::from(!op.is_read()));
+        context.front_ends.statistics().outcomes.count_failure(group, reason, 1, u32::from(!op.is_read()));
     }
 }

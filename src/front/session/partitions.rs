@@ -2,7 +2,7 @@
 
 use super::groups::{self, Handle};
 use super::route::owner;
-use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
+use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::{Coordination, Destination};
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
@@ -56,7 +56,7 @@ impl Partitions {
     }
 }
 
-impl Desk {
+impl SessionContext {
     /// The coordinator's batches for the class of a group, if commands may span its partitions.
     pub(super) fn coordinator_of(&mut self, group: Destination) -> Option<Handle> {
         let handle = self.groups.select(group);
@@ -166,57 +166,62 @@ impl Session {
     #[inline(never)]
     pub(super) fn take_scattered(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (coordinator, op): (Handle, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let (mode, mut words) = (self.settings.read_mode.to_string(), Vec::from_iter(args.from(1)));
-        words.push(mode.as_bytes());
+        let (mode, mut argv) = (self.settings.read_mode.to_string(), Vec::from_iter(args.from(1)));
+        argv.push(mode.as_bytes());
         // The name of the index comes first.
-        words.swap(0, usize::from(op == Op::FtCursor));
+        argv.swap(0, usize::from(op == Op::FtCursor));
         let outcome = self.submit(
-            desk,
-            desk.submission(coordinator, op, words.iter().copied()),
-            words.iter().copied(),
-            burst,
+            context,
+            context.submission(coordinator, op, argv.iter().copied()),
+            argv.iter().copied(),
+            counts,
         );
-        let home = desk.groups.routes().map(|routes| routes.router.group_of(words[0]));
+        let home = context.groups.routes().map(|routes| routes.router.group_of(argv[0]));
         if let Some(home) = home
             .filter(|_| op.is_read() && self.settings.read_mode.allows_stale())
-            .map(|home| desk.groups.select(home))
+            .map(|home| context.groups.select(home))
         {
-            self.partition.last_read.note(&desk.groups[home], self.settings.read_mode);
+            self.fallback.last_read.note(&context.groups[home], self.settings.read_mode);
         }
-        self.taken(desk, outcome)
+        self.taken(context, outcome)
     }
 
     /// Completes the submission of a command in a class with partitions. Its arguments begin at `first`.
     #[inline(never)]
     pub(super) fn choose_destination(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: &mut Submission,
         (args, first): (Args, usize),
-        burst: &Burst,
+        counts: &CommandCounts,
     ) {
-        match desk.groups[command.handle].id.coordination() {
+        match context.groups[command.handle].id.coordination() {
             Some(_) => {
                 command.cost.reply =
-                    desk.reply_in_class(command.handle, command.op, &Vec::from_iter(args.from(first)))
+                    context.reply_in_class(command.handle, command.op, &Vec::from_iter(args.from(first)))
             }
-            None => self.join_pipeline(desk, command, burst),
+            None => self.join_pipeline(context, command, counts),
         }
     }
 
     /// Moves a command of one partition to the coordinator's batch if it is part of a pipeline that changes partitions. There it need not wait
     /// for the commands before it.
-    fn join_pipeline(&mut self, desk: &mut Desk, command: &mut Submission, burst: &Burst) {
-        let (group, op) = (desk.groups[command.handle].id.group(), command.op);
+    fn join_pipeline(
+        &mut self,
+        context: &mut SessionContext,
+        command: &mut Submission,
+        counts: &CommandCounts,
+    ) {
+        let (group, op) = (context.groups[command.handle].id.group(), command.op);
         let batched =
-            desk.groups[command.handle].class.map(|it| Destination::Class(it, Coordination::Batched));
+            context.groups[command.handle].class.map(|it| Destination::Class(it, Coordination::Batched));
         let previous = self.in_flight.partitions.last.replace(group);
-        let is_pipelined = burst.answered < self.in_flight.sequence.last();
+        let is_pipelined = counts.answered < self.in_flight.sequence.last();
         let follows_batch = is_pipelined && Some(self.in_flight.sequence.group()) == batched;
         let joins = match is_pipelined {
             true if previous == Some(group) => follows_batch,
@@ -237,13 +242,13 @@ impl Session {
         };
         if joins
             && !self.in_flight.sequence.is_relaxed
-            && !self.partition.is_on
+            && !self.fallback.is_on
             && may_join()
-            && !desk.is_down(group)
+            && !context.is_down(group)
         {
-            command.handle = desk
+            command.handle = context
                 .coordinator_of(group.into())
-                .filter(|it| !desk.groups[*it].is_loading)
+                .filter(|it| !context.groups[*it].is_loading)
                 .unwrap_or(command.handle);
         }
     }
@@ -257,7 +262,7 @@ impl Session {
     /// The first argument of a `WATCH` in a class with partitions, and the watches that hold once it is submitted.
     pub(super) fn extend_watches(
         &mut self,
-        desk: &Desk,
+        context: &SessionContext,
         token: u64,
         keys: &[&[u8]],
     ) -> (Vec<u8>, Vec<(GroupId, Locks)>) {
@@ -265,7 +270,7 @@ impl Session {
             self.in_flight.partitions.watches.clear();
         }
         let mut added = SortedMap::<GroupId, Vec<u64>>::new();
-        for (key, routes) in keys.iter().filter_map(|key| Some((key, desk.groups.routes()?))) {
+        for (key, routes) in keys.iter().filter_map(|key| Some((key, context.groups.routes()?))) {
             added.entry(routes.router.group_of(key)).or_default().push(locks::of_key(key, false));
         }
         let (mut argument, mut watches, is_single) = (Vec::new(), Vec::new(), added.len() == 1);
@@ -273,7 +278,7 @@ impl Session {
             let known = self.in_flight.partitions.watches.get(&group);
             let previous =
                 if self.is_watch_broken() { self.watch.token } else { known.map_or(0, |(token, _)| *token) };
-            match self.ticket(desk, token).encode_after(previous) {
+            match self.ticket(context, token).encode_after(previous) {
                 tickets if is_single => argument.extend(tickets),
                 tickets => write_watch(&mut argument, group, &tickets, &Locks::default()),
             }
@@ -285,20 +290,20 @@ impl Session {
     }
 
     /// The first argument of an `EXEC`.
-    pub(super) fn exec_argument(&self, desk: &Desk, handle: Handle) -> Vec<u8> {
-        let (groups::Group { id, view, .. }, mut argument) = (&desk.groups[handle], Vec::new());
+    pub(super) fn exec_argument(&self, context: &SessionContext, handle: Handle) -> Vec<u8> {
+        let (groups::Group { id, view, .. }, mut argument) = (&context.groups[handle], Vec::new());
         if !id.is_class() {
             let watched = self.in_flight.partitions.watches.get(&id.group()).filter(|(token, locks)| {
                 *token == self.watch.token
                     && locks.as_slice().len() <= EXEC_LOCKS_MAX
                     && level::CAPACITY <= view.level.get()
             });
-            argument.extend(self.ticket(desk, self.watch.token).encode());
+            argument.extend(self.ticket(context, self.watch.token).encode());
             argument.extend(watched.map(|(_, locks)| locks.encode()).unwrap_or_default());
             return argument;
         }
         let mut add = |group, token, locks: &Locks| {
-            write_watch(&mut argument, group, &self.ticket(desk, token).encode(), locks)
+            write_watch(&mut argument, group, &self.ticket(context, token).encode(), locks)
         };
         match self.watch.token {
             0 => {}

@@ -1,7 +1,7 @@
 //! Holds back the commands of a class while a resize changes its groups, so that none meets a frozen one.
 
 use super::transaction::Transaction;
-use super::{Desk, Session};
+use super::{Session, SessionContext};
 use crate::arguments::Args;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::catalog::resize::{Phase, Resize};
@@ -18,7 +18,7 @@ pub(crate) struct Pause {
     until: Instant,
 }
 
-impl Desk {
+impl SessionContext {
     /// Call it when the routes have changed.
     #[cold]
     pub(super) fn follow_resize(&mut self) {
@@ -41,8 +41,8 @@ impl Desk {
     #[inline]
     pub(crate) fn publish_pause(&self) {
         if let Some(Pause { resize: Resize { from, to, .. }, .. }) = &self.pause {
-            let has_queued = from.clone().any(|id| self.fronts.partition().has_queued(GroupId(id)));
-            self.fronts
+            let has_queued = from.clone().any(|id| self.front_ends.split_state().has_queued(GroupId(id)));
+            self.front_ends
                 .set_paused(self.shard, if self.groups.are_idle(from) && !has_queued { to.start } else { 0 });
         }
     }
@@ -51,15 +51,20 @@ impl Desk {
 impl Session {
     /// Parks the connection if the command may be for the class. Returns whether it did.
     #[cold]
-    pub(super) fn wait_for_resize(&self, desk: &mut Desk, command: &Command, args: Args) -> bool {
-        let Some((pause, routes)) = desk.pause.as_ref().zip(desk.groups.routes()) else { return false };
+    pub(super) fn wait_for_resize(
+        &self,
+        context: &mut SessionContext,
+        command: &Command,
+        args: Args,
+    ) -> bool {
+        let Some((pause, routes)) = context.pause.as_ref().zip(context.groups.routes()) else { return false };
         let is_concerned = |op: Op, args: Vec<&[u8]>| {
             let mut groups = op.keys(args.into_iter()).map(|key| routes.router.group_of(key)).peekable();
             op.group() != Group::Pubsub
                 && (groups.peek().is_none() || groups.any(|it| pause.resize.from.contains(&it.0)))
         };
         let must_wait = match command.kind {
-            _ if pause.until <= desk.now || desk.draining => false,
+            _ if pause.until <= context.now || context.draining => false,
             Kind::Data(Op::Once) | Kind::Local(Local::Ifversion) => true,
             Kind::Data(Op::Exec) => Frames::new(self.transaction.as_ref().map_or(&[], Transaction::steps))
                 .filter_map(|step| step.command())
@@ -68,7 +73,7 @@ impl Session {
             Kind::Local(_) => false,
         };
         if must_wait {
-            desk.waiters.park(self.seat, pause.until);
+            context.waiters.park(self.conn_id, pause.until);
         }
         must_wait
     }

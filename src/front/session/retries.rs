@@ -6,7 +6,7 @@
 
 use super::groups::{FIRST, Handle};
 use super::transaction::Transaction;
-use super::{Burst, Desk, Refusal, Session, Submission, Taken};
+use super::{CommandCounts, Refusal, Session, SessionContext, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
@@ -40,28 +40,38 @@ pub(crate) struct Refused {
 }
 
 impl Refused {
-    pub fn new(desk: &Desk, error: &str) -> Refused {
-        Refused { error: error.into(), home: None, handover: None, version: desk.groups.version() }
+    pub fn new(context: &SessionContext, error: &str) -> Refused {
+        Refused { error: error.into(), home: None, handover: None, version: context.groups.version() }
     }
 
     /// A transaction with these steps so far.
-    pub fn of_steps(desk: &Desk, error: &str, steps: &[u8]) -> Box<Refused> {
-        let mut refused = Box::new(Refused::new(desk, error));
-        Frames::new(steps).filter_map(|it| it.command()).for_each(|it| refused.add(desk, it.op, it.args()));
+    pub fn of_steps(context: &SessionContext, error: &str, steps: &[u8]) -> Box<Refused> {
+        let mut refused = Box::new(Refused::new(context, error));
+        Frames::new(steps)
+            .filter_map(|it| it.command())
+            .for_each(|it| refused.add(context, it.op, it.args()));
         refused
     }
 
     /// Adds a command that the client has sent within a transaction that has failed.
     #[cold]
-    pub fn add_input(&mut self, desk: &Desk, args: Args) {
+    pub fn add_input(&mut self, context: &SessionContext, args: Args) {
         if let Some(Kind::Data(op)) = args.get(0).and_then(table::find).map(|command| command.kind) {
-            self.add(desk, op, args.from(1));
+            self.add(context, op, args.from(1));
         }
     }
 
-    pub fn add<'a>(&mut self, desk: &Desk, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
-        self.handover =
-            self.handover.into_iter().chain(desk.handover_of(op.keys(args.clone()))).reduce(Handover::join);
+    pub fn add<'a>(
+        &mut self,
+        context: &SessionContext,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) {
+        self.handover = self
+            .handover
+            .into_iter()
+            .chain(context.handover_of(op.keys(args.clone())))
+            .reduce(Handover::join);
         // A script without keys runs where the empty key would, and a message binds a transaction to no group.
         let first = op.keys(args).next().or((op.group() == Group::Scripting).then_some(&[]));
         if let Some(key) = first.filter(|key| op.group() != Group::Pubsub && key.len() <= ARGUMENT_BYTES_MAX)
@@ -91,7 +101,7 @@ pub(super) fn handover_refusal(handover: Option<Handover>, name: &Name) -> Optio
     }
 }
 
-impl Desk {
+impl SessionContext {
     /// The handovers of these keys, joined.
     pub(super) fn handover_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Option<Handover> {
         let catalog = self.groups.routes()?.router.catalog();
@@ -118,23 +128,23 @@ impl Desk {
 
 impl Session {
     /// Answers with an error that says nothing about earlier attempts. That ends the transaction of an `EXEC`.
-    pub(super) fn refuse_attempt(&mut self, desk: &mut Desk, op: Op, error: &str) -> Taken {
+    pub(super) fn refuse_attempt(&mut self, context: &mut SessionContext, op: Op, error: &str) -> Taken {
         if op == Op::Exec {
             self.end_transaction();
         }
-        self.error(desk, error);
+        self.error(context, error);
         Taken::Yes
     }
 
     /// Ends a named transaction that cannot run now.
     pub(super) fn refuse_named_exec(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         name: Name,
         refused: Box<Refused>,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let taken = self.refuse_unless_run(desk, name, &refused, burst);
+        let taken = self.refuse_unless_run(context, name, &refused, counts);
         match taken {
             Taken::Yes => self.end_transaction(),
             Taken::Not(_) => self.transaction = Some(Transaction::Failed(refused)),
@@ -145,28 +155,29 @@ impl Session {
     /// Answers with the refusal, or with `-EXECUTED` if an earlier attempt has run.
     pub(super) fn refuse_unless_run(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         name: Name,
         refused: &Refused,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let is_outdated = refused.version != desk.groups.version();
+        let is_outdated = refused.version != context.groups.version();
         if let Some(error) =
             is_outdated.then(|| CLASSES_CHANGED.into()).or(handover_refusal(refused.handover, &name))
         {
-            return self.refuse_attempt(desk, name.op, &error);
+            return self.refuse_attempt(context, name.op, &error);
         }
-        let group = desk.groups.routes().zip(refused.home.as_ref()).map(|(it, key)| it.router.group_of(key));
-        let handle = group.map_or(FIRST, |group| desk.groups.select(group));
+        let group =
+            context.groups.routes().zip(refused.home.as_ref()).map(|(it, key)| it.router.group_of(key));
+        let handle = group.map_or(FIRST, |group| context.groups.select(group));
         let once = table::find(b"once").expect("it is in the table");
-        match desk.refusal(handle, once, Op::Once) {
-            Some(error) if is_transient(&error) => return self.refuse_attempt(desk, name.op, &error),
+        match context.refusal(handle, once, Op::Once) {
+            Some(error) if is_transient(&error) => return self.refuse_attempt(context, name.op, &error),
             // An eventual class runs no `ONCE`.
-            _ if desk.groups[handle].view.availability.is_eventual => {
-                return self.refuse_attempt(desk, name.op, &refused.error);
+            _ if context.groups[handle].view.availability.is_eventual => {
+                return self.refuse_attempt(context, name.op, &refused.error);
             }
-            _ if !desk.can_probe(handle) => {
-                return self.refuse_attempt(desk, name.op, &warn_of_retry(&refused.error));
+            _ if !context.can_probe(handle) => {
+                return self.refuse_attempt(context, name.op, &warn_of_retry(&refused.error));
             }
             _ => {}
         }
@@ -178,10 +189,10 @@ impl Session {
         let cost = Cost { growth: 0, reply: 8 * SMALL_BYTES + refused.error.len() as u64 };
         let probe =
             Submission { handle, op: Op::Exec, bytes: batch_bytes(args.clone()), cost, is_part: false };
-        let owned = desk.address(name, handle, Owner::of_user(self.user_identity()));
-        match self.submit_as(desk, owned.into_probe(), probe, args, burst) {
+        let owned = context.address(name, handle, Owner::of_user(self.user_identity()));
+        match self.submit_as(context, owned.into_probe(), probe, args, counts) {
             Ok(()) => Taken::Yes,
-            Err(Refusal::Error(error)) => self.refuse_attempt(desk, name.op, &error),
+            Err(Refusal::Error(error)) => self.refuse_attempt(context, name.op, &error),
             Err(Refusal::Wait(stop)) => Taken::Not(stop),
         }
     }

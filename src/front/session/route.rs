@@ -1,7 +1,7 @@
 //! Finds the group of a command, by its keys and by the connection's transaction.
 
 use super::groups::{FIRST, Handle};
-use super::{Desk, Session};
+use super::{Session, SessionContext};
 use crate::arguments::Args;
 use crate::batching::destination::Destination;
 use crate::batching::search;
@@ -57,8 +57,8 @@ pub(crate) fn owner<'a>(
 impl Session {
     /// Routes a command for the store whose number of arguments is valid.
     #[inline(always)]
-    pub(crate) fn route(&mut self, desk: &mut Desk, op: Op, args: Args) -> Target {
-        if desk.groups.is_single()
+    pub(crate) fn route(&mut self, context: &mut SessionContext, op: Op, args: Args) -> Target {
+        if context.groups.is_single()
             && !matches!(
                 op,
                 Op::Scan
@@ -74,8 +74,8 @@ impl Session {
         {
             return Target::Group(FIRST);
         }
-        match self.find_group(desk, op, args) {
-            Ok(Some(group)) => Target::Group(desk.groups.select(group)),
+        match self.find_group(context, op, args) {
+            Ok(Some(group)) => Target::Group(context.groups.select(group)),
             Ok(None) => Target::Several,
             Err(error) => Target::Refused(error),
         }
@@ -83,12 +83,12 @@ impl Session {
 
     fn find_group(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         op: Op,
         args: Args,
     ) -> Result<Option<Destination>, &'static str> {
-        let of_index = if names_index(op) { desk.class_for_index(op, args) } else { None };
-        let Some(routes) = desk.groups.routes() else { return Ok(Some(GROUP_ONE.into())) };
+        let of_index = if names_index(op) { context.class_for_index(op, args) } else { None };
+        let Some(routes) = context.groups.routes() else { return Ok(Some(GROUP_ONE.into())) };
         let is_queued = self.transaction.is_some();
         if op == Op::FtCreate && !search::is_reachable(&routes.router, of_index.is_some(), args.from(1)) {
             return Err(search::CROSS_INDEX);
@@ -102,26 +102,26 @@ impl Session {
         // A node that lags may be wrong that group 1 is the only group, which a span finds out. A pipeline would pay a round for each.
         let is_direct =
             is_queued || self.in_flight.partitions.has_more || self.settings.read_mode.allows_stale();
-        if op.key_layout() == keys::EVERY && op != Op::Scan && desk.groups.is_single() && is_direct {
+        if op.key_layout() == keys::EVERY && op != Op::Scan && context.groups.is_single() && is_direct {
             return Ok(Some(GROUP_ONE.into()));
         }
         if op == Op::Exec || matches!(op, Op::Watch | Op::Publish | Op::Spublish) && is_queued {
-            return Ok(self.transaction_group(desk)?.or(Some(GROUP_ONE.into())));
+            return Ok(self.transaction_group(context)?.or(Some(GROUP_ONE.into())));
         }
         let owner = owner(&routes.router, op, args.from(1)).map(Destination::Group);
         let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
         let owner = match owner {
             // A stale read needs no quorum, so it takes no locks.
             None if is_queued || !can_split || !self.settings.read_mode.allows_stale() => {
-                desk.class_for(op, &Vec::from_iter(args.from(1)))?
+                context.class_for(op, &Vec::from_iter(args.from(1)))?
             }
             owner => owner,
         };
         match owner {
             None if !can_split => Err(CROSS_KEYS),
             None if is_queued => Err(SPANS_IN_TRANSACTION),
-            Some(group) if is_queued || op == Op::Watch => match self.transaction_group(desk)? {
-                Some(bound) => desk
+            Some(group) if is_queued || op == Op::Watch => match self.transaction_group(context)? {
+                Some(bound) => context
                     .join(bound, group)
                     .map(|both| if is_queued { Some(both) } else { owner })
                     .ok_or(CROSS_TRANSACTION),

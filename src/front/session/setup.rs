@@ -5,7 +5,7 @@
 
 use super::groups::FIRST;
 use super::local::{self, sentinel};
-use super::{Burst, Desk, NO_AUTH, Session, Stop, Taken};
+use super::{CommandCounts, NO_AUTH, Session, SessionContext, Stop, Taken};
 use crate::arguments::Args;
 use quorate_core::base::level;
 use quorate_resp::command::{Command, Kind, Local};
@@ -21,88 +21,93 @@ pub(crate) fn is_setup(command: &Command) -> bool {
         || matches!(what, Local::Select | Local::Client | Local::Info | Local::Readonly | Local::Sentinel)
 }
 
-impl Desk {
+impl SessionContext {
     /// A node that has just started shows the feature level of its snapshot until it has caught up.
     pub(crate) fn knows_level(&self) -> bool {
         !self.loading && self.access.is_confirmed
     }
 
     pub(crate) fn is_witness(&self) -> bool {
-        let roster = self.view.roster.as_ref();
-        roster.is_some_and(|(roster, _)| roster.latest().membership.witnesses.contains(self.view.node))
+        let membership = self.view.membership.as_ref();
+        membership
+            .is_some_and(|(membership, _)| membership.latest().membership.witnesses.contains(self.view.node))
     }
 }
 
 impl Session {
     /// Has the first command of the input tried again soon. Returns false instead once it has waited for `limit`.
-    pub(crate) fn hold(&mut self, desk: &Desk, limit: Duration) -> bool {
-        let since = *self.login.held_since.get_or_insert(desk.now);
-        let waits = desk.now.since(since) < limit && !self.input.is_ending && !desk.draining;
+    pub(crate) fn hold(&mut self, context: &SessionContext, limit: Duration) -> bool {
+        let since = *self.login.held_since.get_or_insert(context.now);
+        let waits = context.now.since(since) < limit && !self.input.is_ending && !context.draining;
         if waits {
-            self.login.paused_until = Some(desk.now.after(POLL));
+            self.login.paused_until = Some(context.now.after(POLL));
         }
         waits
     }
 
-    pub(crate) fn hold_or_close(&mut self, desk: &Desk) -> Stop {
-        self.input.is_closing |= !self.hold(desk, HOLD_MAX);
+    pub(crate) fn hold_or_close(&mut self, context: &SessionContext) -> Stop {
+        self.input.is_closing |= !self.hold(context, HOLD_MAX);
         if self.input.is_closing { Stop::Closing } else { Stop::Waiting }
     }
 
     /// Loading ends by itself, so a subscription waits for all of it.
-    pub(crate) fn hold_subscription(&mut self, desk: &Desk) -> Stop {
-        self.login.held_since.take_if(|_| desk.loading);
-        self.hold_or_close(desk)
+    pub(crate) fn hold_subscription(&mut self, context: &SessionContext) -> Stop {
+        self.login.held_since.take_if(|_| context.loading);
+        self.hold_or_close(context)
     }
 
     /// Fails while the user of the connection's certificate may be one that the node has not learnt of yet.
-    pub(crate) fn await_certificate_user(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
+    pub(crate) fn await_certificate_user(
+        &mut self,
+        context: &mut SessionContext,
+        counts: &CommandCounts,
+    ) -> Result<(), Stop> {
         let is_known =
-            self.login.is_authenticated || self.login.certificate.is_none() || desk.access.is_confirmed;
-        if is_known || desk.is_witness() {
+            self.login.is_authenticated || self.login.certificate.is_none() || context.access.is_confirmed;
+        if is_known || context.is_witness() {
             return Ok(());
         }
-        self.sync(desk, burst)?;
-        Err(self.hold_or_close(desk))
+        self.sync(context, counts)?;
+        Err(self.hold_or_close(context))
     }
 
     #[cold]
     pub(super) fn take_unauthenticated(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: &Command,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
         if is_setup(command)
-            && let Err(stop) = self.await_certificate_user(desk, burst)
+            && let Err(stop) = self.await_certificate_user(context, counts)
         {
             return Taken::Not(stop);
         }
-        let error = self.confinement_error(desk);
-        self.reject(desk, Some(command), error.as_deref().unwrap_or(NO_AUTH));
+        let error = self.confinement_error(context);
+        self.reject(context, Some(command), error.as_deref().unwrap_or(NO_AUTH));
         Taken::Yes
     }
 
     /// Fails while a local command must wait.
     pub(super) fn await_setup(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         what: Local,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Stop> {
         let needs_level =
             what == Local::Select && args.at(1) != b"0" || what == Local::Client && args.is(1, "WRITEMODE");
         match what {
-            Local::Sentinel => sentinel::await_master(self, desk, args),
-            Local::Subscribe | Local::Psubscribe | Local::Ssubscribe if desk.is_removed => {
-                Err(self.hold_or_close(desk))
+            Local::Sentinel => sentinel::await_master(self, context, args),
+            Local::Subscribe | Local::Psubscribe | Local::Ssubscribe if context.is_removed => {
+                Err(self.hold_or_close(context))
             }
             _ if needs_level
-                && !desk.access.is_confirmed
-                && desk.groups[FIRST].level_refusal("", level::METERING).is_some() =>
+                && !context.access.is_confirmed
+                && context.groups[FIRST].level_refusal("", level::METERING).is_some() =>
             {
-                self.sync(desk, burst)
+                self.sync(context, counts)
             }
             _ => Ok(()),
         }

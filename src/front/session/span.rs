@@ -9,7 +9,7 @@
 //! A listing that has seen half of a transaction, as the sum of the groups' balances shows, is repeated. It then leaves each class with
 //! transactions across partitions to the coordinator.
 
-use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
+use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::Coordination;
 use crate::batching::gather::Cost;
@@ -138,24 +138,29 @@ pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
 }
 
 /// The error with which zero trust would stop a flush, after it has emptied the other classes.
-fn refused_flush(desk: &Desk, routes: &Routes, (command, op): (&Command, Op), args: Args) -> Option<String> {
+fn refused_flush(
+    context: &SessionContext,
+    routes: &Routes,
+    (command, op): (&Command, Op),
+    args: Args,
+) -> Option<String> {
     let catalog = routes.router.catalog();
     let policy = catalog
         .policy()
         .filter(|_| !op.is_read() && needs_every_group(op, args) && catalog.has_byzantine_group())?;
-    if !is_client(desk.view.node) {
+    if !is_client(context.view.node) {
         return Some(UNSIGNED.into());
     }
-    let user = client_user(desk.view.node, policy.writers.rules.get(&desk.view.node)?);
+    let user = client_user(context.view.node, policy.writers.rules.get(&context.view.node)?);
     user.check(command, args.from(1)).err().map(|denial| client_refusal(&user, &denial))
 }
 
 /// With zero trust, a script that is loaded at a node is meant for the crash-tolerant classes, if there are any.
-fn skips_scripts(desk: &Desk, routes: &Routes, group: GroupId) -> bool {
+fn skips_scripts(context: &SessionContext, routes: &Routes, group: GroupId) -> bool {
     let is_open =
         |class: &Class| class.state == ClassState::Active && !class.protocol.capabilities().is_byzantine();
     routes.router.catalog().is_guarded(group)
-        && !is_client(desk.view.node)
+        && !is_client(context.view.node)
         && routes.router.classes().iter().any(is_open)
 }
 
@@ -189,21 +194,21 @@ impl Session {
     /// Takes a command that `route` found to span groups.
     pub(crate) fn begin_span(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (command, op): (&'static Command, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        if !self.in_flight.sequence.may_leave(burst.answered) {
+        if !self.in_flight.sequence.may_leave(counts.answered) {
             return Taken::Not(Stop::Waiting);
         }
-        let routes = desk.groups.routes().expect("only routes name several groups").clone();
-        if let Some(error) = refused_flush(desk, &routes, (command, op), args) {
-            return self.refuse(desk, command, &error);
+        let routes = context.groups.routes().expect("only routes name several groups").clone();
+        if let Some(error) = refused_flush(context, &routes, (command, op), args) {
+            return self.refuse(context, command, &error);
         }
-        let work = Work::new(&routes, op, args, &mut desk.random);
-        desk.flush_replies();
-        desk.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
+        let work = Work::new(&routes, op, args, &mut context.random);
+        context.flush_replies();
+        context.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
         let (is_silent, start) = (self.output.is_silent(), self.output.planned);
         let span = Span {
             command,
@@ -216,18 +221,18 @@ impl Session {
             start,
             resume_at: 0,
         };
-        self.continue_span(desk, Box::new(span), args, burst)
+        self.continue_span(context, Box::new(span), args, counts)
     }
 
     /// Submits further parts. Keeps `span` in the session unless the command is complete.
     pub(crate) fn continue_span(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         mut span: Box<Span>,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let error = match self.submit_parts(desk, &mut span, args, burst) {
+        let error = match self.submit_parts(context, &mut span, args, counts) {
             Ok(()) => None,
             Err(Refusal::Error(error)) => Some(error),
             Err(Refusal::Wait(stop)) => {
@@ -235,54 +240,59 @@ impl Session {
                 return Taken::Not(stop);
             }
         };
-        self.end_span(desk, *span, error);
+        self.end_span(context, *span, error);
         Taken::Yes
     }
 
     /// Plans the reply. `error` is why the remaining parts were not submitted.
-    pub(crate) fn end_span(&mut self, desk: &mut Desk, span: Span, error: Option<Cow<'static, str>>) {
-        let has_new_routes = desk.groups.routes().is_some_and(|routes| !Arc::ptr_eq(routes, &span.routes));
+    pub(crate) fn end_span(
+        &mut self,
+        context: &mut SessionContext,
+        span: Span,
+        error: Option<Cow<'static, str>>,
+    ) {
+        let has_new_routes = context.groups.routes().is_some_and(|routes| !Arc::ptr_eq(routes, &span.routes));
         let layout = match span.work {
             Work::Keys { keys, .. } => Layout::Positions(keys.into_iter().map(|(_, index)| index).collect()),
             Work::Scan { step, .. } => Layout::Scan { step, has_new_routes },
             _ if span.has_skipped => Layout::Partial,
             Work::Groups(_) | Work::Draw(_) => Layout::Plain,
         };
-        desk.plans.push(Plan::Span(SpanPlan::end(End { layout, error, is_silent: span.is_silent })));
+        context.plans.push(Plan::Span(SpanPlan::end(End { layout, error, is_silent: span.is_silent })));
         self.output.planned += 1;
     }
 
     /// Returns `Ok` when no further part is needed. The desk then has space for one more plan.
     fn submit_parts(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         span: &mut Span,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         loop {
-            if !desk.has_room() {
+            if !context.has_space() {
                 return Err(Refusal::Wait(Stop::Full));
             }
             if span.start < self.flow.last_decisive() {
                 return Ok(());
             }
-            let routes = desk.groups.routes().expect("a span has routes");
-            let unanswered = self.output.planned - burst.answered.max(span.start);
+            let routes = context.groups.routes().expect("a span has routes");
+            let unanswered = self.output.planned - counts.answered.max(span.start);
             match (span.work.next(), &span.work) {
                 (Some(_), _) if PARTS_MAX <= unanswered => {
                     span.resume_at = self.output.planned - PARTS_MAX / 2;
                     return Err(Refusal::Wait(Stop::Waiting));
                 }
-                (Some(group), _) if desk.is_down(group) && !needs_every_group(span.op, args) => {
+                (Some(group), _) if context.is_down(group) && !needs_every_group(span.op, args) => {
                     span.work.advance(group);
                     span.has_skipped = true;
                 }
-                (Some(group), _) if span.op == Op::Script && skips_scripts(desk, routes, group) => {
+                (Some(group), _) if span.op == Op::Script && skips_scripts(context, routes, group) => {
                     span.work.advance(group)
                 }
                 (Some(group), _) if routes.groups.contains_key(&group) => {
-                    self.submit_part(desk, span, group, args, burst)?
+                    self.submit_part(context, span, group, args, counts)?
                 }
                 // A dropped group has no keys to count, list or delete.
                 (Some(group), Work::Groups(_) | Work::Draw(_)) => span.work.advance(group),
@@ -307,7 +317,7 @@ impl Session {
                     span.work = Work::groups(routes, Some(&span.routes), span.op, args);
                     span.routes = routes.clone();
                 }
-                (None, _) if self.is_torn(span, args) => self.repeat_span(desk, span, args)?,
+                (None, _) if self.is_torn(span, args) => self.repeat_span(context, span, args)?,
                 (None, _) => return Ok(()),
             }
         }
@@ -319,17 +329,22 @@ impl Session {
         let classes = scan::classes(routes, &prefix).map(|class| class.first_group);
         balance::can_report(span.op)
             && span.start < self.output.planned
-            && !routes.fronts.transactions().is_balanced(self.flow.balance(), classes)
+            && !routes.front_ends.transactions().is_balanced(self.flow.balance(), classes)
             && !canary::on(Canary::ListingIgnoresBalance)
     }
 
     /// Discards the replies so far, and begins again.
-    fn repeat_span(&mut self, desk: &mut Desk, span: &mut Span, args: Args) -> Result<(), Refusal> {
+    fn repeat_span(
+        &mut self,
+        context: &mut SessionContext,
+        span: &mut Span,
+        args: Args,
+    ) -> Result<(), Refusal> {
         if REPEATS_MAX <= span.repeats {
             return Err(Refusal::Error(CONTENDED.into()));
         }
         let discarded = SpanPlan::end(End { layout: Layout::Plain, error: None, is_silent: true });
-        desk.plans.extend([discarded, SpanPlan::begin(span.op, true)].map(Plan::Span));
+        context.plans.extend([discarded, SpanPlan::begin(span.op, true)].map(Plan::Span));
         self.output.planned += 1;
         span.work = Work::groups(&span.routes, None, span.op, args);
         (span.start, span.repeats) = (self.output.planned, span.repeats + 1);
@@ -339,35 +354,35 @@ impl Session {
     /// Submits the next part, which is for `group` or for its whole class, and passes over it.
     fn submit_part(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         span: &mut Span,
         group: GroupId,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let class = (0 < span.repeats).then(|| desk.coordinator_of(group.into())).flatten();
+        let class = (0 < span.repeats).then(|| context.coordinator_of(group.into())).flatten();
         let handle = match class {
-            Some(class) => desk.coordinated(class, Coordination::Single),
-            None => desk.groups.select(group),
+            Some(class) => context.coordinated(class, Coordination::Single),
+            None => context.groups.select(group),
         };
-        if let Some(error) = desk.refusal(handle, span.command, span.op) {
+        if let Some(error) = context.refusal(handle, span.command, span.op) {
             return Err(Refusal::Error(error));
         }
         let part = Submission { handle, op: span.op, bytes: 0, cost: Cost::default(), is_part: true };
         match &span.work {
             Work::Keys { keys, next } => {
                 let keys = keys_of(&keys[*next..], group).iter();
-                self.submit_sized(desk, part, keys.map(|(_, index)| args.at(1 + *index as usize)), burst)
+                self.submit_sized(context, part, keys.map(|(_, index)| args.at(1 + *index as usize)), counts)
             }
-            Work::Groups(_) | Work::Draw(_) => self.submit_sized(desk, part, args.from(1), burst),
+            Work::Groups(_) | Work::Draw(_) => self.submit_sized(context, part, args.from(1), counts),
             // Any linearizable read confirms the routes, and this is the cheapest.
             Work::Scan { step, .. } if step.confirms => {
-                self.submit_sized(desk, Submission { op: Op::Dbsize, ..part }, empty(), burst)
+                self.submit_sized(context, Submission { op: Op::Dbsize, ..part }, empty(), counts)
             }
             Work::Scan { step, next } => {
                 let cursor = if *next == 0 { step.within } else { 0 }.to_string();
                 let options = args.from(2).map(|option| -> &[u8] { option });
-                self.submit_sized(desk, part, once(cursor.as_bytes()).chain(options), burst)
+                self.submit_sized(context, part, once(cursor.as_bytes()).chain(options), counts)
             }
         }?;
         match &mut span.work {
@@ -380,12 +395,13 @@ impl Session {
     /// Fills in the sizes of a part, which never adds to a store, and submits it.
     fn submit_sized<'a>(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         part: Submission,
         args: impl Iterator<Item = &'a [u8]> + Clone,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let cost = Cost { growth: 0, reply: desk.groups[part.handle].largest.reply(part.op, args.clone()) };
-        self.submit(desk, Submission { bytes: batch_bytes(args.clone()), cost, ..part }, args, burst)
+        let cost =
+            Cost { growth: 0, reply: context.groups[part.handle].largest.reply(part.op, args.clone()) };
+        self.submit(context, Submission { bytes: batch_bytes(args.clone()), cost, ..part }, args, counts)
     }
 }

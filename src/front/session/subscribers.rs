@@ -78,7 +78,7 @@ impl Subscriber {
 
 #[derive(Default)]
 pub(crate) struct Subscribers {
-    by_seat: SortedMap<u32, Subscriber>,
+    by_conn: SortedMap<u32, Subscriber>,
     /// The seats that subscribe to each name, by `Topic`.
     by_name: [SortedMap<Bytes, SortedSet<u32>>; 3],
     bytes: usize,
@@ -99,11 +99,13 @@ impl Subscribers {
         self.messages.is_empty() && self.ready.is_empty() && self.failed.is_empty()
     }
     /// The number of a seat's subscriptions, by `Topic`.
-    pub fn counts(&self, seat: u32) -> [usize; 3] {
-        self.by_seat.get(&seat).map_or([0; 3], |subscriber| subscriber.names.each_ref().map(SortedSet::len))
+    pub fn counts(&self, conn_id: u32) -> [usize; 3] {
+        self.by_conn
+            .get(&conn_id)
+            .map_or([0; 3], |subscriber| subscriber.names.each_ref().map(SortedSet::len))
     }
-    pub fn names(&self, seat: u32, topic: Topic) -> Vec<Bytes> {
-        let names = self.by_seat.get(&seat).map(|subscriber| &subscriber.names[topic as usize]);
+    pub fn names(&self, conn_id: u32, topic: Topic) -> Vec<Bytes> {
+        let names = self.by_conn.get(&conn_id).map(|subscriber| &subscriber.names[topic as usize]);
         names.into_iter().flatten().cloned().collect()
     }
     pub fn has_space<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
@@ -113,11 +115,11 @@ impl Subscribers {
     pub fn add(
         &mut self,
         (hub, shard): (&Hub, u8),
-        (seat, flow): (u32, &Arc<Flow>),
+        (conn_id, flow): (u32, &Arc<Flow>),
         topic: Topic,
         name: &[u8],
     ) {
-        let subscriber = self.by_seat.entry(seat).or_insert_with(|| Subscriber {
+        let subscriber = self.by_conn.entry(conn_id).or_insert_with(|| Subscriber {
             flow: flow.clone(),
             names: Default::default(),
             parts: VecDeque::new(),
@@ -128,33 +130,33 @@ impl Subscribers {
         let name = Bytes::copy_from_slice(name);
         if subscriber.names[topic as usize].insert(name.clone()) {
             self.bytes += name.len() + SUBSCRIPTION_BYTES;
-            self.by_name[topic as usize].entry(name.clone()).or_default().insert(seat);
+            self.by_name[topic as usize].entry(name.clone()).or_default().insert(conn_id);
             hub.count_subscriber(topic, name, true);
             hub.set_has_subscribers(shard, true);
         }
     }
 
-    pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32, topic: Topic, name: &[u8]) {
-        let Some(subscriber) = self.by_seat.get_mut(&seat) else { return };
+    pub fn remove(&mut self, (hub, shard): (&Hub, u8), conn_id: u32, topic: Topic, name: &[u8]) {
+        let Some(subscriber) = self.by_conn.get_mut(&conn_id) else { return };
         if !subscriber.names[topic as usize].remove(name) {
             return;
         }
         if subscriber.names.iter().all(SortedSet::is_empty) {
-            self.by_seat.remove(&seat);
-            self.ready.remove(&seat);
-            hub.set_has_subscribers(shard, !self.by_seat.is_empty());
+            self.by_conn.remove(&conn_id);
+            self.ready.remove(&conn_id);
+            hub.set_has_subscribers(shard, !self.by_conn.is_empty());
         }
         self.bytes -= name.len() + SUBSCRIPTION_BYTES;
-        let seats = &mut self.by_name[topic as usize];
-        if seats.get_mut(name).is_some_and(|seats| seats.remove(&seat) && seats.is_empty()) {
-            seats.remove(name);
+        let conn_ids = &mut self.by_name[topic as usize];
+        if conn_ids.get_mut(name).is_some_and(|conn_ids| conn_ids.remove(&conn_id) && conn_ids.is_empty()) {
+            conn_ids.remove(name);
         }
         hub.count_subscriber(topic, Bytes::copy_from_slice(name), false);
     }
 
-    pub fn remove_all(&mut self, hub: (&Hub, u8), seat: u32) {
+    pub fn remove_all(&mut self, hub: (&Hub, u8), conn_id: u32) {
         for topic in Topic::ALL {
-            self.names(seat, topic).iter().for_each(|name| self.remove(hub, seat, topic, name));
+            self.names(conn_id, topic).iter().for_each(|name| self.remove(hub, conn_id, topic, name));
         }
     }
 
@@ -163,44 +165,46 @@ impl Subscribers {
         self.messages.clear();
         self.progress = None;
         let why = "this node has skipped messages, because it fell behind or installed a snapshot";
-        self.failed.extend(self.by_seat.keys().map(|seat| (*seat, why.to_string())));
+        self.failed.extend(self.by_conn.keys().map(|conn_id| (*conn_id, why.to_string())));
     }
 
     /// Gives up the subscribers of the names that `is_affected` selects.
     pub fn fail_if(&mut self, is_affected: impl Fn(Topic, &[u8]) -> bool, why: &str) {
         for topic in Topic::ALL {
             let affected = self.by_name[topic as usize].iter().filter(|(name, _)| is_affected(topic, name));
-            self.failed.extend(affected.flat_map(|(_, seats)| seats).map(|seat| (*seat, why.to_string())));
+            self.failed.extend(
+                affected.flat_map(|(_, conn_ids)| conn_ids).map(|conn_id| (*conn_id, why.to_string())),
+            );
         }
     }
 
     /// Gives up the subscribers to which a group that `is_affected` selects has published.
     pub fn fail_by_publisher(&mut self, is_affected: impl Fn(&GroupId) -> bool, why: &str) {
-        for (seat, _) in self.by_seat.iter().filter(|(_, it)| it.publishers.iter().any(&is_affected)) {
-            self.failed.insert(*seat, why.into());
+        for (conn_id, _) in self.by_conn.iter().filter(|(_, it)| it.publishers.iter().any(&is_affected)) {
+            self.failed.insert(*conn_id, why.into());
         }
     }
 
     /// Hands a turn's share of `messages` to their subscribers. Returns how many messages it has worked on.
     pub fn deliver(&mut self, directory: &[Option<Identity>], options: &Options, unsent: u64) -> usize {
-        let Subscribers { by_seat, by_name, messages, progress, ready, failed, .. } = self;
+        let Subscribers { by_conn, by_name, messages, progress, ready, failed, .. } = self;
         let mut delivery =
-            Delivery { by_seat, ready, failed, directory, options, unsent, work: 0, tail: None };
+            Delivery { by_conn, ready, failed, directory, options, unsent, work: 0, tail: None };
         let mut count = 0;
         while delivery.work < WORK_PER_TURN
             && let Some(message) = messages.front()
         {
             let (after, tail) = progress.take().unzip();
             (count, delivery.work, delivery.tail) = (count + 1, delivery.work + STEP_WORK, tail.flatten());
-            if let Some(seats) =
+            if let Some(conn_ids) =
                 by_name[message.topic as usize].get(&message.channel).filter(|_| after.is_none())
             {
-                delivery.send(message, None, seats);
+                delivery.send(message, None, conn_ids);
             }
             let patterns = by_name[Topic::Pattern as usize]
                 .range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-            for (name, seats) in patterns.take_while(|_| message.topic == Topic::Channel) {
-                delivery.try_pattern(message, name, seats);
+            for (name, conn_ids) in patterns.take_while(|_| message.topic == Topic::Channel) {
+                delivery.try_pattern(message, name, conn_ids);
                 if WORK_PER_TURN <= delivery.work {
                     *progress = Some((name.clone(), delivery.tail));
                     return count;
@@ -212,12 +216,12 @@ impl Subscribers {
     }
 
     /// The next plan of a seat that is `ready`. The caller must hand it on.
-    pub fn next_plan(&mut self, seat: u32) -> Option<Plan> {
-        let subscriber = self.by_seat.get_mut(&seat)?;
+    pub fn next_plan(&mut self, conn_id: u32) -> Option<Plan> {
+        let subscriber = self.by_conn.get_mut(&conn_id)?;
         subscriber.close_small();
         let bytes = subscriber.parts.pop_front()?;
         if subscriber.parts.is_empty() {
-            self.ready.remove(&seat);
+            self.ready.remove(&conn_id);
         }
         subscriber.bytes -= bytes.len() as u64;
         subscriber.flow.add_queued(bytes.len() as u64);
@@ -227,7 +231,7 @@ impl Subscribers {
 
 /// One turn of delivering messages.
 struct Delivery<'a> {
-    by_seat: &'a mut SortedMap<u32, Subscriber>,
+    by_conn: &'a mut SortedMap<u32, Subscriber>,
     ready: &'a mut SortedSet<u32>,
     failed: &'a mut SortedMap<u32, String>,
     directory: &'a [Option<Identity>],
@@ -239,58 +243,61 @@ struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    fn try_pattern(&mut self, message: &Message, name: &[u8], seats: &SortedSet<u32>) {
+    fn try_pattern(&mut self, message: &Message, name: &[u8], conn_ids: &SortedSet<u32>) {
         let pattern = Pattern::new(name);
         // An application that subscribes to `*` expects only its own messages.
         if pattern.matches(&message.channel) && (name.starts_with(b"+") || !message.is_announcement()) {
-            self.send(message, Some(name), seats);
+            self.send(message, Some(name), conn_ids);
         } else if pattern.is_too_costly() {
             let why = "comparing one of its patterns with a channel takes too long; use a shorter pattern";
-            self.failed.extend(seats.iter().map(|seat| (*seat, why.to_string())));
+            self.failed.extend(conn_ids.iter().map(|conn_id| (*conn_id, why.to_string())));
         }
         self.work += STEP_WORK + pattern.steps();
     }
 
-    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, seats: &SortedSet<u32>) {
-        let (key, mut heads) = (message.notified_key(), [None, None]);
-        for seat in seats {
+    fn send(&mut self, message: &Message, pattern: Option<&[u8]>, conn_ids: &SortedSet<u32>) {
+        let (key, mut headers) = (message.notified_key(), [None, None]);
+        for conn_id in conn_ids {
             self.work += STEP_WORK;
-            let Some(subscriber) = self.by_seat.get_mut(seat).filter(|_| !self.failed.contains_key(seat))
+            let Some(subscriber) =
+                self.by_conn.get_mut(conn_id).filter(|_| !self.failed.contains_key(conn_id))
             else {
                 continue;
             };
             let Some(payload) = &message.payload else {
-                self.failed
-                    .insert(*seat, "a message for it was too long to be relayed from another group".into());
+                self.failed.insert(
+                    *conn_id,
+                    "a message for it was too long to be relayed from another group".into(),
+                );
                 continue;
             };
             if message.group != GROUP_ONE && !message.channel.starts_with(super::outages::NOTIFICATION_PREFIX)
             {
                 subscriber.publishers.insert(message.group);
             }
-            let identity = self.directory[*seat as usize].as_ref();
+            let identity = self.directory[*conn_id as usize].as_ref();
             let account = identity.and_then(|identity| identity.account.as_ref());
             if key.zip(account).is_some_and(|(key, account)| !account.user.may_read(key, &Budget::default()))
             {
                 continue;
             }
             let version = identity.map_or(Version::Resp2, |identity| identity.version);
-            let head =
-                heads[version as usize].get_or_insert_with(|| encode_head(message.topic, pattern, version));
+            let header = headers[version as usize]
+                .get_or_insert_with(|| encode_header(message.topic, pattern, version));
             let tail = self.tail.get_or_insert_with(|| encode_tail(&message.channel, payload));
-            self.work += head.len() + tail.len();
-            if let Some(why) = subscriber.overflow(head.len() + tail.len(), self.options, self.unsent) {
-                self.failed.insert(*seat, why);
+            self.work += header.len() + tail.len();
+            if let Some(why) = subscriber.overflow(header.len() + tail.len(), self.options, self.unsent) {
+                self.failed.insert(*conn_id, why);
             } else {
-                subscriber.push(head);
+                subscriber.push(header);
                 subscriber.push(tail);
-                self.ready.insert(*seat);
+                self.ready.insert(*conn_id);
             }
         }
     }
 }
 
-fn encode_head(topic: Topic, pattern: Option<&[u8]>, version: Version) -> Bytes {
+fn encode_header(topic: Topic, pattern: Option<&[u8]>, version: Version) -> Bytes {
     let mut bytes = Vec::with_capacity(48 + pattern.map_or(0, <[u8]>::len));
     let mut out = Writer::new(&mut bytes, version);
     out.push(3 + usize::from(pattern.is_some()));

@@ -3,9 +3,9 @@
 use super::*;
 use crate::shared::view::{Facts, Member};
 use quorate_core::base::{NodeId, level};
-use quorate_core::wire::hop::{Demand, FollowerNumbers};
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
+use quorate_core::wire::hop::{Demand, FollowerCounters};
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::roster::{Roll, Roster};
 use quorate_resp::batch::Reader;
 
 /// A node of three, the leader, with everything it needs to answer.
@@ -19,18 +19,18 @@ pub(crate) fn view() -> View {
     facts.loaded.set(1);
     facts.level.set(level::NEWEST);
     let followers = [(NodeId(2), 42, 0), (NodeId(3), 40, 0)].map(|(node, matched, restored)| {
-        let numbers = FollowerNumbers::default();
-        numbers.matched.set(matched);
-        numbers.restored.set(restored);
-        (node, numbers)
+        let counters = FollowerCounters::default();
+        counters.matched.set(matched);
+        counters.restored.set(restored);
+        (node, counters)
     });
     let facts = Facts { followers: followers.to_vec(), ..facts };
     View {
         node: NodeId(1),
         cluster: 9,
-        generation: 1,
+        incarnation: 1,
         members: (1..=3).map(member).collect(),
-        roster: None,
+        membership: None,
         memory_max: 0,
         process: 4711,
         facts,
@@ -48,12 +48,12 @@ fn who_is_shown_follows_the_members() {
         admin: String::new(),
     };
     let membership = |members| Membership { epoch: 1, members, ..Membership::default() };
-    let roll = |members| Roll::new(membership(members), Default::default(), 1, 1);
-    let roster = Roster::new(roll(vec![named(1, "a:1")]));
-    let mut view = View { roster: Some((roster.clone(), 0)), ..view() };
+    let current = |members| CurrentMembership::new(membership(members), Default::default(), 1, 1);
+    let membership = SharedMembership::new(current(vec![named(1, "a:1")]));
+    let mut view = View { membership: Some((membership.clone(), 0)), ..view() };
     view.follow();
     assert_eq!(view.members, [Member { node: NodeId(1), host: "a".into(), port: 1 }]);
-    roster.put(roll(vec![named(1, "a:1"), named(4, "/run/x.sock")]));
+    membership.put(current(vec![named(1, "a:1"), named(4, "/run/x.sock")]));
     view.follow();
     assert_eq!(view.member(NodeId(4)).map(|m| (m.host.as_str(), m.port)), Some(("/run/x.sock", 0)));
     view.follow();
@@ -63,36 +63,36 @@ fn who_is_shown_follows_the_members() {
 /// One connection at a desk, and everything that has left it.
 pub(crate) struct Client {
     pub session: Session,
-    pub desk: Desk,
+    pub context: SessionContext,
     parser: Parser,
     pub plans: Vec<Plan>,
-    pub demands: Vec<Demand>,
+    pub requests: Vec<Demand>,
 }
 
 impl Client {
     pub fn with(options: Options) -> Client {
-        let mut desk = Desk::new(options, view());
-        desk.directory.push(Some(Identity { id: 5, peer: "1.2.3.4:5".into(), ..Identity::default() }));
-        assert!(desk.fronts.admit(1));
-        desk.plans_room = 1 << 20;
-        desk.demands_room = 1 << 20;
-        let session = Session::new(0, Arc::default(), desk.secret.is_none());
-        Client { session, desk, parser: Parser::new(), plans: Vec::new(), demands: Vec::new() }
+        let mut context = SessionContext::new(options, view());
+        context.directory.push(Some(Identity { id: 5, peer: "1.2.3.4:5".into(), ..Identity::default() }));
+        assert!(context.front_ends.admit(1));
+        context.plans_space = 1 << 20;
+        context.request_space = 1 << 20;
+        let session = Session::new(0, Arc::default(), context.secret.is_none());
+        Client { session, context, parser: Parser::new(), plans: Vec::new(), requests: Vec::new() }
     }
     pub fn new() -> Client {
         Client::with(Options::at("unused"))
     }
-    pub fn run(&mut self, bytes: &[u8]) -> Ran {
-        let ran = self.session.run(&mut self.parser, &mut self.desk, bytes);
-        self.plans.append(&mut self.desk.plans);
+    pub fn run(&mut self, bytes: &[u8]) -> RunOutcome {
+        let ran = self.session.run(&mut self.parser, &mut self.context, bytes);
+        self.plans.append(&mut self.context.plans);
         ran
     }
     /// The end of a turn.
     pub fn leave(&mut self) {
-        for road in [Road::Write, Road::Read] {
-            self.desk.groups.close(FIRST, road, self.desk.now, &mut self.desk.demands);
+        for kind in [BatchKind::Write, BatchKind::Read] {
+            self.context.groups.close(FIRST, kind, self.context.now, &mut self.context.requests);
         }
-        self.demands.extend(self.desk.demands.drain(..).map(|batch| batch.demand));
+        self.requests.extend(self.context.requests.drain(..).map(|batch| batch.payload));
     }
     /// Runs inline commands and returns the local replies to them.
     pub fn ask(&mut self, commands: &str) -> String {
@@ -105,11 +105,11 @@ impl Client {
         replies.collect()
     }
     pub fn set_loading(&mut self, is_loading: bool) {
-        self.desk.view.facts.loaded.set((!is_loading).into());
-        self.desk.refresh(&Settled::default());
+        self.context.view.facts.loaded.set((!is_loading).into());
+        self.context.refresh(&Settled::default());
     }
     pub fn set_memory_max(&mut self, bytes: u64) {
-        Arc::make_mut(&mut self.desk.groups[FIRST].view).memory_max = bytes;
+        Arc::make_mut(&mut self.context.groups[FIRST].view).memory_max = bytes;
     }
     fn answer_all(&mut self) {
         self.session.flow.set_answered(self.session.output.planned);
@@ -131,8 +131,8 @@ fn short(plans: &[Plan]) -> String {
     plans.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
-fn ops(demand: &Demand) -> Vec<Op> {
-    let bytes = match demand {
+fn ops(request: &Demand) -> Vec<Op> {
+    let bytes = match request {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes(),
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body,
@@ -155,13 +155,13 @@ fn searches_get_batches_of_their_own_and_the_next_read_of_the_connection_waits()
 #[test]
 fn beside_cold_values_a_connection_has_one_read_batch_of_its_own_at_a_time() {
     let mut client = Client::new();
-    client.desk.groups[FIRST].isolates_reads = true;
+    client.context.groups[FIRST].isolates_reads = true;
     client.run(b"GET a\r\nGET b\r\n");
     let other = Session::new(1, Arc::default(), true);
     let first = std::mem::replace(&mut client.session, other);
-    client.desk.groups.connection = 1;
+    client.context.groups.connection = 1;
     client.run(b"GET c\r\n");
-    (client.session, client.desk.groups.connection) = (first, 0);
+    (client.session, client.context.groups.connection) = (first, 0);
     assert_eq!(client.run(b"GET d\r\n").stop, Stop::Waiting);
     client.answer_all();
     client.run(b"GET d\r\n");
@@ -175,7 +175,7 @@ fn a_burst_of_commands_of_one_road_is_one_plan() {
     assert_eq!((ran.commands, ran.stop), (5, Stop::Starved));
     assert_eq!(short(&client.plans), "w1:0+2 l2 w1:2+1");
     client.leave();
-    assert_eq!(ops(&client.demands[0]), [Op::Set, Op::Incr, Op::Del]);
+    assert_eq!(ops(&client.requests[0]), [Op::Set, Op::Incr, Op::Del]);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn rule_3_reads_of_the_burst_move_before_the_write_and_others_hold_it_back() {
     client.run(b"GET a\r\nPING\r\nGET b\r\nSET a 1\r\nGET c\r\n");
     assert_eq!(short(&client.plans), "w1:0+1 l1 w1:1+3");
     client.leave();
-    assert_eq!(ops(&client.demands[0]), [Op::Get, Op::Get, Op::Set, Op::Get]);
+    assert_eq!(ops(&client.requests[0]), [Op::Get, Op::Get, Op::Set, Op::Get]);
     client.answer_all();
     client.plans.clear();
     client.run(b"GET a\r\n");
@@ -231,15 +231,15 @@ fn commands_come_in_pieces_of_any_size() {
         }
         client.leave();
         assert!(rest.is_empty());
-        assert_eq!(ops(&client.demands[0]), [Op::Set, Op::Get, Op::Incr], "pieces of {piece}");
+        assert_eq!(ops(&client.requests[0]), [Op::Set, Op::Get, Op::Incr], "pieces of {piece}");
     }
 }
 
 #[test]
 fn limits_stop_a_run_and_lose_nothing() {
     let three = b"SET a 1\r\nSET a 2\r\nSET a 3\r\n";
-    let mut client = Client::with(Options { burst_commands_max: 2, ..Options::at("") });
-    assert_eq!(client.run(three), Ran { used: 18, commands: 2, stop: Stop::Budget });
+    let mut client = Client::with(Options { turn_commands_max: 2, ..Options::at("") });
+    assert_eq!(client.run(three), RunOutcome { used: 18, commands: 2, stop: Stop::Budget });
     assert_eq!(client.run(&three[18..]).stop, Stop::Starved);
 
     let mut client = Client::with(Options { pipeline_max: 2, ..Options::at("") });
@@ -248,10 +248,10 @@ fn limits_stop_a_run_and_lose_nothing() {
     assert_eq!(client.run(&three[18..]).commands, 1);
 
     let mut client = Client::new();
-    client.desk.plans_room = 2;
-    assert_eq!(client.run(three), Ran { used: 0, commands: 0, stop: Stop::Full });
-    client.desk.plans_room = 100;
-    client.desk.demands_room = 3;
+    client.context.plans_space = 2;
+    assert_eq!(client.run(three), RunOutcome { used: 0, commands: 0, stop: Stop::Full });
+    client.context.plans_space = 100;
+    client.context.request_space = 3;
     assert_eq!(client.run(three).stop, Stop::Full);
 }
 
@@ -261,14 +261,14 @@ fn a_full_batch_leaves_and_the_next_begins() {
     client.run("SET a 0123456789\r\n".repeat(4).as_bytes());
     client.leave();
     assert_eq!(short(&client.plans), "w1:0+2 w2:0+2");
-    assert_eq!(client.demands.len(), 2);
+    assert_eq!(client.requests.len(), 2);
 }
 
 #[test]
 fn memory_has_a_bound_with_an_error_of_its_own() {
     let mut client = Client::new();
     client.set_memory_max(1000);
-    client.desk.groups[FIRST].memory = 990;
+    client.context.groups[FIRST].memory = 990;
     assert!(client.ask("SET a 1").starts_with("-OOM command not allowed when used memory > 'maxmemory'."));
     assert!(client.ask("DEL a").contains("Write"), "what frees memory is taken");
     assert!(client.ask("SETRANGE a 18446744073709551615 x").starts_with("-OOM"), "growth saturates");
@@ -278,11 +278,11 @@ fn memory_has_a_bound_with_an_error_of_its_own() {
 fn a_pipeline_of_costly_commands_is_spread_over_batches() {
     for (record, batches) in [(1000, 1), (30 << 20, 3)] {
         let mut client = Client::new();
-        client.desk.view.facts.extent.largest_record.set(record);
-        client.desk.refresh(&Settled::default());
+        client.context.view.facts.extent.largest_record.set(record);
+        client.context.refresh(&Settled::default());
         assert_eq!(client.run(&b"LREM l 0 x\r\n".repeat(6)).commands, 6);
         client.leave();
-        assert_eq!(client.demands.len(), batches);
+        assert_eq!(client.requests.len(), batches);
     }
 }
 
@@ -291,9 +291,9 @@ fn from_level_4_on_a_full_store_decides_about_vectors_and_longer_names() {
     for (level, refused) in [(3, 2), (4, 0)] {
         let mut client = Client::new();
         client.set_memory_max(1000);
-        client.desk.view.facts.level.set(level);
-        client.desk.view.facts.extent.memory.set(1000);
-        client.desk.refresh(&Settled::default());
+        client.context.view.facts.level.set(level);
+        client.context.view.facts.extent.memory.set(1000);
+        client.context.refresh(&Settled::default());
         assert_eq!(client.ask("MODEL.PUSH m 0 0 AAAA\r\nRENAME a longer").matches("-OOM").count(), refused);
     }
 }
@@ -305,13 +305,13 @@ fn offsets_that_a_client_makes_up_overflow_no_sum() {
         client.run(&format!("SETRANGE k {} x\r\n", u64::MAX).repeat(3).into_bytes());
         client.leave();
     }
-    let growths = client.demands.iter().map(|demand| match demand {
+    let growths = client.requests.iter().map(|request| match request {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { growth, .. } => *growth,
         Demand::Read { .. } | Demand::ReadAs { .. } => 0,
     });
     assert!(growths.clone().all(|growth| (1..4096).contains(&growth)), "the store refuses them");
-    assert_eq!(growths.sum::<u64>(), client.desk.groups[FIRST].gather.pending_growth());
+    assert_eq!(growths.sum::<u64>(), client.context.groups[FIRST].gather.pending_growth());
 }
 
 #[test]
@@ -328,7 +328,7 @@ fn errors_of_redis() {
     client.set_loading(true);
     assert!(client.ask("GET a").starts_with("-LOADING "));
     client.set_loading(false);
-    client.desk.draining = true;
+    client.context.draining = true;
     assert!(client.ask("GET a").starts_with("-CLUSTERDOWN "));
     assert_eq!(client.ask("PING"), "+PONG\r\n");
 }
@@ -375,14 +375,14 @@ fn what_setrange_cannot_make_takes_no_memory_on_its_way() {
     client.run(b"SETRANGE k 1073741000 x\r\nSETRANGE k 2000000 x\r\nSET a 1\r\n");
     assert_eq!(short(&client.plans), "w1:0+3");
     client.leave();
-    let Some(Demand::Write { growth, .. }) = client.demands.first() else { panic!("{:?}", client.demands) };
+    let Some(Demand::Write { growth, .. }) = client.requests.first() else { panic!("{:?}", client.requests) };
     assert!((2_000_000..2_010_000).contains(growth), "{growth}");
 }
 
 #[test]
 fn a_run_ends_after_much_work_that_nobody_is_to_see() {
     let mut client = Client::new();
-    client.desk.directory.resize(2_000, Some(Identity::default()));
+    client.context.directory.resize(2_000, Some(Identity::default()));
     let ran = client.run(("CLIENT REPLY OFF\r\n".to_string() + &"CLIENT LIST\r\n".repeat(1_000)).as_bytes());
     assert_eq!(ran.stop, Stop::Budget);
     assert!((1..10).contains(&ran.commands), "{}", ran.commands);

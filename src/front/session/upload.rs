@@ -8,10 +8,10 @@
 
 use super::groups::Handle;
 use super::retries::warn_of_retry;
-use super::{Burst, Desk, Refusal, Session, Stop, Submission};
+use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::Purpose;
 use bytes::BufMut;
 use quorate_core::base::{GroupId, Instant, level};
@@ -176,13 +176,13 @@ impl Session {
     #[cold]
     pub(crate) fn submit_large(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: Submission,
         args: &[&[u8]],
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Option<Result<(), Refusal>> {
-        if !desk.groups[command.handle].id.is_class() {
-            return Some(self.stage(desk, command, args, burst));
+        if !context.groups[command.handle].id.is_class() {
+            return Some(self.stage(context, command, args, counts));
         }
         let error = match command.bytes {
             ..=COMMAND_BYTES_MAX => Layout::of(command.op, 0, args, false).err()?,
@@ -200,34 +200,34 @@ impl Session {
     /// Submits the command once all its chunks are in the log.
     fn stage(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: Submission,
         args: &[&[u8]],
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let target = (desk.groups[command.handle].id.group(), desk.groups.version());
+        let target = (context.groups[command.handle].id.group(), context.groups.version());
         let mut upload = match self.current.upload.take().filter(|upload| upload.target == target) {
             Some(upload) => upload,
-            None => Box::new(self.begin_upload(desk, command, args, burst, false)?),
+            None => Box::new(self.begin_upload(context, command, args, counts, false)?),
         };
-        let outcome = self.send_chunks(desk, command.handle, &mut upload, args, burst).and_then(|()| {
+        let outcome = self.send_chunks(context, command.handle, &mut upload, args, counts).and_then(|()| {
             let Upload { id, layout, fingerprint, growth, .. } = &*upload;
             let body = parts(layout.values.len(), layout.body.len());
             let fingerprint = fingerprint.as_ref().map_or([0; 32], |(hasher, _)| hasher.finalize().into());
             let args = [&id[..], &body, &fingerprint[..8]].into_iter();
             let (bytes, cost) = (batch_bytes(args.clone()), Cost { growth: *growth, ..command.cost });
-            self.submit(desk, Submission { op: Op::Staged, bytes, cost, ..command }, args, burst)
+            self.submit(context, Submission { op: Op::Staged, bytes, cost, ..command }, args, counts)
         });
         match outcome {
-            Ok(()) => desk.counters.staged += 1,
+            Ok(()) => context.counters.staged += 1,
             Err(Refusal::Wait(_)) => self.current.upload = Some(upload),
             // A non-member learns only now that the group is full.
             Err(Refusal::Error(ref error))
                 if error.starts_with("OOM") && command.op == Op::Once && !upload.layout.is_lookup =>
             {
                 let lookup = Submission { cost: Cost { growth: 0, ..command.cost }, ..command };
-                self.current.upload = Some(Box::new(self.begin_upload(desk, lookup, args, burst, true)?));
-                return self.stage(desk, lookup, args, burst);
+                self.current.upload = Some(Box::new(self.begin_upload(context, lookup, args, counts, true)?));
+                return self.stage(context, lookup, args, counts);
             }
             Err(Refusal::Error(_)) => {}
         }
@@ -236,13 +236,13 @@ impl Session {
 
     fn begin_upload(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         Submission { handle, op, bytes, cost, .. }: Submission,
         args: &[&[u8]],
-        burst: &Burst,
+        counts: &CommandCounts,
         is_full: bool,
     ) -> Result<Upload, Refusal> {
-        let group = &desk.groups[handle];
+        let group = &context.groups[handle];
         if group.level_refusal("", level::GROUPS).is_some() {
             let error = format!(
                 "ERR a command of {bytes} bytes and {} arguments needs feature level {}; until every member is upgraded, the \
@@ -253,26 +253,26 @@ impl Session {
             return Err(Refusal::Error(error.into()));
         }
         // The outcome of an earlier command can still break the watch, whose token is encoded now.
-        if self.watch.token != 0 && burst.answered < self.output.planned {
+        if self.watch.token != 0 && counts.answered < self.output.planned {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         if group.is_full_by(cost.growth) {
-            return Err(Refusal::Error(desk.refuse_as_full()));
+            return Err(Refusal::Error(context.refuse_as_full()));
         }
         let layout = Layout::of(op, self.flags(), args, is_full).map_err(Refusal::Error)?;
         let value_bytes: usize = layout.values.iter().map(|(_, range)| range.len()).sum();
-        desk.uploads += 1;
+        context.uploads += 1;
         let mut id = UploadId::default();
         let mut out = &mut id[..];
-        out.put_u64_le(desk.view.generation);
-        out.put_u64_le(desk.clock.0);
-        out.put_u64_le(u64::from(desk.shard) << 56 | desk.uploads);
+        out.put_u64_le(context.view.incarnation);
+        out.put_u64_le(context.clock.0);
+        out.put_u64_le(u64::from(context.shard) << 56 | context.uploads);
         Ok(Upload {
             id,
-            target: (group.id.group(), desk.groups.version()),
+            target: (group.id.group(), context.groups.version()),
             fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
             growth: cost.growth.saturating_sub(value_bytes as u64),
-            may_pass_limit: cost.growth == 0 && !desk.groups[handle].largest.is_unmetered,
+            may_pass_limit: cost.growth == 0 && !context.groups[handle].largest.is_unmetered,
             layout,
             next: 0,
             start: (self.output.planned, 0),
@@ -285,14 +285,14 @@ impl Session {
     /// Returns `Ok` once every chunk has been stored. The desk then has space for one more command.
     fn send_chunks(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         handle: Handle,
         upload: &mut Upload,
         args: &[&[u8]],
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         if let Some(since) = upload.waiting_since.take() {
-            let waited = desk.now.since(since);
+            let waited = context.now.since(since);
             let window = if waited < FAST {
                 2 * self.current.window
             } else if SLOW < waited {
@@ -302,12 +302,12 @@ impl Session {
             };
             self.current.window = window.clamp(WINDOW_MIN, WINDOW_MAX);
         }
-        self.recover(upload, burst)?;
+        self.recover(upload, counts)?;
         while let Some(chunk) = upload.layout.chunk(upload.next, args) {
-            let unanswered = self.output.planned - burst.answered.max(upload.start.0);
+            let unanswered = self.output.planned - counts.answered.max(upload.start.0);
             // The window covers the other connections' commands too, but each connection may have one chunk in flight.
             let is_crowded =
-                self.current.window * CHUNK_BYTES as u64 <= desk.groups[handle].gather.pending_bytes();
+                self.current.window * CHUNK_BYTES as u64 <= context.groups[handle].gather.pending_bytes();
             let sent = if WINDOW_MAX <= unanswered || 0 < unanswered && is_crowded {
                 Err(Stop::Waiting)
             } else {
@@ -316,7 +316,12 @@ impl Session {
                 let index = (upload.next as u32).to_le_bytes();
                 let growth = if upload.may_pass_limit { 0 } else { chunk.len() as u64 };
                 let cost = Cost { growth, reply: SMALL_BYTES };
-                desk.send_internal((handle, Road::Write), Purpose::Chunk, cost, &[&upload.id, &index, chunk])
+                context.send_internal(
+                    (handle, BatchKind::Write),
+                    Purpose::Chunk,
+                    cost,
+                    &[&upload.id, &index, chunk],
+                )
             };
             match sent {
                 Ok(()) => {}
@@ -324,7 +329,7 @@ impl Session {
                 Err(_) => {
                     // Each attempt parses the command again, so it waits for half of the answers.
                     (upload.resume_at, upload.waiting_since) =
-                        (self.output.planned - unanswered / 2, Some(desk.now));
+                        (self.output.planned - unanswered / 2, Some(context.now));
                     return Err(Refusal::Wait(Stop::Waiting));
                 }
             }
@@ -339,13 +344,13 @@ impl Session {
             self.output.planned += 1;
         }
         upload.resume_at = self.output.planned;
-        if burst.answered < self.output.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
+        if counts.answered < self.output.planned { Err(Refusal::Wait(Stop::Waiting)) } else { Ok(()) }
     }
 
     /// After an error for a chunk: waits for the later ones, and then goes back to it or gives up.
-    fn recover(&mut self, upload: &mut Upload, burst: &Burst) -> Result<(), Refusal> {
+    fn recover(&mut self, upload: &mut Upload, counts: &CommandCounts) -> Result<(), Refusal> {
         let mut failed = self.flow.chunk_error();
-        if failed.is_some() && burst.answered < self.output.planned {
+        if failed.is_some() && counts.answered < self.output.planned {
             upload.resume_at = self.output.planned;
             return Err(Refusal::Wait(Stop::Waiting));
         }

@@ -2,11 +2,11 @@
 //!
 //! Such a read goes through the log itself. One that may be stale must not wait for a quorum, so a `TOUCH` goes in its place.
 
-use super::Desk;
+use super::SessionContext;
 use super::groups::Handle;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::SMALL_BYTES;
-use crate::outcome::Kind as Road;
+use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::Purpose;
 use quorate_core::base::Instant;
 use quorate_resp::Op;
@@ -42,29 +42,29 @@ impl Uses {
     }
 }
 
-impl Desk {
-    /// Call it just before a read that `is_due` is added to the batch of `road`. If it cannot be reported now, the next read is due too.
+impl SessionContext {
+    /// Call it just before a read that `is_due` is added to the batch of `kind`. If it cannot be reported now, the next read is due too.
     #[inline(never)]
     pub(super) fn report_use<'a>(
         &mut self,
-        (handle, road): (Handle, Road),
+        (handle, kind): (Handle, BatchKind),
         op: Op,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) {
-        if road == Road::Write || self.touch(handle, &Vec::from_iter(op.keys(args.clone()))) {
+        if kind == BatchKind::Write || self.touch(handle, &Vec::from_iter(op.keys(args.clone()))) {
             self.uses.note(self.now, op, args);
         }
     }
 
     fn touch(&mut self, handle: Handle, keys: &[&[u8]]) -> bool {
-        // The read itself needs what `has_room` has promised, and reports that cannot commit must not crowd out commands.
-        let has_room = self.plans.len() + 5 <= self.plans_room
-            && self.demands.len() + 5 <= self.demands_room
+        // The read itself needs what `has_space` has promised, and reports that cannot commit must not crowd out commands.
+        let has_space = self.plans.len() + 5 <= self.plans_space
+            && self.requests.len() + 5 <= self.request_space
             && self.groups.pending_bytes() < self.options.pending_bytes_max / 4;
         let cost = Cost { growth: 0, reply: SMALL_BYTES };
-        has_room
+        has_space
             && self.groups[handle].view.leader.get() != 0
-            && self.send_internal((handle, Road::Write), Purpose::Use, cost, keys).is_ok()
+            && self.send_internal((handle, BatchKind::Write), Purpose::Use, cost, keys).is_ok()
     }
 }
 
@@ -80,14 +80,14 @@ mod tests {
     /// The commands that reach the log, with their keys, and whether a reply waits for them.
     fn logged(mode: &str, leader: u64) -> (Vec<(Op, Vec<u8>)>, bool) {
         let mut client = Client::new();
-        client.desk.view.facts.leader.set(leader);
-        client.desk.groups[FIRST].samples_reads = true;
+        client.context.view.facts.leader.set(leader);
+        client.context.groups[FIRST].samples_reads = true;
         client.run(format!("CLIENT READMODE {mode}\r\n").as_bytes());
         client.run(b"HGET a field\r\nHGET a field\r\nMGET b c\r\n");
         client.leave();
         let mut commands = Vec::new();
-        for demand in &client.demands {
-            if let Demand::Write { body, .. } = demand {
+        for request in &client.requests {
+            if let Demand::Write { body, .. } = request {
                 commands
                     .extend(Reader::new(body.bytes()).map(|it| (it.op, Vec::from_iter(it.keys()).concat())));
             }

@@ -17,7 +17,7 @@ struct Waiter {
 
 #[derive(Default)]
 pub(crate) struct Waiters {
-    by_seat: SortedMap<u32, Waiter>,
+    by_conn: SortedMap<u32, Waiter>,
     by_key: SortedSet<(u64, u32)>,
     /// Invariant: both have the same pairs.
     parked: SortedMap<u32, Instant>,
@@ -27,8 +27,8 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    pub fn is_shown(&self, seat: u32) -> bool {
-        self.by_seat.get(&seat).is_some_and(|waiter| waiter.is_shown)
+    pub fn is_shown(&self, conn_id: u32) -> bool {
+        self.by_conn.get(&conn_id).is_some_and(|waiter| waiter.is_shown)
     }
     /// When the first parked connection must go on.
     #[inline]
@@ -36,68 +36,68 @@ impl Waiters {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    pub fn add(&mut self, (hub, shard): (&Hub, u8), seat: u32, keys: SortedSet<u64>) {
+    pub fn add(&mut self, (hub, shard): (&Hub, u8), conn_id: u32, keys: SortedSet<u64>) {
         for key in &keys {
-            self.by_key.insert((*key, seat));
+            self.by_key.insert((*key, conn_id));
             hub.set_awaited(shard, *key, true);
         }
         hub.change(|interests| interests.blocking += 1);
-        self.by_seat.insert(seat, Waiter { keys, ..Waiter::default() });
+        self.by_conn.insert(conn_id, Waiter { keys, ..Waiter::default() });
     }
 
-    pub fn show(&mut self, hub: &Hub, seat: u32) {
-        if let Some(waiter) = self.by_seat.get_mut(&seat).filter(|waiter| !waiter.is_shown) {
+    pub fn show(&mut self, hub: &Hub, conn_id: u32) {
+        if let Some(waiter) = self.by_conn.get_mut(&conn_id).filter(|waiter| !waiter.is_shown) {
             waiter.is_shown = true;
             hub.interests().blocked += 1;
         }
     }
 
-    pub fn remove(&mut self, (hub, shard): (&Hub, u8), seat: u32) {
-        self.unpark(seat);
-        let Some(waiter) = self.by_seat.remove(&seat) else { return };
+    pub fn remove(&mut self, (hub, shard): (&Hub, u8), conn_id: u32) {
+        self.unpark(conn_id);
+        let Some(waiter) = self.by_conn.remove(&conn_id) else { return };
         hub.change(|interests| {
             interests.blocking -= 1;
             interests.blocked -= usize::from(waiter.is_shown);
         });
         for key in waiter.keys {
-            self.by_key.remove(&(key, seat));
+            self.by_key.remove(&(key, conn_id));
             hub.set_awaited(shard, key, false);
         }
     }
 
     /// Whether a key of this read has changed since the last call.
-    pub fn take_change(&mut self, seat: u32) -> bool {
-        self.by_seat.get_mut(&seat).is_some_and(|waiter| std::mem::take(&mut waiter.has_changed))
+    pub fn take_change(&mut self, conn_id: u32) -> bool {
+        self.by_conn.get_mut(&conn_id).is_some_and(|waiter| std::mem::take(&mut waiter.has_changed))
     }
 
     /// The connection runs again when it is woken, and at the latest at `until`.
-    pub fn park(&mut self, seat: u32, until: Instant) {
-        self.unpark(seat);
-        self.parked.insert(seat, until);
-        self.timers.insert((until, seat));
+    pub fn park(&mut self, conn_id: u32, until: Instant) {
+        self.unpark(conn_id);
+        self.parked.insert(conn_id, until);
+        self.timers.insert((until, conn_id));
     }
 
-    pub fn wake(&mut self, seat: u32) {
-        if self.unpark(seat) {
-            self.woken.push(seat);
+    pub fn wake(&mut self, conn_id: u32) {
+        if self.unpark(conn_id) {
+            self.woken.push(conn_id);
         }
     }
     /// The key with this hash has changed, or for `None` any key may have.
     pub fn wake_readers(&mut self, key: Option<u64>) {
         let readers = self.by_key.range((key.unwrap_or(0), 0)..=(key.unwrap_or(u64::MAX), u32::MAX));
-        for seat in Vec::from_iter(readers.map(|(_, seat)| *seat)) {
-            self.by_seat.entry(seat).and_modify(|waiter| waiter.has_changed = true);
-            self.wake(seat);
+        for conn_id in Vec::from_iter(readers.map(|(_, conn_id)| *conn_id)) {
+            self.by_conn.entry(conn_id).and_modify(|waiter| waiter.has_changed = true);
+            self.wake(conn_id);
         }
     }
     /// Wakes the connections whose time has come.
     pub fn wake_due(&mut self, now: Instant) {
-        while let Some(&(_, seat)) = self.timers.first().filter(|(at, _)| *at <= now) {
-            self.wake(seat);
+        while let Some(&(_, conn_id)) = self.timers.first().filter(|(at, _)| *at <= now) {
+            self.wake(conn_id);
         }
     }
 
-    fn unpark(&mut self, seat: u32) -> bool {
-        self.parked.remove(&seat).is_some_and(|until| self.timers.remove(&(until, seat)))
+    fn unpark(&mut self, conn_id: u32) -> bool {
+        self.parked.remove(&conn_id).is_some_and(|until| self.timers.remove(&(until, conn_id)))
     }
 }

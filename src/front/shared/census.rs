@@ -1,6 +1,6 @@
 //! [`Census`]: the connections of all shards. A shard describes its own only when another asks, so commands pay nothing for it.
 
-use quorate_core::base::{Number, SortedSet, lock};
+use quorate_core::base::{SharedCounter, SortedSet, lock};
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug)]
@@ -25,13 +25,16 @@ pub(crate) struct Shard {
 #[derive(Debug)]
 pub(crate) struct Census {
     /// The number of the last request.
-    pub requested: Number,
+    pub requested: SharedCounter,
     pub shards: Box<[Mutex<Shard>]>,
 }
 
 impl Census {
     pub fn new(shards: u8) -> Census {
-        Census { requested: Number::default(), shards: (0..shards).map(|_| Mutex::default()).collect() }
+        Census {
+            requested: SharedCounter::default(),
+            shards: (0..shards).map(|_| Mutex::default()).collect(),
+        }
     }
 
     pub fn has_answers(&self, request: u64, asking: u8) -> bool {

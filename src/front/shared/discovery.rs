@@ -10,7 +10,7 @@ use super::hub::{Message, Topic};
 use super::outages::lacks_quorum;
 use super::routes::Routes;
 use super::view::Member;
-use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Number, SortedMap, lock};
+use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, SharedCounter, SortedMap, lock};
 use quorate_core::catalog::{Class, ClassState};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -98,19 +98,19 @@ pub struct Nodes<'a> {
 
 impl Nodes<'_> {
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.me || !self.unlinked.or(self.routes.fronts.partition().apart()).contains(node)
+        node == self.me || !self.unlinked.or(self.routes.front_ends.split_state().apart()).contains(node)
     }
 
     fn has_failed(&self) -> bool {
-        let fronts = &self.routes.fronts;
-        fronts.is_removed()
-            || fronts.are_reads_stopped()
+        let front_ends = &self.routes.front_ends;
+        front_ends.is_removed()
+            || front_ends.are_reads_stopped()
             || self.routes.groups[&GROUP_ONE].repairing.get() != 0
     }
 
     fn is_unready(&self) -> bool {
         self.has_failed()
-            || self.routes.fronts.is_closed()
+            || self.routes.front_ends.is_closed()
             || self.routes.groups[&GROUP_ONE].loaded.get() == 0
     }
 
@@ -158,10 +158,10 @@ impl State {
     }
 
     fn master<'a>(&self, nodes: &Nodes<'a>, class: &Class) -> Option<&'a Member> {
-        let (group, fronts) = (class.first_group, &nodes.routes.fronts);
-        let (view, partition) = (nodes.routes.groups.get(&group)?, fronts.partition());
-        let is_cut_off = lacks_quorum(partition, group, view) && !partition.is_mending(nodes.unlinked);
-        if is_cut_off || fronts.is_removed() {
+        let (group, front_ends) = (class.first_group, &nodes.routes.front_ends);
+        let (view, split_state) = (nodes.routes.groups.get(&group)?, front_ends.split_state());
+        let is_cut_off = lacks_quorum(split_state, group, view) && !split_state.is_mending(nodes.unlinked);
+        if is_cut_off || front_ends.is_removed() {
             return None;
         }
         let (leader, first_leader) = (nodes.leader(class), nodes.first_leader());
@@ -179,9 +179,9 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     state: Mutex<State>,
-    is_stand_in: Number,
+    is_stand_in: SharedCounter,
     /// Rises when the front ends are to close their connections.
-    pub disconnections: Number,
+    pub disconnections: SharedCounter,
 }
 
 impl Discovery {
@@ -236,10 +236,10 @@ impl MasterWatch {
         health: Health,
         mut reports: SortedMap<NodeId, Report>,
     ) -> Report {
-        let (fronts, services) = (&nodes.routes.fronts, services(nodes.routes));
+        let (front_ends, services) = (&nodes.routes.front_ends, services(nodes.routes));
         let lacks_group =
             nodes.routes.groups.values().any(|it| it.loaded.get() == 0 || it.repairing.get() != 0);
-        let mut state = lock(&fronts.discovery().state);
+        let mut state = lock(&front_ends.discovery().state);
         let mut own = Report {
             is_unready: nodes.is_unready(),
             is_avoided: health.is_drained || health.is_log_stalled || lacks_group,
@@ -259,11 +259,12 @@ impl MasterWatch {
             messages.extend(self.follow(now, name, master, nodes.leader(class) == Some(master.node)));
         }
         let is_stand_in = state.reports.values().chain([&own]).any(|it| it.stand_ins.contains(nodes.me));
-        fronts.discovery().is_stand_in.set(is_stand_in.into());
-        let is_failing = nodes.has_failed() || health.is_log_stalled || fronts.partition().is_node_cut_off();
+        front_ends.discovery().is_stand_in.set(is_stand_in.into());
+        let is_failing =
+            nodes.has_failed() || health.is_log_stalled || front_ends.split_state().is_node_cut_off();
         let is_failing = is_failing && state.is_in_use;
         drop(state);
-        fronts.hub().deliver(&messages);
+        front_ends.hub().deliver(&messages);
         self.disconnect_if(is_failing, now, nodes.routes);
         Report { is_master: is_stand_in || nodes.leads_group_one(nodes.me), ..own }
     }
@@ -292,9 +293,9 @@ impl MasterWatch {
         } else if self.failing_since.get_or_insert(now).after(DISCONNECT_AFTER) <= now {
             self.failing_since = Some(now);
             // Clients may return to a node that is cut off, for its stale reads and eventual classes.
-            if !std::mem::replace(&mut self.has_disconnected, true) || routes.fronts.is_removed() {
-                routes.fronts.discovery().disconnections.add(1);
-                routes.fronts.wake();
+            if !std::mem::replace(&mut self.has_disconnected, true) || routes.front_ends.is_removed() {
+                routes.front_ends.discovery().disconnections.add(1);
+                routes.front_ends.wake();
             }
         }
     }

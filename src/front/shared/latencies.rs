@@ -56,7 +56,7 @@ pub(crate) struct Entry {
     pub(crate) id: i64,
     pub(crate) at: Stamp,
     pub(crate) micros: i64,
-    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) argv: Vec<Vec<u8>>,
 }
 
 impl Default for Latencies {
@@ -102,7 +102,7 @@ impl Latencies {
         {
             let id = log.next_id;
             log.next_id += 1;
-            log.entries.push_front(Entry { id, at, micros, words: shortened(&command) });
+            log.entries.push_front(Entry { id, at, micros, argv: shortened(&command) });
         }
         log.entries.truncate(self.entries_max.load(Relaxed) as usize);
     }

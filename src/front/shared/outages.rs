@@ -2,7 +2,7 @@
 //!
 //! A command finds that out by failing. A subscriber sends none, and a command that can do without a group should not wait for it.
 
-use super::partition::Partition;
+use super::network_split::SplitState;
 use super::routes::{GroupView, Routes};
 use quorate_core::base::{GroupId, Instant, NodeSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,19 +23,19 @@ impl Outages {
 
     /// Whether the group is in an outage that shows no sign of having ended.
     pub fn has(&self, routes: &Routes, group: GroupId, unlinked: NodeSet) -> bool {
-        let partition = routes.fronts.partition();
+        let split_state = routes.front_ends.split_state();
         self.groups.contains(&group)
             && routes.groups.get(&group).is_some_and(|view| {
                 self.is_replica_stuck(view)
-                    || lacks_quorum(partition, group, view) && !partition.is_mending(unlinked)
+                    || lacks_quorum(split_state, group, view) && !split_state.is_mending(unlinked)
             })
     }
 }
 
-pub(super) fn lacks_quorum(partition: &Partition, group: GroupId, view: &GroupView) -> bool {
+pub(super) fn lacks_quorum(split_state: &SplitState, group: GroupId, view: &GroupView) -> bool {
     match view.availability.is_eventual {
-        true => view.availability.voters.without(partition.apart()).is_empty(),
-        false => partition.is_cut_off(group, view),
+        true => view.availability.voters.without(split_state.apart()).is_empty(),
+        false => split_state.is_cut_off(group, view),
     }
 }
 
@@ -57,20 +57,20 @@ impl OutageWatch {
 
     /// Call it a few times per second.
     pub fn step(&mut self, now: Instant, routes: &Routes, is_log_stalled: bool) {
-        let partition = routes.fronts.partition();
+        let split_state = routes.front_ends.split_state();
         let mut found = Outages { groups: BTreeSet::new(), is_log_stalled };
         let before = std::mem::take(&mut self.failing_since);
         for (group, view) in &routes.groups {
-            if found.is_replica_stuck(view) || lacks_quorum(partition, *group, view) {
+            if found.is_replica_stuck(view) || lacks_quorum(split_state, *group, view) {
                 let since = before.get(group).copied().unwrap_or(now);
                 self.failing_since.insert(*group, since);
                 found.groups.extend((self.duration_min <= now.since(since)).then_some(*group));
             }
         }
         if found != self.published || !found.groups.is_empty() && self.repeat_at <= now {
-            routes.fronts.outages().put(found.clone());
+            routes.front_ends.outages().put(found.clone());
             (self.published, self.repeat_at) = (found, now.after(self.duration_min));
-            routes.fronts.wake();
+            routes.front_ends.wake();
         }
     }
 }

@@ -1,8 +1,8 @@
 //! [`Routes`]: what the front end knows about the groups of its node. The node publishes a new value for each version of the catalog.
 
-use super::partition::Availability;
-use crate::{Extent, Fronts, Verification};
-use quorate_core::base::{GroupId, Number, Tuning};
+use super::network_split::Availability;
+use crate::{Extent, FrontEnds, Verification};
+use quorate_core::base::{GroupId, SharedCounter, Tuning};
 use quorate_core::catalog::Router;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub struct Routes {
     /// The number of shards on each node.
     pub shards: u8,
     /// What the front ends of those shards share. It is the same in every version.
-    pub fronts: Fronts,
+    pub front_ends: FrontEnds,
     /// Every active group of the catalog, whether this node is a member or not.
     pub groups: BTreeMap<GroupId, Arc<GroupView>>,
 }
@@ -26,23 +26,23 @@ pub struct GroupView {
     /// Whether this node has a replica. Otherwise it forwards batches to the members, and `extent` is an estimate from past replies.
     pub is_member: bool,
     /// The leader, as far as this node knows; 0 for none.
-    pub leader: Number,
+    pub leader: SharedCounter,
     /// See [`Facts::replicas`](crate::Facts::replicas).
-    pub replicas: Number,
+    pub replicas: SharedCounter,
     /// The sizes of what the group holds.
     pub extent: Extent,
     /// The group's memory quota in bytes; 0 for none.
     pub memory_max: u64,
     /// The feature level in force.
-    pub level: Number,
+    pub level: SharedCounter,
     /// The number of keys in the local replica.
-    pub keys: Number,
+    pub keys: SharedCounter,
     /// How many of them expire.
-    pub expiring: Number,
+    pub expiring: SharedCounter,
     /// 0 while the local replica is replaying its log.
-    pub loaded: Number,
+    pub loaded: SharedCounter,
     /// 1 while the local replica is being repaired, and serves no reads.
-    pub repairing: Number,
+    pub repairing: SharedCounter,
     /// What decides how it is served during a partition.
     pub availability: Availability,
     /// Set if the node adapts.

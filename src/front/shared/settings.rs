@@ -51,8 +51,8 @@ impl Setting {
     }
 
     /// The settings of `CONFIG SET` with these names and values.
-    pub fn parse_all(words: &[&[u8]]) -> Result<Vec<Setting>, String> {
-        let (pairs @ [_, ..], []) = words.as_chunks() else {
+    pub fn parse_all(argv: &[&[u8]]) -> Result<Vec<Setting>, String> {
+        let (pairs @ [_, ..], []) = argv.as_chunks() else {
             return Err("ERR wrong number of arguments for 'config|set' command".into());
         };
         let mut settings: Vec<Setting> = Vec::new();

@@ -2,9 +2,9 @@
 
 use crate::batching::reply_size::Extent;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Digest, Instant, NodeId, Number};
-use quorate_core::wire::hop::FollowerNumbers;
-use quorate_core::wire::roster::Roster;
+use quorate_core::base::{Digest, Instant, NodeId, SharedCounter};
+use quorate_core::wire::current_membership::SharedMembership;
+use quorate_core::wire::hop::FollowerCounters;
 use std::time::Duration;
 
 /// A node of the cluster as clients see it.
@@ -22,35 +22,35 @@ pub struct Member {
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// Who leads; 0 for nobody.
-    pub leader: Number,
+    pub leader: SharedCounter,
     /// The current term.
-    pub term: Number,
+    pub term: SharedCounter,
     /// So many replicas speak to each other about each batch; 0 where only a leader speaks to the others. Moves with the members.
-    pub replicas: Number,
+    pub replicas: SharedCounter,
     /// The newest committed slot.
-    pub committed: Number,
+    pub committed: SharedCounter,
     /// The newest applied slot.
-    pub applied: Number,
+    pub applied: SharedCounter,
     /// How large the store is, and what it holds; `extent.memory` counts against the bound of memory.
     pub extent: Extent,
     /// The group's feature level as far as this node has applied the log; 0 where it is unknown, as at a native client.
-    pub level: Number,
+    pub level: SharedCounter,
     /// Keys in the store.
-    pub keys: Number,
+    pub keys: SharedCounter,
     /// Those of them that expire.
-    pub expiring: Number,
+    pub expiring: SharedCounter,
     /// What this node knows of the others while it leads.
-    pub followers: Vec<(NodeId, FollowerNumbers)>,
+    pub followers: Vec<(NodeId, FollowerCounters)>,
     /// 1 once the node has loaded its state; before that commands get `-LOADING`.
-    pub loaded: Number,
+    pub loaded: SharedCounter,
     /// 1 once the node is going down: what is asked is answered, nothing more is read.
-    pub drain: Number,
+    pub drain: SharedCounter,
     /// Bit `n` is set while this node has no link to node `n`.
-    pub unlinked: Number,
+    pub unlinked: SharedCounter,
     /// Published by `Take`: open connections.
-    pub connections: Number,
+    pub connections: SharedCounter,
     /// Published by `Take`: 1 when it is draining and every connection is answered and closed.
-    pub drained: Number,
+    pub drained: SharedCounter,
 }
 
 /// The node and cluster information that clients can query.
@@ -61,11 +61,11 @@ pub struct View {
     /// Names the cluster.
     pub cluster: u128,
     /// How many times this node has been started (the superblock's generation).
-    pub generation: u64,
+    pub incarnation: u64,
     /// All members, by id.
     pub members: Vec<Member>,
     /// Where members come and go: who is in the group, and how many changes of it have been looked at.
-    pub roster: Option<(Roster, u64)>,
+    pub membership: Option<(SharedMembership, u64)>,
     /// Bound of the store's logical bytes; 0 for none.
     pub memory_max: u64,
     /// The operating system's id of this process.
@@ -106,11 +106,11 @@ impl Member {
 impl View {
     /// Looks whether others are in the group by now.
     pub(crate) fn follow(&mut self) {
-        let Some((roster, seen)) = &mut self.roster else { return };
-        if let Some(roll) = roster.news(seen) {
+        let Some((membership, seen)) = &mut self.membership else { return };
+        if let Some(current) = membership.news(seen) {
             // A witness serves no client.
             let members =
-                roll.membership.members.iter().filter(|m| !roll.membership.witnesses.contains(m.id));
+                current.membership.members.iter().filter(|m| !current.membership.witnesses.contains(m.id));
             self.members = members.map(|member| Member::at(member.id, &member.client)).collect();
         }
     }
@@ -135,9 +135,9 @@ impl View {
     }
     /// The others that this node, while it leads, hears.
     pub(crate) fn followers(&self, now: Instant) -> Vec<Follower<'_>> {
-        let seen = |(node, numbers): &(NodeId, FollowerNumbers)| {
-            let silent = now.since(Instant(numbers.heard.get()));
-            let (matched, restored) = (numbers.matched.get(), numbers.restored.get() == 1);
+        let seen = |(node, counters): &(NodeId, FollowerCounters)| {
+            let silent = now.since(Instant(counters.heard.get()));
+            let (matched, restored) = (counters.matched.get(), counters.restored.get() == 1);
             Some(Follower { member: self.member(*node)?, matched, silent, restored })
         };
         let heard = |follower: &Follower| follower.silent < SILENT_MAX;
@@ -145,10 +145,10 @@ impl View {
     }
     /// The newest slot that a member is known to hold: this node's own, or, while it leads, what it hears of the others.
     pub(crate) fn offset(&self, node: NodeId) -> u64 {
-        let numbers = || self.facts.followers.iter().find(|(id, _)| *id == node);
-        match numbers() {
+        let counters = || self.facts.followers.iter().find(|(id, _)| *id == node);
+        match counters() {
             _ if node == self.node => self.facts.applied.get(),
-            Some((_, numbers)) if self.leads() => numbers.matched.get(),
+            Some((_, counters)) if self.leads() => counters.matched.get(),
             _ => 0,
         }
     }
@@ -162,12 +162,13 @@ impl View {
     pub(crate) fn run_name(&self) -> String {
         let mut named = self.cluster.to_le_bytes().to_vec();
         named.push(self.node.0);
-        named.extend_from_slice(&self.generation.to_le_bytes());
+        named.extend_from_slice(&self.incarnation.to_le_bytes());
         to_hex(&Digest::of(&named).0[..20])
     }
     /// How many other nodes have made durable what is acknowledged: a majority, without the one that says so.
     pub(crate) fn replicas_of_a_write(&self) -> i64 {
-        let voters = self.roster.as_ref().map(|(roster, _)| roster.latest().membership.voters().len());
+        let voters =
+            self.membership.as_ref().map(|(membership, _)| membership.latest().membership.voters().len());
         (voters.unwrap_or(self.members.len()) / 2) as i64
     }
 }

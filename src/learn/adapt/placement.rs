@@ -26,29 +26,29 @@ const RATE_MIN: f32 = 5.0;
 /// Keeps a peer's absurd report out of the sums.
 const LATENCY_MS_MAX: f32 = 60_000.0;
 /// Holt's smoothing factors, and the sum of the damped trend over the next two seconds.
-const LEVEL_WEIGHT: f32 = 0.4;
+const SMOOTHING_WEIGHT: f32 = 0.4;
 const TREND_WEIGHT: f32 = 0.2;
 const HORIZON: f32 = 3.3;
 
 /// The forecast of a rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Forecast {
-    level: f32,
+    smoothed: f32,
     trend: f32,
 }
 
 impl Forecast {
     /// Adds a period's rate. Without `has_trend` the forecast is a moving average.
     pub fn observe(&mut self, rate: f32, has_trend: bool) {
-        let (before, expected) = (self.level, self.level + self.trend);
-        self.level = (expected + LEVEL_WEIGHT * (rate - expected)).max(0.0);
+        let (before, expected) = (self.smoothed, self.smoothed + self.trend);
+        self.smoothed = (expected + SMOOTHING_WEIGHT * (rate - expected)).max(0.0);
         if has_trend {
-            self.trend += TREND_WEIGHT * (self.level - before - self.trend);
+            self.trend += TREND_WEIGHT * (self.smoothed - before - self.trend);
         }
     }
     /// The rate that is expected soon.
     pub fn rate(self) -> f32 {
-        (self.level + HORIZON * self.trend).max(0.0)
+        (self.smoothed + HORIZON * self.trend).max(0.0)
     }
 }
 

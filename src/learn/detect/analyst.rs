@@ -153,7 +153,7 @@ impl Analyst {
         let update = self.federation.tick(self.now.us, &members, &mut *self.detector);
         messages.extend(update.map(|parameters| Message::Update(parameters).encode()));
         self.collect_rows(opinions);
-        self.judge();
+        self.evaluate();
         messages
     }
 
@@ -231,18 +231,19 @@ impl Analyst {
         }
     }
 
-    fn judge(&mut self) {
+    fn evaluate(&mut self) {
         let (matrix, mut suspects) = (Matrix { rows: &self.rows, members: &self.members }, 0);
         let mut verdicts = Vec::new();
         self.scores.clear();
         for node in nodes_of(self.members.nodes) {
-            let (score, verdict) = matrix.judge_node(node);
+            let (score, verdict) = matrix.evaluate_node(node);
             self.scores.push((node, score));
             suspects |= u64::from(verdict.is_some()) << node;
             verdicts.extend(verdict.map(|verdict| (Subject::Node(node), verdict)));
         }
-        verdicts
-            .extend(matrix.judge_links(suspects).into_iter().map(|(ends, one)| (Subject::Link(ends), one)));
+        verdicts.extend(
+            matrix.evaluate_links(suspects).into_iter().map(|(ends, one)| (Subject::Link(ends), one)),
+        );
         let mut before = std::mem::take(&mut self.cases);
         for (subject, verdict) in verdicts {
             let (cause, since) = (verdict.cause, self.now.clock_ms);

@@ -112,9 +112,9 @@ fn generate(random: &mut Random) -> (Series, bool) {
             series[start..].iter_mut().filter(|_| random.chance(share)).for_each(|value| *value += height);
         }
         _ => {
-            let (slope, level) = (random.between(0.03, 0.3), random.between(1.0, 2.0 * NORMAL_MAX));
+            let (slope, peak) = (random.between(0.03, 0.3), random.between(1.0, 2.0 * NORMAL_MAX));
             for (at, value) in series.iter_mut().enumerate() {
-                *value += (level + slope * (at as f32 - WINDOW as f32)).max(0.0);
+                *value += (peak + slope * (at as f32 - WINDOW as f32)).max(0.0);
             }
         }
     }

@@ -11,7 +11,7 @@ use quorate_core::base::SortedMap;
 const RISE_MAX: f32 = 4.0;
 const LIMIT: f32 = 23.0;
 /// The sum falls slowly at first, so that an intermittent fault adds up, and fast after this many normal values in a row.
-const PATIENCE: u8 = 8;
+const SLOW_DECAY_STEPS: u8 = 8;
 const FALL_SLOW: f32 = 0.75;
 const FALL_FAST: f32 = 4.0;
 
@@ -26,7 +26,7 @@ impl Sum {
     /// Adds a z-score, and returns the score.
     fn add(&mut self, evidence: f32) -> f32 {
         self.normal = if evidence <= NORMAL_MAX { self.normal.saturating_add(1) } else { 0 };
-        let step = if PATIENCE < self.normal {
+        let step = if SLOW_DECAY_STEPS < self.normal {
             -FALL_FAST
         } else {
             (evidence - NORMAL_MAX).clamp(-FALL_SLOW, RISE_MAX)

@@ -7,7 +7,7 @@ use quorate_core::base::Arrange;
 /// `name` gives the id of the node at a position.
 pub(super) fn node(verdict: &Verdict, cause: Cause, name: &dyn Fn(u8) -> u32) -> String {
     let what = match (cause, typical(verdict, cause)) {
-        (Cause::Partitioned, _) => "it answers some nodes, but not a quorum of observers".to_string(),
+        (Cause::Split, _) => "it answers some nodes, but not a quorum of observers".to_string(),
         (_, Some(opinion)) => measurement(&opinion),
         (_, None) => return String::new(),
     };
@@ -33,7 +33,7 @@ fn measurement(&Opinion { cause, value, usual, is_forecast, .. }: &Opinion) -> S
     let (now, before) = (duration(value.abs()), duration(usual));
     let trend = if is_forecast { ", and are forecast to get slower" } else { "" };
     match cause {
-        Cause::Unreachable | Cause::Partitioned => format!("probes have had no answer for {now}"),
+        Cause::Unreachable | Cause::Split => format!("probes have had no answer for {now}"),
         Cause::Violations => {
             "messages keep breaking the protocol's rules, which quorate_faults_total counts".into()
         }

@@ -92,7 +92,7 @@ struct History {
 }
 
 /// A feature's value now, and its baseline if it has one.
-type Level = Option<(f32, Option<(f32, f32)>)>;
+type ValueAndBaseline = Option<(f32, Option<(f32, f32)>)>;
 
 #[derive(Default)]
 pub(super) struct Features {
@@ -150,33 +150,36 @@ impl Features {
 
 /// The median of `measure` over all levels but the one at `index`.
 fn of_others(
-    levels: &[Level],
+    observations: &[ValueAndBaseline],
     index: usize,
     measure: impl Fn(f32, Option<f32>) -> Option<f32>,
 ) -> Option<f32> {
-    let others =
-        levels.iter().enumerate().filter(|(other, _)| *other != index).filter_map(|(_, level)| *level);
+    let others = observations
+        .iter()
+        .enumerate()
+        .filter(|(other, _)| *other != index)
+        .filter_map(|(_, observation)| *observation);
     let mut values: Vec<f32> =
         others.filter_map(|(value, summary)| measure(value, summary.map(|(usual, _)| usual))).collect();
     median(&mut values)
 }
 
-fn latency(levels: &[Level], index: usize, lateness_ms: f32) -> Option<Reading> {
-    let (value, summary) = levels[index]?;
+fn latency(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) -> Option<Reading> {
+    let (value, summary) = observations[index]?;
     let (usual, spread) = summary?;
-    let shared = of_others(levels, index, |value, usual| Some(value - usual?)).unwrap_or(0.0).max(0.0);
+    let shared = of_others(observations, index, |value, usual| Some(value - usual?)).unwrap_or(0.0).max(0.0);
     let spread = spread.max(0.12 * usual).max(LATENCY_SPREAD_MS_MIN + 2.0 * lateness_ms).max(0.5 * shared);
     Some(Reading { evidence: (value - usual - shared) / spread, value, usual })
 }
 
-fn disk(levels: &[Level], index: usize, lateness_ms: f32) -> Option<Reading> {
-    let (value, summary) = levels[index]?;
-    let others = of_others(levels, index, |value, _| Some(value))?;
+fn disk(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) -> Option<Reading> {
+    let (value, summary) = observations[index]?;
+    let others = of_others(observations, index, |value, _| Some(value))?;
     let limit = SMALL_DISK_MS.max(SMALL_DISK_FACTOR * others);
     let (usual, spread) = summary.filter(|(usual, _)| *usual < limit).unwrap_or((limit, 0.0));
     // Load adds to the time of a fast disk, and multiplies that of a slow one.
-    let added = of_others(levels, index, |value, usual| Some(value - usual?)).unwrap_or(0.0);
-    let factor = of_others(levels, index, |value, usual| Some(value / usual?.max(0.01))).unwrap_or(1.0);
+    let added = of_others(observations, index, |value, usual| Some(value - usual?)).unwrap_or(0.0);
+    let factor = of_others(observations, index, |value, usual| Some(value / usual?.max(0.01))).unwrap_or(1.0);
     let expected = usual.max(usual + added).max(usual * factor).min(limit);
     let spread = spread.max(0.4 * expected).max(DISK_SPREAD_MS_MIN + 2.0 * lateness_ms);
     let usual = if usual < limit { usual } else { others };

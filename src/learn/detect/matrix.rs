@@ -45,7 +45,7 @@ impl Matrix<'_> {
     }
 
     /// The combined score of a node, and the verdict if that is a suspicion.
-    pub fn judge_node(&self, node: u8) -> (f32, Option<Verdict>) {
+    pub fn evaluate_node(&self, node: u8) -> (f32, Option<Verdict>) {
         let mut column: Vec<_> = self.column(node).filter(|(_, opinion)| 0.0 < opinion.score).collect();
         column.arrange_by(|a, b| b.1.score.total_cmp(&a.1.score));
         let score = column.get(self.members.faulty).map_or(0.0, |(_, opinion)| opinion.score);
@@ -59,7 +59,7 @@ impl Matrix<'_> {
                 observer.is_some() && one.cause != Cause::Unreachable
             };
             let is_reached = self.members.byzantine < self.column(node).filter(reaches).count();
-            if is_reached { Cause::Partitioned } else { Cause::Unreachable }
+            if is_reached { Cause::Split } else { Cause::Unreachable }
         } else {
             // `max_by_key` returns the last of equals.
             let others = Cause::ALL.into_iter().skip(1).rev();
@@ -69,7 +69,7 @@ impl Matrix<'_> {
     }
 
     /// The accused links between nodes that are not in `suspects`, each with its lower end first.
-    pub fn judge_links(&self, suspects: u64) -> Vec<([u8; 2], Verdict)> {
+    pub fn evaluate_links(&self, suspects: u64) -> Vec<([u8; 2], Verdict)> {
         let (candidates, mut links) = (self.members.nodes & !suspects, Vec::<([u8; 2], Verdict)>::new());
         for node in nodes_of(candidates) {
             let accusations =

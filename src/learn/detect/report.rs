@@ -11,7 +11,7 @@ pub enum Cause {
     /// Probes get no answer.
     Unreachable,
     /// A quorum of observers gets no answer from a node, but others do.
-    Partitioned,
+    Split,
     /// Messages break the protocol's rules.
     Violations,
     /// The connection is lost again and again.
@@ -38,7 +38,7 @@ impl Cause {
     /// Every cause.
     pub const ALL: [Cause; 12] = [
         Cause::Unreachable,
-        Cause::Partitioned,
+        Cause::Split,
         Cause::Violations,
         Cause::Flapping,
         Cause::SlowResponse,
@@ -55,7 +55,7 @@ impl Cause {
     pub fn name(self) -> &'static str {
         match self {
             Cause::Unreachable => "unreachable",
-            Cause::Partitioned => "partitioned",
+            Cause::Split => "partitioned",
             Cause::Violations => "protocol-violations",
             Cause::Flapping => "flapping",
             Cause::SlowResponse => "slow-response",

@@ -85,13 +85,14 @@ fn a_probe_measures_the_round_trip_the_clock_and_the_disk() {
 fn f_observers_neither_accuse_nor_acquit() {
     for (count, faulty) in [(4, 1), (7, 2)] {
         let members = members(count, faulty, faulty);
-        for liars in (0..1u64 << count).map(|set| set << 1).filter(|set| set.count_ones() as usize <= faulty)
+        for byzantine in
+            (0..1u64 << count).map(|set| set << 1).filter(|set| set.count_ones() as usize <= faulty)
         {
-            let accusing = rows(count, Cause::Unreachable, |observer, _| contains(liars, observer));
-            let acquitting = rows(count, Cause::Unreachable, |observer, _| !contains(liars, observer));
+            let accusing = rows(count, Cause::Unreachable, |observer, _| contains(byzantine, observer));
+            let acquitting = rows(count, Cause::Unreachable, |observer, _| !contains(byzantine, observer));
             for node in 1..=count {
-                assert_eq!(Matrix { rows: &accusing, members: &members }.judge_node(node), (0.0, None));
-                let verdict = Matrix { rows: &acquitting, members: &members }.judge_node(node).1;
+                assert_eq!(Matrix { rows: &accusing, members: &members }.evaluate_node(node), (0.0, None));
+                let verdict = Matrix { rows: &acquitting, members: &members }.evaluate_node(node).1;
                 assert_eq!(verdict.map(|verdict| verdict.cause), Some(Cause::Unreachable));
             }
         }
@@ -103,12 +104,12 @@ fn the_matrix_tells_a_link_from_a_node() {
     let members = members(5, 2, 0);
     let link = rows(5, Cause::Unreachable, |observer, node| observer * node == 8);
     let matrix = Matrix { rows: &link, members: &members };
-    assert!((1..=5).all(|node| matrix.judge_node(node).1.is_none()));
-    assert_eq!(matrix.judge_links(0).iter().map(|(ends, _)| *ends).collect::<Vec<_>>(), [[2, 4]]);
-    assert_eq!(matrix.judge_links(1 << 4), []);
-    let partition = rows(5, Cause::Unreachable, |observer, node| node == 5 && observer != 1);
-    let verdict = Matrix { rows: &partition, members: &members }.judge_node(5).1.unwrap();
-    assert_eq!(verdict.cause, Cause::Partitioned);
+    assert!((1..=5).all(|node| matrix.evaluate_node(node).1.is_none()));
+    assert_eq!(matrix.evaluate_links(0).iter().map(|(ends, _)| *ends).collect::<Vec<_>>(), [[2, 4]]);
+    assert_eq!(matrix.evaluate_links(1 << 4), []);
+    let split = rows(5, Cause::Unreachable, |observer, node| node == 5 && observer != 1);
+    let verdict = Matrix { rows: &split, members: &members }.evaluate_node(5).1.unwrap();
+    assert_eq!(verdict.cause, Cause::Split);
 }
 
 /// Node 1 of three. Node 3 always has the same opinion of node 2 as node 1 has.

@@ -51,7 +51,7 @@ impl Graph {
     }
 
     /// The highest layer that has the row.
-    pub fn level(row: u32) -> usize {
+    pub fn top_layer(row: u32) -> usize {
         let index = |layer: usize| row >> (LAYER_BITS * layer);
         (1..LAYERS).take_while(|layer| below(*layer, index(*layer)) == index(layer - 1)).count()
     }
@@ -116,13 +116,13 @@ impl Graph {
 
     /// Links a row with its nearest neighbours. It may be in the graph already, as long as that is not empty.
     pub(super) fn insert(&self, rows: &Rows, row: u32, is_new: bool) {
-        let (level, mut target) = (Graph::level(row), Target::default());
+        let (top_layer, mut target) = (Graph::top_layer(row), Target::default());
         target.set(rows.codes.get(row).expect("a row has a code"));
         if is_new {
-            (0..=level).for_each(|layer| self.set_links(layer, row, &[]));
+            (0..=top_layer).for_each(|layer| self.set_links(layer, row, &[]));
         }
         let Err(entry) = self.shared.entry.compare_exchange(NONE, row, Relaxed, Relaxed) else { return };
-        let (mut walk, top) = (Walk::new(self, rows, &target), level.min(Graph::level(entry)));
+        let (mut walk, top) = (Walk::new(self, rows, &target), top_layer.min(Graph::top_layer(entry)));
         let mut entries = Vec::from_iter(walk.descend(entry, top));
         // A row becomes reachable only when all its lists are there.
         let mut chosen = Vec::new();
@@ -140,7 +140,7 @@ impl Graph {
         for (layer, neighbours) in chosen.into_iter().rev() {
             neighbours.into_iter().for_each(|neighbour| self.link(rows, layer, neighbour, row));
         }
-        let raise = |entry| (Graph::level(entry) < level).then_some(row);
+        let raise = |entry| (Graph::top_layer(entry) < top_layer).then_some(row);
         _ = self.shared.entry.try_update(Relaxed, Relaxed, raise);
     }
 
@@ -163,7 +163,7 @@ impl Graph {
     /// Replaces a row's links to deleted rows by links to their neighbours, as in FreshDiskANN (Singh et al., 2021).
     pub(super) fn repair(&self, rows: &Rows, row: u32) {
         let is_live = |link: &u32| rows.owner(*link).is_some();
-        for layer in 0..=Graph::level(row) {
+        for layer in 0..=Graph::top_layer(row) {
             let guard = lock(&self.shared.locks[row as usize % LOCKS]);
             let (kept, deleted): (Vec<u32>, Vec<u32>) = self.links(layer, row).partition(is_live);
             if deleted.is_empty() {

@@ -9,7 +9,7 @@
 use crate::aggregate::simd::InstructionSet;
 use crate::distance::Metric;
 
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 /// No distance between vectors with values up to this overflows.
 const MAGNITUDE_MAX: f64 = 1e15;
 /// Covers underflow.
@@ -28,7 +28,7 @@ pub struct Quantizer {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Head {
+struct Header {
     scale: f32,
     /// Of the rounded vector.
     length: f32,
@@ -36,31 +36,31 @@ struct Head {
     error: f32,
 }
 
-impl Head {
+impl Header {
     #[inline]
-    fn of(code: &[u8]) -> (Head, &[u8]) {
-        let (head, values) = code.split_first_chunk::<HEAD_BYTES>().expect("a code has a head");
-        let [scale, length, error] = pulp::cast(*head);
-        (Head { scale, length, error }, values)
+    fn of(code: &[u8]) -> (Header, &[u8]) {
+        let (header, values) = code.split_first_chunk::<HEADER_BYTES>().expect("a code has a head");
+        let [scale, length, error] = pulp::cast(*header);
+        (Header { scale, length, error }, values)
     }
 }
 
 /// A vector that is compared with many codes.
 #[derive(Default)]
 pub struct Target {
-    head: Head,
+    header: Header,
     values: Vec<i16>,
 }
 
 impl Target {
     /// Whether its distances can be estimated.
     pub fn is_bounded(&self) -> bool {
-        self.head.error.is_finite()
+        self.header.error.is_finite()
     }
 
     pub(super) fn set(&mut self, code: &[u8]) {
-        let (head, values) = Head::of(code);
-        self.head = head;
+        let (header, values) = Header::of(code);
+        self.header = header;
         self.values.clear();
         self.values.extend(values.iter().map(|value| i16::from(*value as i8)));
     }
@@ -75,14 +75,14 @@ impl Quantizer {
 
     /// The length of a code.
     pub fn code_bytes(self) -> usize {
-        HEAD_BYTES + self.dimensions
+        HEADER_BYTES + self.dimensions
     }
 
     /// Under `Metric::Cosine`, the vector must have been normalised.
     pub fn encode(self, vector: Vec<f64>) -> Vec<u8> {
-        let Target { head, values } = self.round(vector, i8::MAX.into());
-        let head = [head.scale, head.length, head.error].into_iter().flat_map(f32::to_le_bytes);
-        head.chain(values.iter().map(|value| *value as u8)).collect()
+        let Target { header, values } = self.round(vector, i8::MAX.into());
+        let header = [header.scale, header.length, header.error].into_iter().flat_map(f32::to_le_bytes);
+        header.chain(values.iter().map(|value| *value as u8)).collect()
     }
 
     /// Like `encode`, with as many bits as a sum of products has room for.
@@ -92,13 +92,13 @@ impl Quantizer {
 
     /// Whether the distances of a code can be estimated.
     pub fn is_bounded(code: &[u8]) -> bool {
-        Head::of(code).0.error.is_finite()
+        Header::of(code).0.error.is_finite()
     }
 
     fn round(self, mut vector: Vec<f64>, steps: f64) -> Target {
         assert_eq!(vector.len(), self.dimensions);
         let zeros = |length, error| Target {
-            head: Head { scale: 0.0, length, error },
+            header: Header { scale: 0.0, length, error },
             values: vec![0; self.dimensions],
         };
         let squared = dot_f64(&vector, &vector);
@@ -129,8 +129,8 @@ impl Quantizer {
                     .for_each(|(value, rounded)| *value -= step * f64::from(*rounded));
                 let error =
                     dot_f64(&vector, &vector).sqrt() * (1.0 + ROUNDING) + 1e-12 * squared.sqrt() + TINY;
-                target.head =
-                    Head { scale, length: (step * (squares as f64).sqrt()) as f32, error: error as f32 };
+                target.header =
+                    Header { scale, length: (step * (squares as f64).sqrt()) as f32, error: error as f32 };
             },
         );
         target
@@ -138,8 +138,8 @@ impl Quantizer {
 
     /// The inner product of the rounded vectors, and the code's head.
     #[inline(always)]
-    fn product(self, target: &Target, code: &[u8]) -> (f64, Head) {
-        let (head, values) = Head::of(code);
+    fn product(self, target: &Target, code: &[u8]) -> (f64, Header) {
+        let (header, values) = Header::of(code);
         let sum = match self.instructions {
             InstructionSet::Portable => dot(&target.values, values),
             #[cfg(target_arch = "x86_64")]
@@ -147,14 +147,15 @@ impl Quantizer {
             #[cfg(target_arch = "x86_64")]
             InstructionSet::Avx512(simd) => dot_avx512(simd, &target.values, values),
         };
-        (f64::from(sum) * f64::from(head.scale) * f64::from(target.head.scale), head)
+        (f64::from(sum) * f64::from(header.scale) * f64::from(target.header.scale), header)
     }
 
     /// The distance between the rounded vectors.
     #[inline]
     pub(super) fn estimate(self, target: &Target, code: &[u8]) -> f32 {
-        let (product, head) = self.product(target, code);
-        let squared = f64::from(head.length).powi(2) + f64::from(target.head.length).powi(2) - 2.0 * product;
+        let (product, header) = self.product(target, code);
+        let squared =
+            f64::from(header.length).powi(2) + f64::from(target.header.length).powi(2) - 2.0 * product;
         (match self.metric {
             Metric::L2 => squared,
             Metric::InnerProduct => 1.0 - product,
@@ -164,7 +165,7 @@ impl Quantizer {
 
     /// Whether a code is so near that its rounding decides the estimate.
     pub(super) fn is_blurred(self, estimate: f32, code: &[u8]) -> bool {
-        self.metric != Metric::InnerProduct && estimate < 16.0 * Head::of(code).0.error.powi(2)
+        self.metric != Metric::InnerProduct && estimate < 16.0 * Header::of(code).0.error.powi(2)
     }
 
     /// The share of the bound that an error hardly ever exceeds, because its parts have random signs.
@@ -187,7 +188,7 @@ impl Quantizer {
         (limit, share): (f64, f64),
         mut visit: impl FnMut(u32, [f64; 2]),
     ) {
-        let (a, a_error) = (f64::from(target.head.length), f64::from(target.head.error));
+        let (a, a_error) = (f64::from(target.header.length), f64::from(target.header.error));
         // The limit as a Euclidean distance, so that excluding a code takes no square root. The margins exceed those of `bounds_of`.
         let radius = match self.metric {
             Metric::L2 => ((limit + 2.0 * TINY) / (1.0 - self.summing())).max(0.0).sqrt(),
@@ -200,11 +201,11 @@ impl Quantizer {
             #[inline(always)]
             || {
                 for (number, code) in codes {
-                    let (product, head) = self.product(target, code);
-                    let (b, reach) = (f64::from(head.length), radius + a_error + f64::from(head.error));
+                    let (product, header) = self.product(target, code);
+                    let (b, reach) = (f64::from(header.length), radius + a_error + f64::from(header.error));
                     let squared = a * a + b * b - 2.0 * product - ROUNDING * (a + b) * (a + b);
                     if squared <= reach * reach * (1.0 + ROUNDING) {
-                        visit(number, self.bounds_of((product, head), target, share));
+                        visit(number, self.bounds_of((product, header), target, share));
                     }
                 }
             },
@@ -218,9 +219,9 @@ impl Quantizer {
     }
 
     #[inline(always)]
-    fn bounds_of(self, (product, head): (f64, Head), target: &Target, share: f64) -> [f64; 2] {
-        let [a, b] = [f64::from(target.head.length), f64::from(head.length)];
-        let [a_error, b_error] = [f64::from(target.head.error), f64::from(head.error)];
+    fn bounds_of(self, (product, header): (f64, Header), target: &Target, share: f64) -> [f64; 2] {
+        let [a, b] = [f64::from(target.header.length), f64::from(header.length)];
+        let [a_error, b_error] = [f64::from(target.header.error), f64::from(header.error)];
         if !(a_error + b_error).is_finite() {
             return [f64::NEG_INFINITY, f64::INFINITY];
         }

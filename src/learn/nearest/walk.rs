@@ -142,7 +142,7 @@ impl<'a> Walk<'a> {
     /// Walks greedily through the layers above `layer`.
     pub fn descend(&mut self, entry: u32, layer: usize) -> Option<Near> {
         let (graph, mut best) = (self.graph, self.near(entry)?);
-        for layer in (layer + 1..=Graph::level(entry)).rev() {
+        for layer in (layer + 1..=Graph::top_layer(entry)).rev() {
             loop {
                 graph.links(layer, best.row()).for_each(|row| self.rows.prefetch(row));
                 match graph.links(layer, best.row()).filter_map(|row| self.near(row)).min() {

@@ -18,7 +18,7 @@ pub(super) enum Listener {
 impl Listener {
     pub fn bind(address: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
         if backend::is_epoll() {
-            let listener = bind_retry::patiently(|| TcpListener::bind(address))?;
+            let listener = bind_retry::with_retries(|| TcpListener::bind(address))?;
             return listener
                 .local_addr()
                 .and_then(|bound| Ok((Listener::Epoll(Async::new(listener)?), bound)));

@@ -29,7 +29,7 @@ pub(super) async fn serve(context: Rc<Context>) {
 }
 
 async fn answer(context: Rc<Context>, from: NodeId, id: calls::Id, request: Request) {
-    let now = &context.roster.latest().membership;
+    let now = &context.membership.latest().membership;
     let sender = now.nodes().contains(from).then(|| now.id_at(from).get());
     let response = match table::find(&request).map(|route| permitted(route, &request, sender)) {
         Ok(Some(Handler::Call(answer))) => answer(&context, &request).await,

@@ -14,7 +14,7 @@ use quorate_runtime::http::message::{
     self, ANY_BODY_BYTES_MAX, HEAD_BYTES_MAX, Malformed, Method, Request, Response,
 };
 use quorate_runtime::io::driver::Doorbell;
-use quorate_runtime::io::unauthenticated::Strangers;
+use quorate_runtime::io::unauthenticated::Unauthenticated;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_runtime::tls::{HANDSHAKE_RECORD, certificate_refusal};
 use std::cell::RefCell;
@@ -85,7 +85,7 @@ struct Server {
     counts: Arc<Counts>,
     guard: Guard,
     /// The connections that have shown no token. Ringing its bell ends one.
-    strangers: RefCell<Strangers<Bell>>,
+    unauthenticated: RefCell<Unauthenticated<Bell>>,
 }
 
 /// Accepts for ever. At the limit, a new connection displaces one that has shown no token.
@@ -96,7 +96,7 @@ pub(super) async fn serve(
     limits: Limits,
     guard: Guard,
 ) {
-    let server = Rc::new(Server { context, counts, guard, strangers: RefCell::default() });
+    let server = Rc::new(Server { context, counts, guard, unauthenticated: RefCell::default() });
     for id in 0u64..=u64::MAX {
         // Connections that were displaced end now, and those that were accepted get to read their request.
         env::yield_now().await;
@@ -108,7 +108,7 @@ pub(super) async fn serve(
         let open = server.counts.connections.load(Ordering::Relaxed) as usize;
         if limits.connections_max <= open {
             server.counts.turned_away.fetch_add(1, Ordering::Relaxed);
-            let victim = server.strangers.borrow_mut().evict();
+            let victim = server.unauthenticated.borrow_mut().evict();
             let Some((_, bell)) = victim else {
                 // The answer fits the socket's buffer; one that does not take it at once gets none.
                 let body = format!("too many connections; the limit is {}\n", limits.connections_max);
@@ -124,7 +124,7 @@ pub(super) async fn serve(
         let is_crowded = limits.connections_max / 2 <= open;
         let idle_wait = if is_crowded { limits.idle_wait.min(CROWDED_WAIT) } else { limits.idle_wait };
         let bell = Bell::new();
-        server.strangers.borrow_mut().insert(id, &peer, bell.clone());
+        server.unauthenticated.borrow_mut().insert(id, &peer, bell.clone());
         server.counts.connections.fetch_add(1, Ordering::Relaxed);
         let place = Place { server: server.clone(), id };
         env::detach(async move {
@@ -141,7 +141,12 @@ pub struct Endpoint(Rc<Server>);
 
 impl Endpoint {
     pub(crate) fn new(context: Rc<Context>, counts: Arc<Counts>) -> Endpoint {
-        Endpoint(Rc::new(Server { context, counts, guard: Guard::default(), strangers: RefCell::default() }))
+        Endpoint(Rc::new(Server {
+            context,
+            counts,
+            guard: Guard::default(),
+            unauthenticated: RefCell::default(),
+        }))
     }
 
     /// Serves a connection on which `request` has arrived.
@@ -186,7 +191,7 @@ struct Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.server.strangers.borrow_mut().remove(self.id);
+        self.server.unauthenticated.borrow_mut().remove(self.id);
         self.server.counts.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -224,7 +229,7 @@ async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io
 
 /// Answers one connection's requests, one after another.
 async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io::Result<()> {
-    let Server { context, counts, guard, strangers } = &*place.server;
+    let Server { context, counts, guard, unauthenticated } = &*place.server;
     let mut bytes = Vec::new();
     loop {
         let request = match take_request(stream, &mut bytes, limits).await? {
@@ -242,7 +247,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
         let is_admin = check_admin_token(context, &request).is_ok()
             || shows_operator_token(context, &request) == Some(true);
         if is_admin || guard.knows(&request) {
-            strangers.borrow_mut().remove(place.id);
+            unauthenticated.borrow_mut().remove(place.id);
         }
         let groups = context.probe.groups().map(|access| access.directory.latest());
         let catalog = groups.filter(|_| request.path == "/catalog").map(|groups| groups.catalog.clone());
@@ -328,8 +333,8 @@ async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<
 /// Reads what is there, at most a chunk. `bytes` stays bounded: it grows only while a request is not whole.
 async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let mut chunk = [0; 4096];
-    let room = (HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX).saturating_sub(bytes.len());
-    let want = chunk.len().min(room);
+    let space = (HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX).saturating_sub(bytes.len());
+    let want = chunk.len().min(space);
     let count = stream.read(&mut chunk[..want]).await?;
     bytes.extend_from_slice(&chunk[..count]);
     Ok(count)

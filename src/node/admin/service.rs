@@ -5,12 +5,12 @@ use super::listener::Listener;
 use super::server::{Counts, Limits, serve};
 use crate::context::Context;
 use crate::control::backup::continuous;
-use crate::control::partition::{former_nodes, removal};
+use crate::control::network_split::{former_nodes, removal};
 use crate::control::{detection, leader_regions};
 use crate::error::ServiceError;
 use crate::events::{Event, EventSink};
-use crate::snapshots::Keeper;
-use crate::status::snapshot_requests::KeeperBell;
+use crate::snapshots::SnapshotManager;
+use crate::status::snapshot_requests::ManagerBell;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
@@ -95,13 +95,13 @@ impl Service {
     pub(crate) fn start(
         options: ServiceOptions,
         context: Context,
-        keeper: Option<Keeper>,
+        manager: Option<SnapshotManager>,
         events: EventSink,
     ) -> Result<Service, ServiceError> {
         Service::start_for_shards(
             Some((options, Guard::default())),
             context,
-            keeper.into_iter().collect(),
+            manager.into_iter().collect(),
             events,
         )
     }
@@ -110,7 +110,7 @@ impl Service {
     pub(crate) fn start_for_shards(
         options: Option<(ServiceOptions, Guard)>,
         context: Context,
-        keepers: Vec<Keeper>,
+        managers: Vec<SnapshotManager>,
         events: EventSink,
     ) -> Result<Service, ServiceError> {
         let stop = Arc::new(Stop::default());
@@ -118,7 +118,7 @@ impl Service {
         let of_thread = stop.clone();
         let thread = std::thread::Builder::new()
             .name("service".into())
-            .spawn(move || run(options, context, keepers, events, &of_thread, &started))
+            .spawn(move || run(options, context, managers, events, &of_thread, &started))
             .map_err(|error| ServiceError::Other(error.to_string()))?;
         match listening.recv() {
             Ok(Ok(address)) => Ok(Service { address, stop, thread: Some(thread) }),
@@ -154,7 +154,7 @@ impl Service {
 fn run(
     options: Option<(ServiceOptions, Guard)>,
     mut context: Context,
-    keepers: Vec<Keeper>,
+    managers: Vec<SnapshotManager>,
     events: EventSink,
     stop: &Stop,
     started: &mpsc::Sender<Result<SocketAddr, ServiceError>>,
@@ -176,7 +176,7 @@ fn run(
             Err(error) => return drop(started.send(Err(error))),
         };
         let address = address.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
-        let (context, counts) = start_tasks(context, keepers, events, endpoint.is_some());
+        let (context, counts) = start_tasks(context, managers, events, endpoint.is_some());
         let is_embedded = endpoint.is_none();
         if let Some((listener, limits, guard)) = endpoint {
             env::detach(super::console::record_history(context.clone()));
@@ -214,17 +214,17 @@ fn run(
 /// Starts every task of the admin thread but the listener.
 pub(crate) fn start_tasks(
     mut context: Context,
-    keepers: Vec<Keeper>,
+    managers: Vec<SnapshotManager>,
     events: EventSink,
     has_endpoint: bool,
 ) -> (Rc<Context>, Arc<Counts>) {
     let counts = Arc::new(Counts::default());
     context.own.push(counts.clone());
     context.own.push(Arc::new(EventCounts(events.clone())));
-    let bells = keepers.iter().map(Keeper::bell).collect();
-    for keeper in keepers {
-        context.own.push(keeper.counts());
-        env::detach(keeper.run());
+    let bells = managers.iter().map(SnapshotManager::bell).collect();
+    for manager in managers {
+        context.own.push(manager.counts());
+        env::detach(manager.run());
     }
     // An embedded node has no endpoint to show its suspicions.
     let detection = has_endpoint.then(|| detection::Driver::new(&mut context, &events)).flatten();
@@ -242,7 +242,7 @@ pub(crate) fn start_tasks(
 }
 
 /// Once a second: notes heartbeats, so that `/livez` judges by what was seen, and tells of cores that have become still.
-async fn watch(context: Rc<Context>, keepers: Vec<KeeperBell>, events: EventSink) {
+async fn watch(context: Rc<Context>, manager_bells: Vec<ManagerBell>, events: EventSink) {
     let mut known = Vec::new();
     loop {
         env::sleep(WATCH_PAUSE).await;
@@ -258,7 +258,7 @@ async fn watch(context: Rc<Context>, keepers: Vec<KeeperBell>, events: EventSink
         }
         known = stalled.into_iter().map(|(core, _)| core).collect();
         // A ring that got lost on the way would otherwise leave a snapshot lying for ever.
-        keepers.iter().for_each(Doorbell::ring);
+        manager_bells.iter().for_each(Doorbell::ring);
     }
 }
 

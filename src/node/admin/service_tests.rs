@@ -11,14 +11,14 @@ use crate::status::{Client, Facts, Status};
 use crate::sync::bell::Give;
 use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey, VerifyingKey};
-use quorate_core::wire::members::{Amendment, Member, Membership, Signed};
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
+use quorate_core::wire::members::{Member, Membership, ReconfigRequest, Signed};
 use quorate_core::wire::pbft::Vote;
-use quorate_core::wire::roster::{Roll, Roster};
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::message::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::scratch::Scratch;
-use quorate_runtime::meter::{Board, Figures, Report};
+use quorate_runtime::meter::{Figures, MetricsBoard, Report};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -49,10 +49,10 @@ impl Probe for Oracle {
     }
 }
 
-struct House {
+struct Fixture {
     service: Service,
     status: Arc<Status>,
-    board: Arc<Board>,
+    board: Arc<MetricsBoard>,
     oracle: Arc<Oracle>,
     _scratch: Scratch,
 }
@@ -78,9 +78,9 @@ fn membership() -> Membership {
     Membership { epoch: 6, retired: [NodeId(9)].into_iter().collect(), members, ..Membership::default() }
 }
 
-fn roster() -> Roster {
+fn shared_membership() -> SharedMembership {
     let base = Vote { slot: Slot(512), digest: Digest([3; 32]) };
-    Roster::new(Roll::new(membership(), base, 8, 4))
+    SharedMembership::new(CurrentMembership::new(membership(), base, 8, 4))
 }
 
 struct Maker;
@@ -90,12 +90,17 @@ impl KeyMaker for Maker {
     }
 }
 
-fn context(status: &Arc<Status>, board: &Arc<Board>, oracle: &Arc<Oracle>, token: Option<Token>) -> Context {
+fn context(
+    status: &Arc<Status>,
+    board: &Arc<MetricsBoard>,
+    oracle: &Arc<Oracle>,
+    token: Option<Token>,
+) -> Context {
     Context {
         status: status.clone(),
         board: board.clone(),
         probe: oracle.clone(),
-        roster: roster(),
+        membership: shared_membership(),
         keys: Arc::new(Maker),
         token,
         applied_lag_max: 10,
@@ -104,22 +109,22 @@ fn context(status: &Arc<Status>, board: &Arc<Board>, oracle: &Arc<Oracle>, token
     }
 }
 
-fn house(limits: Limits) -> House {
+fn fixture(limits: Limits) -> Fixture {
     let scratch = Scratch::new("service");
     let path = scratch.path().join("token");
     std::fs::write(&path, TOKEN).unwrap();
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let status = Arc::new(Status::new(1, Duration::from_secs(3600), facts()));
-    let (board, oracle) = (Arc::new(Board::new(1)), Arc::new(Oracle::default()));
+    let (board, oracle) = (Arc::new(MetricsBoard::new(1)), Arc::new(Oracle::default()));
     *oracle.answer.lock().unwrap() = Some(Ok("answered at slot 100".into()));
     let context = context(&status, &board, &oracle, Some(Token::read(&path).unwrap()));
     let options = ServiceOptions { address: "127.0.0.1:0".parse().unwrap(), limits };
     let (events, _) = EventSink::new();
     let service = Service::start(options, context, None, events).unwrap();
-    House { service, status, board, oracle, _scratch: scratch }
+    Fixture { service, status, board, oracle, _scratch: scratch }
 }
 
-impl House {
+impl Fixture {
     fn client(&self, token: bool) -> Client {
         let path = self._scratch.path().join("token");
         let token = token.then(|| Token::read(&path).unwrap());
@@ -141,11 +146,11 @@ fn raw(address: SocketAddr, bytes: &[u8]) -> String {
 
 #[test]
 fn every_route_answers() {
-    let house = house(Limits::default());
-    let client = house.client(false);
+    let fixture = fixture(Limits::default());
+    let client = fixture.client(false);
     let mut figures = Figures::new(&[("node", "3")]);
     figures.counter("quorate_commands_total", "Commands.", &[], 5);
-    house.board.publish(0, &mut figures);
+    fixture.board.publish(0, &mut figures);
     let metrics = client.get("/metrics").unwrap().body;
     assert!(metrics.contains("quorate_commands_total{node=\"3\"} 5\n"), "{metrics}");
     assert!(metrics.contains("quorate_admin_connections{node=\"3\"} 1\n"), "{metrics}");
@@ -160,15 +165,15 @@ fn every_route_answers() {
         let error = client.get(path).unwrap_err();
         assert!(matches!(&error, ClientError::Refused { status: its, .. } if *its == status), "{error}");
     }
-    let error = house.client(true).post("/metrics").unwrap_err();
+    let error = fixture.client(true).post("/metrics").unwrap_err();
     assert!(matches!(error, ClientError::Refused { status: 405, .. }), "{error}");
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn readiness_names_what_is_missing() {
-    let house = house(Limits::default());
-    let client = house.client(false);
+    let fixture = fixture(Limits::default());
+    let client = fixture.client(false);
     let reply = client.look("/readyz").unwrap();
     assert_eq!((reply.status, reply.body.as_str()), (200, "ready\n"));
     let reply = client.look("/readyz?verbose").unwrap();
@@ -176,68 +181,68 @@ fn readiness_names_what_is_missing() {
                     [+] disk: no error\n[+] read: answered at slot 100\nready\n";
     assert_eq!(reply.body, expected);
 
-    house.status.update(|facts| {
+    fixture.status.update(|facts| {
         facts.commit = 120;
         facts.disk_error = Some("write at 4096: no space".into());
     });
-    *house.oracle.answer.lock().unwrap() = None;
+    *fixture.oracle.answer.lock().unwrap() = None;
     let reply = client.look("/readyz").unwrap();
     let expected = "[-] applied: applied 98 of 120 committed slots, allowed lag 10\n\
                     [-] disk: write at 4096: no space\n[-] read: no answer within 50 ms\nnot ready\n";
     assert_eq!((reply.status, reply.body.as_str()), (503, expected));
-    assert_eq!(house.oracle.kept.lock().unwrap().len(), 1);
+    assert_eq!(fixture.oracle.kept.lock().unwrap().len(), 1);
 
-    house.status.update(|facts| facts.leader = None);
+    fixture.status.update(|facts| facts.leader = None);
     let reply = client.look("/readyz").unwrap();
     assert!(reply.body.starts_with("[-] leader: no leader is known in term 7\n"), "{}", reply.body);
     assert!(reply.body.contains("[-] read: not tried without a leader\n"), "{}", reply.body);
     assert_eq!(client.get("/livez").unwrap().status, 200, "liveness is about the event loops alone");
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn a_leaderless_node_is_ready_when_it_can_read() {
-    let house = house(Limits::default());
-    let client = house.client(false);
-    house.status.update(|facts| (facts.leader, facts.role) = (None, Facts::LEADERLESS_ROLE.into()));
+    let fixture = fixture(Limits::default());
+    let client = fixture.client(false);
+    fixture.status.update(|facts| (facts.leader, facts.role) = (None, Facts::LEADERLESS_ROLE.into()));
     assert_eq!(client.look("/readyz").unwrap().status, 200);
-    *house.oracle.answer.lock().unwrap() = None;
+    *fixture.oracle.answer.lock().unwrap() = None;
     assert!(client.look("/readyz").unwrap().body.starts_with("[-] read: no answer"));
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn what_changes_something_needs_the_token() {
-    let house = house(Limits::default());
+    let fixture = fixture(Limits::default());
     let refused = |client: &Client| match client.post("/leader/transfer?to=2").unwrap_err() {
         ClientError::Refused { status, .. } => status,
         other => panic!("{other}"),
     };
-    assert_eq!(refused(&house.client(false)), 401);
+    assert_eq!(refused(&fixture.client(false)), 401);
     let wrong =
         format!("POST /leader/transfer HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {TOKEN}x\r\n\r\n");
-    assert!(raw(house.service.address(), wrong.as_bytes()).starts_with("HTTP/1.1 401 "));
-    assert!(house.oracle.asked.lock().unwrap().is_empty());
+    assert!(raw(fixture.service.address(), wrong.as_bytes()).starts_with("HTTP/1.1 401 "));
+    assert!(fixture.oracle.asked.lock().unwrap().is_empty());
 
-    let client = house.client(true);
+    let client = fixture.client(true);
     let reply = client.post("/leader/transfer?to=2").unwrap();
     assert_eq!((reply.status, reply.body.contains("answered at slot 100")), (202, true));
     client.post("/leader/transfer").unwrap();
-    let asked = house.oracle.asked.lock().unwrap().clone();
+    let asked = fixture.oracle.asked.lock().unwrap().clone();
     assert_eq!(asked, [Ask::TransferLeader { to: Some(NodeId(2)) }, Ask::TransferLeader { to: None }]);
     for bad in ["to=", "to=0", "to=256", "to=x"] {
         let error = client.post(&format!("/leader/transfer?{bad}")).unwrap_err();
         assert!(matches!(error, ClientError::Refused { status: 400, .. }), "{bad}: {error}");
     }
-    *house.oracle.answer.lock().unwrap() = Some(Err("node 2 is too far behind".into()));
+    *fixture.oracle.answer.lock().unwrap() = Some(Err("node 2 is too far behind".into()));
     assert_eq!(refused(&client), 409);
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn a_connection_carries_many_requests_in_any_pieces() {
-    let house = house(Limits::default());
-    let mut stream = TcpStream::connect(house.service.address()).unwrap();
+    let fixture = fixture(Limits::default());
+    let mut stream = TcpStream::connect(fixture.service.address()).unwrap();
     stream.set_read_timeout(Some(WAIT)).unwrap();
     let body = "x".repeat(BODY_BYTES_MAX);
     let long = format!("POST /metrics HTTP/1.1\r\nHost: a\r\nContent-Length: {BODY_BYTES_MAX}\r\n\r\n{body}");
@@ -250,13 +255,13 @@ fn a_connection_carries_many_requests_in_any_pieces() {
     let statuses: Vec<&str> = out.match_indices("HTTP/1.1 ").map(|(at, _)| &out[at + 9..at + 12]).collect();
     assert_eq!(statuses, ["200", "200", "405", "200"]);
     assert_eq!(out.matches("\r\n\r\nok\n").count(), 2, "HEAD has no body: {out}");
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn hostile_bytes_are_refused_and_the_service_goes_on() {
-    let house = house(Limits::default());
-    let address = house.service.address();
+    let fixture = fixture(Limits::default());
+    let address = fixture.service.address();
     let long = format!("GET /{}", "x".repeat(2 * HEAD_BYTES_MAX));
     let cases: [(&[u8], &str); 7] = [
         (b"*1\r\n$4\r\nPING\r\n", "400"),
@@ -279,18 +284,18 @@ fn hostile_bytes_are_refused_and_the_service_goes_on() {
         let bytes: Vec<u8> = (0..random.below(300)).map(|_| random.next_u64() as u8).collect();
         raw(address, &bytes);
     }
-    assert_eq!(house.client(false).get("/livez").unwrap().body, "ok\n");
-    let metrics = house.client(false).get("/metrics").unwrap().body;
+    assert_eq!(fixture.client(false).get("/livez").unwrap().body, "ok\n");
+    let metrics = fixture.client(false).get("/metrics").unwrap().body;
     assert!(metrics.contains("quorate_admin_malformed_total"));
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint() {
     let quick = Duration::from_millis(100);
     let limits = Limits { connections_max: 2, idle_wait: quick, transfer_wait: quick };
-    let house = house(limits);
-    let address = house.service.address();
+    let fixture = fixture(limits);
+    let address = fixture.service.address();
     let mut slow = TcpStream::connect(address).unwrap();
     slow.set_read_timeout(Some(WAIT)).unwrap();
     slow.write_all(b"GET / HTTP/1.1\r\n").unwrap();
@@ -300,11 +305,11 @@ fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint
     let mut silent = TcpStream::connect(address).unwrap();
     silent.set_read_timeout(Some(WAIT)).unwrap();
     assert_eq!(silent.read(&mut [0; 8]).unwrap(), 0, "an idle connection is closed without a word");
-    house.service.stop();
+    fixture.service.stop();
 
     let limits = Limits { connections_max: 2, ..Limits::default() };
-    let house = self::house(limits);
-    let address = house.service.address();
+    let fixture = self::fixture(limits);
+    let address = fixture.service.address();
     let hold = |token: &str| {
         let mut stream = TcpStream::connect(address).unwrap();
         write!(stream, "GET /livez HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {}\r\n\r\n", token.trim())
@@ -321,45 +326,45 @@ fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint
     }
     assert!(raw(address, b"").starts_with("HTTP/1.1 503 "));
     drop(crowd);
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn members_are_shown_and_changed_by_whoever_has_the_token_and_an_amendment() {
-    let house = house(Limits::default());
+    let fixture = fixture(Limits::default());
     let shown: serde_json::Value =
-        serde_json::from_str(&house.client(false).get("/members").unwrap().body).unwrap();
+        serde_json::from_str(&fixture.client(false).get("/members").unwrap().body).unwrap();
     assert_eq!((&shown["epoch"], &shown["base_slot"]), (&serde_json::json!(6), &serde_json::json!(512)));
     assert_eq!((&shown["members"][0]["admin"], &shown["retired"][0]), (&"h:3".into(), &serde_json::json!(9)));
     let bytes = quorate_core::base::hex::from_hex(shown["membership"].as_str().unwrap()).unwrap();
     assert_eq!(Membership::take(&mut &bytes[..]), Some(membership()));
     let next = Membership { epoch: 7, ..membership() };
-    let amendment =
-        Amendment { cluster: ClusterId::default(), window: 8, checkpoint_every: 4, membership: next };
-    let signed = Signed::new(&amendment, 1, GROUP_ONE, &SigningKey::from_entropy([1; 32])).bytes();
+    let reconfig =
+        ReconfigRequest { cluster: ClusterId::default(), window: 8, checkpoint_every: 4, membership: next };
+    let signed = Signed::new(&reconfig, 1, GROUP_ONE, &SigningKey::from_entropy([1; 32])).bytes();
     for (path, body) in [("/members", &signed[..]), ("/keys/next", &[])] {
-        let refused = house.client(false).post_body(path, body).unwrap_err();
+        let refused = fixture.client(false).post_body(path, body).unwrap_err();
         assert!(matches!(refused, ClientError::Refused { status: 401, .. }), "{refused}");
     }
-    let cut = house.client(true).post_body("/members", &signed[1..]).unwrap_err();
+    let cut = fixture.client(true).post_body("/members", &signed[1..]).unwrap_err();
     assert!(matches!(cut, ClientError::Refused { status: 400, .. }), "{cut}");
-    assert_eq!(house.client(true).post_body("/members", &signed).unwrap().status, 202);
+    assert_eq!(fixture.client(true).post_body("/members", &signed).unwrap().status, 202);
     let batch = Signed::decode(&signed).unwrap();
-    assert_eq!(*house.oracle.asked.lock().unwrap(), [Ask::Amend { batch }]);
-    let keys = house.client(true).post("/keys/next").unwrap().body;
+    assert_eq!(*fixture.oracle.asked.lock().unwrap(), [Ask::ReconfigureSigned { batch }]);
+    let keys = fixture.client(true).post("/keys/next").unwrap().body;
     assert!(keys.contains(&"01".repeat(32)) && keys.contains(&"02".repeat(32)), "{keys}");
-    house.service.stop();
+    fixture.service.stop();
 }
 
 #[test]
 fn an_address_in_use_is_told() {
-    let house = house(Limits::default());
-    let address = house.service.address();
-    let context = context(&house.status, &house.board, &house.oracle, None);
+    let fixture = fixture(Limits::default());
+    let address = fixture.service.address();
+    let context = context(&fixture.status, &fixture.board, &fixture.oracle, None);
     let options = ServiceOptions { address, limits: Limits::default() };
     let (events, _) = EventSink::new();
     let error = Service::start(options, context, None, events).err().unwrap();
     assert!(matches!(error, ServiceError::Bind { .. }), "{error}");
     assert!(error.to_string().contains(&address.to_string()));
-    house.service.stop();
+    fixture.service.stop();
 }

@@ -7,7 +7,7 @@
 
 use super::Observable;
 use super::hosted::Hosted;
-use crate::groups::captures::{KEY_SUFFIX, MARKER_BYTES, Outlet, Piece, Waiting};
+use crate::groups::captures::{CaptureItem, KEY_SUFFIX, MARKER_BYTES, Outlet, Waiting};
 use crate::groups::unshipped::Budget;
 use quorate_core::base::{Digest, Term};
 use quorate_core::machine::Applier;
@@ -54,7 +54,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if let Outlet::Backup(sender, _) = &capture.outlet
             && self.exporting.iter().any(|other| !is_copy(other) && other.is_wanted() && !other.yields)
         {
-            let _ = sender.try_send(Piece::Failed("another backup is reading the group".into()));
+            let _ = sender.try_send(CaptureItem::Failed("another backup is reading the group".into()));
             return;
         }
         self.exporting.retain(|other| is_copy(other) != is_copy(&capture));
@@ -65,8 +65,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         // The reply must not leave before the export has begun, so a round that closes with this entry is aggregated at once.
         self.applier_mut().finish_work();
         let applier = self.applier();
-        let id =
-            SnapshotId { group: self.id, slot: applier.applied(), term: Term::ZERO, stamp: applier.stamp() };
+        let id = SnapshotId {
+            group: self.id,
+            slot: applier.applied(),
+            term: Term::ZERO,
+            stamp: applier.timestamp(),
+        };
         let sessions = applier.sessions().clone();
         self.applier_mut().machine_mut().begin_export(id, &sessions);
         self.exporting.push(capture);
@@ -98,19 +102,19 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 fn step(machine: &mut impl Observable, outlet: &mut Outlet) -> Option<bool> {
     let (is_last, is_sent) = match outlet {
         Outlet::Backup(sender, held) => {
-            let piece = match held.take() {
-                Some(piece) => piece,
+            let item = match held.take() {
+                Some(item) => item,
                 None => match machine.export_step(EXPORTED_BYTES_PER_TURN) {
                     ExportStep::Pending => return Some(true),
-                    ExportStep::Chunk(chunk) => Piece::Chunk(chunk),
-                    ExportStep::Done => Piece::End,
+                    ExportStep::Chunk(chunk) => CaptureItem::Chunk(chunk),
+                    ExportStep::Done => CaptureItem::End,
                     ExportStep::Abandoned => {
                         let why = machine.keyspace().and_then(|keyspace| keyspace.export_failure());
-                        Piece::Failed(why.unwrap_or("the replica has replaced its state".into()))
+                        CaptureItem::Failed(why.unwrap_or("the replica has replaced its state".into()))
                     }
                 },
             };
-            (!matches!(piece, Piece::Chunk(_)), offer(sender, held, piece)?)
+            (!matches!(item, CaptureItem::Chunk(_)), offer(sender, held, item)?)
         }
         Outlet::Copy(sender, held, _) => match held.take().unwrap_or_else(|| machine.copy_step()) {
             CopyStep::Pending => return Some(true),

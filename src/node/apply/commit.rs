@@ -12,7 +12,7 @@ use quorate_core::machine::{Admission, Applier, Replies};
 use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::Op;
 use quorate_resp::batch::{FLAG_OVERTAKES, Frames};
@@ -139,7 +139,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return;
         }
         shared.spent.body_bytes += held.entry.body.len();
-        let before = self.applier().stamp();
+        let before = self.applier().timestamp();
         self.held = self.commit(shared, held, clock);
         if self.held.is_some() {
             return;
@@ -156,7 +156,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[inline]
     pub(super) fn end_entry(&mut self, shared: &mut Shared, before: Stamp) {
         self.forward_events(shared);
-        if self.comparing.next <= self.applier().stamp() {
+        if self.comparing.next <= self.applier().timestamp() {
             self.log_time_passed(shared, before);
         }
     }
@@ -176,7 +176,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         let is_own = entry.origin == shared.own;
         // Both are read before applying, because the last entry of an epoch still belongs to that epoch.
-        let voices = applier.sessions().members().now().map(|(_, members)| members.voices());
+        let voters = applier.sessions().members().now().map(|(_, members)| members.voter_set());
         let sender = sender(&mut self.replies, applier);
         // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
         let is_answered = *is_answered && is_client(entry.origin.node);
@@ -217,7 +217,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             && admission == Admission::Applied
             && entry.kind == EntryKind::Batch
         {
-            self.send_replies(shared, entry, replies, (made, voices));
+            self.send_replies(shared, entry, replies, (made, voters));
         }
         None
     }
@@ -228,7 +228,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         shared: &mut Shared,
         entry: &Entry,
         replies: Replies,
-        (made, voices): (Instant, Option<Voices>),
+        (made, voices): (Instant, Option<VoterSet>),
     ) {
         let (Replies { bytes, ends, spent }, is_own) = (replies, entry.origin == shared.own);
         shared.spent.reply_bytes += spent;

@@ -26,7 +26,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[cold]
     pub(super) fn note_marker(&mut self, shared: &Shared, marker: Marker, (origin, sequence): (Origin, u64)) {
         if marker == Marker::Snapshot
-            && (1..=self.applier().applied().0).contains(&self.usage.wanted_checkpoint.get())
+            && (1..=self.applier().applied().0).contains(&self.usage.wanted_snapshot.get())
         {
             self.snapshots.request();
         }

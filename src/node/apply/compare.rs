@@ -120,7 +120,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// The entry that was just applied has reached `Comparing::next`. `before` is the log time before it.
     #[cold]
     pub(super) fn log_time_passed(&mut self, shared: &Shared, before: Stamp) {
-        let now = self.applier().stamp();
+        let now = self.applier().timestamp();
         self.comparing.reach(now);
         if now < self.comparing.interval_end {
             return;
@@ -152,7 +152,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     pub(super) fn command(&mut self, shared: &mut Shared, command: Command) {
-        let (slot, now) = (self.applier().applied(), self.applier().stamp());
+        let (slot, now) = (self.applier().applied(), self.applier().timestamp());
         match command {
             Command::Position(ticket) => shared.report(self.id, Report::Position { ticket, slot }),
             Command::Export => self.snapshots.request_export(),
@@ -204,7 +204,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// A snapshot has replaced the state. A repaired one is compared at once.
     pub(super) fn restart_comparing(&mut self, shared: &mut Shared, is_repair: bool) {
-        let now = self.applier().stamp();
+        let now = self.applier().timestamp();
         self.set_paused(shared, false);
         self.comparing.rendezvous.retain(|(_, at, _)| now < *at);
         self.comparing.reached = is_repair.then(Duties::default);

@@ -57,8 +57,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         slot: Slot,
         with_snapshot: bool,
     ) -> bool {
-        if let Some(seal) = self.applier().era().seal {
-            let is_taken = self.prepare_sealed(shared, seal, slot, with_snapshot);
+        if let Some(stop_slot) = self.applier().era().stop_slot {
+            let is_taken = self.prepare_stopped(shared, stop_slot, slot, with_snapshot);
             if !is_taken || self.digests.requested.is_none() {
                 return is_taken;
             }

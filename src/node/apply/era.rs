@@ -14,7 +14,7 @@ use quorate_core::base::{NodeId, Slot, level};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::wire::hop::SnapshotId;
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use quorate_store::FaultModel;
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -74,44 +74,47 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Whether writes wait for this store's snapshot and digest, which are then not paced.
     pub(super) fn is_switching(&self) -> bool {
-        let EraState { number, base, seal } = self.applier().era();
-        seal.is_some() || (0 < number && base == self.applier().applied())
+        let EraState { number, base, stop_slot } = self.applier().era();
+        stop_slot.is_some() || (0 < number && base == self.applier().applied())
     }
 
     /// A front end may wait for confirmations because of the other protocol of a switch. In an era without any, this node's reply is enough.
     #[inline]
-    pub(super) fn sole_voter(&self) -> Option<Voices> {
+    pub(super) fn sole_voter(&self) -> Option<VoterSet> {
         let eras = self.eras.as_ref().filter(|eras| !eras.is_verified)?;
         let has_switch = 0 < eras.published.number || !eras.later.is_empty();
-        has_switch.then(|| Voices { epoch: 0, nodes: [eras.me].into_iter().collect(), faulty: 0 })
+        has_switch.then(|| VoterSet { epoch: 0, nodes: [eras.me].into_iter().collect(), faulty: 0 })
     }
 
-    /// Takes a request for a checkpoint while the state is sealed at `seal`. Returns false if the request has to wait.
-    pub(super) fn prepare_sealed(
+    /// Takes a request for a checkpoint while the state is sealed at `stop_slot`. Returns false if the request has to wait.
+    pub(super) fn prepare_stopped(
         &mut self,
         shared: &mut Shared,
-        seal: Slot,
+        stop_slot: Slot,
         slot: Slot,
         with_snapshot: bool,
     ) -> bool {
-        if slot == seal && self.snapshots.is_scheduled_here() {
+        if slot == stop_slot && self.snapshots.is_scheduled_here() {
             self.snapshots.request();
             self.digests.requested = None;
-        } else if slot == seal && with_snapshot && self.eras.as_ref().is_some_and(|eras| !eras.logs_decisions)
+        } else if slot == stop_slot
+            && with_snapshot
+            && self.eras.as_ref().is_some_and(|eras| !eras.logs_decisions)
         {
             // The request is served as a checkpoint's only if its snapshot can begin at that very slot.
-            if seal < self.applier().applied() || !self.snapshots.is_idle() {
+            if stop_slot < self.applier().applied() || !self.snapshots.is_idle() {
                 self.snapshots.force();
             }
         }
         let number = self.applier().era().number + 1;
         let mut later = self.eras.iter().flat_map(|eras| &eras.later);
-        let next = later.find(|group| group.class.era.number == number && group.era_start(seal).0 == slot);
+        let next =
+            later.find(|group| group.class.era.number == number && group.era_start(stop_slot).0 == slot);
         let Some(next) = next.cloned() else { return true };
         if !self.snapshots.is_idle() || self.applier().digesting().is_some() {
             return false;
         }
-        let (base, term) = next.era_start(seal);
+        let (base, term) = next.era_start(stop_slot);
         // The restore of an older release could not read it.
         if let Some(budget) =
             shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
@@ -119,11 +122,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         {
             let (before, after) = (eras.fault_model, FaultModel::of(&next.class));
             let switch = Switch { members: next.class.membership(), before, after };
-            let entry = switch.entry(base, term, self.applier().stamp());
+            let entry = switch.entry(base, term, self.applier().timestamp());
             self.usage.unshipped.record_from(self.applier().applied().next(), &entry, budget);
         }
         self.applier_mut().begin_era(base, term, next.class.membership());
-        let id = SnapshotId { group: self.id, slot: base, term, stamp: self.applier().stamp() };
+        let id = SnapshotId { group: self.id, slot: base, term, stamp: self.applier().timestamp() };
         next.handover.set_start(Start::of(id, self.applier()));
         self.digests.restart(base);
         self.restart_comparing(shared, false);

@@ -27,7 +27,7 @@ fn is_local(group: &Group) -> bool {
 
 impl Forwarder {
     pub fn new(directory: Directory) -> Forwarder {
-        let (hub, groups) = (directory.routes().latest().fronts.hub().clone(), directory.latest());
+        let (hub, groups) = (directory.routes().latest().front_ends.hub().clone(), directory.latest());
         Forwarder { hub, directory, groups, nodes: NodeSet::default(), seen: (0, 0) }
     }
 
@@ -35,9 +35,9 @@ impl Forwarder {
         if let Some(groups) = self.directory.news(&mut self.seen.0) {
             self.groups = groups;
         }
-        if let Some(roll) = self.directory.roster().news(&mut self.seen.1) {
-            let nodes: NodeSet = roll.membership.members.iter().map(|member| member.id).collect();
-            self.nodes = nodes.without(roll.membership.witnesses);
+        if let Some(current) = self.directory.membership().news(&mut self.seen.1) {
+            let nodes: NodeSet = current.membership.members.iter().map(|member| member.id).collect();
+            self.nodes = nodes.without(current.membership.witnesses);
         }
     }
 
@@ -47,7 +47,7 @@ impl Forwarder {
             .all
             .get(&id)
             .map(Arc::as_ref)
-            .filter(|group| is_local(group) && group.told.loaded.get() != 0)
+            .filter(|group| is_local(group) && group.status.loaded.get() != 0)
     }
 }
 
@@ -55,7 +55,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Passes on the events of the entry that was applied last.
     #[inline]
     pub(super) fn forward_events(&mut self, shared: &mut Shared) {
-        let (group, slot, stamp) = (self.id, self.applier().applied(), self.applier().stamp());
+        let (group, slot, timestamp) = (self.id, self.applier().applied(), self.applier().timestamp());
         let applier: &mut Applier<M> = self.state.borrow_mut();
         let Some(events) = applier.machine_mut().events().filter(|events| !events.is_empty()) else {
             return;
@@ -71,7 +71,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 let needs_relay = group != GROUP_ONE && !without_replica.is_empty();
                 let is_remote =
                     |id: GroupId| forwarder.groups.all.get(&id).is_some_and(|group| !is_local(group));
-                forwarder.hub.forward(events, Source { group, slot, stamp, needs_relay }, is_remote);
+                forwarder.hub.forward(events, Source { group, slot, timestamp, needs_relay }, is_remote);
             }
         }
         events.clear();

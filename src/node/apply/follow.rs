@@ -17,7 +17,7 @@ use crate::index_files::IndexFiles;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
 use quorate_core::limits::is_client;
 use quorate_core::machine::Applier;
-use quorate_core::wire::hop::{Answer, Decided, Failure, PeerNumbers};
+use quorate_core::wire::hop::{Answer, Decided, Failure, PeerCounters};
 use quorate_front::replies::NativeTally;
 use std::borrow::BorrowMut;
 use std::collections::BTreeMap;
@@ -60,11 +60,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
         if let Some((keyspace, files)) = hosted.keyspace().zip(self.directory.storage().values(self.shard)) {
             keyspace.use_values(&files.values, level);
         }
-        hosted.fence = group.told.repairing.clone();
+        hosted.fence = group.status.repairing.clone();
         (hosted.applied_quota, hosted.usage) = (group.applied_quota.clone(), group.usage.clone());
         hosted.is_eventual = group.class.protocol.capabilities().is_eventual();
         hosted.usage.disk_news = self.directory.storage().disk.news.clone();
-        hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().fronts);
+        hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().front_ends);
         if id != GROUP_ONE {
             hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
             hosted.applier_mut().machine_mut().follow_class(&group.class);
@@ -88,7 +88,7 @@ impl<M: Observable<Status = StoreStatus>> ApplyAgent<M> {
         empty: fn(&Group) -> Applier<M>,
         own: Origin,
         ports: Ports,
-        peers: &BTreeMap<NodeId, PeerNumbers>,
+        peers: &BTreeMap<NodeId, PeerCounters>,
     ) -> Self {
         let factory = Factory { state: empty, status: |group| group.store.clone() };
         Self::following((directory, 0), (states, factory), own, ports, peers)
@@ -101,7 +101,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         (states, factory): (Vec<S>, Factory<M, S>),
         own: Origin,
         ports: Ports,
-        peers: &BTreeMap<NodeId, PeerNumbers>,
+        peers: &BTreeMap<NodeId, PeerCounters>,
     ) -> Self {
         let (mut agent, _) = Self::without_groups(own, ports);
         agent.shared.replies_kept_for = 2 * directory.config().times.answer_within_max();
@@ -110,10 +110,10 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
         agent.shared.directory = Some((directory.clone(), shard));
         agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
         agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
-        agent.shared.native_tally = Some(NativeTally::new(directory.routes().latest().fronts.clone()));
+        agent.shared.native_tally = Some(NativeTally::new(directory.routes().latest().front_ends.clone()));
         agent.shared.tracker = directory.tracker().get().map(|tracker| tracker.for_shard(shard));
         let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
-        let losses = Arc::new(nodes.map(|(node, numbers)| (*node, numbers.lost.clone())).collect());
+        let losses = Arc::new(nodes.map(|(node, counters)| (*node, counters.lost.clone())).collect());
         let mut seen = 0;
         let groups = directory.news(&mut seen).expect("a first call finds news");
         let unstarted = Vec::new();

@@ -8,11 +8,11 @@ use crate::groups::Directory;
 use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, Slot};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::grouped::Selection;
-use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerNumbers};
+use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerCounters};
 use quorate_core::wire::members::client_position;
 use quorate_core::wire::{self, Entry, forward};
 use quorate_runtime::config::Layers;
@@ -64,7 +64,7 @@ pub(crate) fn drop_class(directory: &Directory, name: &str) {
 struct Shard {
     agent: StoreAgent,
     directory: Directory,
-    peers: BTreeMap<NodeId, PeerNumbers>,
+    peers: BTreeMap<NodeId, PeerCounters>,
     decided: Producer<Decided>,
     loads: (Producer<Load>, Selection),
     answers: (Consumer<Answer>, Selection),
@@ -76,20 +76,26 @@ struct Shard {
 impl Shard {
     fn new(classes: &[(&str, &str, u32)], keeps_capacity: usize) -> Shard {
         let directory = directory(classes);
-        let ((decided, from_replica), (loads, from_keeper)) = (ring(1 << 15), ring(64));
-        let ((to_reply, answers), (to_keeper, keeps), (out, outgoing)) =
+        let ((decided, from_replica), (loads, from_manager)) = (ring(1 << 15), ring(64));
+        let ((to_reply, answers), (to_manager, keeps), (out, outgoing)) =
             (ring(8), ring(keeps_capacity), ring(64));
         let who = (ORIGIN.node, NodeSet::default());
         let ports = Ports {
             decided: from_replica,
-            loads: from_keeper,
+            loads: from_manager,
             answers: to_reply,
             feedback: ring(1024).0,
-            keeps: to_keeper,
-            keeper: Arc::new(NoDoorbell),
-            vouching: Some(ReplySender::new(GROUP_ONE, out, Number::default(), who, [].into_iter())),
+            keeps: to_manager,
+            manager_bell: Arc::new(NoDoorbell),
+            reply_sender: Some(ReplySender::new(
+                GROUP_ONE,
+                out,
+                SharedCounter::default(),
+                who,
+                [].into_iter(),
+            )),
         };
-        let peers = (2..=5).map(|id| (NodeId(id), PeerNumbers::default())).collect();
+        let peers = (2..=5).map(|id| (NodeId(id), PeerCounters::default())).collect();
         let agent = StoreAgent::for_shard(directory.clone(), 0, Vec::new(), ORIGIN, ports, &peers);
         let at = Selection::default();
         let (loads, answers, keeps) = ((loads, at), (answers, at), (keeps, at));
@@ -163,7 +169,7 @@ fn answers(expected: &[(u32, &str)]) -> Vec<(u32, String)> {
 fn a_fenced_replica_applies_entries_but_gives_nobody_a_reply() {
     for protocol in ["raft", "pbft"] {
         let mut shard = Shard::new(&[("a", protocol, 1)], 64);
-        let fence = shard.directory.latest().all[&GroupId(2)].told.repairing.clone();
+        let fence = shard.directory.latest().all[&GroupId(2)].status.repairing.clone();
         let outsider = Origin { node: wire::members::client_position(NodeId(5)), ..ORIGIN };
         let again = || Decided::Again { group: GroupId(2), origin: outsider, sequence: 1 };
         fence.set(1);
@@ -354,7 +360,7 @@ fn few_snapshots_are_written_at_once_and_a_checkpoint_does_not_queue_behind_sche
 fn a_node_that_is_not_a_member_gets_the_leaders_reply_and_anyones_after_a_retry() {
     let mut shard = Shard::new(&[("a", "raft", 1)], 64);
     let (group, origin) = (GroupId(2), Origin { node: client_position(NodeId(5)), ..ORIGIN });
-    let leader = shard.directory.latest().all[&group].told.leader.clone();
+    let leader = shard.directory.latest().all[&group].status.leader.clone();
     leader.set(1);
     shard.commit(2, entry(1, origin, 1, &format!("SET k {}", "v".repeat(100_000))));
     shard.commit(2, entry(2, origin, 2, "GET k"));

@@ -14,7 +14,7 @@ use super::status::Counts;
 use super::{Observable, Progress};
 use crate::groups::storage::Usage;
 use crate::groups::triggers::Triggers;
-use quorate_core::base::{GroupId, Instant, Number, Slot, Stamp};
+use quorate_core::base::{GroupId, Instant, SharedCounter, Slot, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use std::borrow::BorrowMut;
@@ -32,13 +32,13 @@ pub(super) struct Hosted<M: Observable, S> {
     pub status: M::Status,
     pub progress: Progress,
     /// Not 0 while the state is known to be wrong. Entries are still applied, but no reply or event leaves.
-    pub fence: Number,
+    pub fence: SharedCounter,
     /// See `Group::applied_quota`.
-    pub applied_quota: Number,
+    pub applied_quota: SharedCounter,
     pub usage: Usage,
     pub is_eventual: bool,
     /// With the number of their compaction.
-    pub remains: Option<Box<(u64, quorate_store::Remains)>>,
+    pub remains: Option<Box<(u64, quorate_store::CompactionBlockers)>>,
     pub place: Place,
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
@@ -84,8 +84,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             state,
             progress: M::progress(&status),
             status,
-            fence: Number::default(),
-            applied_quota: Number::default(),
+            fence: SharedCounter::default(),
+            applied_quota: SharedCounter::default(),
             usage: Usage::default(),
             is_eventual: false,
             remains: None,

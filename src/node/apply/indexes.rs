@@ -20,7 +20,7 @@ const IDLE_BEFORE_SAVING: Duration = Duration::from_secs(1);
 const SAVE_CHECK_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// A state that stops short of its saved indexes for this long is not going to reach them.
-const REPLAY_PATIENCE: Duration = Duration::from_secs(30);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Stands for the number of a compaction when the group is dropped.
 const DROPPED: u64 = u64::MAX;
 
@@ -49,7 +49,7 @@ pub(super) struct Indexing {
     /// Why the last removal has failed.
     failure: Option<String>,
     /// A checkpoint has begun since it last found nothing to save.
-    pub has_checkpoint: bool,
+    pub has_new_snapshot: bool,
     /// Something has changed since it last found nothing to save while idle.
     may_be_unsaved: bool,
     poll_at: Instant,
@@ -180,14 +180,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     /// `None` until the replay has begun, which may need a quorum.
-    fn patience_end(&self, indexing: &Indexing) -> Option<Instant> {
-        (indexing.first_slot < self.applier().applied()).then(|| self.last_entry.after(REPLAY_PATIENCE))
+    fn replay_deadline(&self, indexing: &Indexing) -> Option<Instant> {
+        (indexing.first_slot < self.applier().applied()).then(|| self.last_entry.after(REPLAY_TIMEOUT))
     }
 
     /// Returns whether the state has just caught up with its saved indexes.
     fn release_indexes(&mut self, indexing: &mut Indexing, now: Instant) -> bool {
         let (applied, is_late) =
-            (self.applier().applied(), self.patience_end(indexing).is_some_and(|end| end <= now));
+            (self.applier().applied(), self.replay_deadline(indexing).is_some_and(|end| end <= now));
         let has_caught_up = indexing.held_until.take_if(|slot| *slot <= applied || is_late).is_some();
         if let Some(keyspace) = self.keyspace().filter(|_| has_caught_up) {
             keyspace.hold_indexes(IndexHold::None);
@@ -198,7 +198,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn begin_index_job(&mut self, indexing: &mut Indexing, now: Instant, files: IndexFiles) {
         let (id, slot, idle_at) =
             (self.id, self.applier().applied(), self.last_entry.after(IDLE_BEFORE_SAVING));
-        let patience_end = self.patience_end(indexing);
+        let replay_deadline = self.replay_deadline(indexing);
         let is_damaged = self.usage.has_damaged_index.get() != 0;
         if is_damaged {
             self.usage.has_damaged_index.set(0);
@@ -206,7 +206,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let Some(keyspace) = self.keyspace() else { return };
         if is_damaged {
             keyspace.forget_saved_indexes(None);
-            indexing.has_checkpoint = true;
+            indexing.has_new_snapshot = true;
         }
         let may_use_files = indexing.files_at <= now;
         if indexing.erase != indexing.erased && may_use_files {
@@ -215,7 +215,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return indexing.start(now, move || Done::Removed(Some(number), files.keep_only(id, &[])));
         }
         if indexing.held_until.is_some() {
-            indexing.idle_at = patience_end;
+            indexing.idle_at = replay_deadline;
             return;
         }
         if indexing.has_files && indexing.generation != keyspace.index_generation() && may_use_files {
@@ -225,13 +225,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         // Looking for an index to save takes time in proportion to their fields.
         let (is_idle, has_graph_work) = (idle_at <= now, keyspace.has_graph_work());
-        let is_occasion = indexing.has_checkpoint || is_idle && !has_graph_work && indexing.may_be_unsaved;
+        let is_occasion = indexing.has_new_snapshot || is_idle && !has_graph_work && indexing.may_be_unsaved;
         if may_use_files && (is_occasion || indexing.check_at <= now) {
             if let Some(image) = keyspace.index_image(is_occasion) {
                 indexing.has_files = true;
                 return indexing.start(now, move || Done::Saved(image.id(), files.save(id, slot, &image)));
             }
-            (indexing.has_checkpoint, indexing.may_be_unsaved) = (false, false);
+            (indexing.has_new_snapshot, indexing.may_be_unsaved) = (false, false);
             indexing.check_at = now.after(SAVE_CHECK_PAUSE);
         }
         indexing.may_be_unsaved |= !is_idle || has_graph_work || !may_use_files;

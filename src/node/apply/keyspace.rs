@@ -8,7 +8,7 @@ use crate::groups::{Directory, Group};
 use quorate_core::base::{NodeId, Origin};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Sessions, StateMachine};
-use quorate_core::wire::hop::{PeerNumbers, SnapshotId};
+use quorate_core::wire::hop::{PeerCounters, SnapshotId};
 use quorate_resp::events::Events;
 use quorate_runtime::meter::Report;
 use quorate_store::{CopyOrder, CopyStep, ExportStep, Keyspace, Store};
@@ -19,14 +19,14 @@ pub type StoreAgent = ApplyAgent<Keyspace, Store>;
 
 impl StoreAgent {
     /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered store in `stores` starts
-    /// empty. Of `ports.vouching` only the ring is used.
+    /// empty. Of `ports.reply_sender` only the ring is used.
     pub(crate) fn for_shard(
         directory: Directory,
         shard: u8,
         stores: Vec<Store>,
         own: Origin,
         ports: Ports,
-        peers: &BTreeMap<NodeId, PeerNumbers>,
+        peers: &BTreeMap<NodeId, PeerCounters>,
     ) -> StoreAgent {
         let factory = Factory { state: Group::empty_store, status: |group| group.store.clone() };
         StoreAgent::following((directory, shard), (stores, factory), own, ports, peers)
@@ -51,11 +51,11 @@ impl Observable for Keyspace {
             self.publish_bounds(status.bounds.clone());
         }
     }
-    fn connect(&mut self, group: quorate_core::base::GroupId, fronts: &quorate_front::Fronts) {
-        self.report_to(fronts.observer(group));
-        let transactions = fronts.transactions().clone();
+    fn connect(&mut self, group: quorate_core::base::GroupId, front_ends: &quorate_front::FrontEnds) {
+        self.report_to(front_ends.observer(group));
+        let transactions = front_ends.transactions().clone();
         self.announce_transactions(std::sync::Arc::new(move || transactions.announce(group)));
-        let transactions = fronts.transactions().clone();
+        let transactions = front_ends.transactions().clone();
         self.notify_coordinators(std::sync::Arc::new(move |id| transactions.notify(id, group)));
     }
     fn follow_class(&mut self, class: &Class) {

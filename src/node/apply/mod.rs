@@ -85,9 +85,9 @@ pub struct Ports {
     /// New snapshots, to the snapshot manager.
     pub keeps: Producer<Keep>,
     /// Wakes the snapshot manager after a push to `keeps`.
-    pub keeper: std::sync::Arc<dyn Doorbell>,
+    pub manager_bell: std::sync::Arc<dyn Doorbell>,
     /// Sends replies to other nodes and to native clients, in groups that compare replies.
-    pub vouching: Option<ReplySender>,
+    pub reply_sender: Option<ReplySender>,
 }
 
 /// Applies the committed entries of one or more groups to state machines `M`. `S` is the applier, or a type that wraps it.
@@ -140,7 +140,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     fn host(&mut self, mut group: Hosted<M, S>) {
         (group.last_change, group.last_entry) = (self.shared.now, self.shared.now);
         group.restart_fingerprint();
-        group.comparing.begin_interval(group.applier().stamp(), self.shared.compare_interval);
+        group.comparing.begin_interval(group.applier().timestamp(), self.shared.compare_interval);
         group.publish(&mut self.shared);
         if let (Some(events), Some(forwarder)) =
             (group.applier_mut().machine_mut().events(), &self.shared.forwarder)

@@ -280,7 +280,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let slot = self.applier().applied().max(self.prefetches.restored.next());
         let Some(keyspace) = self.keyspace() else { return 0 };
         keyspace.retire_values(slot);
-        let (bytes, is_separated) = (keyspace.long_bytes(), keyspace.checkpoint_bytes().is_some());
+        let (bytes, is_separated) = (keyspace.long_bytes(), keyspace.bytes_with_stubs().is_some());
         let most = &mut self.prefetches.long_bytes_max;
         *most = bytes.max(*most);
         let has_shrunk = is_tidy && is_separated && SHRUNK_BYTES_MIN.max(*most / 4) <= *most - bytes;

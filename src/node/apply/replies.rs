@@ -9,7 +9,7 @@ use crate::groups::Group;
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{
-    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, SortedMap, level,
+    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, SortedMap, level,
 };
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
@@ -30,7 +30,7 @@ const RETAINED_MAX: usize = 1024;
 /// Every replica sends replies up to this size in full. Longer ones are sent by f + 1 replicas, and by all after a retry.
 const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// The bytes of replies retained per lane, not counting the newest. A client can request more than a node has memory.
-const LANE_BYTES_MAX: usize = 4 << 20;
+const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// The replies to one client that may wait for space in the ring. Further ones are dropped, and the client retries.
 const PENDING_MAX: usize = 1024;
 /// The same limit in bytes, which two replies may exceed.
@@ -41,13 +41,13 @@ const FAST_READ_BYTES_MAX: usize = 16 << 20;
 const FAST_READ_PERIOD: Duration = Duration::from_millis(100);
 
 /// For each node, a number that rises when a message to it may have been lost.
-pub(super) type Losses = Arc<SortedMap<NodeId, Number>>;
+pub(super) type Losses = Arc<SortedMap<NodeId, SharedCounter>>;
 
 /// Another node that waits for reply digests.
 struct Peer {
     id: NodeId,
     /// Its entry in [`Losses`]. `lost_seen` is the last observed value.
-    lost: Number,
+    lost: SharedCounter,
     lost_seen: u64,
     retained: VecDeque<Reply>,
     /// How many of `retained` have been sent.
@@ -73,7 +73,7 @@ impl Client {
     fn retain(&mut self, reply: &Reply) {
         let (retained, bytes) = self.last.entry(reply.lane).or_default();
         while let Some(oldest) = retained.front()
-            && (oldest.boot != reply.boot || WINDOW <= retained.len() || LANE_BYTES_MAX < *bytes)
+            && (oldest.boot != reply.boot || WINDOW <= retained.len() || RETAINED_BYTES_MAX < *bytes)
         {
             *bytes -= oldest.body.len();
             retained.pop_front();
@@ -106,7 +106,7 @@ pub(super) struct GroupReplies {
     /// Whether a client needs equal replies from several replicas.
     is_byzantine: bool,
     /// The leader, as published by the replica.
-    leader: Number,
+    leader: SharedCounter,
     me: NodeId,
     /// The initial members of the group.
     first: NodeSet,
@@ -114,7 +114,7 @@ pub(super) struct GroupReplies {
     epoch: u64,
     members: NodeSet,
     /// The feature level of the applied state.
-    level: Number,
+    level: SharedCounter,
     /// The nodes that wait for digests, if any do.
     losses: Option<Losses>,
     /// Those of them that have been replied to. Invariant: sorted by id.
@@ -128,9 +128,9 @@ impl ReplySender {
     pub fn new(
         group: GroupId,
         out: Producer<Outgoing>,
-        leader: Number,
+        leader: SharedCounter,
         (me, first): (NodeId, NodeSet),
-        peers: impl Iterator<Item = (NodeId, Number)>,
+        peers: impl Iterator<Item = (NodeId, SharedCounter)>,
     ) -> ReplySender {
         let losses = Some(Arc::new(peers.collect()));
         ReplySender { out, replies: GroupReplies::new(group, leader, (me, first), losses) }
@@ -173,7 +173,7 @@ impl ReplySender {
 impl GroupReplies {
     fn new(
         group: GroupId,
-        leader: Number,
+        leader: SharedCounter,
         (me, first): (NodeId, NodeSet),
         losses: Option<Losses>,
     ) -> GroupReplies {
@@ -186,7 +186,7 @@ impl GroupReplies {
             first,
             epoch: 0,
             members: first,
-            level: Number::default(),
+            level: SharedCounter::default(),
             losses,
             peers,
             clients,
@@ -195,7 +195,7 @@ impl GroupReplies {
     /// The replies of node `me` in `group`.
     pub fn of(group: &Group, me: NodeId, losses: &Losses) -> GroupReplies {
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
-        let (leader, losses) = (group.told.leader.clone(), group.verifies().then(|| losses.clone()));
+        let (leader, losses) = (group.status.leader.clone(), group.verifies().then(|| losses.clone()));
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
         GroupReplies { is_byzantine, level: group.store.level.clone(), ..replies }
     }
@@ -414,11 +414,11 @@ mod tests {
 
     #[test]
     fn digests_are_sent_once_and_again_after_a_loss_and_a_full_ring_loses_none() {
-        let (lost, (to_seal, mut out)) = (Number::default(), ring(2));
+        let (lost, (to_seal, mut out)) = (SharedCounter::default(), ring(2));
         let mut sender = ReplySender::new(
             GROUP_ONE,
             to_seal,
-            Number::new(3),
+            SharedCounter::new(3),
             first(1),
             [(PEER, lost.clone())].into_iter(),
         );
@@ -439,9 +439,9 @@ mod tests {
         let mut sender = ReplySender::new(
             GROUP_ONE,
             to_seal,
-            Number::default(),
+            SharedCounter::default(),
             first(1),
-            [(PEER, Number::default())].into_iter(),
+            [(PEER, SharedCounter::default())].into_iter(),
         );
         (1..=3 * RETAINED_MAX as u64).for_each(|sequence| sender.replied(origin(PEER), sequence, ok()));
         assert_eq!(sender.replies.peers[0].retained.len(), RETAINED_MAX);
@@ -462,8 +462,9 @@ mod tests {
     #[test]
     fn a_client_that_asks_for_more_than_it_hears_costs_a_bounded_memory() {
         let (to_seal, _out) = ring(1);
-        let mut sender = ReplySender::new(GROUP_ONE, to_seal, Number::new(2), first(2), [].into_iter());
-        let long = || Bytes::from(vec![b'x'; LANE_BYTES_MAX / 2]);
+        let mut sender =
+            ReplySender::new(GROUP_ONE, to_seal, SharedCounter::new(2), first(2), [].into_iter());
+        let long = || Bytes::from(vec![b'x'; RETAINED_BYTES_MAX / 2]);
         for sequence in 1..=20 {
             for lane in 0..=u8::MAX {
                 sender.replied(Origin { lane, ..origin(CLIENT) }, sequence, long());
@@ -472,14 +473,15 @@ mod tests {
         }
         let client = &sender.replies.clients[&CLIENT];
         let retained: usize = client.last.values().map(|(retained, _)| bytes(retained)).sum();
-        assert!(retained <= 2 * (LANE_BYTES_MAX + long().len()), "{retained}");
+        assert!(retained <= 2 * (RETAINED_BYTES_MAX + long().len()), "{retained}");
         assert!(bytes(&client.pending) <= PENDING_BYTES_MAX + long().len());
     }
 
     #[test]
     fn a_client_with_many_fast_reads_has_to_order_the_rest() {
         let (to_seal, _out) = ring(1);
-        let mut sender = ReplySender::new(GROUP_ONE, to_seal, Number::new(2), first(2), [].into_iter());
+        let mut sender =
+            ReplySender::new(GROUP_ONE, to_seal, SharedCounter::new(2), first(2), [].into_iter());
         let now = Instant(1);
         assert!(!sender.may_ask(PEER, now), "a member has a store of its own");
         for _ in 0..4 {
@@ -493,7 +495,8 @@ mod tests {
     #[test]
     fn a_client_gets_short_replies_from_all_long_ones_from_two_of_four_and_each_again_when_it_asks() {
         let (to_seal, mut out) = ring(64);
-        let mut sender = ReplySender::new(GROUP_ONE, to_seal, Number::new(2), first(2), [].into_iter());
+        let mut sender =
+            ReplySender::new(GROUP_ONE, to_seal, SharedCounter::new(2), first(2), [].into_iter());
         let long = || Bytes::from(vec![b'x'; WHOLE_BYTES_MAX + 1]);
         sender.replied(origin(CLIENT), 1, ok());
         (4..=6).for_each(|sequence| sender.replied(origin(CLIENT), sequence, long()));
@@ -522,7 +525,7 @@ mod tests {
     #[test]
     fn who_sends_a_long_reply_whole_follows_the_members_and_each_reply_names_its_epoch() {
         use quorate_core::crypto::{ClusterId, VerifyingKey};
-        use quorate_core::wire::members::{Amendment, Member, Membership};
+        use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
         let members = [2, 5, 6].map(|id| Member::modelled(NodeId(id), VerifyingKey([id; 32])));
         let membership = Membership {
             epoch: 1,
@@ -531,9 +534,11 @@ mod tests {
             members: members.into(),
             ..Membership::default()
         };
-        let amendment = Amendment { cluster: ClusterId([7; 16]), window: 4, checkpoint_every: 4, membership };
+        let reconfig =
+            ReconfigRequest { cluster: ClusterId([7; 16]), window: 4, checkpoint_every: 4, membership };
         let (to_seal, mut out) = ring(64);
-        let mut sender = ReplySender::new(GROUP_ONE, to_seal, Number::new(2), first(2), [].into_iter());
+        let mut sender =
+            ReplySender::new(GROUP_ONE, to_seal, SharedCounter::new(2), first(2), [].into_iter());
         let mut state = Members::default();
         let mut sent = |sender: &mut ReplySender, state: &Members, sequences: std::ops::Range<u64>| {
             sender.heed(state);
@@ -547,7 +552,7 @@ mod tests {
             std::iter::from_fn(|| out.pop()).map(one).collect::<Vec<_>>()
         };
         assert_eq!(sent(&mut sender, &state, 4..8), [true, true, false, false].map(|whole| (0, whole)));
-        assert!(state.amend(quorate_core::base::Slot(1), &amendment.encode()));
+        assert!(state.reconfigure(quorate_core::base::Slot(1), &reconfig.encode()));
         assert_eq!(sent(&mut sender, &state, 8..9), [(0, true)], "it is not in force yet");
         state.reach(quorate_core::base::Slot(8));
         assert_eq!(sent(&mut sender, &state, 9..12), [true, false, false].map(|whole| (1, whole)));

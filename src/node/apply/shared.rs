@@ -96,9 +96,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Also returns the part of `ports.vouching` that belongs to its group.
+    /// Also returns the part of `ports.reply_sender` that belongs to its group.
     pub fn new(own: Origin, mut ports: Ports) -> (Shared, Option<GroupReplies>) {
-        let (outgoing, replies) = ports.vouching.take().map(|sender| sender.into_parts()).unzip();
+        let (outgoing, replies) = ports.reply_sender.take().map(|sender| sender.into_parts()).unzip();
         let shared = Shared {
             own,
             ports,
@@ -139,7 +139,7 @@ impl Shared {
     }
 
     pub fn begin_turn(&mut self, now: Instant) {
-        (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.room() == 0, Spent::default());
+        (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.space() == 0, Spent::default());
     }
     /// Removes the commands that the operator has skipped.
     #[inline]
@@ -197,7 +197,7 @@ impl Shared {
         let position = self.keeps_waiting.iter().position(|waiting| *waiting == group);
         let has_space = match position.unwrap_or(self.keeps_waiting.len()) {
             0 => self.keeps_at.has_space(&mut self.ports.keeps, group),
-            ahead => 2 * (ahead + 1) <= self.ports.keeps.room(),
+            ahead => 2 * (ahead + 1) <= self.ports.keeps.space(),
         };
         self.keeps_waiting.extend((!has_space && position.is_none()).then_some(group));
         has_space
@@ -211,7 +211,7 @@ impl Shared {
             self.has_keep_space(group) && self.keeps_at.push(&mut self.ports.keeps, group, message).is_ok();
         if is_sent {
             self.stop_waiting_for_keeps(group);
-            self.ports.keeper.ring();
+            self.ports.manager_bell.ring();
         }
         is_sent
     }
@@ -231,7 +231,7 @@ impl Shared {
                 break;
             }
             self.unsent_reports.pop_front();
-            self.ports.keeper.ring();
+            self.ports.manager_bell.ring();
             count += 1;
         }
         count
@@ -242,7 +242,7 @@ impl Shared {
         if self.unsent_feedback.is_empty() {
             return 0;
         }
-        let count = self.ports.feedback.room().min(self.unsent_feedback.len());
+        let count = self.ports.feedback.space().min(self.unsent_feedback.len());
         for feedback in self.unsent_feedback.drain(..count) {
             assert!(self.ports.feedback.push(feedback).is_ok(), "the ring has space");
         }

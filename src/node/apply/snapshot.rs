@@ -7,7 +7,7 @@ use super::pace::Pace;
 use super::permits::{Claim, Pool};
 use super::shared::Shared;
 use crate::groups::triggers::Triggers;
-use crate::snapshot_files::format::CHECKPOINT_FILES_MAX;
+use crate::snapshot_files::format::STUB_CHAIN_FILES_MAX;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Keep, SnapshotId};
@@ -218,19 +218,19 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// About the bytes that a snapshot writes, whatever has changed.
     pub(super) fn snapshot_bytes(&mut self) -> u64 {
-        let full = self.keyspace().and_then(|keyspace| keyspace.checkpoint_bytes());
-        full.map_or(self.applier().machine().size_bytes(), |full| full / CHECKPOINT_FILES_MAX as u64)
+        let full = self.keyspace().and_then(|keyspace| keyspace.bytes_with_stubs());
+        full.map_or(self.applier().machine().size_bytes(), |full| full / STUB_CHAIN_FILES_MAX as u64)
     }
 
     pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
         self.prefetches.long_bytes_max = 0;
         let long_bytes = self.keyspace().map_or(0, |keyspace| keyspace.long_bytes());
         self.usage.saved_long_bytes.set(long_bytes);
-        if self.usage.wanted_checkpoint.get() <= self.applier().applied().0 {
-            self.usage.wanted_checkpoint.set(0);
+        if self.usage.wanted_snapshot.get() <= self.applier().applied().0 {
+            self.usage.wanted_snapshot.set(0);
         }
-        self.indexing.iter_mut().for_each(|indexing| indexing.has_checkpoint = true);
-        self.begin_snapshot_for(SnapshotPurpose::Checkpoint, now, is_urgent);
+        self.indexing.iter_mut().for_each(|indexing| indexing.has_new_snapshot = true);
+        self.begin_snapshot_for(SnapshotPurpose::Incremental, now, is_urgent);
     }
 
     fn begin_snapshot_for(&mut self, purpose: SnapshotPurpose, now: Instant, is_urgent: bool) {
@@ -253,7 +253,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             // Until it is written, the log cannot be reused.
             || shared.directory.as_ref().is_some_and(|(directory, shard)| {
                 let disk = &directory.storage().disk;
-                disk.is_short() || disk.wants_checkpoint() || directory.compaction().running(*shard).is_some()
+                disk.is_short() || disk.wants_snapshot() || directory.compaction().running(*shard).is_some()
             })
             || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()

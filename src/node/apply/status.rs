@@ -4,7 +4,7 @@ use super::ApplyAgent;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use crate::groups::captures::Captures;
-use quorate_core::base::{GroupId, Number};
+use quorate_core::base::{GroupId, SharedCounter};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Buffered, Digestible, Sessions, SimpleMachine};
 use quorate_core::wire::hop::SnapshotId;
@@ -18,21 +18,21 @@ use std::borrow::BorrowMut;
 #[derive(Clone, Default)]
 pub struct Progress {
     /// The last applied slot.
-    pub applied: Number,
+    pub applied: SharedCounter,
     /// The logical size of the state, in bytes.
-    pub memory: Number,
+    pub memory: SharedCounter,
     /// The machine's next deadline, in ms since the Unix epoch, or `u64::MAX`.
-    pub due: Number,
+    pub due: SharedCounter,
     /// The sequence number of this node's last applied batch.
-    pub settled: Number,
+    pub settled: SharedCounter,
     /// The first eight bytes of the state digest at `digest_slot`, big endian.
-    pub digest: Number,
+    pub digest: SharedCounter,
     /// The slot that `digest` belongs to; 0 before the first.
-    pub digest_slot: Number,
+    pub digest_slot: SharedCounter,
     /// 1 after a snapshot could not be restored, until another one is.
-    pub damaged: Number,
+    pub damaged: SharedCounter,
     /// The feature level in force.
-    pub level: Number,
+    pub level: SharedCounter,
 }
 
 /// A state machine that an [`ApplyAgent`] can host, with the numbers and metrics that are specific to it.
@@ -47,7 +47,7 @@ pub trait Observable: Digestible {
     fn attach(&mut self, _status: &Self::Status) {}
 
     /// Is called once before the first entry, if the node serves Redis clients.
-    fn connect(&mut self, _group: quorate_core::base::GroupId, _fronts: &quorate_front::Fronts) {}
+    fn connect(&mut self, _group: quorate_core::base::GroupId, _front_ends: &quorate_front::FrontEnds) {}
 
     /// Is called with the class that applies to the state, which changes when the group switches protocols.
     fn follow_class(&mut self, _class: &Class) {}
@@ -173,7 +173,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let level = self.applier().level();
         let at_once = self.keyspace().is_some_and(|keyspace| keyspace.awaits_separation(level));
         let (applier, machine) = (self.applier(), self.applier().machine());
-        let due = if at_once { Some(applier.stamp()) } else { machine.next_deadline() };
+        let due = if at_once { Some(applier.timestamp()) } else { machine.next_deadline() };
         shared.level_max = shared.level_max.max(applier.level());
         self.progress.memory.set(memory);
         self.progress.due.set(due.map_or(u64::MAX, |deadline| deadline.0));

@@ -8,7 +8,7 @@ use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, 
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Feedback, Keep, Load, SnapshotId};
-use quorate_core::wire::members::{Amendment, Member, Membership, Voices};
+use quorate_core::wire::members::{Member, Membership, ReconfigRequest, VoterSet};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::{Op, batch};
 use quorate_runtime::io::driver::NoDoorbell;
@@ -23,9 +23,9 @@ pub(super) const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
 
 /// A batch with the one Redis command in `line`.
 pub(super) fn command(line: &str) -> Vec<u8> {
-    let (mut body, words) = (Vec::new(), line.split(' ').collect::<Vec<_>>());
-    let op = *Op::ALL.iter().find(|op| op.name() == words[0]).expect("a known command");
-    batch::write(&mut body, op, 0, words[1..].iter().map(|word| word.as_bytes()));
+    let (mut body, argv) = (Vec::new(), line.split(' ').collect::<Vec<_>>());
+    let op = *Op::ALL.iter().find(|op| op.name() == argv[0]).expect("a known command");
+    batch::write(&mut body, op, 0, argv[1..].iter().map(|arg| arg.as_bytes()));
     body
 }
 
@@ -55,18 +55,18 @@ where
 {
     let status = M::Status::default();
     let (decided, from_replica) = ring(1024);
-    let (loads, from_keeper) = ring(16);
+    let (loads, from_manager) = ring(16);
     let (to_reply, answers) = ring(capacity);
-    let (to_keeper, keeps) = ring(capacity);
+    let (to_manager, keeps) = ring(capacity);
     let (to_replica, feedback) = ring(capacity);
     let ports = Ports {
         decided: from_replica,
-        loads: from_keeper,
+        loads: from_manager,
         answers: to_reply,
         feedback: to_replica,
-        keeps: to_keeper,
-        keeper: Arc::new(NoDoorbell),
-        vouching: None,
+        keeps: to_manager,
+        manager_bell: Arc::new(NoDoorbell),
+        reply_sender: None,
     };
     let agent = ApplyAgent::new(state, ORIGIN, ports, status.clone(), triggers);
     Bench { agent, status, decided, loads, answers, feedback, keeps, now: Instant::ZERO }
@@ -85,7 +85,7 @@ pub(super) fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Ent
     let body = command(line);
     let (kind, body) = (EntryKind::Batch, Body::new(body.into()));
     let (term, slot, stamp) = (Term(1), Slot(slot), Stamp(slot * 10));
-    Entry { term, slot, stamp, kind, origin, sequence, floor: sequence, body, ..Entry::default() }
+    Entry { term, slot, stamp, kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }
 }
 
 impl<M: Observable, S: BorrowMut<Applier<M>>> Bench<ApplyAgent<M, S>, M::Status> {
@@ -207,27 +207,28 @@ fn own_batches_are_answered_and_reads_wait_for_their_slot_and_for_those_before()
 }
 
 /// An entry in slot 1, after which slot 4 is the last of its epoch, and the voices of the next.
-fn amendment() -> (Entry, Voices) {
+fn reconfig() -> (Entry, VoterSet) {
     let members = vec![Member::modelled(ORIGIN.node, VerifyingKey([1; 32]))];
     let membership = Membership { epoch: 1, faulty: 0, members, ..Membership::default() };
-    let voices = membership.voices();
-    let amendment = Amendment { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership };
-    let quorate_core::wire::Batch { origin, body, .. } = amendment.batch(1);
-    (Entry { body, ..entry(1, origin, 1, "SET k v") }, voices)
+    let voters = membership.voter_set();
+    let reconfig =
+        ReconfigRequest { cluster: ClusterId([7; 16]), window: 2, checkpoint_every: 2, membership };
+    let quorate_core::wire::Batch { origin, body, .. } = reconfig.batch(1);
+    (Entry { body, ..entry(1, origin, 1, "SET k v") }, voters)
 }
 
 #[test]
 fn own_replies_name_the_epoch_in_which_their_batch_took_effect() {
-    let (amendment, voices) = amendment();
+    let (reconfig, voters) = reconfig();
     let mut bench = bench(NEVER, 64);
-    bench.commit(amendment);
+    bench.commit(reconfig);
     (2..=5).for_each(|slot| bench.commit(entry(slot, ORIGIN, slot, "SET k v")));
     let epoch = |answer| match answer {
         Answer::Write { voices, .. } => voices,
         other => panic!("only writes: {other:?}"),
     };
     let epochs: Vec<_> = bench.run().into_iter().map(epoch).collect();
-    assert_eq!(epochs, [None, None, None, Some(voices)], "slot 4 is the last of the first one");
+    assert_eq!(epochs, [None, None, None, Some(voters)], "slot 4 is the last of the first one");
 }
 
 #[test]
@@ -480,7 +481,7 @@ fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
 fn the_digest_that_an_epoch_begins_with_is_made_at_once() {
     for ends_epoch in [false, true] {
         let mut bench = bench_of(Options { bucket_bits: 12, ..OPTIONS }, NEVER, 1024);
-        bench.commit(if ends_epoch { amendment().0 } else { entry(1, ORIGIN, 1, "SET k v") });
+        bench.commit(if ends_epoch { reconfig().0 } else { entry(1, ORIGIN, 1, "SET k v") });
         for slot in 2..=4 {
             let pairs: String = (0..400).map(|key| format!(" key{slot}:{key} v")).collect();
             bench.commit(entry(slot, ORIGIN, slot, &format!("MSET{pairs}")));
@@ -607,7 +608,7 @@ fn an_aggregation_takes_many_turns_and_the_next_read_digest_and_entry_wait_for_i
     bench.commit(entry(3, ORIGIN, 3, "DEL m"));
     (0..20).for_each(|_| _ = bench.agent.turn(Instant::ZERO));
     assert_eq!((bench.answers.len(), bench.status.applied.get()), (2, 2));
-    assert_eq!(bench.decided.room(), 1024, "the replica is not held back");
+    assert_eq!(bench.decided.space(), 1024, "the replica is not held back");
     (0..2).for_each(|_| _ = bench.answers.pop());
     let answers = bench.run();
     let Answer::Read { replies, .. } = &answers[0] else { panic!("{answers:?}") };

@@ -46,7 +46,7 @@ fn misplaced(context: &Context) -> Vec<(GroupId, NodeSet)> {
         let elsewhere = class.locality.leader_region.as_deref().filter(|it| config.region() != Some(it));
         let Some(region) = elsewhere else { continue };
         let hosted = class.groups().filter_map(|id| groups.all.get(&id)).filter(|group| group.is_member);
-        for group in hosted.filter(|group| group.told.leader.get() == u64::from(config.node.id.0)) {
+        for group in hosted.filter(|group| group.status.leader.get() == u64::from(config.node.id.0)) {
             let linked: NodeSet = *linked.get_or_insert_with(|| {
                 context.status.facts().peers.iter().filter(|it| it.up).map(|it| NodeId(it.node)).collect()
             });

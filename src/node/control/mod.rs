@@ -6,8 +6,8 @@ pub mod backup;
 pub(crate) mod detection;
 pub mod healing;
 pub(crate) mod leader_regions;
-#[allow(missing_docs)]
-pub mod link;
 pub mod members;
-pub(crate) mod partition;
+pub(crate) mod network_split;
+#[allow(missing_docs)]
+pub mod resp_client;
 pub(crate) mod s3;

@@ -2,7 +2,7 @@
 
 use super::addresses::{Addresses, is_name};
 use super::{ConsensusProtocol, Error};
-use crate::byzantine::Lies;
+use crate::byzantine::AttackPlan;
 use quorate_core::limits::{FRAME_BODIES_MAX, NODES_MAX};
 use quorate_core::protocol::attacks::attack_named;
 use quorate_core::protocol::rpc::Call;
@@ -179,7 +179,7 @@ impl ConsensusConfig {
         self.addresses_to_dial()?.of(node_id)
     }
 
-    pub(super) fn attacks(&self) -> Result<Option<Lies>, Error> {
+    pub(super) fn attacks(&self) -> Result<Option<AttackPlan>, Error> {
         let Some(name) = &self.attack else { return Ok(None) };
         let refuse = |why: String| Err(Error::Config(format!("attack is {name:?}, but {why}")));
         if !cfg!(feature = "byzantine") {
@@ -192,7 +192,7 @@ impl ConsensusConfig {
         }
         match attack_named(self.protocol.kind(), name) {
             // With this seed, an equivocating primary signs both of its proposals, so it can be proved faulty.
-            Ok(attack) => Ok(Some(Lies { attacks: vec![attack], seed: 1, waits: false })),
+            Ok(attack) => Ok(Some(AttackPlan { attacks: vec![attack], seed: 1, waits: false })),
             Err(why) => refuse(why),
         }
     }

@@ -1,7 +1,7 @@
 //! [`Embedding`]: what an engine puts into a node in place of the Redis store and the client port.
 
 use super::addresses::Addresses;
-use super::front::Front;
+use super::front_end::FrontEnd;
 use super::guest::Guest;
 use super::journal::Journal;
 use super::machine::Embedded;
@@ -49,7 +49,7 @@ pub(super) fn embed(
         Communication::Star | Communication::ByRegion => Lingering::LEADER,
         Communication::AllToAll => Lingering::all_to_all(config.cluster.members.len()),
     };
-    let front = Front::new(queue, begun.replace_clients(), begun.ending.clone(), lingering);
+    let front_end = FrontEnd::new(queue, begun.replace_clients(), begun.ending.clone(), lingering);
     let redirects = requests.is_none().then(|| Box::new(move |id: &str| addresses_to_dial.of(id).ok()) as _);
     let notice = Some(super::removal::notice(directory));
     let tap = EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests);
@@ -57,7 +57,7 @@ pub(super) fn embed(
         let agent = ApplyAgent::with_states(directory, vec![state], Embedded::unused, own, ports, peers);
         Application {
             store: Box::new(MachineAgent(agent)),
-            take: Some(Box::new(front)),
+            take: Some(Box::new(front_end)),
             reply: None,
             tap: Some(Box::new(tap)),
             redirects,

@@ -38,9 +38,9 @@ impl Proposal {
         finish: impl FnOnce(LogEntry, &Replies, u32) -> T,
     ) -> Poll<Result<T, Error>> {
         poll_with(&mut self.submitted, context, |replies, position| {
-            let Trailer { term, first_index, stamp } =
+            let Trailer { term, first_index, timestamp } =
                 Trailer::decode(&replies.bytes).expect("the replies to commands have a trailer");
-            let (index, timestamp) = (first_index + u64::from(position), seconds(stamp));
+            let (index, timestamp) = (first_index + u64::from(position), seconds(timestamp));
             finish(LogEntry { term, index, timestamp, ..std::mem::take(&mut self.entry) }, replies, position)
         })
     }

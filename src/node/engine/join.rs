@@ -20,7 +20,7 @@ use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::{Keyring, Signature, SigningKey};
 use quorate_core::wire::hello::{CAPABILITY_LEVEL_SHIFT, Hello, Packet, RefusalCode};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::io::bind_retry::patiently;
+use quorate_runtime::io::bind_retry::with_retries;
 use quorate_runtime::io::{Entropy, SystemEntropy, listener};
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind, Read, Write};
@@ -119,7 +119,7 @@ pub(super) fn probe(address: &str, candidate: &Resolved, notice: &mut [u8]) -> O
     let (node, cluster, fingerprint) = (candidate.node.id, candidate.cluster.id, candidate.fingerprint());
     let capabilities = level::NEWEST << CAPABILITY_LEVEL_SHIFT;
     let mut hello = Vec::new();
-    Packet::Hello(Hello { node, cluster, fingerprint, capabilities, boot: 0 }).encode(&mut hello);
+    Packet::Hello(Hello { node, cluster, fingerprint, capabilities, incarnation: 0 }).encode(&mut hello);
     let mut connection = Connection::open(address, PROBE_WITHIN).ok()?;
     connection.stream.write_all(&hello).ok()?;
     let (mut received, mut buffer) = (Vec::new(), [0; 1024]);
@@ -176,7 +176,7 @@ impl<'a> Listener<'a> {
     pub fn bind(config: &'a ConsensusConfig, node_id: &'a str) -> Result<Listener<'a>, Error> {
         let (address, key) =
             (config.listen_address(node_id)?, Keys(config).secret(node_id)?.public().to_string());
-        let listener = patiently(|| TcpListener::bind(&address))
+        let listener = with_retries(|| TcpListener::bind(&address))
             .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
             .map_err(|error| {
                 Error::Failed(format!("cannot listen on {address}: {error}; choose another address"))

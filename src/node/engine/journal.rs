@@ -28,14 +28,14 @@ pub(super) struct Position {
     pub slot: Slot,
     /// The index of the slot's last command.
     pub index: u64,
-    pub stamp: Stamp,
+    pub timestamp: Stamp,
 }
 
 #[derive(Clone)]
 struct Batch {
     slot: Slot,
     term: Term,
-    stamp: Stamp,
+    timestamp: Stamp,
     /// Empty for the protocol's own entries.
     body: Bytes,
 }
@@ -88,7 +88,7 @@ impl Batch {
     fn of(entry: &Entry) -> Batch {
         let has_commands = entry.kind == EntryKind::Batch && entry.origin.node != OPERATOR;
         let body = if has_commands { entry.body.bytes().clone() } else { Bytes::new() };
-        Batch { slot: entry.slot, term: entry.term, stamp: entry.stamp, body }
+        Batch { slot: entry.slot, term: entry.term, timestamp: entry.stamp, body }
     }
     fn count(&self) -> u64 {
         batch::commands(&self.body).count() as u64
@@ -100,7 +100,7 @@ impl Batch {
             term: self.term.0,
             index,
             command: self.body.slice_ref(command),
-            timestamp: seconds(self.stamp),
+            timestamp: seconds(self.timestamp),
             client_id: String::from_utf8_lossy(client_id).into_owned(),
         }));
         (out.len() - before) as u64
@@ -116,8 +116,8 @@ impl State {
                 self.unapplied.truncate(self.unapplied.partition_point(|batch| batch.slot < entry.slot));
                 self.commit(entry);
             }
-            Record::Floor { reset: true, .. } => self.unapplied.clear(),
-            Record::Floor { slot, .. } => self.drop_unapplied_through(*slot),
+            Record::Compaction { reset: true, .. } => self.unapplied.clear(),
+            Record::Compaction { slot, .. } => self.drop_unapplied_through(*slot),
             _ => {}
         }
     }
@@ -195,9 +195,9 @@ impl State {
     }
 
     /// The earliest time that an entry after `slot` may have.
-    pub fn stamp_after(&self, slot: Slot) -> Stamp {
+    pub fn timestamp_after(&self, slot: Slot) -> Stamp {
         let before = self.unapplied.iter().rfind(|batch| batch.slot <= slot);
-        before.map_or(self.applied.stamp, |batch| batch.stamp)
+        before.map_or(self.applied.timestamp, |batch| batch.timestamp)
     }
 
     fn drop_unapplied_through(&mut self, slot: Slot) {

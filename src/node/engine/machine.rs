@@ -56,18 +56,18 @@ struct Capture {
 pub(super) struct Trailer {
     pub term: u64,
     pub first_index: u64,
-    pub stamp: Stamp,
+    pub timestamp: Stamp,
 }
 
 impl Trailer {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(
-            [self.term, self.first_index, self.stamp.0].map(u64::to_le_bytes).as_flattened(),
+            [self.term, self.first_index, self.timestamp.0].map(u64::to_le_bytes).as_flattened(),
         );
     }
     pub fn decode(replies: &[u8]) -> Option<Trailer> {
-        let [term, first_index, stamp] = numbers(replies.last_chunk::<24>()?)?;
-        Some(Trailer { term, first_index, stamp: Stamp(stamp) })
+        let [term, first_index, timestamp] = numbers(replies.last_chunk::<24>()?)?;
+        Some(Trailer { term, first_index, timestamp: Stamp(timestamp) })
     }
 }
 
@@ -85,7 +85,7 @@ impl Embedded {
     ) -> Result<Applier<Embedded>, String> {
         let placeholder = Applier::new(group.id, Keyspace::new(group.store_options()));
         let applier: Applier<Keyspace> = std::mem::replace(store.borrow_mut(), placeholder);
-        let (slot, stamp) = (applier.applied(), applier.stamp());
+        let (slot, timestamp) = (applier.applied(), applier.timestamp());
         let mut applier = applier.map_machine(|keyspace| Embedded {
             guest,
             records: Records::new(keyspace),
@@ -97,7 +97,7 @@ impl Embedded {
             failure: None,
         });
         if slot != Slot::ZERO {
-            applier.machine_mut().load(slot, stamp)?;
+            applier.machine_mut().load(slot, timestamp)?;
         }
         Ok(applier)
     }
@@ -109,7 +109,7 @@ impl Embedded {
     }
 
     /// Restores the guest from the records.
-    fn load(&mut self, slot: Slot, stamp: Stamp) -> Result<(), String> {
+    fn load(&mut self, slot: Slot, timestamp: Stamp) -> Result<(), String> {
         let header = self.records.get(Table::Header, &[]).and_then(numbers);
         let [index, chunks] = header.ok_or("it was not written by an engine")?;
         self.guest.begin_restore();
@@ -118,7 +118,8 @@ impl Embedded {
             self.guest.restore_chunk(chunk)?;
         }
         self.guest.finish_restore()?;
-        (self.position, self.captured, self.chunks) = (Position { slot, index, stamp }, Some(slot), chunks);
+        (self.position, self.captured, self.chunks) =
+            (Position { slot, index, timestamp }, Some(slot), chunks);
         self.journal.lock().restore(self.position);
         Ok(())
     }
@@ -227,7 +228,7 @@ impl Embedded {
         self.position.index += count - 1;
         let term = self.journal.lock().apply(self.position, count, joined);
         if let Some(replies) = replies {
-            Trailer { term: term.0, first_index, stamp: context.now }.encode(&mut replies.bytes);
+            Trailer { term: term.0, first_index, timestamp: context.now }.encode(&mut replies.bytes);
         }
     }
     fn apply_special(
@@ -315,7 +316,7 @@ impl StateMachine for Embedded {
     }
     fn advance(&mut self, now: Stamp, entry_bytes: usize) {
         self.position =
-            Position { slot: self.position.slot.next(), index: self.position.index + 1, stamp: now };
+            Position { slot: self.position.slot.next(), index: self.position.index + 1, timestamp: now };
         self.guest.advance(now, entry_bytes);
         if self.records.keyspace.next_deadline().is_some_and(|due| due <= now) {
             self.step_capture(usize::MAX);

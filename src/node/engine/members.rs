@@ -17,8 +17,8 @@ use crossbeam::channel::bounded;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::protocol::bft::EpochCertificate;
+use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership, Signed};
-use quorate_core::wire::roster::Roll;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Instant;
@@ -51,9 +51,9 @@ impl<'a> Change<'a> {
     }
 
     pub fn add(&self) -> Result<bool, Error> {
-        let roll = self.roll();
-        let listed = self.position_in(&roll.membership);
-        let is_voter = listed.is_some_and(|node| !roll.membership.learners.contains(node));
+        let current = self.current_membership();
+        let listed = self.position_in(&current.membership);
+        let is_voter = listed.is_some_and(|node| !current.membership.learners.contains(node));
         match listed {
             None => {
                 self.admit()?;
@@ -63,7 +63,7 @@ impl<'a> Change<'a> {
             Some(node)
                 if !is_voter
                     || !(self.has_learners
-                        || self.access.identity.is_initial(roll.membership.id_at(node))) =>
+                        || self.access.identity.is_initial(current.membership.id_at(node))) =>
             {
                 self.connect()?.ok().map(|candidate| self.invite(candidate)).transpose()?;
             }
@@ -119,9 +119,12 @@ impl<'a> Change<'a> {
 
     /// Carries out the request that follows from the current members. Returns whether there was one.
     fn change(&self, request: impl Fn(&Membership) -> Result<Option<Request>, Error>) -> Result<bool, Error> {
-        let (config, roll) = (self.access.directory.config(), self.roll());
-        let rules =
-            Rules { schedule: (roll.window, roll.checkpoint_every), is_embedded: true, ..Rules::of(config) };
+        let (config, current) = (self.access.directory.config(), self.current_membership());
+        let rules = Rules {
+            schedule: (current.window, current.checkpoint_every),
+            is_embedded: true,
+            ..Rules::of(config)
+        };
         let editor = Editor {
             group: self,
             rules,
@@ -198,13 +201,13 @@ impl<'a> Change<'a> {
     }
 
     fn invite(&self, candidate: Candidate) -> Result<(), Error> {
-        let roll = self.roll();
-        let node = self.position_in(&roll.membership).ok_or_else(|| self.removed_meanwhile())?;
+        let current = self.current_membership();
+        let node = self.position_in(&current.membership).ok_or_else(|| self.removed_meanwhile())?;
         let invitation = Invitation {
             from: self.run.node_id.clone(),
-            identity: self.access.identity.of_added(self.node_id, roll.membership.id_at(node)),
+            identity: self.access.identity.of_added(self.node_id, current.membership.id_at(node)),
             certificates: self
-                .certificates(&roll)
+                .certificates(&current)
                 .iter()
                 .map(|one| to_hex(one.body().bytes()) + "\n")
                 .collect(),
@@ -219,12 +222,12 @@ impl<'a> Change<'a> {
     }
 
     /// The signed chain from the first epoch if this replica has it. Otherwise the invitation's own signature attests to the members.
-    fn certificates(&self, roll: &Roll) -> Vec<EpochCertificate> {
-        let mut chain = members::lineage(self.access.directory.config());
-        chain.follow_all(roll.charters.iter());
-        match chain.latest().epoch == roll.membership.epoch {
+    fn certificates(&self, current: &CurrentMembership) -> Vec<EpochCertificate> {
+        let mut chain = members::initial_chain(self.access.directory.config());
+        chain.follow_all(current.certificates.iter());
+        match chain.latest().epoch == current.membership.epoch {
             true => chain.charters().to_vec(),
-            false => vec![EpochCertificate::unsigned(roll.base, roll.membership.clone())],
+            false => vec![EpochCertificate::unsigned(current.base, current.membership.clone())],
         }
     }
 
@@ -232,13 +235,13 @@ impl<'a> Change<'a> {
     /// change's boundary, a learner's matched slot, or the time of its last reply during a snapshot transfer.
     fn progress(&self) -> Option<u64> {
         if !self.has_learners {
-            return self.roll().boundary.map(|_| self.run.commit().0);
+            return self.current_membership().boundary.map(|_| self.run.commit().0);
         }
-        let node = self.position_in(&self.roll().membership)?;
-        let (_, numbers) = self.access.group.told.members.iter().find(|(id, _)| *id == node)?;
-        let is_learner = self.roll().membership.learners.contains(node);
+        let node = self.position_in(&self.current_membership().membership)?;
+        let (_, counters) = self.access.group.status.members.iter().find(|(id, _)| *id == node)?;
+        let is_learner = self.current_membership().membership.learners.contains(node);
         is_learner
-            .then(|| if numbers.restored.get() == 0 { numbers.matched.get() } else { numbers.heard.get() })
+            .then(|| if counters.restored.get() == 0 { counters.matched.get() } else { counters.heard.get() })
     }
 
     /// The core names nodes by their positions.
@@ -246,7 +249,7 @@ impl<'a> Change<'a> {
         let named = |text: String, member: &Member| {
             text.replace(&format!("node {} ", member.id), &format!("node {} ", member.peer))
         };
-        self.roll().membership.members.iter().fold(why.into(), named)
+        self.current_membership().membership.members.iter().fold(why.into(), named)
     }
 
     fn takes_changes(&self) -> bool {
@@ -267,8 +270,8 @@ impl<'a> Change<'a> {
     fn position_in(&self, membership: &Membership) -> Option<NodeId> {
         membership.members.iter().find(|member| member.peer == self.node_id).map(|member| member.id)
     }
-    fn roll(&self) -> Arc<Roll> {
-        self.access.directory.roster().latest()
+    fn current_membership(&self) -> Arc<CurrentMembership> {
+        self.access.directory.membership().latest()
     }
     fn deadline(&self) -> Instant {
         Instant::now() + self.run.config.request_timeout()
@@ -278,17 +281,17 @@ impl<'a> Change<'a> {
 impl Group for Change<'_> {
     async fn view(&self, _: Option<MemberId>) -> Result<View, Pending> {
         // Read first: a leader that has removed itself stops.
-        let (has_ended, roll) = (self.run.end.get().is_some(), self.roll());
-        let is_changing = roll.membership.is_joint() || (!self.has_learners && roll.boundary.is_some());
+        let (has_ended, current) = (self.run.end.get().is_some(), self.current_membership());
+        let is_changing = current.membership.is_joint() || (!self.has_learners && current.boundary.is_some());
         if has_ended && is_changing {
             return Err(stopped("the node has stopped"));
         }
         let (facts, me) = (self.access.status.facts(), self.access.directory.config().node.id);
         let linked = facts.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).chain([me]);
         // A leader knows better who answers it, and refuses by itself.
-        let up = if self.has_learners { roll.membership.nodes() } else { linked.collect() };
+        let up = if self.has_learners { current.membership.nodes() } else { linked.collect() };
         Ok(View {
-            membership: roll.membership.clone(),
+            membership: current.membership.clone(),
             is_changing,
             up,
             progress: self.progress(),
@@ -321,7 +324,7 @@ impl Group for Change<'_> {
             let answer = move |verdict: Result<String, String>| {
                 drop(give.send(verdict.map(drop).map_err(|why| Rejected { why, is_transient: false })));
             };
-            Question::Amend { batch, answer: Box::new(answer) }
+            Question::ReconfigureSigned { batch, answer: Box::new(answer) }
         });
         match self.run.wait_until(self.deadline(), || answer.try_recv().ok()) {
             Ok(Some(Err(Rejected { why, is_transient: true }))) => Err(Pending::Waiting(why)),

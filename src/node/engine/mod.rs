@@ -4,7 +4,7 @@
 //! ends the process, and needs no particular executor.
 //!
 //! - The API: this file, `config`, `protocol`, `status`, `error` and `futures`.
-//! - The path of a command: `queue` gathers it into a `batch`, `front` submits that, and `machine` passes it to the `guest`.
+//! - The path of a command: `queue` gathers it into a `batch`, `front_end` submits that, and `machine` passes it to the `guest`.
 //! - Model agreement: `models` and `versions`, which make `store_calls`.
 //! - What the caller sees of the log: `journal`, which `transport` and `machine` feed.
 //! - Start and end: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`. Membership: `members`, `join` and `removal`.
@@ -16,7 +16,7 @@ mod dealing;
 mod directory;
 mod embedding;
 mod error;
-mod front;
+mod front_end;
 mod futures;
 mod guest;
 mod identity;

@@ -72,7 +72,7 @@ impl Model {
     /// Creates the model. `init` is version 0 of the parameters, and fixes the length of all vectors.
     pub async fn create(&self, init: &[f32], options: &ModelOptions) -> Result<(), Error> {
         let ModelOptions { workers, faulty, staleness, .. } = options;
-        let words = [
+        let argv = [
             Some(format!("DIM {} WORKERS {workers} FAULTY {faulty} STALENESS {staleness}", init.len())),
             options.nnm.then(|| "NNM".into()),
             options.arc.then(|| "ARC".into()),
@@ -83,9 +83,9 @@ impl Model {
             options.momentum.map(|momentum| format!("MOMENTUM {momentum:?}")),
             options.deadline.map(|time| format!("DEADLINE {}", time.as_micros().div_ceil(1000))),
         ];
-        let words = words.into_iter().flatten().collect::<Vec<String>>().join(" ");
+        let argv = argv.into_iter().flatten().collect::<Vec<String>>().join(" ");
         let mut call =
-            self.call(Op::ModelCreate, &words, &[b"RULE", options.rule.as_bytes(), b"INIT", bytes_of(init)])?;
+            self.call(Op::ModelCreate, &argv, &[b"RULE", options.rule.as_bytes(), b"INIT", bytes_of(init)])?;
         call.is_bound = options.one_worker_per_node;
         call.run(&self.engine).await.map(drop)
     }
@@ -147,15 +147,15 @@ impl Model {
         self.ask(Op::Del, "", Duration::ZERO).await.map(drop)
     }
 
-    async fn ask(&self, op: Op, words: &str, wait: Duration) -> Result<Reply, Error> {
-        let mut call = self.call(op, words, &[])?;
+    async fn ask(&self, op: Op, argv: &str, wait: Duration) -> Result<Reply, Error> {
+        let mut call = self.call(op, argv, &[])?;
         call.wait = wait;
         call.run(&self.engine).await
     }
 
-    fn call(&self, op: Op, words: &str, more: &[&[u8]]) -> Result<StoreCall, Error> {
-        let words: Vec<&[u8]> = words.split_whitespace().map(str::as_bytes).collect();
-        StoreCall::new(op, self.key.as_bytes(), &[&words, more].concat())
+    fn call(&self, op: Op, argv: &str, more: &[&[u8]]) -> Result<StoreCall, Error> {
+        let argv: Vec<&[u8]> = argv.split_whitespace().map(str::as_bytes).collect();
+        StoreCall::new(op, self.key.as_bytes(), &[&argv, more].concat())
     }
 }
 

@@ -12,7 +12,7 @@ use super::run::{POLL, Run};
 use super::transport::Request;
 use super::{Error, NodeState, removal};
 use crate::error::{CoreError, RunError};
-use crate::events::{EventSink, Stamped};
+use crate::events::{EventSink, TimedEvent};
 use crate::groups::{Directory, Group};
 use crate::identity::members;
 use crate::startup::assembly::{self, Node};
@@ -54,31 +54,31 @@ pub(super) struct Access {
 
 impl Access {
     pub fn is_leader(&self) -> bool {
-        self.group.told.leader.get() == u64::from(self.directory.config().node.id.0)
+        self.group.status.leader.get() == u64::from(self.directory.config().node.id.0)
     }
     /// The node id of the member at a position.
     pub fn node_id(&self, position: NodeId) -> Option<String> {
-        let roll = self.directory.roster().latest();
-        roll.linked().find(|(id, ..)| *id == position).map(|(.., address)| address)
+        let current = self.directory.membership().latest();
+        current.linked().find(|(id, ..)| *id == position).map(|(.., address)| address)
     }
     /// The position of a member.
     pub fn position(&self, node_id: &str) -> Option<NodeId> {
-        let roll = self.directory.roster().latest();
-        roll.membership.members.iter().find(|member| member.peer == node_id).map(|member| member.id)
+        let current = self.directory.membership().latest();
+        current.membership.members.iter().find(|member| member.peer == node_id).map(|member| member.id)
     }
     pub fn leader(&self) -> Option<String> {
-        self.node_id(NodeId(self.group.told.leader.get() as u8))
+        self.node_id(NodeId(self.group.status.leader.get() as u8))
     }
     pub fn state(&self) -> NodeState {
-        let told = &self.group.told;
+        let status = &self.group.status;
         let has_timed_out =
-            [Cause::Silence, Cause::ViewChange].iter().any(|cause| *cause as u64 == told.cause.get());
+            [Cause::Silence, Cause::ViewChange].iter().any(|cause| *cause as u64 == status.cause.get());
         // Without links, a node's requests for votes reach nobody.
         let may_campaign = || {
-            let voters = self.directory.roster().latest().membership.voters();
+            let voters = self.directory.membership().latest().membership.voters();
             self.transport.is_none() && voters.contains(self.directory.config().node.id)
         };
-        match told.leader.get() {
+        match status.leader.get() {
             _ if self.is_leader() => NodeState::Leader,
             0 if has_timed_out && may_campaign() => NodeState::Candidate,
             _ => NodeState::Follower,
@@ -95,7 +95,7 @@ pub(super) struct EmbeddedNode {
     threads: Threads,
     node: Node,
     ending: Ending,
-    events: Receiver<Stamped>,
+    events: Receiver<TimedEvent>,
     /// The applied index at the last tick, and at the last request for a snapshot.
     applied: u64,
     requested: u64,
@@ -138,10 +138,18 @@ impl EmbeddedNode {
         let (journal, addresses_to_dial) = (run.journal.clone(), run.config.addresses_to_dial()?);
         let parts = Parts { guest, journal, queue: queue.clone(), requests, addresses_to_dial };
         let embedding = embed(parts, &directory, (&mut begun[0], &mut booted[0]))?;
-        let (ending, lies) = (begun[0].ending.clone(), run.config.attacks()?);
-        let mut node =
-            assembly::assemble(&directory, lies, &threads, (begun, booted), &sink, Some(embedding), None)?;
-        for (.., address) in directory.roster().latest().linked().filter(|(.., address)| !address.is_empty())
+        let (ending, attack_plan) = (begun[0].ending.clone(), run.config.attacks()?);
+        let mut node = assembly::assemble(
+            &directory,
+            attack_plan,
+            &threads,
+            (begun, booted),
+            &sink,
+            Some(embedding),
+            None,
+        )?;
+        for (.., address) in
+            directory.membership().latest().linked().filter(|(.., address)| !address.is_empty())
         {
             Keys(&run.config).check_address(&address)?;
         }
@@ -178,7 +186,7 @@ impl EmbeddedNode {
     pub fn await_own_election(&self, run: &Run, stop: &Receiver<()>) {
         let access = run.access.get().expect("the node has started");
         let until = Instant::now() + run.config.request_timeout();
-        let is_alone = access.directory.roster().latest().membership.members.len() == 1;
+        let is_alone = access.directory.membership().latest().membership.members.len() == 1;
         let has_leader = !run.config.protocol.capabilities().is_leaderless();
         while is_alone && has_leader && !access.is_leader() && Instant::now() < until {
             if stop.recv_timeout(POLL) != Err(RecvTimeoutError::Timeout) {
@@ -192,7 +200,7 @@ impl EmbeddedNode {
         let access = run.access.get().expect("the node has started");
         let config = access.directory.config();
         while stop.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-            self.events.try_iter().for_each(|stamped| run.note(&stamped.event));
+            self.events.try_iter().for_each(|timed| run.note(&timed.event));
             if let Some(error) = self.threads.failure() {
                 return Err(explain(config, error));
             }

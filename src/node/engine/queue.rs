@@ -6,7 +6,7 @@
 use super::Error;
 use super::batch::{self, Writer};
 use bytes::Bytes;
-use quorate_core::base::{Number, lock};
+use quorate_core::base::{SharedCounter, lock};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Entropy, SystemEntropy};
 use std::collections::VecDeque;
@@ -59,12 +59,12 @@ struct State {
 /// The numbers of [`Metrics`](super::Metrics) that the front agent keeps.
 #[derive(Default)]
 pub(super) struct Counters {
-    pub proposals: Number,
-    pub proposals_failed: Number,
-    pub batches: Number,
-    pub batches_applied: Number,
-    pub commit_nanos: Number,
-    pub reads: Number,
+    pub proposals: SharedCounter,
+    pub proposals_failed: SharedCounter,
+    pub batches: SharedCounter,
+    pub batches_applied: SharedCounter,
+    pub commit_nanos: SharedCounter,
+    pub reads: SharedCounter,
     /// Of writes and of reads. The front agent locks once per batch.
     pub latencies: [Latencies; 2],
 }

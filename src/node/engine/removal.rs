@@ -25,10 +25,10 @@ const NOTICE_BYTES: usize = 8 + 8 + 64;
 
 /// It signs once per epoch, so that strangers cannot keep the node busy.
 pub(super) fn notice(directory: &Directory) -> RefusalNotice {
-    let (roster, cluster, mut signed) =
-        (directory.roster().clone(), directory.config().cluster.id, (0, Vec::new()));
+    let (membership, cluster, mut signed) =
+        (directory.membership().clone(), directory.config().cluster.id, (0, Vec::new()));
     Box::new(move |key, out| {
-        let now = &roster.latest().membership;
+        let now = &membership.latest().membership;
         if signed.0 != now.epoch {
             signed = (now.epoch, sign(key, cluster, now.epoch, now.nodes()));
         }
@@ -42,8 +42,8 @@ pub(super) fn inquire(
     directory: &Directory,
     status: &Status,
 ) -> Result<Receiver<()>, Error> {
-    let (roll, me, (removal, removed)) =
-        (directory.roster().latest(), directory.config().node.id, bounded(1));
+    let (current, me, (removal, removed)) =
+        (directory.membership().latest(), directory.config().node.id, bounded(1));
     let linked = status
         .facts()
         .peers
@@ -52,8 +52,9 @@ pub(super) fn inquire(
         .map(|peer| NodeId(peer.node))
         .chain([me])
         .collect();
-    let silent = roll.membership.nodes().without(linked);
-    if config.trusted_transport || silent.len() <= config.faulty() || !roll.membership.nodes().contains(me) {
+    let silent = current.membership.nodes().without(linked);
+    if config.trusted_transport || silent.len() <= config.faulty() || !current.membership.nodes().contains(me)
+    {
         return Ok(removed);
     }
     let (config, own) = (config.clone(), directory.config().clone());
@@ -61,9 +62,9 @@ pub(super) fn inquire(
         let confirms = |member: &Member| {
             let mut notice = [0; NOTICE_BYTES];
             probe(&config.dial_address(&member.peer).ok()?, &own, &mut notice)?;
-            shows_removal(&notice, own.cluster.id, member, (me, roll.membership.epoch)).then_some(())
+            shows_removal(&notice, own.cluster.id, member, (me, current.membership.epoch)).then_some(())
         };
-        let asked = roll.membership.members.iter().filter(|member| silent.contains(member.id));
+        let asked = current.membership.members.iter().filter(|member| silent.contains(member.id));
         // Of f + 1 members, one is correct.
         if asked.filter_map(confirms).nth(config.faulty()).is_some() {
             let _ = removal.send(());

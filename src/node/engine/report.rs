@@ -12,11 +12,11 @@ use std::io::Read;
 
 impl Run {
     pub fn term(&self) -> u64 {
-        let term = self.access.get().map_or(0, |access| access.group.told.term.get());
+        let term = self.access.get().map_or(0, |access| access.group.status.term.get());
         if self.config.trusted_transport { Call::term_of(self.config.protocol.kind(), term) } else { term }
     }
     pub fn commit(&self) -> Slot {
-        Slot(self.access.get().map_or(0, |access| access.group.told.commit.get()))
+        Slot(self.access.get().map_or(0, |access| access.group.status.commit.get()))
     }
 }
 
@@ -38,17 +38,17 @@ pub(super) fn metrics(run: &Run) -> Metrics {
     drop(journal);
     metrics.warnings = lock(&run.warnings).iter().cloned().collect();
     let Some(access) = run.access.get() else { return metrics };
-    let (counters, facts, roll) =
-        (&access.queue.counters, access.status.facts(), access.directory.roster().latest());
+    let (counters, facts, current) =
+        (&access.queue.counters, access.status.facts(), access.directory.membership().latest());
     let ids = |nodes: NodeSet| nodes.iter().filter_map(|node| access.node_id(node)).collect();
     let linked = facts.peers.iter().filter(|peer| peer.up && running.is_some());
-    let byzantine = facts.convicted.iter().filter_map(|convicted| {
-        Some(ByzantineNode { node_id: access.node_id(NodeId(convicted.node))?, kind: convicted.kind.clone() })
+    let byzantine = facts.convicted.iter().filter_map(|fault| {
+        Some(ByzantineNode { node_id: access.node_id(NodeId(fault.node))?, kind: fault.kind.clone() })
     });
     Metrics {
         state: running.map(|access| access.state()).unwrap_or_default(),
         leader: running.and_then(|access| access.leader()),
-        elections: access.group.told.elections.get(),
+        elections: access.group.status.elections.get(),
         proposals: counters.proposals.get(),
         proposals_failed: counters.proposals_failed.get(),
         batches: counters.batches.get(),
@@ -62,10 +62,10 @@ pub(super) fn metrics(run: &Run) -> Metrics {
             (counters.operations() - before) as f64 / at.elapsed().as_secs_f64().max(1e-3)
         }),
         safety: safety(&access.verifier),
-        epoch: roll.membership.epoch,
-        members: ids(roll.membership.nodes().without(roll.membership.learners)),
-        learners: ids(roll.membership.learners),
-        joint: roll.membership.is_joint(),
+        epoch: current.membership.epoch,
+        members: ids(current.membership.nodes().without(current.membership.learners)),
+        learners: ids(current.membership.learners),
+        joint: current.membership.is_joint(),
         connected_peers: ids(linked.map(|peer| NodeId(peer.node)).collect()),
         byzantine_nodes: byzantine.collect(),
         ..metrics

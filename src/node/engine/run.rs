@@ -11,7 +11,7 @@ use super::journal::{Journal, State};
 use super::keys::Keys;
 use super::node::{Access, EmbeddedNode};
 use super::{ConsensusConfig, Error};
-use crate::events::{Event, Field, Level};
+use crate::events::{Event, Field, Severity};
 use crate::startup::threads::panic_message;
 use crate::sync::bell::Give;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -131,7 +131,7 @@ impl Run {
             Field::Millis(millis) => format!(" {name}={millis}"),
             Field::Text(text) => format!(" {name}={text:?}"),
         };
-        if Level::Warn <= event.level() {
+        if Severity::Warn <= event.severity() {
             self.warn(event.kind().to_string() + &event.fields().into_iter().map(field).collect::<String>());
         }
     }

@@ -19,8 +19,8 @@ pub struct LogEntry {
     pub client_id: String,
 }
 
-pub(super) fn seconds(stamp: Stamp) -> f64 {
-    stamp.0 as f64 / 1000.0
+pub(super) fn seconds(timestamp: Stamp) -> f64 {
+    timestamp.0 as f64 / 1000.0
 }
 
 /// A node's role.

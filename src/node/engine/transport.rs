@@ -26,7 +26,7 @@ const NUMBER_MAX: u64 = 1 << 61;
 const ROUND_MAX: u64 = 1 << 30;
 const AHEAD_MAX: u64 = 1000;
 /// The last millisecond of the year 9999.
-const STAMP_MAX: f64 = 253_402_300_799_999.0;
+const TIMESTAMP_MAX: f64 = 253_402_300_799_999.0;
 
 /// The replica's term, and whether it agreed.
 pub(super) type Verdict = Result<(u64, bool), Error>;
@@ -73,10 +73,10 @@ impl EngineTap {
             Call::Vote { term, .. } => Some(Answer::Granted(*term)),
             Call::Append { term, previous: (slot, _), entries, .. } => {
                 // The log's time never goes back.
-                let mut stamp = self.journal.lock().stamp_after(*slot);
+                let mut timestamp = self.journal.lock().timestamp_after(*slot);
                 for entry in entries.iter_mut() {
-                    stamp = stamp.max(entry.stamp);
-                    entry.stamp = stamp;
+                    timestamp = timestamp.max(entry.stamp);
+                    entry.stamp = timestamp;
                 }
                 Some(Answer::Matched(*term, Slot(slot.0 + entries.len() as u64)))
             }
@@ -160,9 +160,9 @@ pub(super) async fn deliver(
     let Some((requests, doorbell)) = &access.transport else { return Ok((run.term(), false)) };
     let from = config::node_id(from)?;
     let Some(from) = access.position(&from).filter(|_| from != run.node_id) else {
-        let roll = access.directory.roster().latest();
+        let current = access.directory.membership().latest();
         let peers =
-            roll.membership.members.iter().map(|member| &*member.peer).filter(|id| *id != run.node_id);
+            current.membership.members.iter().map(|member| &*member.peer).filter(|id| *id != run.node_id);
         let peers: Vec<&str> = peers.collect();
         return Err(Error::InvalidArgument(format!(
             "{from} is not a peer of this node; its peers are {peers:?}"
@@ -172,7 +172,7 @@ pub(super) async fn deliver(
         let why = "this log has batches of commands, which a trusted transport cannot address; turn trusted_transport off";
         return Err(Error::Unsupported(why.into()));
     }
-    let (from, call) = (access.directory.roster().latest().membership.id_at(from), call()?);
+    let (from, call) = (access.directory.membership().latest().membership.id_at(from), call()?);
     if let Call::Vote { term, last: (last, _) } = call
         && !Call::is_supported(config.protocol.kind())
     {
@@ -222,7 +222,7 @@ pub(super) fn entries(previous: u64, entries: &[LogEntry]) -> Result<Vec<Entry>,
                 Some(format!("entries must be consecutive, so it needs index {index}"))
             }
             _ if entry.term == 0 => Some("its term is 0, but terms begin at 1".into()),
-            _ if !(0.0..=STAMP_MAX).contains(&millis) => Some(format!(
+            _ if !(0.0..=TIMESTAMP_MAX).contains(&millis) => Some(format!(
                 "its timestamp is {}, but it must be in seconds since the Unix epoch",
                 entry.timestamp
             )),
@@ -245,7 +245,7 @@ pub(super) fn entries(previous: u64, entries: &[LogEntry]) -> Result<Vec<Entry>,
             // No node uses this lane. Terms and indexes rise along the log, so no entry counts as a duplicate.
             origin: Origin { node: NodeId(1), lane: 1, boot: entry.term },
             sequence: index,
-            floor: index,
+            min_pending: index,
             body: Body::new(commands.finish()),
             ..Entry::default()
         })

@@ -42,8 +42,8 @@ impl Versions {
         data: &[u8],
     ) -> Result<VersionVector, Error> {
         let count = parents.len().to_string();
-        let words = [&[name, writer, "PARENTS", &count], parents, &["DATA"]].concat();
-        Ok(vector(&self.ask(Op::VersionPublish, &words, Some(data)).await?))
+        let argv = [&[name, writer, "PARENTS", &count], parents, &["DATA"]].concat();
+        Ok(vector(&self.ask(Op::VersionPublish, &argv, Some(data)).await?))
     }
 
     /// Adds a version whose parents are all current heads.
@@ -91,9 +91,9 @@ impl Versions {
         self.ask(Op::Del, &[], None).await.map(drop)
     }
 
-    async fn ask(&self, op: Op, words: &[&str], data: Option<&[u8]>) -> Result<Reply, Error> {
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).chain(data).collect();
-        StoreCall::new(op, self.key.as_bytes(), &words)?.run(&self.engine).await
+    async fn ask(&self, op: Op, argv: &[&str], data: Option<&[u8]>) -> Result<Reply, Error> {
+        let argv: Vec<&[u8]> = argv.iter().map(|arg| arg.as_bytes()).chain(data).collect();
+        StoreCall::new(op, self.key.as_bytes(), &argv)?.run(&self.engine).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tells operators when this node's clock disagrees with its peers' or with the time of the log.
 
 use crate::events::{Event, EventSink};
-use crate::groups::status::Told;
+use crate::groups::status::ReplicaStatus;
 
 /// The warning, from one look a second to the next.
 #[derive(Default)]
@@ -14,8 +14,8 @@ pub(crate) struct ClockWarning {
 
 impl ClockWarning {
     /// The present warning. It must hold for two looks, because a node that was paused reads its peers' clocks late.
-    pub fn look(&mut self, told: &Told, events: &EventSink) -> Option<String> {
-        let (skew_ms, lead_ms) = (told.clock_skew_ms.get() as i64, told.log_lead_ms.get());
+    pub fn look(&mut self, status: &ReplicaStatus, events: &EventSink) -> Option<String> {
+        let (skew_ms, lead_ms) = (status.clock_skew_ms.get() as i64, status.log_lead_ms.get());
         let now = (skew_ms != 0, lead_ms != 0);
         let lasting = (now.0 && self.seen.0, now.1 && self.seen.1);
         self.seen = now;

@@ -10,8 +10,8 @@ pub(crate) mod wakeups;
 
 use super::agent::NodeAgent;
 use crate::error::CoreError;
-use quorate_core::base::{Instant, Number, place};
-use quorate_runtime::io::bind_retry::patiently;
+use quorate_core::base::{Instant, SharedCounter, place};
+use quorate_runtime::io::bind_retry::with_retries;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, clock};
 use reporting::Watch;
@@ -34,7 +34,7 @@ pub struct Core {
     /// Tells operators what happens here.
     pub watch: Watch,
     /// 1 once the node ends.
-    pub stop: Number,
+    pub stop: SharedCounter,
 }
 
 /// Begins an agent at its place.
@@ -45,7 +45,7 @@ pub(super) fn start(
 ) -> Result<(), CoreError> {
     let name = agent.name();
     place::enter_agent(name);
-    patiently(|| agent.start(slot as u8, driver)).map_err(|error| CoreError::Start { agent: name, error })
+    with_retries(|| agent.start(slot as u8, driver)).map_err(|error| CoreError::Start { agent: name, error })
 }
 
 /// Runs until `stop` is set. `started` is called once all agents have begun.

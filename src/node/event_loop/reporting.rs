@@ -1,24 +1,24 @@
 //! What a core tells operators: figures once a second, events when something has changed, heartbeats every turn.
 
 use super::clock_warning::ClockWarning;
-use super::shard_reporting::{CatalogSight, LinksSight, LogSight, disk_error};
+use super::shard_reporting::{CatalogReporter, LinksSight, LogReporter, disk_error};
 use crate::agent::NodeAgent;
 use crate::events::{Event, EventSink};
-use crate::groups::status::{StoreStatus, Told};
+use crate::groups::status::{ReplicaStatus, StoreStatus};
 use crate::status::groups::{fill_replica, fill_role};
 use crate::status::threads::ThreadTime;
 use crate::status::{Facts, PeerFacts, Status};
 use quorate_core::base::ring::Consumer;
-use quorate_core::base::{NodeId, Number, Reign};
+use quorate_core::base::{EpochTerm, NodeId, SharedCounter};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Cause;
-use quorate_core::wire::hop::{LinkEvent, PeerNumbers};
+use quorate_core::wire::current_membership::SharedMembership;
+use quorate_core::wire::hop::{LinkEvent, PeerCounters};
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::roster::Roster;
 use quorate_runtime::io::{Driver, process};
-use quorate_runtime::log::Told as LogTold;
+use quorate_runtime::log::LogStatus;
 use quorate_runtime::meter::turn::Turns;
-use quorate_runtime::meter::{Board, Figures, Metered, Report};
+use quorate_runtime::meter::{Figures, Metered, MetricsBoard, Report};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,50 +28,50 @@ const STALL: Duration = Duration::from_millis(50);
 
 /// The changes that one core sees first; cores without them watch their figures only.
 #[derive(Default)]
-pub(crate) struct Sights {
+pub(crate) struct Reporters {
     /// Links that came and went (the core of `net`).
     pub links: Option<Consumer<LinkEvent>>,
     /// Where that core publishes them for clients (`front::Facts::unlinked`).
-    pub unlinked: Number,
+    pub unlinked: SharedCounter,
     /// Who leads (the core of the replica).
-    pub replica: Option<ReplicaSight>,
+    pub replica: Option<ReplicaReporter>,
     /// Who is in the group (the core of whoever says so).
-    pub members: Option<MembersSight>,
+    pub members: Option<MembersReporter>,
     /// The catalog of groups (the core of shard 0's replica).
-    pub catalog: Option<CatalogSight>,
+    pub catalog: Option<CatalogReporter>,
     /// Takes `links` on the shards after the first.
     pub shard_links: Option<LinksSight>,
     /// The log of a shard after the first (the core of its replica).
-    pub shard_log: Option<LogSight>,
+    pub shard_log: Option<LogReporter>,
 }
 
 /// Who is in the group, as it is told when that changes.
-pub(crate) struct MembersSight {
-    roster: Roster,
+pub(crate) struct MembersReporter {
+    membership: SharedMembership,
     seen: u64,
     epoch: u64,
 }
 
 /// What the replica's core shows.
-pub struct ReplicaSight {
+pub struct ReplicaReporter {
     /// This node's id.
     pub me: NodeId,
     /// The replica's numbers.
-    pub told: Told,
+    pub status: ReplicaStatus,
     /// The store's newest slot.
-    pub applied: Number,
+    pub applied: SharedCounter,
     /// The store's logical bytes.
-    pub memory: Number,
+    pub memory: SharedCounter,
     /// The number of open client connections.
-    pub connections: Number,
-    /// The set of peers without a link, as a bit mask; passed on to `Sights::unlinked`.
-    pub unlinked: Number,
+    pub connections: SharedCounter,
+    /// The set of peers without a link, as a bit mask; passed on to `Reporters::unlinked`.
+    pub unlinked: SharedCounter,
     /// Who is in the group.
-    pub roster: Roster,
+    pub membership: SharedMembership,
     /// As last told: how many changes of it.
-    pub rolls: u64,
+    pub membership_seen: u64,
     /// What the log says of itself.
-    pub log: LogTold,
+    pub log: LogStatus,
     /// The leader that was last reported.
     pub leader: u64,
     /// The term that was last reported.
@@ -79,15 +79,15 @@ pub struct ReplicaSight {
     /// The election count that was last reported.
     pub elections: u64,
     /// 1 when a state that came in could not become the store's.
-    pub damaged: Number,
+    pub damaged: SharedCounter,
     /// Whether `damaged` was set at the last check.
     pub is_damaged: bool,
     /// As last told: the disk of the log.
     pub is_full: bool,
     /// The feature level in force, and as it was last logged.
-    level: (Number, u64),
+    level: (SharedCounter, u64),
     /// What is known of each peer.
-    pub(crate) peers: BTreeMap<NodeId, PeerNumbers>,
+    pub(crate) peers: BTreeMap<NodeId, PeerCounters>,
     clock: ClockWarning,
 }
 
@@ -98,11 +98,11 @@ pub struct Watch {
     /// The names of its agents. Empty in the simulator, whose nodes have no threads of their own.
     roles: String,
     status: Arc<Status>,
-    board: Arc<Board>,
+    board: Arc<MetricsBoard>,
     events: EventSink,
     figures: Figures,
     turns: Turns,
-    sights: Sights,
+    reporters: Reporters,
 }
 
 impl Watch {
@@ -110,18 +110,18 @@ impl Watch {
     pub(crate) fn new(
         core: usize,
         status: Arc<Status>,
-        board: Arc<Board>,
+        board: Arc<MetricsBoard>,
         events: EventSink,
         agents: &[&'static str],
         labels: &[(&'static str, &str)],
-        sights: Sights,
+        reporters: Reporters,
     ) -> Watch {
         let (figures, turns) = (Figures::new(labels), Turns::new(agents));
         // The board gives back what lay there, so both copies need the labels.
         board.publish(core, &mut figures.clone());
         let shard = labels.iter().find(|(name, _)| *name == "shard").and_then(|(_, it)| it.parse().ok());
         let (shard, roles) = (shard.unwrap_or(0), agents.join(" "));
-        Watch { core, shard, roles, status, board, events, figures, turns, sights }
+        Watch { core, shard, roles, status, board, events, figures, turns, reporters }
     }
 
     /// An agent has taken a turn.
@@ -141,27 +141,27 @@ impl Watch {
 
     /// Something was done: perhaps there is something to tell.
     pub(crate) fn look(&mut self) {
-        if let Some(links) = &mut self.sights.links {
+        if let Some(links) = &mut self.reporters.links {
             while let Some(event) = links.pop() {
-                if let Some(sight) = &mut self.sights.shard_links {
-                    sight.publish(&self.status, &self.events, event);
+                if let Some(reporter) = &mut self.reporters.shard_links {
+                    reporter.publish(&self.status, &self.events, event);
                 } else {
-                    publish_link(&self.sights.unlinked, &event);
+                    publish_link(&self.reporters.unlinked, &event);
                     tell_link(&self.status, &self.events, event);
                 }
             }
         }
-        if let Some(catalog) = &mut self.sights.catalog {
+        if let Some(catalog) = &mut self.reporters.catalog {
             catalog.look(&self.events);
         }
-        if let Some(members) = &mut self.sights.members {
+        if let Some(members) = &mut self.reporters.members {
             members.look(&self.events);
         }
-        if let Some(sight) = &mut self.sights.replica
-            && sight.look(&self.events)
+        if let Some(reporter) = &mut self.reporters.replica
+            && reporter.look(&self.events)
         {
             // Who asks who leads is not told who led a second ago.
-            self.status.update(|facts| sight.fill(facts));
+            self.status.update(|facts| reporter.fill(facts));
         }
     }
 
@@ -184,14 +184,14 @@ impl Watch {
             self.events.emit(Event::Stall { agent: agent.into(), took });
         }
         self.turns.begin_window();
-        if let Some(log) = &mut self.sights.shard_log {
+        if let Some(log) = &mut self.reporters.shard_log {
             log.report(&self.status, &self.events);
         }
-        if let Some(sight) = &mut self.sights.replica {
-            sight.look(&self.events);
-            let clock_warning = sight.clock.look(&sight.told, &self.events);
+        if let Some(reporter) = &mut self.reporters.replica {
+            reporter.look(&self.events);
+            let clock_warning = reporter.clock.look(&reporter.status, &self.events);
             self.status.update(|facts| {
-                sight.fill(facts);
+                reporter.fill(facts);
                 facts.clock_warning = clock_warning;
             });
         }
@@ -215,15 +215,15 @@ impl Watch {
     }
 }
 
-impl MembersSight {
+impl MembersReporter {
     /// Who is in it now need not be told.
-    pub fn new(roster: Roster) -> MembersSight {
-        let epoch = roster.latest().membership.epoch;
-        MembersSight { roster, seen: 0, epoch }
+    pub fn new(membership: SharedMembership) -> MembersReporter {
+        let epoch = membership.latest().membership.epoch;
+        MembersReporter { membership, seen: 0, epoch }
     }
     fn look(&mut self, events: &EventSink) {
-        let Some(roll) = self.roster.news(&mut self.seen) else { return };
-        let Membership { epoch, faulty, members, .. } = &roll.membership;
+        let Some(current) = self.membership.news(&mut self.seen) else { return };
+        let Membership { epoch, faulty, members, .. } = &current.membership;
         if *epoch != self.epoch {
             let ids: Vec<String> = members.iter().map(|member| member.id.to_string()).collect();
             let (epoch, faulty) = (*epoch, *faulty);
@@ -233,24 +233,24 @@ impl MembersSight {
     }
 }
 
-impl ReplicaSight {
+impl ReplicaReporter {
     /// Nothing has been told yet.
     pub(crate) fn new(
         me: NodeId,
-        (told, store): (&Told, &StoreStatus),
-        front: &quorate_front::Facts,
-        roster: Roster,
-        log: LogTold,
-    ) -> ReplicaSight {
-        ReplicaSight {
+        (status, store): (&ReplicaStatus, &StoreStatus),
+        facts: &quorate_front::Facts,
+        membership: SharedMembership,
+        log: LogStatus,
+    ) -> ReplicaReporter {
+        ReplicaReporter {
             me,
-            told: told.clone(),
+            status: status.clone(),
             applied: store.applied.clone(),
             memory: store.memory.clone(),
-            connections: front.connections.clone(),
-            unlinked: front.unlinked.clone(),
-            roster,
-            rolls: 0,
+            connections: facts.connections.clone(),
+            unlinked: facts.unlinked.clone(),
+            membership,
+            membership_seen: 0,
             log,
             leader: 0,
             term: 0,
@@ -267,21 +267,21 @@ impl ReplicaSight {
     /// Tells what has changed. True if it is who leads.
     fn look(&mut self, events: &EventSink) -> bool {
         self.look_at_state(events);
-        let (leader, term) = (self.told.leader.get(), self.told.term.get());
-        let (elections, reign) = (self.told.elections.get(), Reign::of(term));
+        let (leader, term) = (self.status.leader.get(), self.status.term.get());
+        let (elections, epoch_term) = (self.status.elections.get(), EpochTerm::of(term));
         if (leader, term, elections) == (self.leader, self.term, self.elections) {
             return false;
         }
-        let cause = Cause::ALL[self.told.cause.get() as usize];
+        let cause = Cause::ALL[self.status.cause.get() as usize];
         if leader == 0 && self.leader != 0 {
             let in_order = cause == Cause::HandedOver;
-            events.emit(Event::LeaderLost { reign, cause: cause.words().into(), in_order });
+            events.emit(Event::LeaderLost { epoch_term, cause: cause.describe().into(), in_order });
         }
         if self.elections < elections {
-            events.emit(Event::ElectionStarted { reign, cause: cause.words().into() });
+            events.emit(Event::ElectionStarted { epoch_term, cause: cause.describe().into() });
         }
         if leader != 0 && (leader, term) != (self.leader, self.term) {
-            events.emit(Event::LeaderElected { leader: leader as u8, reign });
+            events.emit(Event::LeaderElected { leader: leader as u8, epoch_term });
         }
         (self.leader, self.term, self.elections) = (leader, term, elections);
         true
@@ -312,9 +312,9 @@ impl ReplicaSight {
 
     /// The other members, each as its link stands.
     fn fill_peers(&mut self, facts: &mut Facts) {
-        let Some(roll) = self.roster.news(&mut self.rolls) else { return };
+        let Some(current) = self.membership.news(&mut self.membership_seen) else { return };
         let known = std::mem::take(&mut facts.peers);
-        let others = roll.membership.members.iter().filter(|member| member.id != self.me);
+        let others = current.membership.members.iter().filter(|member| member.id != self.me);
         facts.peers = others
             .map(|member| {
                 let old = known.iter().find(|peer| peer.node == member.id.0).cloned().unwrap_or_default();
@@ -327,11 +327,11 @@ impl ReplicaSight {
         self.fill_peers(facts);
         facts.feature_level = self.level.0.get();
         for peer in &mut facts.peers {
-            let supported = self.peers.get(&NodeId(peer.node)).map(|numbers| numbers.level.get());
+            let supported = self.peers.get(&NodeId(peer.node)).map(|counters| counters.level.get());
             peer.feature_level_supported = supported.filter(|level| *level != 0);
         }
-        fill_replica(facts, &self.told);
-        fill_role(facts, &self.roster.latest().membership);
+        fill_replica(facts, &self.status);
+        fill_role(facts, &self.membership.latest().membership);
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
         facts.memory.resident_bytes = crate::sync::env::resident_bytes();
@@ -343,7 +343,7 @@ impl ReplicaSight {
     }
 }
 
-fn publish_link(unlinked: &Number, event: &LinkEvent) {
+fn publish_link(unlinked: &SharedCounter, event: &LinkEvent) {
     // Native clients have ids above 63, and no bit.
     let bit = |peer: &NodeId| 1u64.checked_shl(peer.0.into()).unwrap_or(0);
     match event {
@@ -381,62 +381,66 @@ fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::Level;
-    use crate::replica::group::ROOM_MIN;
-    use quorate_core::wire::roster::Roll;
+    use crate::events::Severity;
+    use crate::replica::group::LOG_SPACE_MIN;
+    use quorate_core::wire::current_membership::CurrentMembership;
 
-    fn sight() -> ReplicaSight {
-        let roster = Roster::new(Roll::new(Membership::default(), Default::default(), 1, 1));
-        let (told, store, front, log) = Default::default();
-        let sight = ReplicaSight::new(NodeId(1), (&told, &store), &front, roster, log);
-        sight.log.room.set(u64::MAX);
-        sight
+    fn reporter() -> ReplicaReporter {
+        let membership =
+            SharedMembership::new(CurrentMembership::new(Membership::default(), Default::default(), 1, 1));
+        let (status, store, facts, log) = Default::default();
+        let reporter = ReplicaReporter::new(NodeId(1), (&status, &store), &facts, membership, log);
+        reporter.log.space.set(u64::MAX);
+        reporter
     }
 
     /// What is told once these are the replica's leader, term, elections and cause.
-    fn told(sight: &mut ReplicaSight, now: (u64, u64, u64, Cause)) -> Vec<(&'static str, Level)> {
+    fn emitted(reporter: &mut ReplicaReporter, now: (u64, u64, u64, Cause)) -> Vec<(&'static str, Severity)> {
         let (sink, events) = EventSink::new();
-        sight.told.leader.set(now.0);
-        sight.told.term.set(now.1);
-        sight.told.elections.set(now.2);
-        sight.told.cause.set(now.3 as u64);
-        sight.look(&sink);
-        assert!(!sight.look(&sink), "once");
-        events.try_iter().map(|stamped| (stamped.event.kind(), stamped.event.level())).collect()
+        reporter.status.leader.set(now.0);
+        reporter.status.term.set(now.1);
+        reporter.status.elections.set(now.2);
+        reporter.status.cause.set(now.3 as u64);
+        reporter.look(&sink);
+        assert!(!reporter.look(&sink), "once");
+        events.try_iter().map(|timed| (timed.event.kind(), timed.event.severity())).collect()
     }
 
     #[test]
     fn a_lost_leader_is_a_warning_unless_it_handed_over_and_only_who_stands_tells_of_an_election() {
-        let mut sight = sight();
+        let mut reporter = reporter();
         let (start, silence, orderly) = (Cause::Start, Cause::Silence, Cause::HandedOver);
-        assert_eq!(told(&mut sight, (2, 1, 0, start)), [("leader_elected", Level::Info)]);
-        assert_eq!(told(&mut sight, (0, 1, 0, silence)), [("leader_lost", Level::Warn)]);
-        assert_eq!(told(&mut sight, (0, 2, 0, Cause::LaterTerm)), [], "it votes");
-        assert_eq!(told(&mut sight, (0, 3, 1, silence)), [("election_started", Level::Info)]);
-        assert_eq!(told(&mut sight, (1, 3, 1, silence)), [("leader_elected", Level::Info)]);
-        assert_eq!(told(&mut sight, (0, 4, 1, orderly)), [("leader_lost", Level::Info)]);
-        let both = [("election_started", Level::Info), ("leader_elected", Level::Info)];
-        assert_eq!(told(&mut sight, (1, 5, 2, silence)), both);
+        assert_eq!(emitted(&mut reporter, (2, 1, 0, start)), [("leader_elected", Severity::Info)]);
+        assert_eq!(emitted(&mut reporter, (0, 1, 0, silence)), [("leader_lost", Severity::Warn)]);
+        assert_eq!(emitted(&mut reporter, (0, 2, 0, Cause::LaterTerm)), [], "it votes");
+        assert_eq!(emitted(&mut reporter, (0, 3, 1, silence)), [("election_started", Severity::Info)]);
+        assert_eq!(emitted(&mut reporter, (1, 3, 1, silence)), [("leader_elected", Severity::Info)]);
+        assert_eq!(emitted(&mut reporter, (0, 4, 1, orderly)), [("leader_lost", Severity::Info)]);
+        let both = [("election_started", Severity::Info), ("leader_elected", Severity::Info)];
+        assert_eq!(emitted(&mut reporter, (1, 5, 2, silence)), both);
     }
 
     #[test]
     fn members_are_told_when_they_change_and_terms_by_their_epoch() {
-        let ((sink, events), mut sight) = (EventSink::new(), sight());
-        let mut members = MembersSight::new(sight.roster.clone());
+        let ((sink, events), mut reporter) = (EventSink::new(), reporter());
+        let mut members = MembersReporter::new(reporter.membership.clone());
         members.look(&sink);
         assert!(events.try_iter().next().is_none(), "who is in the group at the start is known");
-        let mut roll = (*sight.roster.latest()).clone();
-        (roll.membership.epoch, roll.membership.faulty) = (2, 1);
-        sight.roster.put(roll);
+        let mut current = (*reporter.membership.latest()).clone();
+        (current.membership.epoch, current.membership.faulty) = (2, 1);
+        reporter.membership.put(current);
         members.look(&sink);
         members.look(&sink);
-        let told: Vec<Event> = events.try_iter().map(|stamped| stamped.event).collect();
-        assert_eq!(told, [Event::MembersChanged { epoch: 2, nodes: String::new(), faulty: 1 }]);
+        let emitted: Vec<Event> = events.try_iter().map(|timed| timed.event).collect();
+        assert_eq!(emitted, [Event::MembersChanged { epoch: 2, nodes: String::new(), faulty: 1 }]);
         let view = quorate_core::base::View::first_of(2).next();
-        sight.told.term.set(view.0);
+        reporter.status.term.set(view.0);
         let mut facts = Facts::default();
-        sight.fill(&mut facts);
-        assert_eq!((facts.epoch, facts.term, facts.reign().to_string()), (2, 1, "term 1 of epoch 2".into()));
+        reporter.fill(&mut facts);
+        assert_eq!(
+            (facts.epoch, facts.term, facts.epoch_term().to_string()),
+            (2, 1, "term 1 of epoch 2".into())
+        );
     }
 
     #[test]
@@ -460,17 +464,17 @@ mod tests {
 
     #[test]
     fn a_full_disk_and_its_end_and_a_damaged_state_are_told_once_each() {
-        let ((sink, events), mut sight) = (EventSink::new(), sight());
-        let mut look = |room, damaged| {
-            sight.log.room.set(room);
-            sight.damaged.set(damaged);
+        let ((sink, events), mut reporter) = (EventSink::new(), reporter());
+        let mut look = |space, damaged| {
+            reporter.log.space.set(space);
+            reporter.damaged.set(damaged);
             for _ in 0..2 {
-                sight.look(&sink);
+                reporter.look(&sink);
             }
-            events.try_iter().map(|stamped| stamped.event.kind()).collect::<Vec<_>>()
+            events.try_iter().map(|timed| timed.event.kind()).collect::<Vec<_>>()
         };
-        assert_eq!(look(ROOM_MIN, 0), Vec::<&str>::new());
-        assert_eq!(look(ROOM_MIN - 1, 0), ["disk_error"]);
+        assert_eq!(look(LOG_SPACE_MIN, 0), Vec::<&str>::new());
+        assert_eq!(look(LOG_SPACE_MIN - 1, 0), ["disk_error"]);
         assert_eq!(look(u64::MAX, 1), ["disk_room", "snapshot_failed"]);
         assert_eq!(look(u64::MAX, 0), Vec::<&str>::new());
     }

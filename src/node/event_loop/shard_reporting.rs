@@ -2,28 +2,28 @@
 
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
-use crate::replica::group::ROOM_MIN;
+use crate::replica::group::LOG_SPACE_MIN;
 use crate::status::{LogFacts, Status};
 use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::wire::hop::LinkEvent;
-use quorate_runtime::log::Told as LogTold;
+use quorate_runtime::log::LogStatus;
 
 /// Publishes the state of one shard's log.
-pub(crate) struct LogSight {
+pub(crate) struct LogReporter {
     shard: u8,
-    log: LogTold,
+    log: LogStatus,
     is_direct: bool,
     is_full: bool,
 }
 
-impl LogSight {
-    pub fn new(shard: u8, log: LogTold, is_direct: bool) -> LogSight {
-        LogSight { shard, log, is_direct, is_full: false }
+impl LogReporter {
+    pub fn new(shard: u8, log: LogStatus, is_direct: bool) -> LogReporter {
+        LogReporter { shard, log, is_direct, is_full: false }
     }
 
     /// Call it once a second.
     pub fn report(&mut self, status: &Status, events: &EventSink) {
-        let LogSight { shard, log, .. } = &*self;
+        let LogReporter { shard, log, .. } = &*self;
         let error = disk_error(log).map(|why| format!("{why} (shard {shard})"));
         let (segments, bytes) = (log.segments.get(), log.bytes.get());
         let log = LogFacts { segments, bytes, first: log.first.get(), direct: self.is_direct };
@@ -36,10 +36,10 @@ impl LogSight {
 }
 
 /// Why a log cannot be written, if it cannot.
-pub(crate) fn disk_error(log: &LogTold) -> Option<String> {
+pub(crate) fn disk_error(log: &LogStatus) -> Option<String> {
     let why =
         "full: writes that add data are refused; delete keys and run `quorate ctl compact`, or add space";
-    (log.room.get() < ROOM_MIN).then(|| why.into())
+    (log.space.get() < LOG_SPACE_MIN).then(|| why.into())
 }
 
 /// Publishes one shard's links. When a peer goes, all its links do, so a shard logs only what shard 0 does not.
@@ -80,17 +80,17 @@ impl LinksSight {
 }
 
 /// Logs each new version of the catalog.
-pub(crate) struct CatalogSight {
+pub(crate) struct CatalogReporter {
     directory: Directory,
     seen: u64,
 }
 
-impl CatalogSight {
+impl CatalogReporter {
     /// The version with which the node starts is not logged.
-    pub fn new(directory: Directory) -> CatalogSight {
+    pub fn new(directory: Directory) -> CatalogReporter {
         let mut seen = 0;
         directory.news(&mut seen);
-        CatalogSight { directory, seen }
+        CatalogReporter { directory, seen }
     }
 
     pub fn look(&mut self, events: &EventSink) {

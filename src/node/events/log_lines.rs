@@ -2,7 +2,7 @@
 //!
 //! A thread of its own writes, so that a pipe that nobody reads stops neither the data plane nor the service plane.
 
-use super::{EventSink, Field, Level, Stamped};
+use super::{EventSink, Field, Severity, TimedEvent};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
 use quorate_core::base::{SortedMap, lock};
 use serde_json::{Map, Value, json};
@@ -20,14 +20,14 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 const RECENT_MAX: usize = 1000;
 
-static LEVEL: Mutex<Level> = Mutex::new(Level::Info);
+static SEVERITY_MIN: Mutex<Severity> = Mutex::new(Severity::Info);
 /// The last events of this process, of every level.
-pub(crate) static RECENT: Mutex<VecDeque<Stamped>> = Mutex::new(VecDeque::new());
+pub(crate) static RECENT: Mutex<VecDeque<TimedEvent>> = Mutex::new(VecDeque::new());
 
-/// Takes `log_lines.level`.
-pub fn set_level(name: &str) {
-    *lock(&LEVEL) =
-        [Level::Warn, Level::Error].into_iter().find(|it| it.name() == name).unwrap_or(Level::Info);
+/// Takes `log_lines.severity`.
+pub fn set_severity_min(name: &str) {
+    *lock(&SEVERITY_MIN) =
+        [Severity::Warn, Severity::Error].into_iter().find(|it| it.name() == name).unwrap_or(Severity::Info);
 }
 
 /// `RECENT` as text.
@@ -35,7 +35,9 @@ pub(crate) fn recent_lines(node: u8) -> String {
     let writer = Writer::new(LogFormat::Text, node);
     lock(&RECENT)
         .iter()
-        .map(|Stamped { at, event }| writer.render(*at, event.level().name(), event.kind(), &event.fields()))
+        .map(|TimedEvent { at, event }| {
+            writer.render(*at, event.severity().name(), event.kind(), &event.fields())
+        })
         .collect()
 }
 
@@ -76,22 +78,22 @@ impl LogLines {
     }
 }
 
-fn write_all(receiver: &Receiver<Stamped>, ended: &Receiver<()>, mut writer: Writer, out: &mut dyn Write) {
+fn write_all(receiver: &Receiver<TimedEvent>, ended: &Receiver<()>, mut writer: Writer, out: &mut dyn Write) {
     // One write a line, so that lines of several processes on one terminal do not mix. A closed stderr is nobody's error.
     let mut write = |text: String| drop(out.write_all(text.as_bytes()));
     loop {
         // While lines are held back their number is told after a pause, even when no event comes; otherwise the thread sleeps.
         let pause = if writer.holds_back() { after(PAUSE) } else { never() };
         select! {
-            recv(receiver) -> stamped => match stamped {
-                Ok(stamped) => write(writer.line(&stamped)),
+            recv(receiver) -> timed => match timed {
+                Ok(timed) => write(writer.line(&timed)),
                 Err(_) => break,
             },
             recv(pause) -> _ => write(writer.summary(SystemTime::now(), PAUSE)),
             recv(ended) -> _ => break,
         }
     }
-    receiver.try_iter().for_each(|stamped| write(writer.line(&stamped)));
+    receiver.try_iter().for_each(|timed| write(writer.line(&timed)));
     write(writer.summary(SystemTime::now(), Duration::ZERO));
 }
 
@@ -119,11 +121,11 @@ impl Writer {
     }
 
     /// The event's line, or nothing when its kind has used its allowance up.
-    fn line(&mut self, stamped: &Stamped) -> String {
-        let fresh = || Rate { allowed: BURST, refilled: stamped.at, held_back: 0 };
-        let rate = self.kinds.entry(stamped.event.kind()).or_insert_with(fresh);
-        rate.refill(stamped.at);
-        let is_shown = *lock(&LEVEL) <= stamped.event.level();
+    fn line(&mut self, timed: &TimedEvent) -> String {
+        let fresh = || Rate { allowed: BURST, refilled: timed.at, held_back: 0 };
+        let rate = self.kinds.entry(timed.event.kind()).or_insert_with(fresh);
+        rate.refill(timed.at);
+        let is_shown = *lock(&SEVERITY_MIN) <= timed.event.severity();
         if rate.allowed == 0 {
             rate.held_back += u64::from(is_shown);
             return String::new();
@@ -133,29 +135,29 @@ impl Writer {
         if recent.len() == RECENT_MAX {
             recent.pop_front();
         }
-        recent.push_back(Stamped { at: stamped.at, event: stamped.event.clone() });
+        recent.push_back(TimedEvent { at: timed.at, event: timed.event.clone() });
         if !is_shown {
             return String::new();
         }
-        let mut fields = stamped.event.fields();
+        let mut fields = timed.event.fields();
         let held_back = std::mem::take(&mut rate.held_back);
         if 0 < held_back {
             fields.push(("held_back", Field::Number(held_back)));
         }
-        let (level, kind) = (stamped.event.level().name(), stamped.event.kind());
-        self.render(stamped.at, level, kind, &fields)
+        let (severity, kind) = (timed.event.severity().name(), timed.event.kind());
+        self.render(timed.at, severity, kind, &fields)
     }
 
     /// Tells how many lines were held back of kinds that have been quiet for `quiet`.
     fn summary(&mut self, now: SystemTime, quiet: Duration) -> String {
-        let mut told = Vec::new();
+        let mut due = Vec::new();
         for (kind, rate) in &mut self.kinds {
             let still = now.duration_since(rate.refilled).unwrap_or_default();
             if 0 < rate.held_back && quiet <= still {
-                told.push((*kind, std::mem::take(&mut rate.held_back)));
+                due.push((*kind, std::mem::take(&mut rate.held_back)));
             }
         }
-        let lines = told.into_iter().map(|(kind, lines)| {
+        let lines = due.into_iter().map(|(kind, lines)| {
             let fields = [("of", Field::Text(kind)), ("lines", Field::Number(lines))];
             self.render(now, "warn", "held_back", &fields)
         });
@@ -165,18 +167,24 @@ impl Writer {
     fn render(
         &self,
         at: SystemTime,
-        level: &str,
+        severity: &str,
         kind: &str,
         fields: &[(&'static str, Field<'_>)],
     ) -> String {
         match self.format {
-            LogFormat::Text => self.render_text(at, level, kind, fields),
-            LogFormat::Json => self.render_json(at, level, kind, fields),
+            LogFormat::Text => self.render_text(at, severity, kind, fields),
+            LogFormat::Json => self.render_json(at, severity, kind, fields),
         }
     }
 
-    fn render_text(&self, at: SystemTime, level: &str, kind: &str, fields: &[(&str, Field<'_>)]) -> String {
-        let mut line = format!("{} {level:<5} {kind} node={}", rfc3339(at), self.node);
+    fn render_text(
+        &self,
+        at: SystemTime,
+        severity: &str,
+        kind: &str,
+        fields: &[(&str, Field<'_>)],
+    ) -> String {
+        let mut line = format!("{} {severity:<5} {kind} node={}", rfc3339(at), self.node);
         for (name, field) in fields {
             let _ = match field {
                 Field::Number(number) => write!(line, " {name}={number}"),
@@ -190,10 +198,16 @@ impl Writer {
         line
     }
 
-    fn render_json(&self, at: SystemTime, level: &str, kind: &str, fields: &[(&str, Field<'_>)]) -> String {
+    fn render_json(
+        &self,
+        at: SystemTime,
+        severity: &str,
+        kind: &str,
+        fields: &[(&str, Field<'_>)],
+    ) -> String {
         let mut map = Map::new();
         map.insert("time".into(), json!(rfc3339(at)));
-        map.insert("level".into(), json!(level));
+        map.insert("level".into(), json!(severity));
         map.insert("event".into(), json!(kind));
         map.insert("node".into(), json!(self.node));
         for (name, field) in fields {
@@ -236,14 +250,17 @@ pub(crate) fn rfc3339(at: SystemTime) -> String {
 mod tests {
     use super::*;
     use crate::events::Event;
-    use quorate_core::base::Reign;
+    use quorate_core::base::EpochTerm;
     use std::time::UNIX_EPOCH;
 
     fn at(millis: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(1_795_235_696_789 + millis)
     }
-    fn refused(millis: u64) -> Stamped {
-        Stamped { at: at(millis), event: Event::Refused { who: "a b\n\"c\"".into(), why: "no key".into() } }
+    fn refused(millis: u64) -> TimedEvent {
+        TimedEvent {
+            at: at(millis),
+            event: Event::Refused { who: "a b\n\"c\"".into(), why: "no key".into() },
+        }
     }
 
     #[test]
@@ -264,7 +281,7 @@ mod tests {
         assert_eq!(text.line(&refused(0)), expected);
         let stall = Event::Stall { agent: "store".into(), took: Duration::from_micros(12_345) };
         let expected = "2026-11-21T04:34:56.789Z warn  stall node=3 agent=store ms=12.345\n";
-        assert_eq!(text.line(&Stamped { at: at(0), event: stall }), expected);
+        assert_eq!(text.line(&TimedEvent { at: at(0), event: stall }), expected);
         let mut json = Writer::new(LogFormat::Json, 3);
         let line = json.line(&refused(0));
         assert_eq!(line.matches('\n').count(), 1);
@@ -279,10 +296,11 @@ mod tests {
         let mut writer = Writer::new(LogFormat::Text, 1);
         let lines = (0..100).filter(|_| !writer.line(&refused(0)).is_empty()).count() as u64;
         assert_eq!(lines, BURST);
-        let other = Stamped { at: at(0), event: Event::LeaderElected { leader: 2, reign: Reign::of(9) } };
+        let other =
+            TimedEvent { at: at(0), event: Event::LeaderElected { leader: 2, epoch_term: EpochTerm::of(9) } };
         assert!(writer.line(&other).ends_with("leader_elected node=1 leader=2 term=9\n"));
-        let reign = Reign { epoch: 3, term: 1 };
-        let later = Stamped { at: at(0), event: Event::LeaderElected { leader: 2, reign } };
+        let epoch_term = EpochTerm { epoch: 3, term: 1 };
+        let later = TimedEvent { at: at(0), event: Event::LeaderElected { leader: 2, epoch_term } };
         assert!(writer.line(&later).ends_with("leader_elected node=1 leader=2 term=1 epoch=3\n"));
         assert!(writer.line(&refused(500)).ends_with(" held_back=80\n"));
         assert_eq!(writer.line(&refused(600)), "");
@@ -298,7 +316,7 @@ mod tests {
         (0..30).for_each(|_| sink.emit(refused(0).event));
         drop(sink);
         let mut out = Vec::new();
-        let (_lives, ended) = bounded(0);
+        let (_keep_alive, ended) = bounded(0);
         write_all(&receiver, &ended, Writer::new(LogFormat::Text, 1), &mut out);
         let text = String::from_utf8(out).unwrap();
         assert_eq!(text.matches(" refused node=1 ").count(), 20);

@@ -3,7 +3,7 @@
 pub(crate) mod log_lines;
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
-use quorate_core::base::Reign;
+use quorate_core::base::EpochTerm;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +45,7 @@ pub enum Event {
     /// This node stands for election, or asks for another view: not one that only votes.
     ElectionStarted {
         /// The term or view that the election is for.
-        reign: Reign,
+        epoch_term: EpochTerm,
         /// What triggered the election.
         cause: Cow<'static, str>,
     },
@@ -54,12 +54,12 @@ pub enum Event {
         /// The new leader's id.
         leader: u8,
         /// The term or view that it leads.
-        reign: Reign,
+        epoch_term: EpochTerm,
     },
     /// There is no leader any more, as far as this node knows.
     LeaderLost {
         /// The term or view in which the leader was lost.
-        reign: Reign,
+        epoch_term: EpochTerm,
         /// The reason why there is no leader.
         cause: Cow<'static, str>,
         /// It lets another lead of its own accord: nothing is wrong.
@@ -182,7 +182,7 @@ pub enum Event {
         groups: u64,
     },
     /// There is proof that a replica lies: it is no longer followed as a primary.
-    Convicted {
+    ProvenFault {
         /// The id of the faulty replica.
         peer: u8,
         /// Of what, in a word.
@@ -217,7 +217,7 @@ pub enum Event {
         what: String,
     },
     /// The network is partitioned, or this node is cut off from a quorum.
-    Partitioned {
+    NetworkSplit {
         /// The sides, the cut links and the unreachable members.
         what: String,
     },
@@ -246,7 +246,7 @@ pub enum Event {
 
 /// How urgent a line is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Level {
+pub(crate) enum Severity {
     /// Normal operation.
     Info,
     /// A condition that an operator should look at soon.
@@ -255,13 +255,13 @@ pub(crate) enum Level {
     Error,
 }
 
-impl Level {
+impl Severity {
     /// As it stands in a line.
     pub fn name(self) -> &'static str {
         match self {
-            Level::Info => "info",
-            Level::Warn => "warn",
-            Level::Error => "error",
+            Severity::Info => "info",
+            Severity::Warn => "warn",
+            Severity::Error => "error",
         }
     }
 }
@@ -299,8 +299,8 @@ impl<'e> From<&'e str> for Field<'e> {
 }
 
 /// The epoch stands in a line once there is another than the first.
-fn reign_fields<'e>(reign: &Reign) -> impl Iterator<Item = (&'static str, Field<'e>)> + use<'e> {
-    let Reign { epoch, term } = *reign;
+fn term_fields<'e>(epoch_term: &EpochTerm) -> impl Iterator<Item = (&'static str, Field<'e>)> + use<'e> {
+    let EpochTerm { epoch, term } = *epoch_term;
     let epoch = (epoch != 0).then_some(("epoch", epoch.into()));
     std::iter::once(("term", term.into())).chain(epoch)
 }
@@ -341,12 +341,12 @@ impl Event {
             Event::DiskRoom => "disk_room",
             Event::FeatureLevel { .. } => "feature_level",
             Event::Catalog { .. } => "catalog",
-            Event::Convicted { .. } => "convicted",
+            Event::ProvenFault { .. } => "convicted",
             Event::Refused { .. } => "refused",
             Event::Suspected { .. } => "suspected",
             Event::Cleared { .. } => "cleared",
             Event::Healing { .. } => "healing",
-            Event::Partitioned { .. } => "partitioned",
+            Event::NetworkSplit { .. } => "partitioned",
             Event::Reconnected => "reconnected",
             Event::Alert { .. } => "alert",
             Event::Warning { .. } => "warning",
@@ -355,18 +355,20 @@ impl Event {
     }
 
     /// Returns the event's severity.
-    pub(crate) fn level(&self) -> Level {
+    pub(crate) fn severity(&self) -> Severity {
         match self {
-            Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::Convicted { .. } => Level::Error,
-            Event::StateDiverged { .. } | Event::StateDisputed { .. } => Level::Error,
-            Event::ConsistencyViolation { .. } | Event::Fenced { .. } => Level::Error,
-            Event::Alert { .. } => Level::Error,
-            Event::LeaderLost { in_order: true, .. } => Level::Info,
-            Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Level::Warn,
-            Event::Suspected { .. } | Event::Refused { .. } | Event::Warning { .. } => Level::Warn,
-            Event::Partitioned { .. } => Level::Warn,
-            Event::OfGroup { event, .. } => event.level(),
-            _ => Level::Info,
+            Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::ProvenFault { .. } => {
+                Severity::Error
+            }
+            Event::StateDiverged { .. } | Event::StateDisputed { .. } => Severity::Error,
+            Event::ConsistencyViolation { .. } | Event::Fenced { .. } => Severity::Error,
+            Event::Alert { .. } => Severity::Error,
+            Event::LeaderLost { in_order: true, .. } => Severity::Info,
+            Event::LeaderLost { .. } | Event::PeerDown { .. } | Event::Stall { .. } => Severity::Warn,
+            Event::Suspected { .. } | Event::Refused { .. } | Event::Warning { .. } => Severity::Warn,
+            Event::NetworkSplit { .. } => Severity::Warn,
+            Event::OfGroup { event, .. } => event.severity(),
+            _ => Severity::Info,
         }
     }
 
@@ -385,11 +387,11 @@ impl Event {
                 let torn = torn.iter().map(|flaw| ("torn", flaw.as_str().into()));
                 [("last", (*last).into()), ("ms", (*took).into())].into_iter().chain(torn).collect()
             }
-            Event::ElectionStarted { reign, cause } | Event::LeaderLost { reign, cause, .. } => {
-                reign_fields(reign).chain([("cause", cause.as_ref().into())]).collect()
+            Event::ElectionStarted { epoch_term, cause } | Event::LeaderLost { epoch_term, cause, .. } => {
+                term_fields(epoch_term).chain([("cause", cause.as_ref().into())]).collect()
             }
-            Event::LeaderElected { leader, reign } => {
-                std::iter::once(("leader", (*leader).into())).chain(reign_fields(reign)).collect()
+            Event::LeaderElected { leader, epoch_term } => {
+                std::iter::once(("leader", (*leader).into())).chain(term_fields(epoch_term)).collect()
             }
             Event::MembersChanged { epoch, nodes, faulty } => {
                 vec![("epoch", (*epoch).into()), ("nodes", nodes.as_str().into()), ("f", (*faulty).into())]
@@ -425,7 +427,9 @@ impl Event {
             Event::Catalog { version, classes, groups } => {
                 numbers([("version", *version), ("classes", *classes), ("groups", *groups)])
             }
-            Event::Convicted { peer, kind } => vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())],
+            Event::ProvenFault { peer, kind } => {
+                vec![("peer", (*peer).into()), ("kind", kind.as_ref().into())]
+            }
             Event::Refused { who, why } => vec![("who", who.as_str().into()), ("why", why.as_ref().into())],
             Event::Suspected { subject, cause, why } => {
                 texts([("subject", subject), ("cause", cause), ("why", why)])
@@ -434,7 +438,7 @@ impl Event {
             Event::Healing { name, what } | Event::Alert { name, what } => {
                 texts([("name", name), ("what", what)])
             }
-            Event::Warning { what } | Event::Partitioned { what } => vec![("what", what.as_str().into())],
+            Event::Warning { what } | Event::NetworkSplit { what } => vec![("what", what.as_str().into())],
             Event::OfGroup { group, event } => {
                 [vec![("group", u64::from(*group).into())], event.fields()].concat()
             }
@@ -444,7 +448,7 @@ impl Event {
 
 /// An event and when it happened.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Stamped {
+pub struct TimedEvent {
     /// The wall-clock time of the event.
     pub at: SystemTime,
     /// The event that occurred.
@@ -454,21 +458,21 @@ pub struct Stamped {
 /// Where events are handed in, from any thread. Never blocks: when the writer is behind, events are dropped and counted.
 #[derive(Clone)]
 pub struct EventSink {
-    sender: Sender<Stamped>,
+    sender: Sender<TimedEvent>,
     dropped: Arc<AtomicU64>,
 }
 
 impl EventSink {
     /// A sink, and the end where the events come out.
-    pub fn new() -> (EventSink, Receiver<Stamped>) {
+    pub fn new() -> (EventSink, Receiver<TimedEvent>) {
         let (sender, receiver) = bounded(WAITING_MAX);
         (EventSink { sender, dropped: Arc::default() }, receiver)
     }
 
     /// Hands an event in. For rare events: it reads the clock and may wake the writer.
     pub(crate) fn emit(&self, event: Event) {
-        let stamped = Stamped { at: SystemTime::now(), event };
-        if let Err(TrySendError::Full(_)) = self.sender.try_send(stamped) {
+        let timed = TimedEvent { at: SystemTime::now(), event };
+        if let Err(TrySendError::Full(_)) = self.sender.try_send(timed) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -486,7 +490,7 @@ mod tests {
     #[test]
     fn a_full_sink_drops_and_counts_and_never_blocks() {
         let (sink, receiver) = EventSink::new();
-        let elected = |term| Event::LeaderElected { leader: 1, reign: Reign::of(term) };
+        let elected = |term| Event::LeaderElected { leader: 1, epoch_term: EpochTerm::of(term) };
         (0..WAITING_MAX as u64 + 3).for_each(|term| sink.emit(elected(term)));
         assert_eq!(sink.dropped(), 3);
         let last = receiver.try_iter().last().unwrap();

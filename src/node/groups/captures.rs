@@ -34,7 +34,7 @@ impl Marker {
 
 /// What a capture delivers.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Piece {
+pub(crate) enum CaptureItem {
     Chunk(Bytes),
     End,
     Failed(String),
@@ -56,30 +56,30 @@ pub(crate) struct Waiting {
 
 /// Where a capture goes, and the value that did not fit there.
 pub(crate) enum Outlet {
-    Backup(SyncSender<Piece>, Option<Piece>),
+    Backup(SyncSender<CaptureItem>, Option<CaptureItem>),
     Copy(SyncSender<CopyStep>, Option<CopyStep>, Box<CopyOrder>),
 }
 
 /// The reading end of a capture. Dropping it cancels the capture.
-pub(crate) struct Capture<T = Piece> {
-    pieces: Receiver<T>,
+pub(crate) struct Capture<T = CaptureItem> {
+    items: Receiver<T>,
     _reader: Arc<()>,
 }
 
 impl<T> Capture<T> {
     pub fn try_next(&self) -> Result<T, TryRecvError> {
-        self.pieces.try_recv()
+        self.items.try_recv()
     }
 }
 
 impl Capture {
-    pub fn next(&self) -> Option<Piece> {
-        match self.pieces.try_recv() {
-            Ok(piece) => Some(piece),
+    pub fn next(&self) -> Option<CaptureItem> {
+        match self.items.try_recv() {
+            Ok(item) => Some(item),
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Disconnected) => {
-                Some(Piece::Failed("the replica was removed or stopped, or another backup reads it".into()))
-            }
+            Err(TryRecvError::Disconnected) => Some(CaptureItem::Failed(
+                "the replica was removed or stopped, or another backup reads it".into(),
+            )),
         }
     }
 }
@@ -94,7 +94,7 @@ impl Captures {
         self.arm_backup(marker_hash, needs_entry, true)
     }
     fn arm_backup(&self, marker_hash: Digest, needs_entry: bool, yields: bool) -> Capture {
-        let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
+        let ((sender, items), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
         self.waiting().push(Waiting {
             marker_hash,
             needs_entry,
@@ -102,11 +102,11 @@ impl Captures {
             outlet: Outlet::Backup(sender, None),
             reader: Arc::downgrade(&reader),
         });
-        Capture { pieces, _reader: reader }
+        Capture { items, _reader: reader }
     }
     /// The same for a resize, which has one copy of a group.
     pub(crate) fn arm_copy(&self, marker_hash: Digest, order: CopyOrder) -> Capture<CopyStep> {
-        let ((sender, pieces), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
+        let ((sender, items), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
         let outlet = Outlet::Copy(sender, None, Box::new(order));
         self.waiting().push(Waiting {
             marker_hash,
@@ -115,14 +115,14 @@ impl Captures {
             outlet,
             reader: Arc::downgrade(&reader),
         });
-        Capture { pieces, _reader: reader }
+        Capture { items, _reader: reader }
     }
     /// Fails the capture if it still waits for its marker.
     pub(crate) fn give_up(&self, marker_hash: Digest, why: String) {
         if let Some(Waiting { outlet: Outlet::Backup(sender, _), .. }) =
             self.take(|one| one.marker_hash == marker_hash)
         {
-            let _ = sender.try_send(Piece::Failed(why));
+            let _ = sender.try_send(CaptureItem::Failed(why));
         }
     }
     pub(crate) fn take(&self, which: impl Fn(&Waiting) -> bool) -> Option<Waiting> {

@@ -10,7 +10,7 @@
 
 use crate::sync::bell::Bell;
 use crate::sync::env::{Receiver, Sender, channel};
-use quorate_core::base::{GroupId, Number, lock};
+use quorate_core::base::{GroupId, SharedCounter, lock};
 use quorate_runtime::log::Erasure;
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -25,26 +25,26 @@ const KEPT_MAX: usize = 100;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Steps {
     /// The sequence number of the first marker of the compaction in progress.
-    pub first_marker: Number,
+    pub first_marker: SharedCounter,
     /// The store has applied one of them, or the replica is a witness.
-    pub begun: Number,
+    pub begun: SharedCounter,
     /// 1 if the store had large collections then.
-    pub has_pages: Number,
+    pub has_pages: SharedCounter,
     /// A purge waits for a damaged page, and so does every later entry. So an only replica has its values verified first, and is not
     /// purged if one is damaged.
-    pub wants_check: Number,
-    pub checked: Number,
-    pub damaged: Number,
+    pub wants_check: SharedCounter,
+    pub checked: SharedCounter,
+    pub damaged: SharedCounter,
     /// The number of purges that are worth sending at once.
-    pub purges_wanted: Number,
+    pub purges_wanted: SharedCounter,
     /// What the store waited for after the last purge.
     pub awaited: Arc<Mutex<Option<&'static str>>>,
-    pub purged: Number,
+    pub purged: SharedCounter,
     /// The slot from which snapshots hold nothing old.
-    pub clean_from: Number,
-    pub saved: Number,
+    pub clean_from: SharedCounter,
+    pub saved: SharedCounter,
     /// 1 while the store writes a snapshot.
-    pub is_saving: Number,
+    pub is_saving: SharedCounter,
 }
 
 #[derive(Default)]
@@ -53,11 +53,11 @@ pub(crate) struct Shard {
     /// Wakes the snapshot manager.
     pub bell: Bell,
     /// The number of dropped groups that the store has yet to free.
-    pub dropped: Number,
+    pub dropped: SharedCounter,
     /// All its groups are saved.
-    pub saved: Number,
-    pub collected: Number,
-    pub done: Number,
+    pub saved: SharedCounter,
+    pub collected: SharedCounter,
+    pub done: SharedCounter,
     /// The groups that it waits for, as of the last period.
     pub waiting: Mutex<Vec<GroupId>>,
     /// Why the snapshot manager's last attempt has failed.
@@ -70,9 +70,9 @@ pub(crate) struct QueuedWrites {
     /// An embedded node has no such thread.
     requests: Mutex<Option<Sender<()>>>,
     /// The sequence of the next write, and that of the oldest without a result.
-    pub next: Number,
-    pub oldest: Number,
-    pub erased: Number,
+    pub next: SharedCounter,
+    pub oldest: SharedCounter,
+    pub erased: SharedCounter,
 }
 
 impl QueuedWrites {
@@ -99,9 +99,9 @@ impl Kept {
 }
 
 pub(crate) struct Compaction {
-    number: Number,
-    periods_left: Number,
-    is_partial: Number,
+    number: SharedCounter,
+    periods_left: SharedCounter,
+    is_partial: SharedCounter,
     pub shards: Vec<Shard>,
     pub queue: QueuedWrites,
     kept: Mutex<Vec<Kept>>,

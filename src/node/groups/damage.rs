@@ -5,8 +5,8 @@
 
 use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
-use quorate_core::base::{GroupId, Number, Slot, SortedMap, lock};
-use quorate_runtime::io::restart::kept_number;
+use quorate_core::base::{GroupId, SharedCounter, Slot, SortedMap, lock};
+use quorate_runtime::io::restart::kept_counter;
 use quorate_runtime::log::{Health, MissingBody};
 use quorate_runtime::meter::Report;
 use std::path::PathBuf;
@@ -30,14 +30,14 @@ pub(crate) struct Lack {
     /// The node has deleted the replica's snapshots itself, for lack of space.
     pub is_discarded: bool,
     /// It has arrived.
-    pub is_repaired: Number,
+    pub is_repaired: SharedCounter,
 }
 
 /// `store.scrub_interval` in milliseconds, which holds for a whole process. 0 turns it off.
 pub(crate) static SCRUB_INTERVAL_MS: AtomicU64 = AtomicU64::new(0);
 
 pub(crate) struct Damage {
-    pub scrub_interval_ms: Number,
+    pub scrub_interval_ms: SharedCounter,
     /// Carries the request to stop in order, and to start again.
     pub restarts: (Sender<()>, Receiver<()>),
     suspended: Mutex<SortedMap<GroupId, Arc<Lack>>>,
@@ -45,26 +45,26 @@ pub(crate) struct Damage {
     pub findings: Mutex<Vec<String>>,
     logs: Mutex<SortedMap<u8, Arc<Health>>>,
     /// The next three last through the restart that ends a repair, which may come before anyone has read them.
-    pub found: Number,
+    pub found: SharedCounter,
     /// The Unix time of the last finding in seconds, or 0.
-    found_at: Number,
-    pub repaired: Number,
+    found_at: SharedCounter,
+    pub repaired: SharedCounter,
     /// Without those of the logs.
-    pub scrubbed_bytes: Number,
+    pub scrubbed_bytes: SharedCounter,
 }
 
 impl Default for Damage {
     fn default() -> Damage {
         Damage {
-            scrub_interval_ms: Number::new(SCRUB_INTERVAL_MS.load(Relaxed)),
+            scrub_interval_ms: SharedCounter::new(SCRUB_INTERVAL_MS.load(Relaxed)),
             restarts: bounded(1),
             suspended: Mutex::default(),
             findings: Mutex::default(),
             logs: Mutex::default(),
-            found: kept_number("QUORATE_INTERNAL_DAMAGE_FOUND"),
-            found_at: kept_number("QUORATE_INTERNAL_DAMAGE_FOUND_AT"),
-            repaired: kept_number("QUORATE_INTERNAL_DAMAGE_REPAIRED"),
-            scrubbed_bytes: Number::default(),
+            found: kept_counter("QUORATE_INTERNAL_DAMAGE_FOUND"),
+            found_at: kept_counter("QUORATE_INTERNAL_DAMAGE_FOUND_AT"),
+            repaired: kept_counter("QUORATE_INTERNAL_DAMAGE_REPAIRED"),
+            scrubbed_bytes: SharedCounter::default(),
         }
     }
 }

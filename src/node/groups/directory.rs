@@ -14,13 +14,15 @@ use crate::identity::members;
 use crate::observations::Detection;
 use crate::sizes::Sizes;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GROUP_ONE, GroupId, Latest, NodeSet, Number, SortedMap, SortedSet, level, lock};
+use quorate_core::base::{
+    GROUP_ONE, GroupId, Latest, NodeSet, SharedCounter, SortedMap, SortedSet, level, lock,
+};
 use quorate_core::catalog::shards::ShardMap;
 use quorate_core::catalog::{Catalog, Router};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::protocol::bft::EpochCertificate;
-use quorate_core::wire::roster::Roster;
-use quorate_front::Fronts;
+use quorate_core::wire::current_membership::SharedMembership;
+use quorate_front::FrontEnds;
 use quorate_front::shared::routes::{GroupView, Routes};
 use quorate_runtime::config::Resolved;
 use std::collections::BTreeMap;
@@ -57,7 +59,7 @@ impl Groups {
     }
     /// The groups with an eventual replica on this node that has not handed over its writes.
     pub(crate) fn with_local_writes(&self) -> impl Iterator<Item = &Arc<Group>> {
-        let hosted = self.all.values().filter(|group| group.is_member && group.told.handed_over.get() == 0);
+        let hosted = self.all.values().filter(|group| group.is_member && group.status.handed_over.get() == 0);
         hosted.filter(|group| {
             group.class.protocol.capabilities().is_eventual() && !canary::on(Canary::FormerReplicaDeleted)
         })
@@ -111,7 +113,7 @@ pub struct Directory(Arc<Shared>);
 struct Shared {
     config: Arc<Resolved>,
     sizes: Sizes,
-    roster: Roster,
+    membership: SharedMembership,
     unlogged: Unlogged,
     groups: Latest<Groups>,
     routes: Latest<Routes>,
@@ -124,8 +126,8 @@ struct Shared {
     /// The most shards that any catalog has asked for.
     shards_used: AtomicU8,
     /// The feature level in the superblock when the node started.
-    level_at_start: Number,
-    flush_delay_nanos: Number,
+    level_at_start: SharedCounter,
+    flush_delay_nanos: SharedCounter,
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
     copies: Mutex<SortedMap<GroupId, Copying>>,
@@ -137,36 +139,36 @@ struct Shared {
 impl Directory {
     /// The directory at version 0 of the catalog. `certificate` holds the members with which group 1 starts on this node.
     pub(crate) fn new(config: &Resolved, sizes: &Sizes, certificate: &EpochCertificate) -> Directory {
-        Directory::with_fronts(config, sizes, certificate, 1)
+        Directory::with_front_ends(config, sizes, certificate, 1)
     }
 
     /// The same for a node with this many front ends for each shard.
-    pub fn with_fronts(
+    pub fn with_front_ends(
         config: &Resolved,
         sizes: &Sizes,
         certificate: &EpochCertificate,
-        fronts: usize,
+        front_ends: usize,
     ) -> Directory {
         let shard_map = ShardMap::new(config.cluster.initial_shards(), config.cluster.shards);
-        let fronts = Fronts::of(config.cluster.shards * fronts as u8, shard_map);
+        let front_ends = FrontEnds::of(config.cluster.shards * front_ends as u8, shard_map);
         let storage = Arc::new(Storage::new());
-        fronts.set_storage(storage.clone());
-        let roster = Roster::new(members::roll(config, sizes, certificate));
+        front_ends.set_storage(storage.clone());
+        let membership = SharedMembership::new(members::current_membership(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
         let (groups, routes) =
-            build(Arc::new(config.catalog()), (None, fronts), SortedSet::new(), (&config, sizes, 0));
-        groups.first().told.replicas.set(certificate.membership.members.len() as u64);
+            build(Arc::new(config.catalog()), (None, front_ends), SortedSet::new(), (&config, sizes, 0));
+        groups.first().status.replicas.set(certificate.membership.members.len() as u64);
         let (groups, routes) = (Latest::new(groups), Latest::new(routes));
         let (changing, durable, recovered) = Default::default();
-        let detection = Detection::new(routes.latest().fronts.activity.clone());
-        let flush_delay_nanos = Number::new(config.log.flush_delay.as_nanos() as u64);
+        let detection = Detection::new(routes.latest().front_ends.activity.clone());
+        let flush_delay_nanos = SharedCounter::new(config.log.flush_delay.as_nanos() as u64);
         let shared = Shared {
             compaction: Compaction::new(config.cluster.shards),
             shards_used: config.cluster.initial_shards().into(),
-            level_at_start: Number::default(),
+            level_at_start: SharedCounter::default(),
             config,
             sizes,
-            roster,
+            membership,
             unlogged: Unlogged::default(),
             groups,
             routes,
@@ -201,16 +203,16 @@ impl Directory {
         &self.0.sizes
     }
     /// The members of group 1, who are the nodes of the cluster.
-    pub fn roster(&self) -> &Roster {
-        &self.0.roster
+    pub fn membership(&self) -> &SharedMembership {
+        &self.0.membership
     }
     pub(crate) fn unlogged(&self) -> &Unlogged {
         &self.0.unlogged
     }
     /// The membership that has removed this node, if it knows of one.
     pub(crate) fn removal(&self) -> Option<quorate_core::wire::members::Membership> {
-        let roll = self.roster().latest();
-        let membership = self.unlogged().removal.get().unwrap_or(&roll.membership);
+        let current = self.membership().latest();
+        let membership = self.unlogged().removal.get().unwrap_or(&current.membership);
         crate::identity::members::has_removed(self.config(), membership).then(|| membership.clone())
     }
     /// The node's suspicions, and its messages from the admin threads of other nodes.
@@ -222,7 +224,7 @@ impl Directory {
         &self.0.tracker
     }
     pub(crate) fn shard_of(&self, group: GroupId) -> u8 {
-        self.0.routes.latest().fronts.shard_map().of(group)
+        self.0.routes.latest().front_ends.shard_map().of(group)
     }
     /// The number of shards that may have groups. It fails if the node runs fewer, and then the node follows no further catalog.
     pub(crate) fn shards_used(&self) -> Result<u8, String> {
@@ -255,7 +257,7 @@ impl Directory {
     }
 
     /// The current value of `log.flush_delay`, which the admin endpoint can change.
-    pub(crate) fn flush_delay_nanos(&self) -> &Number {
+    pub(crate) fn flush_delay_nanos(&self) -> &SharedCounter {
         &self.0.flush_delay_nanos
     }
 
@@ -270,12 +272,12 @@ impl Directory {
 
     /// Whether this node is a witness in group 1. It then has no state machine to learn the catalog from.
     pub(crate) fn is_witness(&self) -> bool {
-        self.0.roster.latest().membership.witnesses.contains(self.0.config.node.id)
+        self.0.membership.latest().membership.witnesses.contains(self.0.config.node.id)
     }
 
     /// The key that signs changes of the catalog.
     pub(crate) fn operator(&self) -> Option<VerifyingKey> {
-        let (config, membership) = (&self.0.config, &self.0.roster.latest().membership);
+        let (config, membership) = (&self.0.config, &self.0.membership.latest().membership);
         // One faulty leader can write any membership into a crash-tolerant group 1.
         let is_replicated = 0 < membership.epoch && config.group.protocol.capabilities().is_byzantine();
         let known = if is_replicated { membership.operator } else { config.cluster.operator? };
@@ -330,7 +332,7 @@ impl Directory {
     pub(crate) fn note_handover(&self, group: GroupId) {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
-        current.all.get(&group).into_iter().for_each(|group| group.told.handed_over.set(1));
+        current.all.get(&group).into_iter().for_each(|group| group.status.handed_over.set(1));
         if let Some(next) = current.withheld.clone().filter(|next| !self.must_withhold(next, &current)) {
             self.publish((next, None), &current, current.retiring.clone());
         }
@@ -338,7 +340,7 @@ impl Directory {
 
     /// Whether this node may hold the only copy of acknowledged writes.
     pub fn has_local_writes(&self) -> bool {
-        0 < self.routes().latest().fronts.partition().queued()
+        0 < self.routes().latest().front_ends.split_state().queued()
             || self.latest().with_local_writes().next().is_some()
     }
 
@@ -389,12 +391,12 @@ impl Directory {
     ) {
         let previous = (current, &*self.0.routes.latest());
         self.0.shards_used.fetch_max(catalog.shards(0), Ordering::AcqRel);
-        if !previous.1.fronts.shard_map().follow(&catalog) {
+        if !previous.1.front_ends.shard_map().follow(&catalog) {
             return;
         }
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
         let (mut groups, mut routes) =
-            build(catalog, (Some(previous), previous.1.fronts.clone()), retiring, node);
+            build(catalog, (Some(previous), previous.1.front_ends.clone()), retiring, node);
         // Listings and logins rely on group 1 for the newest classes and policy.
         let is_outdated = |next: &Arc<Catalog>| {
             next.classes != groups.catalog.classes || next.policy() != groups.catalog.policy()
@@ -402,7 +404,7 @@ impl Directory {
         if withheld.as_ref().is_some_and(is_outdated) {
             routes.groups.insert(
                 GROUP_ONE,
-                Arc::new(GroupView { loaded: Number::default(), ..groups.first().view() }),
+                Arc::new(GroupView { loaded: SharedCounter::default(), ..groups.first().view() }),
             );
         } else if current.withheld.is_some() {
             routes.groups.insert(GROUP_ONE, Arc::new(groups.first().view()));
@@ -412,7 +414,7 @@ impl Directory {
         self.0.groups.put(groups);
         self.0.routes.put(routes);
         if is_resizing {
-            previous.1.fronts.wake();
+            previous.1.front_ends.wake();
         }
     }
 }
@@ -420,13 +422,13 @@ impl Directory {
 /// Makes the groups of a catalog, and reuses those that have not changed. The first `recovered` shards have replicas.
 fn build(
     catalog: Arc<Catalog>,
-    (previous, fronts): (Option<(&Groups, &Routes)>, Fronts),
+    (previous, front_ends): (Option<(&Groups, &Routes)>, FrontEnds),
     mut retiring: SortedSet<GroupId>,
     (config, sizes, recovered): (&Arc<Resolved>, Sizes, u8),
 ) -> (Groups, Routes) {
     let shards = config.cluster.shards;
-    fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
-    fronts.users().follow(&catalog);
+    front_ends.transactions().scatter.get_or_init(|| quorate_store::scatter);
+    front_ends.users().follow(&catalog);
     let (mut all, mut views) = (BTreeMap::new(), BTreeMap::new());
     for class in catalog.active() {
         let (class, placement) = (Arc::new(class.clone()), catalog.placement(class));
@@ -459,16 +461,16 @@ fn build(
                 Some((group, _)) => complete(Group::clone(group)),
                 None => {
                     let mut group = Group::new(
-                        (id, fronts.shard_map().of(id)),
+                        (id, front_ends.shard_map().of(id)),
                         (class.clone(), whole.clone(), placement.clone()),
                         replica,
                         before,
                         (config.clone(), sizes),
                     );
-                    group.store.activity = fronts.activity.clone();
+                    group.store.activity = front_ends.activity.clone();
                     group.regions = layout(&class, &catalog.regions);
                     group.starts_closed = catalog.policy().is_some_and(|policy| policy.first_group <= id);
-                    group.store.users = Some(fronts.users().clone());
+                    group.store.users = Some(front_ends.users().clone());
                     complete(group)
                 }
             };
@@ -477,6 +479,6 @@ fn build(
         }
     }
     retiring.retain(|id| all.contains_key(id));
-    let routes = Routes { router: Router::new(catalog.clone()), shards, fronts, groups: views };
+    let routes = Routes { router: Router::new(catalog.clone()), shards, front_ends, groups: views };
     (Groups { catalog, all, retiring, withheld: None }, routes)
 }

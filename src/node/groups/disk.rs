@@ -6,7 +6,7 @@
 //! Values that only the log has are a *debt*: the next checkpoint stores them again, and only then is the log free for deletions. So the
 //! disk is also short when further writes would leave too little for that.
 
-use quorate_core::base::Number;
+use quorate_core::base::SharedCounter;
 use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::{Message, Part, Verb};
@@ -21,7 +21,7 @@ const SHARE_BYTES_MAX: u64 = 1 << 30;
 /// Fast writes take this much between two ordinary looks at the disk.
 const NEAR_BYTES_MIN: u64 = 256 << 20;
 /// The room that the logs report on a short disk. It is too little for batches that add data.
-pub(crate) const SHORT_ROOM: u64 = (BATCH_BYTES_MAX + MIB) as u64;
+pub(crate) const SHORT_DISK_LOG_SPACE: u64 = (BATCH_BYTES_MAX + MIB) as u64;
 
 /// A transaction is refused only before it has begun, and a resize only while it copies.
 #[cold]
@@ -40,14 +40,14 @@ pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
 
 pub(crate) struct Disk {
     /// The most free space that the logs may report.
-    pub log_room_max: Number,
+    pub log_space_max: SharedCounter,
     /// 1 while the logs may create further files although the disk is short.
-    pub log_may_grow: Number,
+    pub log_may_grow: SharedCounter,
     /// Rises when a group learns that other members are short than before.
-    pub news: Number,
-    free_bytes: Number,
-    reserve_bytes: Number,
-    debt_bytes: Number,
+    pub news: SharedCounter,
+    free_bytes: SharedCounter,
+    reserve_bytes: SharedCounter,
+    debt_bytes: SharedCounter,
 }
 
 /// What to do with the ballast.
@@ -65,15 +65,15 @@ fn space(data: &Path) -> Option<[u64; 2]> {
 
 impl Default for Disk {
     fn default() -> Disk {
-        let [log_room_max, free_bytes] = [(); 2].map(|()| Number::new(u64::MAX));
+        let [log_space_max, free_bytes] = [(); 2].map(|()| SharedCounter::new(u64::MAX));
         let (log_may_grow, news, reserve_bytes, debt_bytes) = Default::default();
-        Disk { log_room_max, log_may_grow, news, free_bytes, reserve_bytes, debt_bytes }
+        Disk { log_space_max, log_may_grow, news, free_bytes, reserve_bytes, debt_bytes }
     }
 }
 
 impl Disk {
     pub fn is_short(&self) -> bool {
-        self.log_room_max.get() != u64::MAX
+        self.log_space_max.get() != u64::MAX
     }
 
     /// What is free beyond the reserve and the debt. `None` if the file system does not tell. Blocks.
@@ -100,7 +100,7 @@ impl Disk {
 
     /// Whether to take checkpoints now. On a short disk they free the log and what was deleted. Before that, they keep the log from
     /// taking the space that the values need.
-    pub fn wants_checkpoint(&self) -> bool {
+    pub fn wants_snapshot(&self) -> bool {
         let (free, debt) = (self.free_bytes.get(), self.debt_bytes.get());
         match self.is_short() {
             true => debt < free,
@@ -115,7 +115,7 @@ impl Disk {
     /// for the entries that came before writes were refused, and for the deletions.
     pub fn is_log_the_way_out(&self, file_bytes: u64) -> bool {
         self.is_short()
-            && !self.wants_checkpoint()
+            && !self.wants_snapshot()
             && self.reserve_bytes.get() + file_bytes <= self.free_bytes.get()
     }
 
@@ -139,7 +139,7 @@ impl Disk {
         self.free_bytes.set(free);
         self.reserve_bytes.set(reserve);
         self.debt_bytes.set(debt);
-        self.log_room_max.set(if is_short { SHORT_ROOM } else { u64::MAX });
+        self.log_space_max.set(if is_short { SHORT_DISK_LOG_SPACE } else { u64::MAX });
         match held {
             _ if !is_short && held != ballast => Ballast::Create,
             1.. if is_short
@@ -193,7 +193,7 @@ mod tests {
         let disk = Disk::default();
         let mut at = |debt| {
             disk.assess([200, 1000], [10, 10], [0, debt]);
-            (disk.wants_checkpoint(), disk.is_short())
+            (disk.wants_snapshot(), disk.is_short())
         };
         assert_eq!(
             [4, 80, 81, 144].map(&mut at),

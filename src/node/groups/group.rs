@@ -1,11 +1,11 @@
 //! [`Group`]: one group on one node, with the settings that follow from its class and the numbers that its agents publish.
 
 use super::Handover;
-use super::status::{StoreStatus, Told};
+use super::status::{ReplicaStatus, StoreStatus};
 use super::triggers::Triggers;
 use crate::identity::members;
 use crate::sizes::Sizes;
-use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, Number, Slot, Term, Tuning};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, SharedCounter, Slot, Term, Tuning};
 use quorate_core::catalog::regions::Regions;
 use quorate_core::catalog::{Class, Configuration, Placement};
 use quorate_core::crypto::ClusterId;
@@ -16,8 +16,8 @@ use quorate_core::protocol::bft::{CertificateChain, CheckpointSchedule, Quorum};
 use quorate_core::protocol::offline::era_position;
 use quorate_core::protocol::registry::Settings;
 use quorate_core::protocol::{Communication, StateTransfer};
-use quorate_core::wire::members::{Amendment, MemberId};
-use quorate_front::shared::partition::Availability;
+use quorate_core::wire::members::{MemberId, ReconfigRequest};
+use quorate_front::shared::network_split::Availability;
 use quorate_front::shared::routes::GroupView;
 use quorate_front::{Extent, Verification};
 use quorate_runtime::config::Resolved;
@@ -54,7 +54,7 @@ pub struct Group {
     /// Set if the node adapts. It stays the same for the life of the group.
     pub(crate) tuning: Option<Arc<Tuning>>,
     /// The numbers that the replica publishes.
-    pub told: Told,
+    pub status: ReplicaStatus,
     /// The numbers that the state machine publishes.
     pub store: StoreStatus,
     pub(crate) snapshot: NewestSnapshot,
@@ -69,7 +69,7 @@ pub struct Group {
     /// Its quota in the catalog, if that has changed.
     pub(crate) quota: Option<Quota>,
     /// The version of the quota that its state has, plus one; 0 while it has none.
-    pub(crate) applied_quota: Number,
+    pub(crate) applied_quota: SharedCounter,
     pub(crate) usage: super::storage::Usage,
     /// Whether it was created in a zero-trust cluster.
     pub(super) starts_closed: bool,
@@ -80,19 +80,19 @@ pub struct Group {
 /// What a node learns about a group by forwarding batches to it. The numbers stay the same for the life of the group.
 #[derive(Clone, Default)]
 pub(crate) struct Forwarded {
-    pub leader: Number,
+    pub leader: SharedCounter,
     /// The sizes of the longest replies so far.
-    pub longest_string: Number,
-    pub largest_record: Number,
+    pub longest_string: SharedCounter,
+    pub largest_record: SharedCounter,
     /// 1 once the group's shard runs.
-    pub is_ready: Number,
+    pub is_ready: SharedCounter,
 }
 
 /// What the snapshot manager publishes of a replica's newest durable snapshot.
 #[derive(Clone, Default)]
 pub(crate) struct NewestSnapshot {
-    pub slot: Number,
-    pub bytes: Number,
+    pub slot: SharedCounter,
+    pub bytes: SharedCounter,
 }
 
 impl Group {
@@ -109,16 +109,16 @@ impl Group {
         let new_tuning = || Arc::new(Tuning { routes_reads: config.adapt.reads, ..Tuning::default() });
         let tuning = previous.map_or_else(|| config.adapt.is_on().then(new_tuning), |it| it.tuning.clone());
         let kept = previous.filter(|group| group.replica == replica);
-        let told = match kept {
-            Some(group) => group.told.clone(),
+        let status = match kept {
+            Some(group) => group.status.clone(),
             None if id == GROUP_ONE => {
-                Told::of(members::possible_peers(&config).filter(|peer| !is_client(*peer)))
+                ReplicaStatus::of(members::possible_peers(&config).filter(|peer| !is_client(*peer)))
             }
-            None if is_member => Told::default(),
-            None => Told { leader: forwarded.leader.clone(), ..Told::default() },
+            None if is_member => ReplicaStatus::default(),
+            None => ReplicaStatus { leader: forwarded.leader.clone(), ..ReplicaStatus::default() },
         };
-        told.replicas.set(placement.current.members.len() as u64);
-        told.leaderless.set(class.protocol.capabilities().is_leaderless().into());
+        status.replicas.set(placement.current.members.len() as u64);
+        status.leaderless.set(class.protocol.capabilities().is_leaderless().into());
         let store = kept.map(|group| group.store.clone()).unwrap_or_default();
         let handover = kept.map(|group| group.handover.clone()).unwrap_or_default();
         let mut group = Group {
@@ -131,7 +131,7 @@ impl Group {
             replica,
             forwarded,
             tuning,
-            told,
+            status,
             store,
             snapshot: kept.map(|group| group.snapshot.clone()).unwrap_or_default(),
             previous: None,
@@ -156,7 +156,8 @@ impl Group {
 
     /// Adds the group of the previous era, if the class is switching. A replica that joins with the new era has none.
     pub(super) fn with_previous(self, regions: &Regions) -> Group {
-        let is_joining = self.is_member && !self.class.sealed_by().members.contains(self.config.node.id);
+        let is_joining =
+            self.is_member && !self.class.switch_deciders().members.contains(self.config.node.id);
         let earlier =
             |class: Arc<Class>| Arc::new(Group { regions: layout(&class, regions), class, ..self.clone() });
         let previous = self.class.era.previous.clone().filter(|_| !is_joining).map(earlier);
@@ -178,11 +179,11 @@ impl Group {
     pub(crate) fn in_era(&self, number: u32) -> &Group {
         if number < self.class.era.number { self.earliest() } else { self }
     }
-    /// The slot and the term at which its era begins, after a log that is sealed at `seal`.
-    pub(crate) fn era_start(&self, seal: Slot) -> (Slot, Term) {
+    /// The slot and the term at which its era begins, after a log that is sealed at `stop_slot`.
+    pub(crate) fn era_start(&self, stop_slot: Slot) -> (Slot, Term) {
         let (alignment, term) =
             era_position(self.class.protocol, &self.protocol_settings(), self.class.era.epoch);
-        (era::base_after(seal, alignment), term)
+        (era::base_after(stop_slot, alignment), term)
     }
 
     /// Whether this node's replica has the group's data and was a member when the last move ended.
@@ -200,8 +201,8 @@ impl Group {
         self.config.cluster.id
     }
     /// The request that gives the group these members.
-    pub(crate) fn amendment(&self, target: &Configuration) -> Amendment {
-        amendment(&self.config, &self.sizes, &self.class, target)
+    pub(crate) fn reconfig(&self, target: &Configuration) -> ReconfigRequest {
+        reconfig(&self.config, &self.sizes, &self.class, target)
     }
 
     /// A chain that begins with the members that the catalog names.
@@ -349,17 +350,17 @@ impl Group {
                 .unwrap_or(capabilities.quorum(members.voters().len(), members.faulty)),
             is_eventual: capabilities.is_eventual(),
             drift_percent: self.config.group.clock_drift_percent,
-            confirmed: self.told.confirmed.clone(),
-            degraded: self.told.degraded.clone(),
+            confirmed: self.status.confirmed.clone(),
+            degraded: self.status.degraded.clone(),
         }
     }
 
     /// What the front ends see of it.
     pub(crate) fn view(&self) -> GroupView {
-        let (Group { told, store, config, .. }, capabilities) = (self, self.class.protocol.capabilities());
+        let (Group { status, store, config, .. }, capabilities) = (self, self.class.protocol.capabilities());
         let verification = || Verification {
             me: config.node.id,
-            first: self.class.membership().voices(),
+            first: self.class.membership().voter_set(),
             fast_reads: self.protocol_settings().fast_reads,
             within: self.waits().1,
         };
@@ -367,12 +368,12 @@ impl Group {
             is_member: true,
             // Without a leader, every node is a master to its Redis clients.
             leader: match capabilities.is_leaderless() {
-                true => Number::new(config.node.id.0.into()),
-                false => told.leader.clone(),
+                true => SharedCounter::new(config.node.id.0.into()),
+                false => status.leader.clone(),
             },
             replicas: match capabilities.communication {
-                Communication::Star | Communication::ByRegion => Number::default(),
-                Communication::AllToAll => told.replicas.clone(),
+                Communication::Star | Communication::ByRegion => SharedCounter::default(),
+                Communication::AllToAll => status.replicas.clone(),
             },
             extent: Extent {
                 longest_key: store.longest_key.clone(),
@@ -385,8 +386,8 @@ impl Group {
             level: store.level.clone(),
             keys: store.keys.clone(),
             expiring: store.expiring.clone(),
-            loaded: told.loaded.clone(),
-            repairing: told.repairing.clone(),
+            loaded: status.loaded.clone(),
+            repairing: status.repairing.clone(),
             availability: self.availability(),
             tuning: self.tuning.clone(),
             // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
@@ -402,10 +403,10 @@ impl Group {
         GroupView {
             is_member: false,
             // Another replica answers, so the age of a joining one says nothing.
-            availability: Availability { confirmed: Number::default(), ..self.availability() },
+            availability: Availability { confirmed: SharedCounter::default(), ..self.availability() },
             extent,
-            keys: Number::default(),
-            expiring: Number::default(),
+            keys: SharedCounter::default(),
+            expiring: SharedCounter::default(),
             loaded,
             ..view
         }
@@ -426,17 +427,22 @@ fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
 }
 
 /// The request that the operator signs to give the groups of `class` these members.
-pub(crate) fn amendment(
+pub(crate) fn reconfig(
     config: &Resolved,
     sizes: &Sizes,
     class: &Class,
     target: &Configuration,
-) -> Amendment {
+) -> ReconfigRequest {
     let quorum = Quorum::new(class.members.len(), class.faulty.into()).expect("a class is validated");
     let settings = Settings { quorum, ..sizes.protocol_settings(config) };
     let schedule = class.protocol.checkpoints(&settings.of_class(class.protocol, class.level));
     let CheckpointSchedule { window, checkpoint_every, .. } = schedule.unwrap_or_default();
-    Amendment { cluster: config.cluster.id, window, checkpoint_every, membership: target.membership(class) }
+    ReconfigRequest {
+        cluster: config.cluster.id,
+        window,
+        checkpoint_every,
+        membership: target.membership(class),
+    }
 }
 
 /// How every store of the cluster is made.

@@ -3,8 +3,8 @@
 use super::Directory;
 use crate::error::RunError;
 use crate::identity::members::{read_catalog, stored, waiting_to_join};
+use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::roster::Roll;
 
 /// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored membership. Call it before any link
 /// is made, because a node without the signed catalog would accept a forged one.
@@ -24,9 +24,9 @@ pub(crate) fn restore(directory: &Directory) -> Result<(), RunError> {
 
 /// Makes a stored membership the roster's, if it is newer. Call it before the node's agents run.
 pub fn start_from(directory: &Directory, membership: Membership) {
-    let roll = directory.roster().latest();
-    if roll.membership.epoch < membership.epoch {
+    let current = directory.membership().latest();
+    if current.membership.epoch < membership.epoch {
         let guests = waiting_to_join(directory.config(), &membership).into_iter().collect();
-        directory.roster().put(Roll { membership, guests, ..(*roll).clone() });
+        directory.membership().put(CurrentMembership { membership, guests, ..(*current).clone() });
     }
 }

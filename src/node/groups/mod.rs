@@ -28,7 +28,7 @@ pub(crate) mod unshipped;
 
 pub use directory::{Directory, Groups, Rejection};
 pub use group::Group;
-pub(crate) use group::amendment;
+pub(crate) use group::reconfig;
 pub use handover::Handover;
 pub(crate) use handover::Start;
 pub(crate) use per_class::{CLASSES_MAX, PerClass};

@@ -2,7 +2,7 @@
 
 use super::Directory;
 use crate::identity::members::{self, approval};
-use quorate_core::base::{Latest, Number};
+use quorate_core::base::{Latest, SharedCounter};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_runtime::net::rx::Addresses;
 use std::sync::OnceLock;
@@ -14,7 +14,7 @@ pub(crate) struct Unlogged {
     /// A membership that shows that this node was removed.
     pub removal: OnceLock<Membership>,
     /// 1 once a member has said that it will never take this removed node's writes.
-    pub is_refused: Number,
+    pub is_refused: SharedCounter,
 }
 
 impl Default for Unlogged {
@@ -22,7 +22,7 @@ impl Default for Unlogged {
         Unlogged {
             addresses: Latest::new(Addresses::new()),
             removal: OnceLock::new(),
-            is_refused: Number::default(),
+            is_refused: SharedCounter::default(),
         }
     }
 }

@@ -98,9 +98,9 @@ impl Permit {
 
     /// Whether the operator has made this part for `holder`.
     pub fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
-        let seal = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
+        let signature = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         self.step.is_share_of(holder.0, &self.share)
-            && seal.is_some_and(|it| it.is_by(operator, &self.step.digest().0))
+            && signature.is_some_and(|it| it.is_by(operator, &self.step.digest().0))
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Stall`]: why a group's store applies none of the entries that it has.
 
-use quorate_core::base::{GroupId, Number};
+use quorate_core::base::{GroupId, SharedCounter};
 use std::time::Duration;
 
 /// A shorter wait is not reported.
@@ -42,7 +42,7 @@ impl Stall {
 
 /// The store sets it, and the admin endpoint reads it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedStall(Number);
+pub(crate) struct SharedStall(SharedCounter);
 
 impl SharedStall {
     pub fn set(&self, stall: Option<Stall>) {

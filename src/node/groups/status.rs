@@ -2,63 +2,63 @@
 
 use super::captures::Captures;
 use quorate_core::base::bounds::Bounds;
-use quorate_core::base::{NodeId, Number, lock};
-use quorate_core::protocol::FollowerStanding;
-use quorate_core::wire::hop::FollowerNumbers;
+use quorate_core::base::{NodeId, SharedCounter, lock};
+use quorate_core::protocol::ReplicationStatus;
+use quorate_core::wire::hop::FollowerCounters;
 use quorate_front::Users;
 use quorate_learn::detect::Activity;
 use std::sync::{Arc, Mutex};
 
 /// The numbers that this agent publishes, for whoever shows them.
 #[derive(Clone, Default)]
-pub struct Told {
+pub struct ReplicaStatus {
     /// Who leads; 0 for nobody.
-    pub leader: Number,
+    pub leader: SharedCounter,
     /// The term, view or ballot.
-    pub term: Number,
+    pub term: SharedCounter,
     /// The newest committed slot.
-    pub commit: Number,
+    pub commit: SharedCounter,
     /// The newest slot in this node's log.
-    pub last: Number,
+    pub last: SharedCounter,
     /// Elections that this replica has started.
-    pub elections: Number,
+    pub elections: SharedCounter,
     /// What moved the last of them, or the loss of the last leader: the number of a [`Cause`](quorate_core::protocol::Cause).
-    pub cause: Number,
+    pub cause: SharedCounter,
     /// At the leader, how far the others are. Touched once a second.
-    pub followers: Arc<Mutex<Vec<FollowerStanding>>>,
+    pub followers: Arc<Mutex<Vec<ReplicationStatus>>>,
     /// The followers' progress as shared counters, updated more often than `followers`.
-    pub members: Vec<(NodeId, FollowerNumbers)>,
+    pub members: Vec<(NodeId, FollowerCounters)>,
     /// 0 while a node that has just started brings its store up to its log (`catch_up`).
-    pub loaded: Number,
+    pub loaded: SharedCounter,
     /// How many members there are.
-    pub replicas: Number,
+    pub replicas: SharedCounter,
     /// 1 when no batch of this node's clients is outstanding and leadership has been handed over.
-    pub drained: Number,
+    pub drained: SharedCounter,
     /// This node's clock minus a majority's, in milliseconds as an `i64`; 0 within the tolerance.
-    pub clock_skew_ms: Number,
+    pub clock_skew_ms: SharedCounter,
     /// How far the log's time is ahead of the clock, in milliseconds; 0 within the tolerance.
-    pub log_lead_ms: Number,
+    pub log_lead_ms: SharedCounter,
     /// 1 if the protocol has no leader.
-    pub leaderless: Number,
+    pub leaderless: SharedCounter,
     /// 1 while the group is idle and has stopped its timers.
-    pub quiescent: Number,
+    pub quiescent: SharedCounter,
     /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
-    pub repairing: Number,
+    pub repairing: SharedCounter,
     /// 1 once an eventual replica that is no host any more can be deleted without a loss.
-    pub handed_over: Number,
+    pub handed_over: SharedCounter,
     /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
-    pub confirmed: Number,
+    pub confirmed: SharedCounter,
     /// Rises before degrading reads that have fallen back are answered.
-    pub degraded: Number,
+    pub degraded: SharedCounter,
     /// Who led the newest terms.
     pub leaders: LeaderHistory,
 }
 
-impl Told {
+impl ReplicaStatus {
     /// For a replica whose group has these other members.
-    pub(crate) fn of(others: impl Iterator<Item = NodeId>) -> Told {
-        let members = others.map(|other| (other, FollowerNumbers::default())).collect();
-        Told { members, ..Told::default() }
+    pub(crate) fn of(others: impl Iterator<Item = NodeId>) -> ReplicaStatus {
+        let members = others.map(|other| (other, FollowerCounters::default())).collect();
+        ReplicaStatus { members, ..ReplicaStatus::default() }
     }
 }
 
@@ -66,31 +66,31 @@ impl Told {
 #[derive(Clone, Default)]
 pub struct StoreStatus {
     /// The last applied slot. Numbers that describe a slot are set before this one.
-    pub applied: Number,
+    pub applied: SharedCounter,
     /// The logical size of the data, in bytes.
-    pub memory: Number,
+    pub memory: SharedCounter,
     /// When the next key expires, in ms since the Unix epoch, or `u64::MAX`.
-    pub due: Number,
+    pub due: SharedCounter,
     /// The sequence number of this node's last applied batch.
-    pub settled: Number,
+    pub settled: SharedCounter,
     /// The first eight bytes of the state digest at `digest_slot`, big endian.
-    pub digest: Number,
+    pub digest: SharedCounter,
     /// The slot that `digest` belongs to; 0 before the first.
-    pub digest_slot: Number,
+    pub digest_slot: SharedCounter,
     /// 1 after a snapshot could not be restored, until another one is.
-    pub damaged: Number,
+    pub damaged: SharedCounter,
     /// The feature level in force.
-    pub level: Number,
+    pub level: SharedCounter,
     /// The number of keys.
-    pub keys: Number,
+    pub keys: SharedCounter,
     /// The number of keys that expire.
-    pub expiring: Number,
+    pub expiring: SharedCounter,
     /// The bytes of the longest key. The front end bounds replies by this and the next three fields.
-    pub longest_key: Number,
+    pub longest_key: SharedCounter,
     /// The bytes of the longest string.
-    pub longest_string: Number,
+    pub longest_string: SharedCounter,
     /// The logical bytes of the largest record.
-    pub largest_record: Number,
+    pub largest_record: SharedCounter,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
     /// Where the rounds of models go for fault detection.

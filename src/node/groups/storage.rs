@@ -3,7 +3,7 @@
 use super::damage::Damage;
 use super::disk::Disk;
 use crate::value_files::ValueFiles;
-use quorate_core::base::{Arrange, NodeSet, Number, Slot, SortedMap, Stamp, lock};
+use quorate_core::base::{Arrange, NodeSet, SharedCounter, Slot, SortedMap, Stamp, lock};
 use quorate_core::machine::memory_alarm::{Alarm, Lacks};
 use quorate_front::{StorageFigures, StorageSource};
 use quorate_runtime::config::Resolved;
@@ -20,38 +20,38 @@ const PADDING_MAX: u64 = 1024;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     /// The bytes that cannot be cold.
-    pub resident_bytes: Number,
+    pub resident_bytes: SharedCounter,
     /// The bytes that the cache could hold.
-    pub long_bytes: Number,
+    pub long_bytes: SharedCounter,
     /// The memory that those would take in the cache.
-    pub cacheable_bytes: Number,
+    pub cacheable_bytes: SharedCounter,
     /// `long_bytes` when the last checkpoint began.
-    pub saved_long_bytes: Number,
-    pub has_cold_values: Number,
+    pub saved_long_bytes: SharedCounter,
+    pub has_cold_values: SharedCounter,
     pub compaction: super::compaction::Steps,
     /// The bytes of the commands since the last checkpoint that is written.
-    pub logged_bytes: Number,
+    pub logged_bytes: SharedCounter,
     /// Unless it is 0, one is wanted of this slot or a later one.
-    pub wanted_checkpoint: Number,
+    pub wanted_snapshot: SharedCounter,
     /// The log has been asked to drop what a snapshot covers, since the disk became short.
-    pub is_trimmed: Number,
+    pub is_trimmed: SharedCounter,
     /// The members whose disks have space are too few for a quorum.
-    pub is_quorum_short: Number,
+    pub is_quorum_short: SharedCounter,
     /// The scrubber has found a saved index damaged, so all are to be saved again.
-    pub has_damaged_index: Number,
+    pub has_damaged_index: SharedCounter,
     pub unshipped: super::unshipped::Unshipped,
     pub stall: super::stall::SharedStall,
     /// This node's vote: its time, followed by two bits.
-    alarm: Number,
-    short_members: Number,
+    alarm: SharedCounter,
+    short_members: SharedCounter,
     /// The store's copy has the node's `Disk::news` here.
-    pub disk_news: Number,
+    pub disk_news: SharedCounter,
 }
 
 impl Usage {
     /// A peer may have chosen `slot`, so the group moves only so far toward it.
-    pub fn want_checkpoint(&self, slot: Slot, applied: Slot) {
-        self.wanted_checkpoint.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
+    pub fn want_snapshot(&self, slot: Slot, applied: Slot) {
+        self.wanted_snapshot.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
     }
     pub fn set_alarms(&self, own: Alarm, short_members: NodeSet) {
         self.alarm.set(own.at.0 << 2 | u64::from(own.lacks.disk) << 1 | u64::from(own.lacks.memory));
@@ -76,18 +76,18 @@ pub struct Storage {
     pub(crate) damage: Damage,
     /// The continuous backup while it runs, and the memory of the entries that wait for it.
     pub(crate) shipping: Mutex<Option<std::sync::Weak<dyn std::any::Any + Send + Sync>>>,
-    pub(crate) unshipped_bytes: Number,
+    pub(crate) unshipped_bytes: SharedCounter,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
-    cache_bytes: Number,
-    ram_bytes: Number,
+    cache_bytes: SharedCounter,
+    ram_bytes: SharedCounter,
     /// As of the last `divide`.
-    resident_bytes: Number,
-    has_cold_values: Number,
+    resident_bytes: SharedCounter,
+    has_cold_values: SharedCounter,
 }
 
 impl Storage {
     pub(super) fn new() -> Storage {
-        let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| Number::new(limit.load(Relaxed)));
+        let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| SharedCounter::new(limit.load(Relaxed)));
         let (disk, damage, shipping, unshipped_bytes, shards, resident_bytes, has_cold_values) =
             Default::default();
         Storage {

@@ -9,7 +9,7 @@
 //! A switch of protocol skips many slots. One entry with a [`Switch`] stands for all of them, so that a restore can follow it.
 
 use bytes::{Buf, BufMut, Bytes};
-use quorate_core::base::{Body, NodeId, Number, Origin, Slot, Stamp, Term, lock};
+use quorate_core::base::{Body, NodeId, Origin, SharedCounter, Slot, Stamp, Term, lock};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::era;
@@ -26,13 +26,13 @@ const RUN_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 32 << 10;
 /// A spare chunk is freed once it was not needed for this long.
 const SPARE_MS: u64 = 10_000;
-const HEAD_BYTES: usize = 6 * 8 + 2 * 4 + 3;
+const HEADER_BYTES: usize = 6 * 8 + 2 * 4 + 3;
 const ERA_ORIGIN: Origin = Origin { node: OPERATOR, lane: era::LANE, boot: 0 };
 
 /// The memory that all replicas of a node share for this.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    pub used: Number,
+    pub used: SharedCounter,
     pub limit: u64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Budget {
 pub(crate) struct Run {
     pub first: u64,
     pub last: u64,
-    pub last_stamp: u64,
+    pub last_timestamp: u64,
     pub bytes: usize,
     pub chunks: Vec<Vec<u8>>,
 }
@@ -95,7 +95,7 @@ struct Queue {
     open: Option<Run>,
     /// The slot and the time of the newest entry, also after it was dropped.
     newest: (u64, u64),
-    used: Number,
+    used: SharedCounter,
     spares: Spares,
 }
 
@@ -143,11 +143,11 @@ impl Unshipped {
             queue.used = budget.used.clone();
             Run { first, ..Run::default() }
         });
-        run.append(&encode_head(entry), &mut queue.spares);
+        run.append(&encode_header(entry), &mut queue.spares);
         run.append(entry.body.bytes(), &mut queue.spares);
-        (run.last, run.last_stamp) = (entry.slot.0, run.last_stamp.max(entry.stamp.0));
-        queue.newest = (run.last, run.last_stamp);
-        let bytes = (HEAD_BYTES + entry.body.len()) as u64;
+        (run.last, run.last_timestamp) = (entry.slot.0, run.last_timestamp.max(entry.stamp.0));
+        queue.newest = (run.last, run.last_timestamp);
+        let bytes = (HEADER_BYTES + entry.body.len()) as u64;
         if budget.limit < budget.used.add(bytes) + bytes {
             queue.drop_while(|_| budget.limit < budget.used.get());
         }
@@ -244,28 +244,30 @@ impl Switch {
     }
 }
 
-fn encode_head(entry: &Entry) -> [u8; HEAD_BYTES] {
-    let Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body } = entry;
-    let mut head = [0; HEAD_BYTES];
-    let mut out = &mut head[..];
-    [term.0, slot.0, stamp.0, origin.boot, *sequence, *floor].into_iter().for_each(|it| out.put_u64_le(it));
+fn encode_header(entry: &Entry) -> [u8; HEADER_BYTES] {
+    let Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body } = entry;
+    let mut header = [0; HEADER_BYTES];
+    let mut out = &mut header[..];
+    [term.0, slot.0, stamp.0, origin.boot, *sequence, *min_pending]
+        .into_iter()
+        .for_each(|it| out.put_u64_le(it));
     [*memory_mib_max, body.len() as u32].into_iter().for_each(|it| out.put_u32_le(it));
     out.put_slice(&[*kind as u8, origin.node.0, origin.lane]);
-    head
+    header
 }
 
 /// Takes an entry from the front of a run's bytes. `None` if there is no complete one.
 pub(crate) fn decode(bytes: &mut Bytes) -> Option<Entry> {
-    let mut rest = bytes.get(..HEAD_BYTES)?;
-    let [term, slot, stamp, boot, sequence, floor] = [(); 6].map(|()| rest.get_u64_le());
+    let mut rest = bytes.get(..HEADER_BYTES)?;
+    let [term, slot, stamp, boot, sequence, min_pending] = [(); 6].map(|()| rest.get_u64_le());
     let [memory_mib_max, len] = [(); 2].map(|()| rest.get_u32_le());
     let [kind, node, lane] = [(); 3].map(|()| rest.get_u8());
     let kind = *[EntryKind::Empty, EntryKind::Batch].get(usize::from(kind))?;
-    let end = Some(HEAD_BYTES + len as usize).filter(|end| *end <= bytes.len())?;
+    let end = Some(HEADER_BYTES + len as usize).filter(|end| *end <= bytes.len())?;
     let (origin, body) =
-        (Origin { node: NodeId(node), lane, boot }, Body::new(bytes.split_to(end).slice(HEAD_BYTES..)));
+        (Origin { node: NodeId(node), lane, boot }, Body::new(bytes.split_to(end).slice(HEADER_BYTES..)));
     let (term, slot, stamp) = (Term(term), Slot(slot), Stamp(stamp));
-    Some(Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body })
+    Some(Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body })
 }
 
 #[cfg(test)]

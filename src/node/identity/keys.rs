@@ -12,7 +12,7 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::hybrid::split_secret;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
-use quorate_core::wire::roster::Roster;
+use quorate_core::wire::current_membership::SharedMembership;
 use quorate_runtime::config::{Resolved, text_file};
 use quorate_runtime::fs as durable;
 use quorate_runtime::io::pkcs11::{self, OnFailure, Purpose, Uri};
@@ -163,7 +163,7 @@ fn read_if_present(path: &Path) -> io::Result<Option<SecretKey>> {
 pub struct Maker {
     me: NodeId,
     key_file: PathBuf,
-    roster: Roster,
+    membership: SharedMembership,
     shards: Vec<Holder>,
     /// One key is made at a time.
     making: Mutex<()>,
@@ -180,13 +180,13 @@ impl Maker {
     /// For that node; `give` hands a key to its replica, the other end is the links'.
     pub(crate) fn new(
         config: &Resolved,
-        roster: Roster,
+        membership: SharedMembership,
         give: Box<dyn Fn(SecretKey) + Send + Sync>,
     ) -> (Maker, Receiver<SecretKey>) {
         let to_links = bounded(1);
         let (keys, me, key_file) = (to_links.1.clone(), config.node.id, config.node.key_file.clone());
         let shards = vec![Holder { give, to_links }];
-        (Maker { me, key_file, roster, shards, making: Mutex::default() }, keys)
+        (Maker { me, key_file, membership, shards, making: Mutex::default() }, keys)
     }
 
     /// One maker for the shards of both.
@@ -197,7 +197,8 @@ impl Maker {
 
     fn make(&self) -> io::Result<SecretKey> {
         let next = next_file(&self.key_file);
-        let listed = self.roster.latest().membership.members.iter().find(|m| m.id == self.me).map(|m| m.key);
+        let listed =
+            self.membership.latest().membership.members.iter().find(|m| m.id == self.me).map(|m| m.key);
         let (own, held) = (read(&self.key_file)?, read_if_present(&next)?);
         let is_listed = |key: &SecretKey| listed == Some(key.public());
         let current = match held {
@@ -267,16 +268,16 @@ pub(crate) trait KeyMaker: Send + Sync {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_core::wire::current_membership::CurrentMembership;
     use quorate_core::wire::members::{Member, Membership};
-    use quorate_core::wire::roster::Roll;
     use quorate_runtime::io::scratch::Scratch;
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
-    fn roll(key: PublicKey) -> Roll {
+    fn current_membership(key: PublicKey) -> CurrentMembership {
         let member = Member { key, ..Member::bare(NodeId(3)) };
         let membership = Membership { epoch: 1, members: vec![member], ..Membership::default() };
-        Roll::new(membership, Default::default(), 1, 1)
+        CurrentMembership::new(membership, Default::default(), 1, 1)
     }
 
     #[test]
@@ -284,13 +285,13 @@ mod tests {
         let scratch = Scratch::new("keys");
         let (key_file, first) = (scratch.path().join("node-3.key"), SecretKey::from_entropy([1; 32]));
         fs::write(&key_file, format!("{}\n", *first.to_hex())).unwrap();
-        let (roster, to_links) = (Roster::new(roll(first.public())), bounded(1));
+        let (membership, to_links) = (SharedMembership::new(current_membership(first.public())), bounded(1));
         let keys = to_links.1.clone();
         let give = Box::new(|_| ());
         let maker = Maker {
             me: NodeId(3),
             key_file: key_file.clone(),
-            roster: roster.clone(),
+            membership: membership.clone(),
             shards: vec![Holder { give, to_links }],
             making: Mutex::default(),
         };
@@ -303,15 +304,15 @@ mod tests {
             assert_eq!(maker.next().unwrap().0, made, "it still may come into force");
         }
         assert_eq!(keys.try_iter().last().unwrap().public(), made);
-        roster.put(roll(made));
+        membership.put(current_membership(made));
         let (another, _) = maker.next().unwrap();
         assert_ne!(another, made);
         assert_eq!(read(&key_file).unwrap().public(), made);
         assert_eq!(read(&next_file(&key_file)).unwrap().public(), another);
 
-        roster.put(roll(first.public()));
+        membership.put(current_membership(first.public()));
         assert!(maker.next().unwrap_err().contains("list none of its keys"));
-        roster.put(roll(another));
+        membership.put(current_membership(another));
         fs::copy(&key_file, supplied_file(&key_file)).unwrap();
         assert!(maker.next().unwrap_err().contains("has used before"));
         write(&supplied_file(&key_file), &generate(None, Purpose::Node, true).unwrap()).unwrap();

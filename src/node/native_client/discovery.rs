@@ -8,8 +8,8 @@ use crate::identity::members::approval;
 use crate::replica::agent::native_clients::Versions;
 use quorate_core::base::{Digest, NodeId, NodeSet, SortedMap, level};
 use quorate_core::catalog::Catalog;
+use quorate_core::wire::current_membership::{CurrentMembership, Notice};
 use quorate_core::wire::forward::Message;
-use quorate_core::wire::roster::{Notice, Roll};
 
 pub(super) struct Discovery {
     pub directory: Directory,
@@ -26,8 +26,8 @@ impl Discovery {
     }
 
     pub fn known(&self) -> Versions {
-        let (groups, roll) = (self.directory.latest(), self.directory.roster().latest());
-        Versions { catalog: groups.catalog.version, epoch: roll.membership.epoch, level: 0 }
+        let (groups, current) = (self.directory.latest(), self.directory.membership().latest());
+        Versions { catalog: groups.catalog.version, epoch: current.membership.epoch, level: 0 }
     }
 
     /// The node runs a release that answers no such question.
@@ -51,15 +51,17 @@ impl Discovery {
             Message::Members { body } => {
                 let Some(Notice(membership)) = Notice::decode(body.bytes()) else { return };
                 self.memberships.insert(from, body.digest());
-                let (directory, roll) = (&self.directory, self.directory.roster().latest());
+                let (directory, current) = (&self.directory, self.directory.membership().latest());
                 let is_signed = |key| approval::is_signed(&membership, directory.config().cluster.id, key);
                 let is_attested = self.is_over(3, &self.memberships, |it| *it == body.digest());
                 if directory.has_learners()
-                    && roll.membership.epoch < membership.epoch
+                    && current.membership.epoch < membership.epoch
                     && (is_attested && !directory.needs_signed_nodes()
                         || directory.operator().is_some_and(is_signed))
                 {
-                    directory.roster().put(Roll { membership, ..Roll::clone(&roll) });
+                    directory
+                        .membership()
+                        .put(CurrentMembership { membership, ..CurrentMembership::clone(&current) });
                 }
             }
             _ => (),
@@ -79,7 +81,7 @@ impl Discovery {
 
     /// Whether more than one voter in `share` has sent something that `counts`.
     fn is_over<T>(&self, share: usize, sent: &SortedMap<NodeId, T>, counts: impl Fn(&T) -> bool) -> bool {
-        let voters: NodeSet = self.directory.roster().latest().membership.voters();
+        let voters: NodeSet = self.directory.membership().latest().membership.voters();
         voters.len() < share * voters.iter().filter(|node| sent.get(node).is_some_and(&counts)).count()
     }
 }

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A driver that also runs agents on the caller's thread whenever the caller reaps or parks.
-pub struct Beside {
+pub struct InlineAgentsDriver {
     driver: Uring,
     pipes: Pipes,
     /// Elsewhere while they work: this is their driver then.
@@ -27,11 +27,11 @@ pub struct Beside {
     waiting: Vec<Completion>,
 }
 
-impl Beside {
+impl InlineAgentsDriver {
     /// Begins all agents. They go on for as long as the driver is used.
-    pub(crate) fn begin(core: Core, driver: Uring) -> Result<Beside, CoreError> {
+    pub(crate) fn begin(core: Core, driver: Uring) -> Result<InlineAgentsDriver, CoreError> {
         let (pipes, guest) = (Pipes::default(), core.agents.len() as u8);
-        let mut beside = Beside { driver, pipes, agents: None, guest, waiting: Vec::new() };
+        let mut beside = InlineAgentsDriver { driver, pipes, agents: None, guest, waiting: Vec::new() };
         beside.agents = Some(Running::begin(core, &mut beside)?);
         Ok(beside)
     }
@@ -44,7 +44,7 @@ impl Beside {
     }
 }
 
-impl Driver for Beside {
+impl Driver for InlineAgentsDriver {
     fn submit(&mut self, op: Op, token: Token) {
         let agent = if self.agents.is_some() { self.guest } else { token.agent };
         let token = Token { agent, ..token };

@@ -14,7 +14,7 @@ mod routes;
 
 use super::agent::NodeAgent;
 use crate::error::{RunError, machine};
-use crate::event_loop::reporting::{MembersSight, Sights, Watch};
+use crate::event_loop::reporting::{MembersReporter, Reporters, Watch};
 use crate::event_loop::{self, Core as Agents};
 use crate::events::log_lines::{LogFormat, LogLines};
 use crate::events::{Event, EventSink};
@@ -28,25 +28,25 @@ use crate::startup::wiring::{self, Identified};
 use crate::startup::{STALL_AFTER, signals};
 use crate::status::{Facts as StatusFacts, Status};
 use crossbeam::channel::{bounded, never, select};
-use driver::Beside;
+use driver::InlineAgentsDriver;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, Latest, NodeId, Number, Origin};
+use quorate_core::base::{GROUP_ONE, Latest, NodeId, Origin, SharedCounter};
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
-use quorate_core::wire::hop::{Answer, LinkEvent, Outgoing, PeerNumbers};
+use quorate_core::wire::current_membership::SharedMembership;
+use quorate_core::wire::hop::{Answer, LinkEvent, Outgoing, PeerCounters};
 use quorate_core::wire::members::NativeClient;
-use quorate_core::wire::roster::Roster;
 use quorate_front::native::{Auth, ClientAgent, Core, Ports, Settings};
 use quorate_front::replies::plan::Settled;
-use quorate_front::{Extent, Facts, Fronts, Member, Reply, Take, TakePorts, UserSource, View, exchange};
+use quorate_front::{Extent, Facts, FrontEnds, Member, Reply, Take, TakePorts, UserSource, View, exchange};
 use quorate_runtime::auth::Open;
 use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, clock};
-use quorate_runtime::meter::Board;
+use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::net::rx::{Following, Rings as RxRings};
 use quorate_runtime::net::tx::Tx;
 use router::GroupRouter;
@@ -64,31 +64,31 @@ const SHARDS_MAX: u8 = 62;
 
 /// Which client this process is.
 #[derive(Clone, Debug)]
-pub struct Outside {
+pub struct NativeClientSetup {
     /// The cluster, as any of its nodes knows it.
     pub config: Resolved,
     /// The client's private key.
     pub secret: SecretKey,
     /// Who is in the group, as far as is known beforehand.
-    pub lineage: CertificateChain,
+    pub chain: CertificateChain,
     /// Where Redis clients connect.
     pub listen: String,
     /// The number of this life, above those of all earlier ones: members turn away whoever comes back from an earlier life.
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 /// What the agents share with the thread that acts on signals.
 #[derive(Clone, Default)]
 struct Shared {
-    fronts: OnceLock<Fronts>,
-    drain: Number,
-    core: Number,
-    clients: Number,
-    stop: Number,
+    front_ends: OnceLock<FrontEnds>,
+    drain: SharedCounter,
+    core: SharedCounter,
+    clients: SharedCounter,
+    stop: SharedCounter,
     /// How many members there are.
-    replicas: Number,
+    replicas: SharedCounter,
     /// The group's feature level; 0 until it is known.
-    level: Number,
+    level: SharedCounter,
 }
 
 /// The agents of the links, and the rings that only shard 0 has.
@@ -100,11 +100,11 @@ struct Network {
     events: Option<Consumer<LinkEvent>>,
 }
 
-impl Outside {
+impl NativeClientSetup {
     /// Its name: the key says it.
     pub(crate) fn id(&self) -> Option<NodeId> {
         let key = self.secret.public();
-        self.lineage.latest().clients.iter().find(|client| client.key == key).map(|client| client.id)
+        self.chain.latest().clients.iter().find(|client| client.key == key).map(|client| client.id)
     }
 
     /// Like [`run`](Self::run), and SIGHUP reloads settings from `source`.
@@ -123,10 +123,10 @@ impl Outside {
     }
 
     /// Runs on the calling thread, for whoever uses the driver; there is no orderly end. Its events are told to nobody.
-    pub fn beside(&self) -> Result<Beside, RunError> {
+    pub fn beside(&self) -> Result<InlineAgentsDriver, RunError> {
         let (id, driver) = (self.listed()?, self.driver()?);
         let core = self.core(id, &EventSink::new().0, &Shared::default(), None, driver.doorbell());
-        Ok(Beside::begin(core, driver)?)
+        Ok(InlineAgentsDriver::begin(core, driver)?)
     }
 
     fn listed(&self) -> Result<NodeId, RunError> {
@@ -169,8 +169,8 @@ impl Outside {
                     recv(signals) -> _ => return end_in_order(&shared, doorbell.as_ref(), self.config.times.drain_within),
                     recv(hangups) -> _ => (),
                 }
-                if let Some((source, fronts)) = source.as_mut().zip(shared.fronts.get()) {
-                    source.reload(fronts, Some(&self.listen), events);
+                if let Some((source, front_ends)) = source.as_mut().zip(shared.front_ends.get()) {
+                    source.reload(front_ends, Some(&self.listen), events);
                     doorbell.ring();
                 }
             }
@@ -196,11 +196,11 @@ impl Outside {
         doorbell: Arc<dyn Doorbell>,
     ) -> Agents {
         let beginning =
-            || EpochCertificate { membership: self.lineage.latest().clone(), ..members::first(&self.config) };
-        let known = self.lineage.charters().last().cloned().unwrap_or_else(beginning);
+            || EpochCertificate { membership: self.chain.latest().clone(), ..members::first(&self.config) };
+        let known = self.chain.charters().last().cloned().unwrap_or_else(beginning);
         let directory = Directory::new(&self.config, &Sizes::NODE, &known);
         let (agents, links) = self.wire(id, &directory, shared, tls, doorbell);
-        let watch = self.watch(id, events, &agents, links, directory.roster().clone());
+        let watch = self.watch(id, events, &agents, links, directory.membership().clone());
         Agents { agents, begun: Vec::new(), neighbours: Vec::new(), watch, stop: shared.stop.clone() }
     }
 
@@ -210,14 +210,14 @@ impl Outside {
         events: &EventSink,
         agents: &[Box<dyn NodeAgent>],
         links: Consumer<LinkEvent>,
-        roster: Roster,
+        membership: SharedMembership,
     ) -> Watch {
         let facts = StatusFacts { node: id.0, ..StatusFacts::default() };
-        let (status, board) = (Arc::new(Status::new(1, STALL_AFTER, facts)), Arc::new(Board::new(1)));
+        let (status, board) = (Arc::new(Status::new(1, STALL_AFTER, facts)), Arc::new(MetricsBoard::new(1)));
         let names: Vec<&'static str> = agents.iter().map(|agent| agent.name()).collect();
-        let members = Some(MembersSight::new(roster));
-        let sights = Sights { links: Some(links), members, ..Sights::default() };
-        Watch::new(0, status, board, events.clone(), &names, &[("client", &id.to_string())], sights)
+        let members = Some(MembersReporter::new(membership));
+        let reporters = Reporters { links: Some(links), members, ..Reporters::default() };
+        Watch::new(0, status, board, events.clone(), &names, &[("client", &id.to_string())], reporters)
     }
 
     /// Makes all agents and connects them.
@@ -230,14 +230,14 @@ impl Outside {
         doorbell: Arc<dyn Doorbell>,
     ) -> (Vec<Box<dyn NodeAgent>>, Consumer<LinkEvent>) {
         let (config, capacity, view) =
-            (&self.config, Sizes::NODE.ring_values, self.view(id, self.life, shared));
-        let (demands, planned, settled) = (ring(capacity), ring(capacity), Settled::default());
+            (&self.config, Sizes::NODE.ring_values, self.view(id, self.incarnation, shared));
+        let (requests, planned, settled) = (ring(capacity), ring(capacity), Settled::default());
         let (first_answers, other_answers, first_outgoing) = (ring(capacity), ring(capacity), ring(capacity));
         let routes = Latest::new(routes::first_only(&directory.latest().catalog, &view.facts));
-        shared.fronts.get_or_init(|| routes.latest().fronts.clone());
+        shared.front_ends.get_or_init(|| routes.latest().front_ends.clone());
         let doorbells = vec![doorbell; config.cluster.shards.into()];
         let (dispatcher, collector) =
-            exchange::Exchange::new(capacity, &routes, &doorbells[..1], None).fronts.remove(0);
+            exchange::Exchange::new(capacity, &routes, &doorbells[..1], None).front_ends.remove(0);
         let options = quorate_front::Options {
             address: self.listen.clone(),
             passwordless: wiring::passwordless(config, &self.listen),
@@ -247,20 +247,20 @@ impl Outside {
         let take = Take::new(
             options,
             view,
-            TakePorts { plans: planned.0, demands: demands.0, settled: settled.clone() },
+            TakePorts { plans: planned.0, requests: requests.0, settled: settled.clone() },
         );
         let take = take.routing(routes.clone(), 0).dispatching(dispatcher).with_users(UserSource::Remote);
         let reply =
             Reply::new(planned.1, first_answers.1, other_answers.1, settled, None).collecting(collector);
         let [take, reply] = secure(tls, &self.listen, [Box::new(take), Box::new(reply)]);
         let mut network = Network { first_outgoing: Some(first_outgoing.1), ..Network::default() };
-        let link = |port| self.link(id, directory.roster(), port, &mut network);
-        let shards = SharedPort::among(&doorbells).into_iter().map(link).collect();
+        let connect_shard = |port| self.connect_shard(id, directory.membership(), port, &mut network);
+        let shards = SharedPort::among(&doorbells).into_iter().map(connect_shard).collect();
         let (client, first) =
-            self.first_group(id, directory.roster(), shared, (first_outgoing.0, first_answers.0)).unzip();
-        let ports = router::Ports { demands: demands.1, answers: other_answers.0, shards, first, routes };
+            self.first_group(id, directory.membership(), shared, (first_outgoing.0, first_answers.0)).unzip();
+        let ports = router::Ports { requests: requests.1, answers: other_answers.0, shards, first, routes };
         let me = NativeClient { id, key: self.secret.public(), signing_key: self.secret.signing().public() };
-        let router = GroupRouter::new(me, self.secret.signing(), self.life, directory.clone(), ports);
+        let router = GroupRouter::new(me, self.secret.signing(), self.incarnation, directory.clone(), ports);
         let mut agents = network.receivers;
         agents
             .extend([take, Box::new(router)].into_iter().chain(client).chain(network.senders).chain([reply]));
@@ -271,7 +271,7 @@ impl Outside {
     fn first_group(
         &self,
         id: NodeId,
-        roster: &Roster,
+        roster: &SharedMembership,
         shared: &Shared,
         (outgoing, answers): (Producer<Outgoing>, Producer<Answer>),
     ) -> Option<(Box<dyn NodeAgent>, router::Inputs)> {
@@ -280,24 +280,30 @@ impl Outside {
             shared.core.set(1);
             return None;
         }
-        let ((demand, demands), (open, opened)) = (ring(capacity), ring(capacity));
+        let ((request_tx, demands), (open, opened)) = (ring(capacity), ring(capacity));
         let Shared { drain, core: drained, replicas, level, .. } = shared.clone();
         let ports =
             Ports { demands, opened, outgoing, answers, drain, drained, roster: roster.clone(), replicas };
-        let core = Core::new(self.settings(id, self.life), self.lineage.clone(), self.secret.signing());
+        let core = Core::new(self.settings(id, self.incarnation), self.chain.clone(), self.secret.signing());
         Some((
             Box::new(ClientAgent::new(core.with_protocol(protocol), ports).publishing_level(level)),
-            (demand, open),
+            (request_tx, open),
         ))
     }
 
     /// Adds the agents for the links to one shard.
-    fn link(&self, id: NodeId, roster: &Roster, shard: SharedPort, network: &mut Network) -> router::Links {
+    fn connect_shard(
+        &self,
+        id: NodeId,
+        membership: &SharedMembership,
+        shard: SharedPort,
+        network: &mut Network,
+    ) -> router::ShardRings {
         let (config, Sizes { ring_values, few, .. }) = (&self.config, Sizes::NODE);
-        let origin = Origin { node: id, lane: 0, boot: self.life };
+        let origin = Origin { node: id, lane: 0, boot: self.incarnation };
         // Members come and go.
-        let peers: BTreeMap<NodeId, PeerNumbers> =
-            (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerNumbers::default())).collect();
+        let peers: BTreeMap<NodeId, PeerCounters> =
+            (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerCounters::default())).collect();
         let (incoming, opened, outgoing, sealed) =
             (ring(ring_values), ring(ring_values), ring(ring_values), ring(ring_values));
         let (seal_links, send_links, events) = (ring(few), ring(few), ring(few));
@@ -305,10 +311,11 @@ impl Outside {
         let identified =
             Identified { secrets: self.secret.clone().into(), origin, entropy: Box::new(SystemEntropy) };
         let mut seen = 0;
-        let roll = roster.news(&mut seen).expect("nobody has looked before");
-        let following = Following { roster: roster.clone(), numbers: peers.clone(), keys: never(), seen };
+        let current = membership.news(&mut seen).expect("nobody has looked before");
+        let following =
+            Following { membership: membership.clone(), peer_counters: peers.clone(), keys: never(), seen };
         let rx =
-            wiring::make_rx(config, identified, &peers, rings, &roll).following(following).sharing(shard);
+            wiring::make_rx(config, identified, &peers, rings, &current).following(following).sharing(shard);
         network.receivers.push(Box::new(rx));
         network.receivers.push(Box::new(Open::new(incoming.1, opened.0, peers.clone())));
         let sources = [outgoing.1, network.first_outgoing.take().unwrap_or_else(|| ring(1).1)];
@@ -327,7 +334,7 @@ impl Outside {
             peers.clone(),
         )));
         network.events.get_or_insert(events.1);
-        router::Links { opened: opened.1, outgoing: outgoing.0, peers }
+        router::ShardRings { opened: opened.1, outgoing: outgoing.0, peers }
     }
 
     fn settings(&self, me: NodeId, boot: u64) -> Settings {
@@ -352,21 +359,21 @@ impl Outside {
         View {
             node: me,
             cluster: u128::from_be_bytes(self.config.cluster.id.0),
-            generation: boot,
+            incarnation: boot,
             members: vec![Member::at(me, &self.listen)],
-            roster: None,
+            membership: None,
             memory_max: 0,
             process: std::process::id(),
             facts: Facts {
-                leader: Number::new(me.0.into()),
+                leader: SharedCounter::new(me.0.into()),
                 extent: Extent {
-                    longest_key: Number::new(KEY_BYTES),
-                    longest_string: Number::new(STRING_BYTES),
-                    largest_record: Number::new(STRING_BYTES),
-                    memory: Number::new(STRING_BYTES),
+                    longest_key: SharedCounter::new(KEY_BYTES),
+                    longest_string: SharedCounter::new(STRING_BYTES),
+                    largest_record: SharedCounter::new(STRING_BYTES),
+                    memory: SharedCounter::new(STRING_BYTES),
                     bounds: Bounds::default(),
                 },
-                loaded: Number::new(1),
+                loaded: SharedCounter::new(1),
                 level: shared.level.clone(),
                 replicas: shared.replicas.clone(),
                 drain: shared.drain.clone(),

@@ -12,10 +12,10 @@ use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, NodeId, NodeSet, Origin, SortedMap, level};
 use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::crypto::SigningKey;
+use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::grouped::{Selection, drain_selected};
-use quorate_core::wire::hop::{Answer, Demand, Failure, Opened, Outgoing, PeerNumbers};
+use quorate_core::wire::hop::{Answer, Demand, Failure, Opened, Outgoing, PeerCounters};
 use quorate_core::wire::members::NativeClient;
-use quorate_core::wire::roster::Roll;
 use quorate_core::wire::{Message, forward};
 use quorate_front::Hub;
 use quorate_front::shared::routes::Routes;
@@ -25,33 +25,33 @@ use quorate_runtime::meter::{Metered, Report};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-const BURST_MAX: usize = 256;
+const TURN_INPUTS_MAX: usize = 256;
 /// The most batches that wait for one group. The front end's budgets bound their bytes.
 const BACKLOG_MAX: usize = 1024;
 
 /// The links to one shard of every node.
-pub(super) struct Links {
+pub(super) struct ShardRings {
     pub opened: Consumer<Opened>,
     pub outgoing: Producer<Outgoing>,
-    pub peers: BTreeMap<NodeId, PeerNumbers>,
+    pub peers: BTreeMap<NodeId, PeerCounters>,
 }
 
 pub(super) type Inputs = (Producer<Demand>, Producer<Opened>);
 
 pub(super) struct Ports {
-    pub demands: Consumer<Demand>,
+    pub requests: Consumer<Demand>,
     pub answers: Producer<Answer>,
-    pub shards: Vec<Links>,
+    pub shards: Vec<ShardRings>,
     /// To the agent of a Byzantine-tolerant group 1, which also has fast reads and MACs.
     pub first: Option<Inputs>,
     pub routes: Latest<Routes>,
 }
 
 struct Shard {
-    links: Links,
+    rings: ShardRings,
     remotes: Remotes,
     linked: NodeSet,
-    /// The sum of the links' `PeerNumbers::lost`.
+    /// The sum of the links' `PeerCounters::lost`.
     losses: u64,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct GroupRouter {
     discovery: Discovery,
     /// Each with its count of changes.
     groups: (Arc<Groups>, u64),
-    roll: (Arc<Roll>, u64),
+    current: (Arc<CurrentMembership>, u64),
     is_current: bool,
     reaches_all: bool,
     warning: (String, bool),
@@ -88,16 +88,16 @@ impl GroupRouter {
     ) -> GroupRouter {
         let origin = Origin { node: me.id, lane: 0, boot };
         let shard =
-            |links| Shard { links, remotes: Remotes::new(origin), linked: NodeSet::default(), losses: 0 };
+            |rings| Shard { rings, remotes: Remotes::new(origin), linked: NodeSet::default(), losses: 0 };
         GroupRouter {
             me,
             keys: [key],
             shards: ports.shards.drain(..).map(shard).collect(),
-            hub: ports.routes.latest().fronts.hub().clone(),
+            hub: ports.routes.latest().front_ends.hub().clone(),
             hub_deadline: None,
             ports,
             groups: (directory.latest(), 0),
-            roll: (directory.roster().latest(), 0),
+            current: (directory.membership().latest(), 0),
             discovery: Discovery::new(directory),
             is_current: false,
             reaches_all: false,
@@ -112,11 +112,11 @@ impl GroupRouter {
     }
 
     fn follow_links(&mut self) {
-        if let Some(roll) = self.discovery.directory.roster().news(&mut self.roll.1) {
-            self.roll.0 = roll;
+        if let Some(current) = self.discovery.directory.membership().news(&mut self.current.1) {
+            self.current.0 = current;
             if self.ports.first.is_none() {
                 let first = self.shards[0].remotes.client(self.groups.0.first(), &self.keys);
-                first.set_members(self.roll.0.membership.nodes());
+                first.set_members(self.current.0.membership.nodes());
             }
         }
         let mut asked = if self.ask_at <= self.now { self.shards[0].linked } else { NodeSet::default() };
@@ -125,8 +125,8 @@ impl GroupRouter {
         }
         for (index, shard) in self.shards.iter_mut().enumerate() {
             let (mut linked, mut losses) = (NodeSet::default(), 0);
-            for member in &self.roll.0.membership.members {
-                let peer = &shard.links.peers[&member.id];
+            for member in &self.current.0.membership.members {
+                let peer = &shard.rings.peers[&member.id];
                 linked.extend((peer.level.get() != 0).then_some(member.id));
                 losses += peer.lost.get();
             }
@@ -140,7 +140,7 @@ impl GroupRouter {
             }
         }
         for to in asked.and(self.shards[0].linked).iter() {
-            if self.shards[0].links.peers[&to].level.get() < level::METERING {
+            if self.shards[0].rings.peers[&to].level.get() < level::METERING {
                 self.discovery.skip(to);
                 self.follow_catalog();
             } else {
@@ -154,7 +154,7 @@ impl GroupRouter {
         let news = self.discovery.directory.news(&mut self.groups.1);
         if let Some(groups) = &news {
             self.groups.0 = groups.clone();
-            self.ports.routes.latest().fronts.users().follow(&groups.catalog);
+            self.ports.routes.latest().front_ends.users().follow(&groups.catalog);
             for shard in &mut self.shards {
                 shard.remotes.follow(self.now, groups, &self.keys, &mut self.effects);
             }
@@ -225,25 +225,25 @@ impl GroupRouter {
     }
 
     /// Gives the batch back if it has to wait.
-    fn submit(&mut self, id: GroupId, demand: Demand, since: Instant) -> Result<(), Demand> {
+    fn submit(&mut self, id: GroupId, request: Demand, since: Instant) -> Result<(), Demand> {
         match (self.groups.0.all.get(&id), &mut self.ports.first) {
             (Some(group), _) if !self.is_current && self.now.since(since) < group.waits().1 => {
-                return Err(demand);
+                return Err(request);
             }
-            (Some(_), _) if !self.is_current => self.refuse(id, &demand, Failure::NoLeader),
-            (None, _) => self.refuse(id, &demand, Failure::NoGroup),
-            (_, Some((first, _))) if id == GROUP_ONE => first.push(demand)?,
+            (Some(_), _) if !self.is_current => self.refuse(id, &request, Failure::NoLeader),
+            (None, _) => self.refuse(id, &request, Failure::NoGroup),
+            (_, Some((first, _))) if id == GROUP_ONE => first.push(request)?,
             (Some(group), _) => match self.shards[usize::from(group.shard)].remotes.client(group, &self.keys)
             {
-                remote if remote.has_room() => remote.submit(self.now, demand),
-                _ => return Err(demand),
+                remote if remote.has_space() => remote.submit(self.now, request),
+                _ => return Err(request),
             },
         }
         Ok(())
     }
 
-    fn refuse(&mut self, group: GroupId, demand: &Demand, why: Failure) {
-        let answer = match *demand {
+    fn refuse(&mut self, group: GroupId, request: &Demand, why: Failure) {
+        let answer = match *request {
             Demand::Write { sequence, .. } => Answer::WriteFailed { sequence, why },
             Demand::Read { id, .. } | Demand::ReadAs { id, .. } => Answer::ReadFailed { id, why },
             Demand::Group(_) => unreachable!("`Selection::pop` returns no selector"),
@@ -251,27 +251,27 @@ impl GroupRouter {
         self.answers.push_back((group, answer));
     }
 
-    fn take_demands(&mut self) -> usize {
+    fn take_requests(&mut self) -> usize {
         let mut count = 0;
         for (group, mut backlog) in std::mem::take(&mut self.backlogs) {
-            while let Some((demand, since)) = backlog.pop_front() {
-                if let Err(demand) = self.submit(group, demand, since) {
-                    backlog.push_front((demand, since));
+            while let Some((request, since)) = backlog.pop_front() {
+                if let Err(request) = self.submit(group, request, since) {
+                    backlog.push_front((request, since));
                     self.backlogs.insert(group, backlog);
                     break;
                 }
                 count += 1;
             }
         }
-        while count < BURST_MAX
+        while count < TURN_INPUTS_MAX
             && self.answers.is_empty()
-            && let Some((group, demand)) = self.selections[0].pop(&mut self.ports.demands)
+            && let Some((group, request)) = self.selections[0].pop(&mut self.ports.requests)
         {
             count += 1;
             let waiting = self.backlogs.get(&group).map_or(0, VecDeque::len);
-            match if waiting == 0 { self.submit(group, demand, self.now) } else { Err(demand) } {
-                Err(demand) if BACKLOG_MAX <= waiting => self.refuse(group, &demand, Failure::Overloaded),
-                Err(demand) => self.backlogs.entry(group).or_default().push_back((demand, self.now)),
+            match if waiting == 0 { self.submit(group, request, self.now) } else { Err(request) } {
+                Err(request) if BACKLOG_MAX <= waiting => self.refuse(group, &request, Failure::Overloaded),
+                Err(request) => self.backlogs.entry(group).or_default().push_back((request, self.now)),
                 Ok(()) => (),
             }
         }
@@ -285,7 +285,7 @@ impl GroupRouter {
             if has_era(&sent.message) {
                 sent.group = tagged(sent.group, group.class.era.number);
             }
-            let _dropped = self.shards[usize::from(group.shard)].links.outgoing.push(sent);
+            let _dropped = self.shards[usize::from(group.shard)].rings.outgoing.push(sent);
         }
         self.answers.extend(drain_selected(&mut self.effects.answers));
         while let Some((group, answer)) = self.answers.pop_front() {
@@ -309,8 +309,8 @@ impl Agent for GroupRouter {
         self.follow_links();
         let mut count = 0;
         for shard in 0..self.shards.len() {
-            for _ in 0..BURST_MAX {
-                let Some(opened) = self.shards[shard].links.opened.pop() else { break };
+            for _ in 0..TURN_INPUTS_MAX {
+                let Some(opened) = self.shards[shard].rings.opened.pop() else { break };
                 self.receive(shard, opened);
                 count += 1;
             }
@@ -319,7 +319,7 @@ impl Agent for GroupRouter {
             // A native client has no subscribers to report.
             self.hub_deadline = self.hub.share_subscriptions(self.now, |_, _| ());
         }
-        count += self.take_demands();
+        count += self.take_requests();
         for shard in &mut self.shards {
             shard.remotes.settle(
                 self.now,

@@ -1,10 +1,10 @@
 //! The groups as the front end of a native client sees them. It has one shard, and shows itself as the leader of all.
 
 use crate::groups::{Group, Groups};
-use quorate_core::base::{GROUP_ONE, Number, level};
+use quorate_core::base::{GROUP_ONE, SharedCounter, level};
 use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_front::shared::routes::{GroupView, Routes};
-use quorate_front::{Facts, Fronts};
+use quorate_front::{Facts, FrontEnds};
 use std::sync::Arc;
 
 /// Sends every key to group 1, which refuses those of other classes.
@@ -13,11 +13,11 @@ pub(super) fn first_only(catalog: &Catalog, facts: &Facts) -> Routes {
     let first =
         GroupView { is_member: true, leader, replicas, extent, level, loaded, ..GroupView::default() };
     let class = Class { partitions: 1, ..catalog.default_class().clone() };
-    let (router, fronts) =
-        (Router::new(Arc::new(Catalog::genesis(catalog.cluster, class, &[]))), Fronts::new(1));
-    fronts.users().follow(catalog);
-    fronts.transactions().scatter.get_or_init(|| quorate_store::scatter);
-    Routes { router, shards: 1, fronts, groups: [(GROUP_ONE, Arc::new(first))].into() }
+    let (router, front_ends) =
+        (Router::new(Arc::new(Catalog::genesis(catalog.cluster, class, &[]))), FrontEnds::new(1));
+    front_ends.users().follow(catalog);
+    front_ends.transactions().scatter.get_or_init(|| quorate_store::scatter);
+    Routes { router, shards: 1, front_ends, groups: [(GROUP_ONE, Arc::new(first))].into() }
 }
 
 pub(super) fn all(groups: &Groups, before: &Routes) -> Routes {
@@ -28,7 +28,7 @@ pub(super) fn all(groups: &Groups, before: &Routes) -> Routes {
             leader: first.leader.clone(),
             loaded: first.loaded.clone(),
             // The replicas check the level.
-            level: Number::new(level::NEWEST),
+            level: SharedCounter::new(level::NEWEST),
             tuning: None,
             verification: None,
             ..group.without_replica(group.view())
@@ -38,7 +38,7 @@ pub(super) fn all(groups: &Groups, before: &Routes) -> Routes {
     Routes {
         router: Router::new(groups.catalog.clone()),
         shards: 1,
-        fronts: before.fronts.clone(),
+        front_ends: before.front_ends.clone(),
         groups: views,
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum Topic {
     /// The console.
     Console = 3,
     /// Heartbeats that say who reaches whom.
-    Partition = 4,
+    Split = 4,
     /// Measurements for adaptation, and shares of permitted switches.
     Adapt = 5,
 }
@@ -50,7 +50,7 @@ pub(crate) fn unwrap_subscriptions(body: &Body) -> Option<&[u8]> {
 
 impl Topic {
     const ALL: [Topic; 6] =
-        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Partition, Topic::Adapt];
+        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Split, Topic::Adapt];
 
     /// The body of a message with this payload.
     pub(crate) fn wrap(self, payload: &[u8]) -> Body {

@@ -3,7 +3,7 @@
 use super::mail::wrap_subscriptions;
 use quorate_core::base::{Body, Instant, NodeId, level};
 use quorate_core::limits::is_client;
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_core::wire::hop::PeerCounters;
 use quorate_core::wire::members::Membership;
 use quorate_front::Hub;
 use quorate_runtime::io::driver::Doorbell;
@@ -13,14 +13,18 @@ use std::sync::Arc;
 pub(crate) struct Subscriptions {
     hub: Hub,
     /// Of nodes and native clients.
-    links: BTreeMap<NodeId, PeerNumbers>,
+    links: BTreeMap<NodeId, PeerCounters>,
     /// When `send` is due without news.
     pub deadline: Option<Instant>,
 }
 
 impl Subscriptions {
     /// `doorbell` wakes the agent that calls `send`.
-    pub fn new(hub: Hub, links: BTreeMap<NodeId, PeerNumbers>, doorbell: Arc<dyn Doorbell>) -> Subscriptions {
+    pub fn new(
+        hub: Hub,
+        links: BTreeMap<NodeId, PeerCounters>,
+        doorbell: Arc<dyn Doorbell>,
+    ) -> Subscriptions {
         hub.set_carrier(doorbell);
         Subscriptions { hub, links, deadline: None }
     }

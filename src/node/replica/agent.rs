@@ -37,7 +37,7 @@ use super::class_metrics::ClassMetrics;
 use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
-use crate::groups::status::Told;
+use crate::groups::status::ReplicaStatus;
 use crate::identity::members::plan::{Observed, Rejected};
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
@@ -47,19 +47,19 @@ use output::Waiting;
 use progress::Progress;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{
-    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Number, Origin, Slot, SortedMap, Stamp, Ticket,
+    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, Slot, SortedMap, Stamp, Ticket,
 };
 use quorate_core::catalog::switch::untagged;
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::{Fault, Fetched, Lead, registry};
+use quorate_core::protocol::{Fault, Fetched, ProtocolExt, registry};
 use quorate_core::wire::crdt::Packet;
+use quorate_core::wire::current_membership::SharedMembership;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
-    Answer, Decided, Demand, Feedback, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerNumbers,
+    Answer, Decided, Demand, Feedback, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerCounters,
     Stored,
 };
 use quorate_core::wire::level::LANE as LEVEL_LANE;
-use quorate_core::wire::roster::Roster;
 use quorate_core::wire::{Batch, Entry, Message, Record, forward};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::Doorbell;
@@ -70,7 +70,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Most inputs of each ring in a turn.
-const BURST_MAX: usize = 256;
+const TURN_INPUTS_MAX: usize = 256;
 
 /// Snapshot errands that wait for the keeper before no input is taken; it is slow on purpose.
 const KEEPS_WAITING_MAX: usize = 64;
@@ -99,7 +99,7 @@ pub enum Question {
         answer: Verdict,
     },
     /// Have an operator's amendment ordered.
-    Amend {
+    ReconfigureSigned {
         /// The signed batch that carries the reconfiguration request.
         batch: Batch,
         /// Told whether it is on its way.
@@ -180,7 +180,7 @@ pub struct Ports {
     /// Verified messages from `auth::open`.
     pub opened: Consumer<Opened>,
     /// Client requests from `front::take`.
-    pub demands: Consumer<Demand>,
+    pub requests: Consumer<Demand>,
     /// Entries that the log has read back.
     pub fetched: Consumer<LogFetched>,
     /// State digests and requests from the store.
@@ -189,7 +189,7 @@ pub struct Ports {
     pub kept: Consumer<Kept>,
     /// Requests from the admin endpoint.
     pub questions: Receiver<Question>,
-    /// Outgoing messages, to `auth::seal`.
+    /// Outgoing messages, to `auth::stop_slot`.
     pub outgoing: Producer<Outgoing>,
     /// Records for the log to write.
     pub records: Producer<Stored>,
@@ -200,33 +200,33 @@ pub struct Ports {
     /// To the keeper of snapshots, and what wakes it.
     pub keeps: Producer<Keep>,
     /// Wakes the snapshot manager after a push to `keeps`.
-    pub keeper: Arc<dyn Doorbell>,
+    pub manager_bell: Arc<dyn Doorbell>,
     /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
     /// Who is in the group: what this agent says of it, all others know.
-    pub roster: Roster,
+    pub membership: SharedMembership,
 }
 
 /// The numbers that flow back to this agent.
-pub(crate) struct Heard {
+pub(crate) struct ObservedState {
     /// The log's watermark: a ticket.
-    pub durable: Number,
+    pub durable: SharedCounter,
     /// Records count before the log has them: whoever chose that may lose what was acknowledged.
     pub is_volatile: bool,
     /// Bytes that the log can still take; `u64::MAX` while its disk is not full.
-    pub room: Number,
+    pub log_space: SharedCounter,
     /// The store's newest slot.
-    pub applied: Number,
+    pub applied: SharedCounter,
     /// The store's logical bytes.
-    pub memory: Number,
+    pub memory: SharedCounter,
     /// The store's next expiry, in ms since the epoch; `u64::MAX` for none.
-    pub due: Number,
+    pub due: SharedCounter,
     /// The newest sequence of this node's own front that the store has seen take effect.
-    pub settled: Number,
-    /// Of everybody who is, or may come to be, a peer: `lost` is heard, and `barred` told.
-    pub peers: Vec<(NodeId, PeerNumbers)>,
+    pub settled: SharedCounter,
+    /// Of everybody who is, or may come to be, a peer: `lost` is heard, and `blocked_peers` told.
+    pub peers: Vec<(NodeId, PeerCounters)>,
     /// 1 once the node is going down.
-    pub drain: Number,
+    pub drain: SharedCounter,
 }
 
 /// One shard between its rings.
@@ -234,9 +234,9 @@ pub struct ReplicaAgent<E> {
     shard: Shard<E>,
     ports: Ports,
     selections: Selections,
-    heard: Heard,
+    observed: ObservedState,
     /// The numbers of group 1 and of the shard as a whole.
-    told: Told,
+    status: ReplicaStatus,
     /// The numbers of each hosted group.
     progress: SortedMap<GroupId, Progress>,
     /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
@@ -246,7 +246,7 @@ pub struct ReplicaAgent<E> {
     switches: switching::Switches,
     backlogs: SortedMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
-    barred: SortedMap<(GroupId, NodeId), Instant>,
+    blocked_peers: SortedMap<(GroupId, NodeId), Instant>,
     effects: Effects,
     waiting: Waiting,
     /// No input was taken then, because a ring was full.
@@ -254,10 +254,10 @@ pub struct ReplicaAgent<E> {
     /// The time of the last turn.
     now: Instant,
     lost_seen: Vec<u64>,
-    /// The places in `heard.peers` of the peers that there are.
+    /// The places in `observed.peers` of the peers that there are.
     near: Vec<usize>,
     /// The version of the roster that `near` was made from.
-    roster_seen: u64,
+    membership_seen: u64,
     /// The peers with a live link, once there are several groups.
     linked: NodeSet,
     /// The epoch and its last slot, as last told.
@@ -267,10 +267,10 @@ pub struct ReplicaAgent<E> {
     /// The newest ticket that the shard holds for durable: `durable_seen`, or ahead of it where records count at once.
     counted: u64,
     /// See `Log::must_sync`.
-    must_sync: Number,
-    room_seen: u64,
+    must_sync: SharedCounter,
+    log_space_seen: u64,
     /// `Disk::news`, and its value when it was last read.
-    disk_news: (Number, u64),
+    disk_news: (SharedCounter, u64),
     draining: bool,
     /// When the followers' progress was last published.
     followers_at: Option<Instant>,
@@ -294,45 +294,50 @@ pub struct ReplicaAgent<E> {
 /// The group at which this agent's end of each ring stands.
 #[derive(Default)]
 struct Selections {
-    demands: Selection,
+    requests: Selection,
     answers: Selection,
     keeps: Selection,
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
-    /// `shard` has its groups, recovered. `heard` and `told` hold the numbers of group 1.
-    pub(crate) fn new(shard: Shard<E>, ports: Ports, heard: Heard, told: Told) -> ReplicaAgent<E> {
-        let first = shard.seat(GROUP_ONE).map(|seat| {
-            told.leaderless.set(seat.capabilities.is_leaderless().into());
-            (GROUP_ONE, Progress::of_first(&heard, told.clone(), seat.engine.last()))
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+    /// `shard` has its groups, recovered. `observed` and `status` hold the numbers of group 1.
+    pub(crate) fn new(
+        shard: Shard<E>,
+        ports: Ports,
+        observed: ObservedState,
+        status: ReplicaStatus,
+    ) -> ReplicaAgent<E> {
+        let first = shard.replica(GROUP_ONE).map(|replica| {
+            status.leaderless.set(replica.capabilities.is_leaderless().into());
+            (GROUP_ONE, Progress::of_first(&observed, status.clone(), replica.engine.last()))
         });
         let progress: SortedMap<GroupId, Progress> = first.into_iter().collect();
-        let lost_seen = heard.peers.iter().map(|(_, numbers)| numbers.lost.get()).collect();
+        let lost_seen = observed.peers.iter().map(|(_, counters)| counters.lost.get()).collect();
         ReplicaAgent {
             shard,
             ports,
             selections: Selections::default(),
-            heard,
-            told,
+            observed,
+            status,
             applying: Applying::new(progress.keys().copied()),
             progress,
             hosting: None,
             switches: switching::Switches::default(),
             backlogs: SortedMap::new(),
-            barred: SortedMap::new(),
+            blocked_peers: SortedMap::new(),
             effects: Effects::default(),
             waiting: Waiting::default(),
             blocked_at: None,
             now: Instant::ZERO,
             lost_seen,
             near: Vec::new(),
-            roster_seen: 0,
+            membership_seen: 0,
             linked: NodeSet::default(),
             epoch: None,
             following: members::Following::default(),
             durable_seen: 0,
             counted: 0,
-            room_seen: u64::MAX,
+            log_space_seen: u64::MAX,
             disk_news: Default::default(),
             draining: false,
             followers_at: None,
@@ -347,7 +352,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             probing: detection::Probing::default(),
             subscriptions: None,
             clock_guard: None,
-            must_sync: Number::default(),
+            must_sync: SharedCounter::default(),
             tap: None,
             failure: None,
         }
@@ -357,7 +362,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         ReplicaAgent { tap, ..self }
     }
 
-    pub(crate) fn with_sync_switch(mut self, must_sync: Number) -> ReplicaAgent<E> {
+    pub(crate) fn with_sync_switch(mut self, must_sync: SharedCounter) -> ReplicaAgent<E> {
         self.must_sync = must_sync;
         self
     }
@@ -374,7 +379,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Takes in the numbers that have moved. Returns how many.
     fn hear(&mut self, now: Instant, wall: Stamp) -> usize {
         let mut count = self.advance_switches(now, wall);
-        let durable = self.heard.durable.get();
+        let durable = self.observed.durable.get();
         if self.durable_seen < durable {
             self.durable_seen = durable;
             self.count_durable(now, durable);
@@ -383,7 +388,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         count += self.hear_disks(now, wall) + self.host(now) + self.hear_stores(now);
         let changed = self.hear_links(now);
         count += changed + self.monitor(now, wall, 0 < changed);
-        if !self.draining && self.heard.drain.get() != 0 {
+        if !self.draining && self.observed.drain.get() != 0 {
             self.draining = true;
             self.shard.drain(now);
             count += 1;
@@ -393,18 +398,18 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Tells the groups of links that have changed or lost messages. Returns how many events there were.
     fn hear_links(&mut self, now: Instant) -> usize {
-        if let Some(roll) = self.ports.roster.news(&mut self.roster_seen) {
-            let peers = self.heard.peers.iter().enumerate();
-            self.near = peers.filter(|(_, (id, _))| roll.is_linked(*id)).map(|(place, _)| place).collect();
-            self.following.is_witness = roll.membership.witnesses.contains(self.shard.origin().node);
+        if let Some(current) = self.ports.membership.news(&mut self.membership_seen) {
+            let peers = self.observed.peers.iter().enumerate();
+            self.near = peers.filter(|(_, (id, _))| current.is_linked(*id)).map(|(place, _)| place).collect();
+            self.following.is_witness = current.membership.witnesses.contains(self.shard.origin().node);
             self.review_subscription_peers();
         }
         let (mut lost, mut linked) = (NodeSet::default(), NodeSet::default());
         for &place in &self.near {
-            let ((peer, numbers), seen) = (&self.heard.peers[place], &mut self.lost_seen[place]);
-            let losses = numbers.lost.get();
+            let ((peer, counters), seen) = (&self.observed.peers[place], &mut self.lost_seen[place]);
+            let losses = counters.lost.get();
             lost.extend((std::mem::replace(seen, losses) != losses).then_some(*peer));
-            linked.extend((numbers.level.get() != 0).then_some(*peer));
+            linked.extend((counters.level.get() != 0).then_some(*peer));
         }
         let before = std::mem::replace(&mut self.linked, linked);
         if before != linked {
@@ -426,7 +431,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Takes a bounded number of inputs from each ring.
     fn take(&mut self, now: Instant, wall: Stamp, fresh: impl Fn() -> Instant) -> usize {
         let mut count = 0;
-        for _ in 0..BURST_MAX {
+        for _ in 0..TURN_INPUTS_MAX {
             let opened = self.ports.opened.pop().or_else(|| self.tap.as_mut()?.next_message(now));
             let Some(opened) = opened else { break };
             self.receive(now, wall, opened);
@@ -475,7 +480,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 return self.receive_catalog(opened.from, body);
             }
             Message::Forward(forward::Message::StaleRead { .. })
-                if self.progress.get(&opened.group).is_some_and(|it| it.told.repairing.get() != 0) =>
+                if self.progress.get(&opened.group).is_some_and(|it| it.status.repairing.get() != 0) =>
             {
                 return;
             }
@@ -496,7 +501,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             _ => self.probing.sensor.count_received(opened.from.0, 1),
         }
-        if self.barred.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
+        if self.blocked_peers.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
             return;
         }
         let opened = if opened.group == GROUP_ONE { Some(opened) } else { self.admit(now, opened) };
@@ -524,14 +529,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         match kept {
             Kept::Snapshotted { id, bytes } => self.shard.snapshotted(now, id, bytes),
-            Kept::Installed { id, bytes, head } => self.begin_install(now, id, bytes, head),
+            Kept::Installed { id, bytes, meta } => self.begin_install(now, id, bytes, meta),
             Kept::Rewound { id, next } => self.shard.rewound(now, id, next),
             Kept::Wanted { id, ranges } => self.shard.wanted(now, id, ranges),
             Kept::Poisoned { id } => self.shard.poisoned(now, id),
             Kept::Send { group, to, body } => self.relay_out(group, to, &body),
             Kept::StepDown(group) => self.step_down(now, group),
-            Kept::Fetched { job, group, piece } => {
-                let found = piece.map_or(Fetched::Gone, |(id, total, offset, body)| Fetched::Piece {
+            Kept::Fetched { job, group, chunk } => {
+                let found = chunk.map_or(Fetched::Gone, |(id, total, offset, body)| Fetched::Chunk {
                     slot: id.slot,
                     term: id.term,
                     stamp: id.stamp,
@@ -557,13 +562,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 hosting.remotes.settle(
                     now,
                     self.linked,
-                    |id| self.shard.seat(id).map(|seat| &seat.engine),
+                    |id| self.shard.replica(id).map(|replica| &replica.engine),
                     &mut self.effects,
                 );
             }
             self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
             self.classes.observe(now, self.shard.origin(), &self.effects);
-            let is_volatile = self.heard.is_volatile && !self.require_sync();
+            let is_volatile = self.observed.is_volatile && !self.require_sync();
             self.hand_over();
             self.publish(now);
             // Whoever ends in order waits for the log after all.
@@ -579,8 +584,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Makes the log sync from the first record of an eventual replica on, and returns whether it does. After losing records, that replica
     /// would give new writes the sequence numbers of writes that its peers already hold.
     fn require_sync(&self) -> bool {
-        let mut seats = self.shard.settled().iter().filter_map(|group| self.shard.seat(*group));
-        if seats.any(|seat| seat.capabilities.is_eventual()) {
+        let mut replicas = self.shard.settled().iter().filter_map(|group| self.shard.replica(*group));
+        if replicas.any(|replica| replica.capabilities.is_eventual()) {
             self.must_sync.set(1);
         }
         self.must_sync.get() != 0
@@ -611,7 +616,7 @@ fn entries(records: Vec<Stored>) -> Fetched {
     }
 }
 
-impl<E: Lead + Send> Agent for ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> Agent for ReplicaAgent<E> {
     fn name(&self) -> &'static str {
         "replica"
     }
@@ -632,9 +637,9 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
             return 0;
         }
         let count = if self.waiting.keeps.len() < KEEPS_WAITING_MAX {
-            let heard = self.hear(now, wall);
+            let observed = self.hear(now, wall);
             self.correct_clock(now, wall);
-            heard + self.take(now, wall, || driver.fresh())
+            observed + self.take(now, wall, || driver.fresh())
         } else {
             self.take_kept(now) + self.monitor(now, wall, false)
         };
@@ -645,7 +650,7 @@ impl<E: Lead + Send> Agent for ReplicaAgent<E> {
         self.correct_clock(now, wall);
         self.settle(now, wall, driver);
         self.time_log(now);
-        self.told.drained.set(u64::from(self.draining && self.is_drained()));
+        self.status.drained.set(u64::from(self.draining && self.is_drained()));
         self.publish_members();
         if !self.transfers.is_empty() && self.end_transfers(now) {
             self.settle(now, wall, driver);

@@ -43,9 +43,9 @@ impl ClassMetrics {
     }
 
     #[inline]
-    pub fn submitted(&mut self, group: GroupId, demand: &Demand) {
+    pub fn submitted(&mut self, group: GroupId, request: &Demand) {
         let Some(class) = self.classes.of(group) else { return };
-        let Demand::Write { sequence, left, .. } = demand else {
+        let Demand::Write { sequence, left, .. } = request else {
             class.submitted[READ] += 1;
             return;
         };

@@ -26,7 +26,7 @@ fault_kinds! {
     Malformed InvalidShard InvalidEncoding InvalidCiphertext InvalidShare ConflictingSteps
 }
 
-/// The values of `Conviction::kind`.
+/// The values of `FaultProof::kind`.
 const EVIDENCE_KINDS: &[&str] = &[
     "two-proposals",
     "two-checkpoints",
@@ -85,7 +85,7 @@ pub(super) fn report_evidence(
 mod tests {
     use super::*;
     use quorate_core::base::{GROUP_ONE, Slot};
-    use quorate_runtime::meter::{Board, Figures};
+    use quorate_runtime::meter::{Figures, MetricsBoard};
 
     fn exported(faults: &[(Fault, u64)], proofs: &[(NodeId, &str)]) -> String {
         let mut members = NodeSet::default();
@@ -93,7 +93,7 @@ mod tests {
         let mut figures = Figures::new(&[]);
         report_faults(&mut figures, "0", members, faults);
         report_evidence(&mut figures, GROUP_ONE, members, proofs);
-        let board = Board::new(1);
+        let board = MetricsBoard::new(1);
         board.publish(0, &mut figures);
         board.figures().to_prometheus()
     }

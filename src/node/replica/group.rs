@@ -5,7 +5,7 @@ use super::read_modes::ReadModes;
 use super::reads::{self, Reads};
 use super::round_trips::Trips;
 use super::route::{self, Route};
-use super::shard::SeatEra;
+use super::shard::ReplicaEra;
 use super::shard::markers::Markers;
 use super::timings::{self, Timings};
 use super::window::Window;
@@ -16,7 +16,7 @@ use quorate_core::machine::memory_alarm::Alarm;
 use quorate_core::machine::quota::Quota;
 use quorate_core::protocol;
 use quorate_core::protocol::{
-    Capabilities, Commit, DigestAt, Input, Lead, Outbox, ReadAt, ReadOrdering, Submission,
+    Capabilities, Commit, DigestAt, Input, Outbox, ProtocolExt, ReadAt, ReadOrdering, Submission,
 };
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
@@ -32,8 +32,8 @@ pub(crate) const LOG_RESERVE: u64 = 1 << 20;
 const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
 
 /// With less room than this, a batch that adds data is refused.
-pub(crate) const ROOM_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
-const _: () = assert!(disk::SHORT_ROOM < ROOM_MIN);
+pub(crate) const LOG_SPACE_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
+const _: () = assert!(disk::SHORT_DISK_LOG_SPACE < LOG_SPACE_MIN);
 
 /// The queueing delay where backups time the primary. They complain from twice that.
 const MONITORED_DELAY: Duration = Duration::from_millis(25);
@@ -90,7 +90,7 @@ impl Output {
 }
 
 /// A group in a shard.
-pub struct Seat<E> {
+pub struct GroupReplica<E> {
     /// The protocol core.
     pub engine: E,
     /// What the core's protocol declares about itself.
@@ -146,20 +146,20 @@ pub struct Seat<E> {
     pub(super) markers: Markers,
     /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
     pub(super) is_forked: bool,
-    pub(super) era: SeatEra,
+    pub(super) era: ReplicaEra,
     pub(super) routed: super::routed_reads::RoutedReads,
     /// The timeout that adaptation has given the core; zero for none.
     pub(super) timeout: Duration,
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// A seat for `engine`, whose front is `route`.
-    pub(crate) fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> Seat<E> {
+    pub(crate) fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> GroupReplica<E> {
         let mut linearizable = Reads::new(reads);
         if is_monitored(engine.capabilities()) {
             linearizable.rounds_max = MONITORED_ROUNDS_MAX;
         }
-        Seat {
+        GroupReplica {
             capabilities: engine.capabilities(),
             modes: ReadModes::new(reads, engine.last()),
             timed_from: if engine.capabilities().is_eventual() { engine.last() } else { Slot::ZERO },
@@ -195,14 +195,14 @@ impl<E: Lead> Seat<E> {
             is_suspended: false,
             markers: Markers::default(),
             is_forked: false,
-            era: SeatEra::new(0),
+            era: ReplicaEra::new(0),
             routed: Default::default(),
             timeout: Duration::ZERO,
         }
     }
 
     /// Takes over this node's requests from the seat of the previous era. Whatever its core has not answered is asked again.
-    pub(super) fn take_requests_of(&mut self, earlier: Seat<E>) {
+    pub(super) fn take_requests_of(&mut self, earlier: GroupReplica<E>) {
         self.route.take_over(earlier.route);
         self.reads.take_over(earlier.reads);
         self.modes.take_over(earlier.modes);
@@ -271,7 +271,7 @@ impl<E: Lead> Seat<E> {
     /// The node that gets this node's batches, if there is one now.
     pub(super) fn proposer(&self) -> Option<NodeId> {
         match () {
-            _ if self.era.is_sealed || self.era.is_empty => None,
+            _ if self.era.is_stopped || self.era.is_empty => None,
             _ if self.submits_locally() => Some(self.route.origin().node),
             _ => self.leader,
         }
@@ -313,8 +313,8 @@ impl<E: Lead> Seat<E> {
         }
     }
 
-    /// Whether this replica may propose the batch, to a log that has `room` for so many bytes.
-    pub(super) fn admit(&self, batch: &Batch, room: u64) -> Result<(), Refusal> {
+    /// Whether this replica may propose the batch, to a log that has `log_space` for so many bytes.
+    pub(super) fn admit(&self, batch: &Batch, log_space: u64) -> Result<(), Refusal> {
         if !self.may_propose() {
             return Err(Refusal::NotLeader);
         }
@@ -329,8 +329,8 @@ impl<E: Lead> Seat<E> {
             false => (self.bytes, self.proposed.len()),
         };
         let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
-        if room < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
-            || self.lacks_space_for(room, batch.growth, batch.body.bytes())
+        if log_space < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
+            || self.lacks_space_for(log_space, batch.growth, batch.body.bytes())
         {
             return Err(Refusal::DiskFull);
         }
@@ -374,7 +374,7 @@ impl<E: Lead> Seat<E> {
     pub(super) fn time_trips(&mut self, now: Instant) {
         if !self.trips.is_empty() {
             let followers = self.engine.followers();
-            self.trips.heard(now, followers.into_iter().map(|f| (f.id, f.matched)));
+            self.trips.observe(now, followers.into_iter().map(|f| (f.id, f.matched)));
         }
     }
 
@@ -414,23 +414,23 @@ impl<E: Lead> Seat<E> {
     }
 
     /// Whether an empty entry must carry the log's stamp past a deadline that is due while nothing is written.
-    pub(super) fn wants_stamp(&self, now: Instant, clock: Stamp) -> bool {
+    pub(super) fn wants_timestamp(&self, now: Instant, clock: Stamp) -> bool {
         self.may_propose()
-            && self.due.is_some_and(|due| due <= self.time.stamp(now, clock))
+            && self.due.is_some_and(|due| due <= self.time.timestamp(now, clock))
             && self.guards.expiry_pause <= now.since(self.last_append)
     }
 
-    /// Without a leader, `wants_stamp` would stay true after a refusal, and the shard would spin for as long as it lacks a quorum.
-    pub(super) fn note_stamp_attempt(&mut self, now: Instant) {
+    /// Without a leader, `wants_timestamp` would stay true after a refusal, and the shard would spin for as long as it lacks a quorum.
+    pub(super) fn note_timestamp_attempt(&mut self, now: Instant) {
         if self.submits_locally() {
             self.last_append = now;
         }
     }
 
-    /// When `wants_stamp` may become true.
-    fn stamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
+    /// When `wants_timestamp` may become true.
+    fn timestamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         let due = self.due.filter(|_| self.may_propose())?;
-        let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.stamp(now, clock).0)));
+        let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.timestamp(now, clock).0)));
         Some(at.max(self.last_append.after(self.guards.expiry_pause)))
     }
 
@@ -444,10 +444,10 @@ impl<E: Lead> Seat<E> {
         }
         let of_core = self.engine.deadline();
         let of_reads = self.reads.deadline(self.may_read());
-        let of_stamp = self.stamp_deadline(now, clock);
+        let of_timestamp = self.timestamp_deadline(now, clock);
         let of_modes = self.modes.deadline(self.may_read());
         let of_requests = [self.route.deadline(), of_reads, of_modes].into_iter().flatten().min();
-        [of_core, of_requests.map(|at| at.max(self.excused_until)), of_stamp].into_iter().flatten().min()
+        [of_core, of_requests.map(|at| at.max(self.excused_until)), of_timestamp].into_iter().flatten().min()
     }
 
     /// Panics when an invariant does not hold.

@@ -3,7 +3,7 @@
 use crate::groups::status::LeaderHistory;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot};
-use quorate_core::protocol::Standing;
+use quorate_core::protocol::ConsensusStatus;
 use quorate_core::wire::compare::Report;
 
 /// Looks at one core after each burst.
@@ -18,7 +18,7 @@ impl Observer {
     #[inline]
     pub fn observe(
         &mut self,
-        standing: &Standing,
+        standing: &ConsensusStatus,
         is_changing: impl FnOnce() -> bool,
         history: &LeaderHistory,
     ) -> Option<Report> {
@@ -36,7 +36,7 @@ impl Observer {
 
 /// What a core reports, with the bugs that show that the verifier works.
 #[inline]
-pub(super) fn with_canaries(mut standing: Standing, me: NodeId) -> Standing {
+pub(super) fn with_canaries(mut standing: ConsensusStatus, me: NodeId) -> ConsensusStatus {
     if canary::on(Canary::SecondLeader) {
         standing.leader = standing.leader.map(|_| me);
     }
@@ -57,7 +57,7 @@ mod tests {
         let mut observe = |term, leader, commit, is_changing| {
             let (leader, commit) = (Some(NodeId(leader)), Slot(commit));
             observer.observe(
-                &Standing { term, leader, commit, ..Standing::default() },
+                &ConsensusStatus { term, leader, commit, ..ConsensusStatus::default() },
                 || is_changing,
                 &history,
             )

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
 use quorate_core::crypto::Signature;
 use quorate_core::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Input, Lead, Outbox, Protocol, ReadOrdering,
-    Reconfiguration, RefusalKind, Refused, Standing, StateTransfer, Submission,
+    Capabilities, Communication, ConsensusStatus, FaultModel, Input, Outbox, Protocol, ProtocolExt,
+    ReadOrdering, Reconfiguration, RefusalKind, Refused, ReplicationStatus, StateTransfer, Submission,
 };
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure, Opened};
 use quorate_core::wire::level::Vote;
@@ -42,7 +42,7 @@ impl Protocol for Epochs {
             }
             Input::Read { id } => self.read = Some(id),
             Input::Timeout => self.decide(out),
-            Input::Heard { .. } => panic!("there is no leader to monitor"),
+            Input::Request { .. } => panic!("there is no leader to monitor"),
             _ => {}
         }
         if !self.proposals.is_empty() || self.read.is_some() {
@@ -61,10 +61,10 @@ impl Protocol for Epochs {
 impl Epochs {
     fn decide(&mut self, out: &mut Outbox) {
         self.epoch_end = None;
-        for (Batch { origin, sequence, floor, body, .. }, stamp) in self.proposals.drain(..) {
+        for (Batch { origin, sequence, min_pending, body, .. }, stamp) in self.proposals.drain(..) {
             self.commit = self.commit.next();
             let (slot, kind) = (self.commit, EntryKind::Batch);
-            out.commit(Entry { slot, stamp, kind, origin, sequence, floor, body, ..Entry::default() });
+            out.commit(Entry { slot, stamp, kind, origin, sequence, min_pending, body, ..Entry::default() });
         }
         if let Some(id) = self.read.take() {
             out.read_at(id, self.commit);
@@ -72,7 +72,7 @@ impl Epochs {
     }
 }
 
-impl Lead for Epochs {
+impl ProtocolExt for Epochs {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             fault_model: self.fault_model,
@@ -91,7 +91,7 @@ impl Lead for Epochs {
     fn is_leader(&self) -> bool {
         false
     }
-    fn vouch(&self, batch: &mut Batch) {
+    fn sign_batch(&self, batch: &mut Batch) {
         batch.signature = SIGNATURE;
     }
     fn last(&self) -> Slot {
@@ -100,10 +100,10 @@ impl Lead for Epochs {
     fn commit(&self) -> Slot {
         self.commit
     }
-    fn standing(&self) -> Standing {
-        Standing { commit: self.commit, last: self.commit, ..Standing::default() }
+    fn standing(&self) -> ConsensusStatus {
+        ConsensusStatus { commit: self.commit, last: self.commit, ..ConsensusStatus::default() }
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
+    fn followers(&self) -> Vec<ReplicationStatus> {
         Vec::new()
     }
     fn is_transferring(&self) -> bool {
@@ -131,7 +131,7 @@ fn leaderless(fault_model: FaultModel) -> Shard<Epochs> {
 
 fn write(shard: &mut Shard<Epochs>, sequence: u64) {
     let (body, left) = (Body::new(Bytes::from_static(b"x")), Instant::ZERO);
-    shard.demand(Instant::ZERO, GROUP_ONE, Demand::Write { sequence, body, growth: 1, left });
+    shard.submit(Instant::ZERO, GROUP_ONE, Demand::Write { sequence, body, growth: 1, left });
 }
 
 /// Settles at `now` and at every deadline after it, until the shard is idle. The store applies each commit and has no key to expire.
@@ -139,7 +139,7 @@ fn run(shard: &mut Shard<Epochs>, mut now: Instant) -> Effects {
     let mut effects = Effects::default();
     for _ in 0..20 {
         shard.settle(now, Stamp(now.0 / 1_000_000), &mut effects);
-        let commit = shard.seat(GROUP_ONE).expect("it was added").engine.commit;
+        let commit = shard.replica(GROUP_ONE).expect("it was added").engine.commit;
         if Slot::ZERO < commit {
             shard.applied(now, GROUP_ONE, commit, 0, None);
         }
@@ -167,7 +167,7 @@ fn writes_and_reads_go_to_the_own_core() {
         let mut shard = leaderless(fault_model);
         write(&mut shard, 1);
         write(&mut shard, 2);
-        shard.demand(Instant::ZERO, GROUP_ONE, Demand::Read { id: 1, body: Bytes::new() });
+        shard.submit(Instant::ZERO, GROUP_ONE, Demand::Read { id: 1, body: Bytes::new() });
         let effects = run(&mut shard, Instant::ZERO);
         assert_eq!(commits(&effects), [(ME, 1), (ME, 2)]);
         assert!(matches!(effects.decided[2..], [Decided::Read { id: 1, slot: Slot(2), .. }]));
@@ -188,7 +188,7 @@ fn a_batch_that_the_core_refuses_fails_as_not_appended() {
 fn any_replica_proposes_the_batch_of_a_native_client() {
     let (mut shard, from) = (leaderless(FaultModel::Byzantine), NodeId(64));
     let origin = Origin { node: from, lane: 0, boot: 1 };
-    let batch = Batch { origin, sequence: 1, floor: 1, signature: SIGNATURE, ..Batch::default() };
+    let batch = Batch { origin, sequence: 1, min_pending: 1, signature: SIGNATURE, ..Batch::default() };
     let message = forward::Message::Batch { batch, attempt: 1 }.into();
     shard.receive(Instant::ZERO, Stamp(0), Opened::assumed(from, GROUP_ONE, message));
     assert_eq!(commits(&run(&mut shard, Instant::ZERO)), [(from, 1)]);
@@ -205,7 +205,7 @@ fn keys_expire_without_a_leader() {
 #[test]
 fn a_refused_entry_for_expiry_is_proposed_again_after_a_pause() {
     let (mut shard, now) = (leaderless(FaultModel::Crash), Instant(1_000_000_000));
-    shard.room(0);
+    shard.set_log_space(0);
     shard.applied(now, GROUP_ONE, Slot::ZERO, 0, Some(Stamp(500)));
     for _ in 0..3 {
         shard.settle(now, Stamp(1000), &mut Effects::default());
@@ -219,5 +219,5 @@ fn a_vote_for_a_feature_level_needs_no_leader() {
     let vote = Vote { voter: ME, level: 2, excused: Default::default(), serial: 1 };
     shard.vote(GROUP_ONE, vote);
     run(&mut shard, Instant::ZERO);
-    assert_eq!(shard.seat(GROUP_ONE).expect("it was added").voted, Some(vote));
+    assert_eq!(shard.replica(GROUP_ONE).expect("it was added").voted, Some(vote));
 }

@@ -20,19 +20,19 @@ pub(super) struct LogTime {
 
 impl LogTime {
     /// An entry with this timestamp is committed.
-    pub fn committed(&mut self, now: Instant, stamp: Stamp) {
-        if stamp <= self.newest {
+    pub fn committed(&mut self, now: Instant, timestamp: Stamp) {
+        if timestamp <= self.newest {
             return;
         }
-        self.newest = stamp;
+        self.newest = timestamp;
         // Restarting from timestamps that this clock gave would lose the commit latency each time.
         let own = self.run_on.at(now, SPEED);
-        if own < stamp || BEHIND_MAX_MS < own.0 - stamp.0 {
-            self.run_on = RunOn::new(stamp, now.after(DELAY));
+        if own < timestamp || BEHIND_MAX_MS < own.0 - timestamp.0 {
+            self.run_on = RunOn::new(timestamp, now.after(DELAY));
         }
     }
     /// The timestamp for an entry that is proposed now.
-    pub fn stamp(&self, now: Instant, clock: Stamp) -> Stamp {
+    pub fn timestamp(&self, now: Instant, clock: Stamp) -> Stamp {
         clock.max(self.run_on.at(now, SPEED))
     }
 }
@@ -50,11 +50,11 @@ mod tests {
         let (mut time, clock) = (LogTime::default(), |ms| Stamp(1_000_000 + ms));
         time.committed(at(0), clock(60_000));
         for ms in (0..10_250).step_by(10) {
-            let stamp = time.stamp(at(ms), clock(ms));
-            time.committed(at(ms + 5), stamp);
+            let timestamp = time.timestamp(at(ms), clock(ms));
+            time.committed(at(ms + 5), timestamp);
         }
-        assert_eq!(time.stamp(at(10_250), clock(10_250)), clock(69_000));
-        assert_eq!(time.stamp(at(700_000), clock(700_000)), clock(700_000));
+        assert_eq!(time.timestamp(at(10_250), clock(10_250)), clock(69_000));
+        assert_eq!(time.timestamp(at(700_000), clock(700_000)), clock(700_000));
     }
 
     #[test]
@@ -62,8 +62,8 @@ mod tests {
         let mut time = LogTime::default();
         time.committed(at(0), Stamp(500_000));
         time.committed(at(100_250), Stamp(500_000));
-        assert_eq!(time.stamp(at(100_250), Stamp(1)), Stamp(590_000));
+        assert_eq!(time.timestamp(at(100_250), Stamp(1)), Stamp(590_000));
         time.committed(at(100_250), Stamp(500_100));
-        assert_eq!(time.stamp(at(100_250), Stamp(1)), Stamp(500_100));
+        assert_eq!(time.timestamp(at(100_250), Stamp(1)), Stamp(500_100));
     }
 }

@@ -4,9 +4,9 @@
 //! Peers keep the reported log position as evidence against a later rollback (`net::continuity`).
 
 use quorate_core::base::level::Levels;
-use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, Number, Stamp, level};
+use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, SharedCounter, Stamp, level};
 use quorate_core::wire::forward::Message;
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_core::wire::hop::PeerCounters;
 use quorate_core::wire::level::Vote;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use std::time::Duration;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The numbers of a node's peers.
-type Peers = [(NodeId, PeerNumbers)];
+type Peers = [(NodeId, PeerCounters)];
 
 /// Sends the periodic report to peers, and tracks their clocks and feature levels.
 pub(crate) struct Monitor {
@@ -23,7 +23,7 @@ pub(crate) struct Monitor {
     /// A level that is known to be in force, whatever the store has applied.
     level_min: u64,
     /// The newest durable batch of the log.
-    position: Number,
+    position: SharedCounter,
     /// Clocks that differ by no more than this agree.
     skew_max_ms: u64,
     /// The quorum's clock minus the own monotonic clock, while the clocks of a majority are known.
@@ -40,7 +40,7 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(me: NodeId, levels: Levels, position: Number, skew_max: Duration) -> Monitor {
+    pub fn new(me: NodeId, levels: Levels, position: SharedCounter, skew_max: Duration) -> Monitor {
         let (skew_max_ms, excused) = (skew_max.as_millis() as u64, NodeSet::default());
         Monitor {
             me,
@@ -143,10 +143,10 @@ impl Monitor {
         members: NodeSet,
         peers: &Peers,
     ) -> Result<String, String> {
-        if let Some(stranger) = nodes.iter().find(|node| !members.contains(*node)) {
-            return Err(format!("node {stranger} is not a member; `quorate ctl members` lists them"));
+        if let Some(non_member) = nodes.iter().find(|node| !members.contains(*node)) {
+            return Err(format!("node {non_member} is not a member; `quorate ctl members` lists them"));
         }
-        let is_old = |peer: &PeerNumbers| (level::FIRST..level::NEWEST).contains(&peer.level.get());
+        let is_old = |peer: &PeerCounters| (level::FIRST..level::NEWEST).contains(&peer.level.get());
         if let Some((live, _)) = peers.iter().find(|(id, peer)| nodes.contains(*id) && is_old(peer)) {
             return Err(format!("node {live} is running an older release; upgrade it or stop it first"));
         }
@@ -171,10 +171,10 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     /// Node 1 of three, at level 1.
-    fn group() -> (Monitor, NodeSet, Vec<(NodeId, PeerNumbers)>) {
-        let levels = Levels { in_force: Number::new(1), ..Levels::default() };
-        let monitor = Monitor::new(NodeId(1), levels, Number::new(8), Duration::from_secs(10));
-        (monitor, NodeSet(0b1110), [2, 3].map(|id| (NodeId(id), PeerNumbers::default())).into())
+    fn group() -> (Monitor, NodeSet, Vec<(NodeId, PeerCounters)>) {
+        let levels = Levels { in_force: SharedCounter::new(1), ..Levels::default() };
+        let monitor = Monitor::new(NodeId(1), levels, SharedCounter::new(8), Duration::from_secs(10));
+        (monitor, NodeSet(0b1110), [2, 3].map(|id| (NodeId(id), PeerCounters::default())).into())
     }
 
     #[test]

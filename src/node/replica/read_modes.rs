@@ -1,11 +1,11 @@
 //! [`ReadModes`]: sorts the reads of one group by their mode, and gets each kind the read index that it needs.
 
-use super::group::Seat;
+use super::group::GroupReplica;
 use super::reads::{self, Reads};
 use super::stale_reads::StaleReads;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedSet};
-use quorate_core::protocol::{Input, Lead, LeaseCounts, Outbox, ReadClock};
+use quorate_core::protocol::{Input, LeaseCounts, Outbox, ProtocolExt, ReadClock};
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(1);
 
 /// Whether a batch holds bounded, local or degrading reads.
 #[inline]
-pub(super) fn allows_stale(demand: &Demand) -> bool {
-    matches!(demand, Demand::ReadAs { mode, .. } if mode.allows_stale())
+pub(super) fn allows_stale(request: &Demand) -> bool {
+    matches!(request, Demand::ReadAs { mode, .. } if mode.allows_stale())
 }
 
 /// What all groups of a shard share.
@@ -62,8 +62,8 @@ impl ReadModes {
         self.leased = earlier.leased;
         self.stale.take_over(earlier.stale);
     }
-    pub fn has_room(&self) -> bool {
-        self.leased.as_ref().is_none_or(|leased| leased.has_room())
+    pub fn has_space(&self) -> bool {
+        self.leased.as_ref().is_none_or(|leased| leased.has_space())
     }
     pub fn is_empty(&self) -> bool {
         self.leased.as_ref().is_none_or(|leased| leased.is_empty()) && self.stale.is_empty()
@@ -87,7 +87,7 @@ impl ReadModes {
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     pub(super) fn submit_read(&mut self, now: Instant, id: u64, body: Bytes, mode: ReadMode) {
         let may_read = self.may_read();
         let ReadModes { options, has_leases, leased, stale, .. } = &mut self.modes;
@@ -186,7 +186,7 @@ impl<E: Lead> Seat<E> {
             decided.push(Decided::Read { group, id, slot, allows_stale, body })
         };
         for reads in std::iter::once(&mut self.reads).chain(self.modes.leased.as_deref_mut()) {
-            reads.serve(commit, |demand, slot| serve(demand.id, slot, demand.body, false));
+            reads.serve(commit, |read, slot| serve(read.id, slot, read.body, false));
         }
         self.modes.stale.note_commit(commit, || self.engine.last());
         if !self.modes.stale.is_empty() {

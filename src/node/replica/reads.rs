@@ -20,7 +20,7 @@ pub struct Options {
     /// How long to wait before asking again after a refusal.
     pub refused_pause: Duration,
     /// Most waiting reads (demands); no more are taken.
-    pub demands_max: usize,
+    pub pending_max: usize,
 }
 
 impl Default for Options {
@@ -29,14 +29,14 @@ impl Default for Options {
             wait: Duration::from_secs(1),
             retry_after: Duration::from_millis(250),
             refused_pause: Duration::from_millis(20),
-            demands_max: 256,
+            pending_max: 256,
         }
     }
 }
 
 /// Reads of one turn of the front.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Demand {
+pub struct PendingRead {
     /// The front's number.
     pub id: u64,
     /// Commands in `resp::batch` form.
@@ -49,11 +49,11 @@ pub struct Demand {
 /// Those that wait for a question, those whose question is under way, and those whose slot is not yet decided here.
 pub(crate) struct Reads {
     options: Options,
-    waiting: VecDeque<Demand>,
+    waiting: VecDeque<PendingRead>,
     /// Invariant: rounds do not fall from front to back.
-    asked: VecDeque<(u64, Instant, Demand)>,
+    asked: VecDeque<(u64, Instant, PendingRead)>,
     /// A node that loses its leader now may never hear that these are decided: they go to the store only when they are.
-    granted: VecDeque<(Slot, Demand)>,
+    granted: VecDeque<(Slot, PendingRead)>,
     round: u64,
     /// While so many rounds are open, reads gather for the next.
     pub(super) rounds_max: u64,
@@ -84,8 +84,8 @@ impl Reads {
         *self = Reads { options: self.options, rounds_max: self.rounds_max, ..earlier };
     }
     /// Whether more may be submitted.
-    pub fn has_room(&self) -> bool {
-        self.len() < self.options.demands_max
+    pub fn has_space(&self) -> bool {
+        self.len() < self.options.pending_max
     }
     /// Returns the number of pending reads.
     pub fn len(&self) -> usize {
@@ -97,7 +97,7 @@ impl Reads {
     }
     /// Takes reads of the front.
     pub fn submit(&mut self, now: Instant, id: u64, body: Bytes) {
-        self.waiting.push_back(Demand { id, body, submitted: now, round: self.round + 1 });
+        self.waiting.push_back(PendingRead { id, body, submitted: now, round: self.round + 1 });
     }
 
     fn wants_round(&self) -> bool {
@@ -112,7 +112,7 @@ impl Reads {
         }
         self.round += 1;
         let round = self.round;
-        self.asked.extend(self.waiting.drain(..).map(|demand| (round, now, demand)));
+        self.asked.extend(self.waiting.drain(..).map(|read| (round, now, read)));
         Some(round)
     }
 
@@ -139,24 +139,24 @@ impl Reads {
     pub fn granted(&mut self, round: u64, slot: Slot) {
         self.first.get_or_insert(slot);
         // Also those that have been asked about again, or wait for it: a group slower than `retry_after` would never answer them else.
-        let is_served = |demand: &Demand| demand.round <= round;
-        let mut served: Vec<Demand> = Vec::new();
-        self.asked.retain(|(_, _, demand)| {
-            served.extend(is_served(demand).then(|| demand.clone()));
-            !is_served(demand)
+        let is_served = |read: &PendingRead| read.round <= round;
+        let mut served: Vec<PendingRead> = Vec::new();
+        self.asked.retain(|(_, _, read)| {
+            served.extend(is_served(read).then(|| read.clone()));
+            !is_served(read)
         });
         while self.waiting.front().is_some_and(is_served) {
             served.extend(self.waiting.pop_front());
         }
-        served.arrange_by_key(|demand| demand.id);
-        self.granted.extend(served.into_iter().map(|demand| (slot, demand)));
+        served.arrange_by_key(|read| read.id);
+        self.granted.extend(served.into_iter().map(|read| (slot, read)));
     }
 
     /// Everything up to `commit` is decided here: gives back what may go to the store, in the order of its granting.
-    pub fn serve(&mut self, commit: Slot, mut serve: impl FnMut(Demand, Slot)) {
+    pub fn serve(&mut self, commit: Slot, mut serve: impl FnMut(PendingRead, Slot)) {
         while self.granted.front().is_some_and(|(slot, _)| *slot <= commit) {
-            let (slot, demand) = self.granted.pop_front().expect("there is one");
-            serve(demand, slot);
+            let (slot, read) = self.granted.pop_front().expect("there is one");
+            serve(read, slot);
         }
     }
 
@@ -179,23 +179,23 @@ impl Reads {
         let retry_after = self.options.retry_after;
         self.ask_again(|_, at| retry_after <= now.since(at));
         let wait = self.options.wait;
-        let mut fail = |d: &Demand, why: Failure| {
+        let mut fail = |d: &PendingRead, why: Failure| {
             let late = wait <= now.since(d.submitted);
             if late {
                 failed.push((d.id, why));
             }
             !late
         };
-        self.asked.retain(|(_, _, demand)| fail(demand, Failure::NoLeader));
-        self.waiting.retain(|demand| fail(demand, Failure::NoLeader));
-        self.granted.retain(|(_, demand)| fail(demand, Failure::Behind));
+        self.asked.retain(|(_, _, read)| fail(read, Failure::NoLeader));
+        self.waiting.retain(|read| fail(read, Failure::NoLeader));
+        self.granted.retain(|(_, read)| fail(read, Failure::Behind));
     }
 
     /// Removes all reads and returns their ids, because the group was dropped.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = u64> {
-        let granted = self.granted.drain(..).map(|(_, demand)| demand);
-        let asked = self.asked.drain(..).map(|(_, _, demand)| demand);
-        granted.chain(asked).chain(self.waiting.drain(..)).map(|demand| demand.id)
+        let granted = self.granted.drain(..).map(|(_, read)| read);
+        let asked = self.asked.drain(..).map(|(_, _, read)| read);
+        granted.chain(asked).chain(self.waiting.drain(..)).map(|read| read.id)
     }
 
     /// When `expire` or `ask` has something to do. Nobody can be asked unless `may_read`: a pause that is over would wake for ever.
@@ -204,7 +204,7 @@ impl Reads {
             .asked
             .front()
             .map(|(_, at, d)| at.after(self.options.retry_after).min(d.submitted.after(self.options.wait)));
-        let unserved = self.waiting.iter().chain(self.granted.iter().map(|(_, demand)| demand));
+        let unserved = self.waiting.iter().chain(self.granted.iter().map(|(_, read)| read));
         let waiting = unserved.map(|d| d.submitted.after(self.options.wait)).min();
         let pause = (may_read && self.wants_round()).then_some(self.pause_until);
         oldest.into_iter().chain(waiting).chain(pause).min()
@@ -215,8 +215,8 @@ impl Reads {
             std::mem::take(&mut self.asked).into_iter().partition(|(round, at, _)| which(*round, *at));
         self.asked = keep;
         // In front of those that came later.
-        for (_, _, demand) in again.into_iter().rev() {
-            self.waiting.push_front(demand);
+        for (_, _, read) in again.into_iter().rev() {
+            self.waiting.push_front(read);
         }
     }
 }
@@ -308,18 +308,18 @@ mod tests {
 
     #[test]
     fn a_granted_read_whose_slot_is_never_decided_here_ends() {
-        let options = Options { demands_max: 1, ..Options::default() };
+        let options = Options { pending_max: 1, ..Options::default() };
         let mut reads = Reads::new(options);
         reads.submit(Instant(0), 1, Bytes::new());
         reads.ask(Instant(0));
         reads.granted(1, Slot(9));
         reads.serve(Slot(8), |_, _| unreachable!("slot 9 is not decided"));
-        assert!(!reads.has_room(), "it counts until it has gone");
+        assert!(!reads.has_space(), "it counts until it has gone");
         let late = Instant::ZERO.after(options.wait);
         assert_eq!(reads.deadline(false), Some(late));
         let mut failed = Vec::new();
         reads.expire(late, &mut failed);
         assert_eq!(failed, [(1, Failure::Behind)]);
-        assert!(reads.has_room());
+        assert!(reads.has_space());
     }
 }

@@ -16,7 +16,7 @@ use quorate_front::native::{Core, WINDOW, reply_ends};
 
 /// The client of one group. It numbers writes and reads in one sequence, which continues when the group switches protocols.
 pub(crate) struct Remote {
-    pub(super) link: Link,
+    pub(super) transport: Transport,
     sequence: u64,
     /// The outstanding batches, each with its growth.
     open: SortedMap<u64, (Request, Body, u64)>,
@@ -28,7 +28,7 @@ pub(crate) struct Remote {
 }
 
 /// How batches reach the members. To a link, every batch is a write.
-pub(super) enum Link {
+pub(super) enum Transport {
     /// The members can only crash, so the leader's reply is enough.
     Trusting(Box<Forwarder>),
     /// The members may be Byzantine, so f + 1 of them must send the same reply.
@@ -42,25 +42,25 @@ enum Request {
     Read(u64),
 }
 
-impl Link {
+impl Transport {
     fn submit(&mut self, now: Instant, sequence: u64, body: Body, growth: u64) {
         match self {
-            Link::Trusting(forwarder) => forwarder.submit(now, sequence, body, growth),
-            Link::Voting(core) => core.demand(now, Demand::Write { sequence, body, growth, left: now }),
+            Transport::Trusting(forwarder) => forwarder.submit(now, sequence, body, growth),
+            Transport::Voting(core) => core.demand(now, Demand::Write { sequence, body, growth, left: now }),
         }
     }
     fn answers(&mut self) -> &mut Vec<Answer> {
         match self {
-            Link::Trusting(forwarder) => &mut forwarder.answers,
-            Link::Voting(core) => &mut core.answers,
+            Transport::Trusting(forwarder) => &mut forwarder.answers,
+            Transport::Voting(core) => &mut core.answers,
         }
     }
 }
 
 impl Remote {
-    pub(super) fn new(link: Link) -> Remote {
+    pub(super) fn new(transport: Transport) -> Remote {
         Remote {
-            link,
+            transport,
             sequence: 0,
             open: SortedMap::new(),
             answers: Vec::new(),
@@ -68,31 +68,31 @@ impl Remote {
             arriving: Vec::new(),
         }
     }
-    pub fn has_room(&self) -> bool {
-        match &self.link {
-            Link::Trusting(forwarder) => {
-                forwarder.route.has_room() && forwarder.route.len() + self.router.len() < WINDOW
+    pub fn has_space(&self) -> bool {
+        match &self.transport {
+            Transport::Trusting(forwarder) => {
+                forwarder.route.has_space() && forwarder.route.len() + self.router.len() < WINDOW
             }
-            Link::Voting(core) => core.has_room(),
+            Transport::Voting(core) => core.has_room(),
         }
     }
     pub fn is_idle(&self) -> bool {
-        match &self.link {
-            Link::Trusting(forwarder) => forwarder.route.is_empty() && self.router.len() == 0,
-            Link::Voting(core) => core.is_empty(),
+        match &self.transport {
+            Transport::Trusting(forwarder) => forwarder.route.is_empty() && self.router.len() == 0,
+            Transport::Voting(core) => core.is_empty(),
         }
     }
     /// The leader, if a member has named one.
     pub fn leader(&self) -> Option<NodeId> {
-        match &self.link {
-            Link::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
-            Link::Voting(core) => core.leader(),
+        match &self.transport {
+            Transport::Trusting(forwarder) => forwarder.is_confirmed.then_some(forwarder.target),
+            Transport::Voting(core) => core.leader(),
         }
     }
-    pub fn submit(&mut self, now: Instant, demand: Demand) {
-        let (request, body, growth) = match demand {
+    pub fn submit(&mut self, now: Instant, incoming: Demand) {
+        let (request, body, growth) = match incoming {
             Demand::ReadAs { id, body, mode } if ReadRouter::takes(mode) => {
-                let may_route = matches!(&self.link, Link::Trusting(it) if it.may_retry_elsewhere);
+                let may_route = matches!(&self.transport, Transport::Trusting(it) if it.may_retry_elsewhere);
                 let logged = self.router.submit(now, Read { id, body: Body::new(body), mode }, may_route);
                 return self.log_reads(now, logged);
             }
@@ -107,7 +107,7 @@ impl Remote {
     fn log(&mut self, now: Instant, request: Request, body: Body, growth: u64) {
         self.sequence += 1;
         self.open.insert(self.sequence, (request, body.clone(), growth));
-        self.link.submit(now, self.sequence, body, growth);
+        self.transport.submit(now, self.sequence, body, growth);
     }
     /// Sends reads through the log that the router has given back.
     fn log_reads(&mut self, now: Instant, reads: Vec<Read>) {
@@ -119,14 +119,14 @@ impl Remote {
     /// Returns the reply that this part completes.
     #[cold]
     fn assemble(&mut self, now: Instant, from: NodeId, part: &Reply) -> Option<Reply> {
-        match &mut self.link {
-            Link::Trusting(forwarder) if from != forwarder.target => {}
-            Link::Trusting(forwarder) => {
+        match &mut self.transport {
+            Transport::Trusting(forwarder) if from != forwarder.target => {}
+            Transport::Trusting(forwarder) => {
                 forwarder.waiting_since = now;
                 forwarder.route.extend(now);
             }
-            Link::Voting(core) if !core.expects(from, part.boot) => return None,
-            Link::Voting(core) => core.extend(now),
+            Transport::Voting(core) if !core.expects(from, part.boot) => return None,
+            Transport::Voting(core) => core.extend(now),
         }
         let known = self.arriving.iter().position(|(sender, _)| *sender == from);
         let mut assembly = known.map(|at| self.arriving.swap_remove(at).1).unwrap_or_default();
@@ -141,65 +141,67 @@ impl Remote {
             let Some(whole) = self.assemble(now, from, part) else { return };
             *part = whole;
         }
-        if let (Message::Replied(reply), Link::Trusting(forwarder)) = (&message, &self.link)
+        if let (Message::Replied(reply), Transport::Trusting(forwarder)) = (&message, &self.transport)
             && reply.lane == STALE_READ_LANE
         {
             return self.answers.extend(self.router.receive(from, forwarder.route.origin().boot, reply));
         }
-        match &mut self.link {
-            Link::Trusting(forwarder) => forwarder.receive(now, from, message),
-            Link::Voting(core) => core.receive(now, from, message),
+        match &mut self.transport {
+            Transport::Trusting(forwarder) => forwarder.receive(now, from, message),
+            Transport::Voting(core) => core.receive(now, from, message),
         }
     }
     /// A member has shown how an epoch began.
     pub fn certified(&mut self, now: Instant, certificate: &EpochCertificate) {
-        if let Link::Voting(core) = &mut self.link {
+        if let Transport::Voting(core) = &mut self.transport {
             core.chartered(now, certificate);
         }
     }
     /// The placement of the group has changed.
     pub fn follow(&mut self, now: Instant, group: &Group) {
-        match &mut self.link {
+        match &mut self.transport {
             _ if group.id == GROUP_ONE => (),
-            Link::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
-            Link::Voting(core) => core.skip_to(now, group.certificate_chain()),
+            Transport::Trusting(forwarder) => forwarder.set_members(group.placement.positions()),
+            Transport::Voting(core) => core.skip_to(now, group.certificate_chain()),
         }
     }
     /// The same for a crash-tolerant group 1, which has no placement.
     pub fn set_members(&mut self, members: NodeSet) {
-        if let Link::Trusting(forwarder) = &mut self.link {
+        if let Transport::Trusting(forwarder) = &mut self.transport {
             forwarder.set_members(members);
         }
     }
     /// The group has another protocol. The outstanding batches go again under their numbers, because the old one may have applied them.
-    pub(super) fn switch(&mut self, now: Instant, link: Link) {
-        let answers = std::mem::take(self.link.answers());
+    pub(super) fn switch(&mut self, now: Instant, transport: Transport) {
+        let answers = std::mem::take(self.transport.answers());
         self.answers.extend(answers.into_iter().filter_map(|answer| rename(&mut self.open, answer)));
-        self.link = link;
+        self.transport = transport;
         for (sequence, (_, body, growth)) in &self.open {
-            self.link.submit(now, *sequence, body.clone(), *growth);
+            self.transport.submit(now, *sequence, body.clone(), *growth);
         }
-        match &mut self.link {
-            Link::Trusting(forwarder) => {
+        match &mut self.transport {
+            Transport::Trusting(forwarder) => {
                 self.open.keys().for_each(|sequence| forwarder.route.loosen(*sequence))
             }
-            Link::Voting(core) => core.send_to_all(now),
+            Transport::Voting(core) => core.send_to_all(now),
         }
         let reads = self.router.recall();
         self.log_reads(now, reads);
     }
     /// Messages to or from `peer` may have been lost.
     pub fn lost(&mut self, peer: NodeId) {
-        if let Link::Trusting(forwarder) = &mut self.link {
+        if let Transport::Trusting(forwarder) = &mut self.transport {
             forwarder.route.lost(peer);
         }
     }
     /// An idle client has no deadline and sends nothing.
     pub fn deadline(&self) -> Option<Instant> {
-        match &self.link {
+        match &self.transport {
             _ if self.is_idle() => None,
-            Link::Trusting(forwarder) => forwarder.deadline().into_iter().chain(self.router.deadline()).min(),
-            Link::Voting(core) => Some(core.deadline()),
+            Transport::Trusting(forwarder) => {
+                forwarder.deadline().into_iter().chain(self.router.deadline()).min()
+            }
+            Transport::Voting(core) => Some(core.deadline()),
         }
     }
     /// Ends a burst: runs the timeouts that are due, and hands over messages and answers.
@@ -212,12 +214,12 @@ impl Remote {
     ) {
         let overdue = self.router.expire(now, linked);
         self.log_reads(now, overdue);
-        match &mut self.link {
-            Link::Trusting(forwarder) => {
+        match &mut self.transport {
+            Transport::Trusting(forwarder) => {
                 forwarder.settle(now, linked, out);
                 self.router.send(forwarder.group, forwarder.route.origin().boot, out);
             }
-            Link::Voting(core) => {
+            Transport::Voting(core) => {
                 if !core.is_empty() && core.deadline() <= now {
                     core.timeout(now);
                 }
@@ -225,27 +227,28 @@ impl Remote {
             }
         }
         answers.append(&mut self.answers);
-        for answer in self.link.answers().iter() {
+        for answer in self.transport.answers().iter() {
             if let Answer::Write { sequence, .. } = answer {
                 self.router.must_follow(*sequence);
             }
         }
-        answers.extend(self.link.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
+        answers
+            .extend(self.transport.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
         self.arriving.retain(|(_, it)| self.open.contains_key(&it.sequence()) || 0 < self.router.len());
     }
     /// Fails everything outstanding, because the group was dropped.
     pub fn abandon(self) -> Vec<Answer> {
-        let Remote { link, mut open, mut answers, mut router, .. } = self;
+        let Remote { transport, mut open, mut answers, mut router, .. } = self;
         answers.extend(
             router.recall().iter().map(|read| Answer::ReadFailed { id: read.id, why: Failure::NoGroup }),
         );
-        let last = match link {
-            Link::Trusting(mut forwarder) => {
+        let last = match transport {
+            Transport::Trusting(mut forwarder) => {
                 let failed: Vec<_> = forwarder.route.abandon().collect();
                 failed.into_iter().for_each(|(sequence, why)| forwarder.fail(sequence, why));
                 forwarder.answers
             }
-            Link::Voting(core) => core.abandon(),
+            Transport::Voting(core) => core.abandon(),
         };
         answers.extend(last.into_iter().filter_map(|answer| rename(&mut open, answer)));
         answers
@@ -441,7 +444,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     fn remote() -> Remote {
-        Remote::new(Link::Trusting(Box::new(Forwarder::new(
+        Remote::new(Transport::Trusting(Box::new(Forwarder::new(
             GroupId(2),
             ORIGIN,
             ALL,
@@ -451,8 +454,9 @@ mod tests {
     }
     fn write(remote: &mut Remote, sequence: u64) {
         let body = batch::encode(Op::Incr, &[b"k"]);
-        let demand = Demand::Write { sequence, body: Body::new(body.into()), growth: 1, left: Instant::ZERO };
-        remote.submit(Instant::ZERO, demand);
+        let incoming =
+            Demand::Write { sequence, body: Body::new(body.into()), growth: 1, left: Instant::ZERO };
+        remote.submit(Instant::ZERO, incoming);
     }
     /// The destination, sequence number and attempt of each batch sent, and the answers.
     fn settle(remote: &mut Remote, ms: u64, linked: NodeSet) -> (Vec<(u8, u64, u32)>, Vec<Answer>) {
@@ -526,14 +530,14 @@ mod tests {
     #[test]
     fn a_batch_is_not_retried_at_a_member_with_another_log() {
         let mut remote = remote();
-        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        let Transport::Trusting(forwarder) = &mut remote.transport else { unreachable!() };
         forwarder.may_retry_elsewhere = false;
         write(&mut remote, 7);
         assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1)]);
         write(&mut remote, 8);
         let failed = Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate };
         assert_eq!(settle(&mut remote, 1, NodeSet(0b1010)), (vec![(3, 2, 1)], vec![failed]));
-        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        let Transport::Trusting(forwarder) = &mut remote.transport else { unreachable!() };
         forwarder.set_members(NodeSet(0b0110));
         let failed = Answer::WriteFailed { sequence: 8, why: Failure::Indeterminate };
         assert_eq!(settle(&mut remote, 2, ALL), (vec![], vec![failed]), "node 3 has left the class");
@@ -551,7 +555,7 @@ mod tests {
     #[test]
     fn a_member_with_its_own_log_is_asked_again_until_the_batch_expires() {
         let mut remote = remote();
-        let Link::Trusting(forwarder) = &mut remote.link else { unreachable!() };
+        let Transport::Trusting(forwarder) = &mut remote.transport else { unreachable!() };
         forwarder.may_retry_elsewhere = false;
         write(&mut remote, 7);
         assert_eq!(settle(&mut remote, 0, ALL).0, [(2, 1, 1)]);
@@ -559,6 +563,6 @@ mod tests {
         assert_eq!(settle(&mut remote, 1000, ALL), (vec![(2, 1, 2)], vec![]));
         let failed = Answer::WriteFailed { sequence: 7, why: Failure::Indeterminate };
         assert_eq!(settle(&mut remote, 2000, ALL), (vec![], vec![failed]));
-        assert!(matches!(&remote.link, Link::Trusting(forwarder) if forwarder.target == NodeId(3)));
+        assert!(matches!(&remote.transport, Transport::Trusting(forwarder) if forwarder.target == NodeId(3)));
     }
 }

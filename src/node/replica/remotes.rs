@@ -2,18 +2,18 @@
 
 use super::deadlines::Deadlines;
 use super::group;
-use super::remote::{Forwarder, Link, Remote};
+use super::remote::{Forwarder, Remote, Transport};
 use super::shard::Effects;
 use crate::groups::{Group, Groups};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SortedMap, SortedSet};
 use quorate_core::catalog::clients::client_id;
 use quorate_core::crypto::SigningKey;
 use quorate_core::limits::is_client;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::Message;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Answer, Outgoing};
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use quorate_front::native::{self, Auth, Core};
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ impl Remotes {
     /// Gives the clients the key of a rotation.
     pub fn hold(&mut self, key: &SigningKey) {
         for (_, remote) in self.clients.values_mut() {
-            if let Link::Voting(core) = &mut remote.link {
+            if let Transport::Voting(core) = &mut remote.transport {
                 core.hold(key.clone());
             }
         }
@@ -111,7 +111,7 @@ impl Remotes {
     }
 
     /// `replica` finds this node's replica of a group.
-    pub fn settle<'a, E: Lead + 'a>(
+    pub fn settle<'a, E: ProtocolExt + 'a>(
         &mut self,
         now: Instant,
         linked: NodeSet,
@@ -125,10 +125,10 @@ impl Remotes {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
             // The members would take this node's request for certificates for its replica's, so the client gets them from that replica.
             let replica = replica(id);
-            if let (Some(replica), Link::Voting(core)) = (replica, &mut remote.link)
+            if let (Some(replica), Transport::Voting(core)) = (replica, &mut remote.transport)
                 && core.lineage().latest().epoch < replica.epoch().0
             {
-                replica.charters().iter().for_each(|certificate| core.chartered(now, certificate));
+                replica.epoch_certificates().iter().for_each(|certificate| core.chartered(now, certificate));
             }
             remote.settle(now, linked, &mut self.outgoing, &mut self.answers);
             let me = self.origin.node;
@@ -142,7 +142,7 @@ impl Remotes {
                 if let Answer::Write { voices, .. } = answer
                     && !is_client(me)
                 {
-                    *voices = Some(Voices { epoch: 0, nodes: [me].into_iter().collect(), faulty: 0 });
+                    *voices = Some(VoterSet { epoch: 0, nodes: [me].into_iter().collect(), faulty: 0 });
                 }
             }
             append_selected(&mut effects.answers, self.answers.drain(..).map(|answer| (id, answer)));
@@ -163,7 +163,7 @@ impl Remotes {
     }
 }
 
-fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
+fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Transport {
     let origin =
         if group.id == GROUP_ONE { origin } else { Origin { node: client_id(origin.node), ..origin } };
     let (class, hosts) = (&group.class, group.placement.positions());
@@ -173,7 +173,7 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
     if !class.protocol.capabilities().is_byzantine() {
         let mut forwarder = Box::new(Forwarder::new(group.id, origin, hosts, first, options));
         forwarder.may_retry_elsewhere = !class.protocol.capabilities().is_eventual();
-        return Link::Trusting(forwarder);
+        return Transport::Trusting(forwarder);
     }
     let settings = native::Settings {
         group: group.id,
@@ -188,7 +188,7 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Link {
     let core = Core::new(settings, group.certificate_chain(), keys[0].clone());
     let mut core = core.with_protocol(class.protocol).with_primary(first);
     keys[1..].iter().for_each(|key| core.hold(key.clone()));
-    Link::Voting(Box::new(core))
+    Transport::Voting(Box::new(core))
 }
 
 /// Without a replica, the longest reply so far is the front end's only estimate of how long the next ones can be.

@@ -40,7 +40,7 @@ impl Trips {
         self.matched.clear();
     }
     /// The followers hold so much: each that holds more than before is one trip, that of the newest slot it has come to.
-    pub fn heard(&mut self, now: Instant, followers: impl Iterator<Item = (NodeId, Slot)>) {
+    pub fn observe(&mut self, now: Instant, followers: impl Iterator<Item = (NodeId, Slot)>) {
         let mut all = None::<Slot>;
         for (id, slot) in followers {
             all = Some(all.map_or(slot, |least| least.min(slot)));
@@ -76,11 +76,11 @@ mod tests {
         let mut trips = Trips::new();
         let standing = |a, b| [(NodeId(2), Slot(a)), (NodeId(3), Slot(b))].into_iter();
         (1..=3).for_each(|slot| trips.leaves(Slot(slot), Instant(slot * 1_000_000)));
-        trips.heard(Instant(5_000_000), standing(2, 0));
+        trips.observe(Instant(5_000_000), standing(2, 0));
         assert_eq!((trips.nanos.len(), trips.nanos.max() / 100_000), (1, 30), "of slot 2, not of slot 1");
-        trips.heard(Instant(6_000_000), standing(2, 0));
+        trips.observe(Instant(6_000_000), standing(2, 0));
         assert_eq!(trips.nanos.len(), 1, "nothing new was acknowledged");
-        trips.heard(Instant(9_000_000), standing(3, 3));
+        trips.observe(Instant(9_000_000), standing(3, 3));
         assert_eq!((trips.nanos.len(), trips.is_empty()), (3, true));
     }
 
@@ -89,7 +89,7 @@ mod tests {
         let mut trips = Trips::new();
         for slot in 1..=3 * LEFT_MAX as u64 {
             trips.leaves(Slot(slot), Instant(slot));
-            trips.heard(Instant(slot), [(NodeId(2), Slot(slot)), (NodeId(3), Slot::ZERO)].into_iter());
+            trips.observe(Instant(slot), [(NodeId(2), Slot(slot)), (NodeId(3), Slot::ZERO)].into_iter());
         }
         assert_eq!((trips.left.len(), trips.nanos.len()), (LEFT_MAX, 3 * LEFT_MAX as u64));
     }

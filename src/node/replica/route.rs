@@ -14,7 +14,7 @@ use quorate_core::base::{Body, Instant, NodeId, Origin};
 use quorate_core::wire::Batch;
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::hop::Failure;
-use quorate_core::wire::sequence::{Verdict, judge};
+use quorate_core::wire::sequence::{Verdict, classify};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ struct Pending {
     /// An earlier attempt has neither been refused nor taken effect: it may be in some log.
     loose: bool,
     /// The floor of the present attempt.
-    floor: u64,
+    min_pending: u64,
     /// The present attempt was decided without effect, because an earlier batch was missing.
     skipped: bool,
 }
@@ -165,7 +165,7 @@ impl Route {
         self.origin
     }
     /// Whether another batch may be submitted.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.outstanding.len() < self.options.batches_max && self.bytes < self.options.bytes_max
     }
     /// Number of outstanding batches.
@@ -202,7 +202,7 @@ impl Route {
             loose: false,
             since: now,
             timed: None,
-            floor: 0,
+            min_pending: 0,
             skipped: false,
         });
     }
@@ -237,7 +237,7 @@ impl Route {
         if now < self.pause_until {
             return;
         }
-        let Some(floor) = self.outstanding.front().map(|p| p.sequence) else { return };
+        let Some(min_pending) = self.outstanding.front().map(|p| p.sequence) else { return };
         let origin = self.origin;
         let Some(first) = self.outstanding.iter().position(|p| p.sent.is_none()) else { return };
         let mut ahead = self.bytes - self.outstanding.range(first..).map(|p| p.body.len()).sum::<usize>();
@@ -252,10 +252,10 @@ impl Route {
             ahead += pending.body.len();
             pending.sent = Some((to, now));
             pending.attempts += 1;
-            (pending.floor, pending.skipped) = (floor, false);
+            (pending.min_pending, pending.skipped) = (min_pending, false);
             let (sequence, growth, body) = (pending.number(), pending.growth, pending.body.clone());
-            let floor = if canary::on(Canary::ForwardRenumbered) { sequence } else { floor };
-            let batch = Batch { origin, sequence, floor, growth, body, ..Batch::default() };
+            let min_pending = if canary::on(Canary::ForwardRenumbered) { sequence } else { min_pending };
+            let batch = Batch { origin, sequence, min_pending, growth, body, ..Batch::default() };
             out.push(Dispatch { to, attempt: pending.attempts, batch });
         }
     }
@@ -303,29 +303,29 @@ impl Route {
     }
 
     /// A batch of this origin stands in the decided log. Says whether it takes effect there.
-    pub fn committed(&mut self, sequence: u64, floor: u64) -> Verdict {
+    pub fn committed(&mut self, sequence: u64, min_pending: u64) -> Verdict {
         if canary::on(Canary::ForwardRenumbered) {
             self.settle(sequence);
             return Verdict::Applied;
         }
-        let verdict = judge(self.applied, sequence, floor);
+        let verdict = classify(self.applied, sequence, min_pending);
         if verdict == Verdict::Applied {
             self.settle(sequence);
         } else if let Ok(index) = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence) {
-            self.outstanding[index].skipped |= self.outstanding[index].floor == floor;
+            self.outstanding[index].skipped |= self.outstanding[index].min_pending == min_pending;
             self.repeat_skipped();
         }
         verdict
     }
 
     /// Adapts the window and the retries to a batch that has been decided. Call it before `committed`.
-    pub(super) fn time(&mut self, now: Instant, sequence: u64, floor: u64) {
+    pub(super) fn time(&mut self, now: Instant, sequence: u64, min_pending: u64) {
         let is_late =
             self.applied < sequence && self.outstanding.front().is_none_or(|p| sequence < p.sequence);
         if is_late && self.trusts_leader {
             self.busy_until = now.after(self.options.answer_within);
         }
-        let is_applied = judge(self.applied, sequence, floor) == Verdict::Applied;
+        let is_applied = classify(self.applied, sequence, min_pending) == Verdict::Applied;
         let Some(window) = self.window.as_mut().filter(|_| is_applied) else { return };
         if let Some(Pending { timed: Some((sent, ahead)), body, .. }) =
             self.outstanding.front().filter(|p| p.sequence == sequence)
@@ -337,7 +337,8 @@ impl Route {
 
     /// Sends all again if the oldest batch was skipped for one that is given up. Otherwise each new batch would wait for a skipped one.
     fn repeat_skipped(&mut self) {
-        let is_stuck = |p: &Pending| p.skipped && judge(self.applied, p.sequence, p.floor) == Verdict::Gap;
+        let is_stuck =
+            |p: &Pending| p.skipped && classify(self.applied, p.sequence, p.min_pending) == Verdict::Gap;
         if self.outstanding.front().is_some_and(is_stuck) {
             self.outstanding.iter_mut().for_each(Pending::let_go);
         }
@@ -468,7 +469,7 @@ mod tests {
     fn dispatched(route: &mut Route, now: u64) -> Vec<(u64, u64, u32)> {
         let mut out = Vec::new();
         route.dispatch(Instant(now), &mut out);
-        out.iter().map(|d| (d.batch.sequence, d.batch.floor, d.attempt)).collect()
+        out.iter().map(|d| (d.batch.sequence, d.batch.min_pending, d.attempt)).collect()
     }
     const SECOND: u64 = 1_000_000_000;
 

@@ -3,15 +3,15 @@
 //! A read waits until the store has applied a batch of its sender, so the sender's clients see their own writes. Nothing is refused: the
 //! sender goes through the log if no reply comes.
 
-use super::group::Seat;
+use super::group::GroupReplica;
 use super::read_modes::{FreshClock, ReadPolicy};
 use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot, SortedMap};
 use quorate_core::limits::is_client;
-use quorate_core::protocol::{Lead, ReadClock};
+use quorate_core::protocol::{ProtocolExt, ReadClock};
 use quorate_core::wire::Entry;
 use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::Decided;
-use quorate_core::wire::sequence::{Verdict, judge};
+use quorate_core::wire::sequence::{Verdict, classify};
 use quorate_front::native::WINDOW;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Sender {
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// Follows the committed batches of non-members. After a snapshot it knows less than the store, which only makes reads wait.
     #[inline]
     pub(super) fn note_client_entry(&mut self, entry: &Entry) {
@@ -65,7 +65,7 @@ impl<E: Lead> Seat<E> {
         }
         sender.unapplied.retain(|(_, slot)| self.applied < *slot);
         if sender.boot == entry.origin.boot
-            && judge(sender.sequence, entry.sequence, entry.floor) == Verdict::Applied
+            && classify(sender.sequence, entry.sequence, entry.min_pending) == Verdict::Applied
         {
             // A reader may wait for a batch that was skipped, so this one stands for all after the previous.
             let first = std::mem::replace(&mut sender.sequence, entry.sequence).saturating_add(1);

@@ -4,7 +4,7 @@
 //! A shard does no I/O, so the same type runs in production, fed by ring buffers, and in the simulator, fed by its queues. In each *turn*,
 //! the driver passes in any number of inputs and then calls [`Shard::settle`] once, which returns the turn's [`Effects`].
 //!
-//! One group's replica is a [`Seat`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
+//! One group's replica is a [`GroupReplica`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
 
 pub(super) mod contention;
 mod eras;
@@ -17,17 +17,17 @@ mod pauses;
 mod quotas;
 mod space;
 
-pub(super) use eras::SeatEra;
+pub(super) use eras::ReplicaEra;
 
 use super::deadlines::Deadlines;
 use super::gate::Gate;
-use super::group::{self, Guards, LOG_RESERVE, Output, Seat};
+use super::group::{self, GroupReplica, Guards, LOG_RESERVE, Output};
 use super::offload::Offload;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch};
 use super::timings::Timings;
-use crate::groups::disk::SHORT_ROOM;
+use crate::groups::disk::SHORT_DISK_LOG_SPACE;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, SortedMap, SortedSet, Stamp,
@@ -35,10 +35,10 @@ use quorate_core::base::{
 };
 use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::outbox::Refused;
-use quorate_core::protocol::{Fault, Fetched, Input, Lead, Outbox, RefusalKind, Room, Send};
+use quorate_core::protocol::{Fault, Fetched, Input, LogSpace, Outbox, ProtocolExt, RefusalKind, Send};
 use quorate_core::wire::forward::{self, Refusal};
 use quorate_core::wire::hop::{
-    Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, StateHead,
+    Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, SnapshotMeta,
 };
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::sequence::Verdict;
@@ -95,7 +95,7 @@ pub struct Shard<E> {
     options: Options,
     /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
     times: Option<Times>,
-    replicas: SortedMap<GroupId, Seat<E>>,
+    replicas: SortedMap<GroupId, GroupReplica<E>>,
     /// The era of each group that has switched protocols; every switch begins a new one. A dropped group stays here until its last records
     /// have been passed to the log.
     eras: SortedMap<GroupId, u32>,
@@ -153,7 +153,7 @@ pub struct Shard<E> {
     markers: u64,
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// Creates a shard without groups.
     pub fn new(options: Options) -> Shard<E> {
         Shard {
@@ -230,12 +230,13 @@ impl<E: Lead> Shard<E> {
             None => (self.options.route, self.options.reads),
         };
         let route = group::route(self.origin(), route, engine.capabilities(), self.times.is_some());
-        let mut replica = Seat::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
+        let mut replica =
+            GroupReplica::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
         (replica.initial_members, replica.is_suspended) = (members, self.suspended.contains(&group));
         replica.modes.has_leases =
             self.read_policy.promises_since.is_some_and(|at| replica.engine.allow_leases(at));
         if self.is_low_on_space() {
-            replica.engine.set_room(Room::None);
+            replica.engine.set_log_space(LogSpace::None);
         }
         replica.engine.set_eligible(self.is_eligible);
         if let Some(tasks) = replica.engine.tasks().filter(|_| self.offload.is_some()) {
@@ -306,18 +307,18 @@ impl<E: Lead> Shard<E> {
     }
 
     /// Returns the group's replica, if this shard hosts it.
-    pub fn seat(&self, group: GroupId) -> Option<&Seat<E>> {
+    pub fn replica(&self, group: GroupId) -> Option<&GroupReplica<E>> {
         self.replicas.get(&group)
     }
     /// Returns the group's current members.
     pub(super) fn members(&self, group: GroupId) -> NodeSet {
-        self.replicas.get(&group).map_or(self.options.members, Seat::members)
+        self.replicas.get(&group).map_or(self.options.members, GroupReplica::members)
     }
     /// Submits a reconfiguration request. The operator's signature authorizes it, so the core gets it ordered whichever replica leads.
-    pub fn amend(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
+    pub fn reconfigure(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
         let from = self.options.me;
         self.update_clock(now, clock, group);
-        self.step(now, group, |_| Input::Heard { from, batch });
+        self.step(now, group, |_| Input::Request { from, batch });
     }
     /// Sends this node's vote for a feature level to the leader, unless it is committed. The caller repeats it.
     pub(super) fn vote(&mut self, group: GroupId, vote: Vote) {
@@ -333,7 +334,7 @@ impl<E: Lead> Shard<E> {
         }
     }
     /// Iterates over the shard's replicas, with their group ids.
-    pub(crate) fn seats(&self) -> impl Iterator<Item = (GroupId, &Seat<E>)> {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (GroupId, &GroupReplica<E>)> {
         self.replicas.iter().map(|(group, replica)| (*group, replica))
     }
     /// When the driver must call `settle` even if no input has arrived.
@@ -341,10 +342,10 @@ impl<E: Lead> Shard<E> {
         self.deadlines.next()
     }
     /// Whether the group can accept more requests from the front end.
-    pub fn has_room(&self, group: GroupId) -> bool {
+    pub fn has_space(&self, group: GroupId) -> bool {
         self.replicas
             .get(&group)
-            .is_some_and(|it| it.route.has_room() && it.reads.has_room() && it.modes.has_room())
+            .is_some_and(|it| it.route.has_space() && it.reads.has_space() && it.modes.has_space())
     }
     /// Whether no batch of this node's clients is outstanding.
     pub(crate) fn is_quiet(&self) -> bool {
@@ -371,7 +372,7 @@ impl<E: Lead> Shard<E> {
             Message::Forward(message) => self.on_forwarded(now, clock, from, group, message),
             // The message is dropped as if the network had lost it. The sender repeats it, and it is accepted once the disk has space or
             // has caught up. Heartbeats and votes are still processed, so this replica neither loses its leader nor disturbs the others.
-            message if (self.is_low_on_space() || self.gate.is_full()) && message.takes_room() => {
+            message if (self.is_low_on_space() || self.gate.is_full()) && message.needs_log_space() => {
                 self.messages_dropped += 1
             }
             message => self.step(now, group, |_| Input::Receive { from, message }),
@@ -379,7 +380,7 @@ impl<E: Lead> Shard<E> {
     }
 
     /// Submits a request from this node's clients.
-    pub fn demand(&mut self, now: Instant, group: GroupId, request: Demand) {
+    pub fn submit(&mut self, now: Instant, group: GroupId, request: Demand) {
         let is_low = self.is_low_on_space();
         let Some(replica) = self.replicas.get_mut(&group) else {
             return self.refuse(group, request, Failure::NoGroup);
@@ -418,13 +419,13 @@ impl<E: Lead> Shard<E> {
 
     /// Sets how many more bytes the log can take, which is `u64::MAX` while the disk is not full. A replica that is low on space accepts no
     /// entries, and transfers leadership to one that does.
-    pub(crate) fn room(&mut self, bytes: u64) {
+    pub(crate) fn set_log_space(&mut self, bytes: u64) {
         let was_low = self.is_low_on_space();
         self.log_space = bytes;
         let (is_low, is_unlimited) = (self.is_low_on_space(), bytes == u64::MAX);
         if was_low != is_low || is_unlimited {
             for (&group, replica) in &mut self.replicas {
-                replica.engine.set_room(if is_low { Room::None } else { Room::Enough });
+                replica.engine.set_log_space(if is_low { LogSpace::None } else { LogSpace::Enough });
                 self.touched.push(group);
             }
         }
@@ -475,7 +476,7 @@ impl<E: Lead> Shard<E> {
     /// Passes the result of a disk read to the core that requested it.
     pub fn fetched(&mut self, now: Instant, group: GroupId, job: JobId, found: Fetched) {
         match found {
-            Fetched::Piece { slot, .. } => self.step_at(now, group, slot, Input::Fetched { job, found }),
+            Fetched::Chunk { slot, .. } => self.step_at(now, group, slot, Input::Fetched { job, found }),
             _ => self.step(now, group, |_| Input::Fetched { job, found }),
         }
     }
@@ -486,13 +487,13 @@ impl<E: Lead> Shard<E> {
     }
 
     /// Reports that the leader's snapshot has replaced the store's state. It covers this front end's batches up to `sequence`.
-    pub fn installed(&mut self, now: Instant, id: SnapshotId, bytes: u64, head: StateHead, sequence: u64) {
+    pub fn installed(&mut self, now: Instant, id: SnapshotId, bytes: u64, meta: SnapshotMeta, sequence: u64) {
         if let Some(replica) = self.replicas.get_mut(&id.group) {
             replica.is_forked |= !replica.route.may_have_made(sequence, None);
             replica.route.settle(sequence);
         }
         let SnapshotId { slot, term, stamp, .. } = id;
-        self.step_at(now, id.group, slot, Input::Installed { slot, term, stamp, bytes, head });
+        self.step_at(now, id.group, slot, Input::Installed { slot, term, stamp, bytes, meta });
     }
 
     /// Reports that the transfer of the leader's snapshot must resume at the byte offset `next`.
@@ -526,7 +527,11 @@ impl<E: Lead> Shard<E> {
             (group == GROUP_ONE || replica.members().contains(peer)).then_some(Input::Lost { peer })
         });
     }
-    fn step_all(&mut self, now: Instant, input: impl Fn(GroupId, &Seat<E>) -> Option<Input<Message>>) {
+    fn step_all(
+        &mut self,
+        now: Instant,
+        input: impl Fn(GroupId, &GroupReplica<E>) -> Option<Input<Message>>,
+    ) {
         for (&group, replica) in &mut self.replicas {
             let Some(input) = input(group, replica) else { continue };
             self.outbox.enter(group);
@@ -549,7 +554,7 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// Replaces a group's election or view-change timeout (see [`Lead::set_timeout`]).
+    /// Replaces a group's election or view-change timeout (see [`ProtocolExt::set_timeout`]).
     pub fn set_timeout(&mut self, group: GroupId, timeout: std::time::Duration) {
         if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.timeout != timeout) {
             replica.timeout = timeout;
@@ -601,7 +606,7 @@ impl<E: Lead> Shard<E> {
 
     /// Panics if an invariant does not hold.
     pub fn check(&self) {
-        self.replicas.values().for_each(Seat::check);
+        self.replicas.values().for_each(GroupReplica::check);
     }
 
     fn step(&mut self, now: Instant, group: GroupId, input: impl FnOnce(&E) -> Input<Message>) {
@@ -655,12 +660,14 @@ impl<E: Lead> Shard<E> {
                         sequence: batch.sequence,
                     });
                 }
-                if self.connected.is_some() && self.replicas.get(&group).is_some_and(Seat::needs_wake) {
+                if self.connected.is_some() && self.replicas.get(&group).is_some_and(GroupReplica::needs_wake)
+                {
                     self.step(now, group, |_| Input::Wake);
                 }
-                let is_backup = |replica: &Seat<E>| replica.rebroadcasts() && !replica.engine.is_leader();
+                let is_backup =
+                    |replica: &GroupReplica<E>| replica.rebroadcasts() && !replica.engine.is_leader();
                 if self.replicas.get(&group).is_some_and(is_backup) {
-                    return self.step(now, group, |_| Input::Heard { from, batch });
+                    return self.step(now, group, |_| Input::Request { from, batch });
                 }
                 if batch.origin.node == from {
                     self.propose_forwarded(now, clock, group, batch, attempt);
@@ -738,10 +745,12 @@ impl<E: Lead> Shard<E> {
         let replica = self.replicas.get_mut(&group).ok_or(Refusal::NotLeader)?;
         if let Err(why) = replica.admit(&batch, self.log_space) {
             // `set_short_members` decides for a disk that is only short.
-            if matches!(why, Refusal::DiskFull) && self.log_space != SHORT_ROOM && !replica.is_quorum_short()
+            if matches!(why, Refusal::DiskFull)
+                && self.log_space != SHORT_DISK_LOG_SPACE
+                && !replica.is_quorum_short()
             {
                 // This batch exceeds the remaining disk space, although smaller ones may still fit. Another replica may have space for it.
-                replica.engine.set_room(if is_low { Room::None } else { Room::Little });
+                replica.engine.set_log_space(if is_low { LogSpace::None } else { LogSpace::Little });
                 self.touched.push(group);
             }
             return Err(why);
@@ -753,7 +762,7 @@ impl<E: Lead> Shard<E> {
         let (growth, bytes, clock) = (
             batch.growth,
             batch.body.len(),
-            replica.time.stamp(now, replica.clock(clock, self.majority_time)),
+            replica.time.timestamp(now, replica.clock(clock, self.majority_time)),
         );
         self.touched.push(group);
         replica.step(now, Input::Propose { batch, clock }, &mut self.outbox);
@@ -790,8 +799,8 @@ impl<E: Lead> Shard<E> {
             replica.modes.expire(now, &mut failed);
             self.answers.extend(failed.drain(..).map(|(id, why)| (group, Answer::ReadFailed { id, why })));
         }
-        if replica.wants_stamp(now, replica.clock(clock, self.majority_time)) {
-            replica.note_stamp_attempt(now);
+        if replica.wants_timestamp(now, replica.clock(clock, self.majority_time)) {
+            replica.note_timestamp_attempt(now);
             // An empty batch only advances the log's time. If the core refuses it, this replica no longer leads, and the next leader will
             // propose one.
             let _ = self.propose(now, clock, group, Batch::default());
@@ -860,7 +869,7 @@ impl<E: Lead> Shard<E> {
     fn deliver(
         now: Instant,
         clock: Stamp,
-        (group, replica): (GroupId, &mut Seat<E>),
+        (group, replica): (GroupId, &mut GroupReplica<E>),
         output: &mut Output,
         effects: &mut Effects,
     ) {
@@ -894,15 +903,15 @@ impl<E: Lead> Shard<E> {
                 replica.is_forked |= !replica.route.may_have_made(entry.sequence, Some(&entry.body));
                 replica.time_own_batch(now, entry.sequence);
                 if replica.era.is_open() {
-                    replica.route.time(now, entry.sequence, entry.floor);
-                    let _: Verdict = replica.route.committed(entry.sequence, entry.floor);
+                    replica.route.time(now, entry.sequence, entry.min_pending);
+                    let _: Verdict = replica.route.committed(entry.sequence, entry.min_pending);
                 }
             }
             let is_answered = replica.engine.is_answered(&entry);
             effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
         }
         effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
-        replica.hold_reads_at_seal(&mut output.reads);
+        replica.hold_reads_at_stop(&mut output.reads);
         for read in output.reads.drain(..) {
             replica.read_granted(now, read.id, read.slot);
         }
@@ -960,13 +969,13 @@ impl<E: Lead> Shard<E> {
     ) {
         let (me, members) = (self.options.me, self.members(group));
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.engine.vouch(batch);
+        replica.engine.sign_batch(batch);
         if !replica.rebroadcasts() {
             return;
         }
         if to != me {
             self.outbox.enter(group);
-            replica.step(now, Input::Heard { from: me, batch: batch.clone() }, &mut self.outbox);
+            replica.step(now, Input::Request { from: me, batch: batch.clone() }, &mut self.outbox);
         }
         if 1 < attempt {
             for other in members.iter().filter(|other| ![me, to].contains(other)) {

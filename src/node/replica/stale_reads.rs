@@ -110,19 +110,19 @@ impl StaleReads {
     ) {
         // A request that nothing has followed may have been lost in a partition that has since healed.
         let is_stalled = self.requests.front().zip(self.requests.back()).is_some_and(|(oldest, newest)| {
-            self.patience() <= now.since(oldest.asked) && now.since(newest.asked) < self.options.wait
+            self.strict_timeout() <= now.since(oldest.asked) && now.since(newest.asked) < self.options.wait
         });
         self.submit(now, id, body, Some(bound));
         let read = self.waiting.back_mut().expect("it was just added");
         (read.after_round, read.is_strict) = (Some(self.asked_round), true);
-        if is_stalled || !may_read || self.options.demands_max < self.waiting.len() {
+        if is_stalled || !may_read || self.options.pending_max < self.waiting.len() {
             // The earlier reads fall back too, or this one would overtake them.
             self.waiting.iter_mut().for_each(|read| read.is_strict = false);
             self.wants_refresh = true;
         }
     }
     /// How long a degrading read waits for a linearizable index.
-    fn patience(&self) -> Duration {
+    fn strict_timeout(&self) -> Duration {
         self.options.wait / 2
     }
     /// When the newest index that is committed here was requested.
@@ -255,11 +255,11 @@ impl StaleReads {
         let (mut kept, mut has_degraded) = (0, false);
         for _ in 0..self.waiting.len() {
             let mut read = self.waiting.pop_front().expect("it was counted");
-            read.is_strict &= now.since(read.submitted) < self.patience();
+            read.is_strict &= now.since(read.submitted) < self.strict_timeout();
             if let Some(slot) = self.slot_for(&read) {
                 has_degraded |= read.after_round.is_some() && !self.is_linearizable(&read);
                 serve(read.id, slot, read.body);
-            } else if self.options.wait <= now.since(read.submitted) || self.options.demands_max <= kept {
+            } else if self.options.wait <= now.since(read.submitted) || self.options.pending_max <= kept {
                 failed.push(read.failure());
             } else {
                 kept += 1;
@@ -280,7 +280,7 @@ impl StaleReads {
     pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let fails_at = self.waiting.front()?.submitted.after(self.options.wait);
         let strict = self.waiting.iter().find(|read| read.is_strict);
-        let falls_back_at = strict.map(|read| read.submitted.after(self.patience()));
+        let falls_back_at = strict.map(|read| read.submitted.after(self.strict_timeout()));
         [Some(fails_at), falls_back_at, self.next_request_at().filter(|_| may_read)]
             .into_iter()
             .flatten()
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn local_reads_wait_until_a_restarted_replica_has_committed_its_log() {
-        let mut reads = StaleReads::new(Options { demands_max: 1, ..Options::default() }, Slot(9));
+        let mut reads = StaleReads::new(Options { pending_max: 1, ..Options::default() }, Slot(9));
         [1, 2].into_iter().for_each(|id| reads.submit(at(0), id, Bytes::new(), None));
         assert!(!reads.needs_clock());
         assert_eq!(serve(&mut reads, 0, 4), (vec![], vec![(2, Failure::Recovering)]));

@@ -2,7 +2,7 @@
 //!
 //! A replica that leaves stops helping others to reach the seal, and one that has not reached it starts the next era without a state. So
 //! none may leave before a quorum can get the sealed state from their own disks, and once one has left, all must. That is Bracha's
-//! reliable broadcast ("Asynchronous Byzantine Agreement Protocols", 1987), in which [`Stage::Sealed`] is the echo.
+//! reliable broadcast ("Asynchronous Byzantine Agreement Protocols", 1987), in which [`Stage::Stopped`] is the echo.
 //!
 //! A replica logs that it is ready before it says so. Otherwise one could leave on the word of a member that then restarts, and of another
 //! that is lost, and the rest would be too few either to follow it or to reach the seal.
@@ -19,7 +19,7 @@ pub(super) enum Stage {
     /// It runs the previous era.
     Open,
     /// It has the sealed state, and would reach it again after a restart.
-    Sealed,
+    Stopped,
     /// It knows that a quorum has.
     Ready,
     /// It runs the era.
@@ -27,7 +27,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    const ALL: [Stage; 4] = [Stage::Open, Stage::Sealed, Stage::Ready, Stage::Entered];
+    const ALL: [Stage; 4] = [Stage::Open, Stage::Stopped, Stage::Ready, Stage::Entered];
 
     /// The message to the other members: era u32, little endian · stage u8.
     pub fn encode(self, era: u32) -> Body {
@@ -76,10 +76,10 @@ impl Agreement {
 
     /// This replica's stage, after all reports so far. `log_ready` makes [`Stage::Ready`] durable, and returns whether it is.
     pub fn advance(&mut self, now: Instant, linked: NodeSet, log_ready: impl FnOnce() -> bool) -> Stage {
-        let sealed = self.at(Stage::Sealed);
-        let has_waited = self.quorum <= sealed.len() && {
+        let stopped = self.at(Stage::Stopped);
+        let has_waited = self.quorum <= stopped.len() && {
             let since = *self.quorum_at.get_or_insert(now);
-            let is_missed = |node| !sealed.contains(node) && (node == self.me || linked.contains(node));
+            let is_missed = |node| !stopped.contains(node) && (node == self.me || linked.contains(node));
             self.grace <= now.since(since) || !self.members.iter().any(is_missed)
         };
         // Without Byzantine members, the one that has left is enough to make all others follow.
@@ -114,17 +114,20 @@ mod tests {
 
     #[test]
     fn one_byzantine_member_and_a_stranger_move_nobody() {
-        let mut agreement = after(&[(1, Stage::Sealed), (2, Stage::Entered), (9, Stage::Entered)]);
-        assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default(), || true), Stage::Sealed);
+        let mut agreement = after(&[(1, Stage::Stopped), (2, Stage::Entered), (9, Stage::Entered)]);
+        assert_eq!(
+            agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default(), || true),
+            Stage::Stopped
+        );
         assert!(!agreement.may_leave());
     }
 
     #[test]
     fn a_quorum_waits_for_a_linked_member_but_not_for_long() {
-        let sealed = [1, 2, 3].map(|node| (node, Stage::Sealed));
-        assert_eq!(after(&sealed).advance(Instant::ZERO, NodeSet(0b01100), || true), Stage::Ready);
-        let mut agreement = after(&sealed);
-        assert_eq!(agreement.advance(Instant::ZERO, FOUR, || true), Stage::Sealed);
+        let stopped = [1, 2, 3].map(|node| (node, Stage::Stopped));
+        assert_eq!(after(&stopped).advance(Instant::ZERO, NodeSet(0b01100), || true), Stage::Ready);
+        let mut agreement = after(&stopped);
+        assert_eq!(agreement.advance(Instant::ZERO, FOUR, || true), Stage::Stopped);
         assert_eq!(agreement.advance(Instant::ZERO.after(GRACE), FOUR, || true), Stage::Ready);
         assert!(!agreement.may_leave(), "the others may never learn of the quorum");
     }
@@ -138,10 +141,10 @@ mod tests {
 
     #[test]
     fn a_replica_neither_reports_nor_counts_its_readiness_before_that_is_durable() {
-        let mut agreement = after(&[(1, Stage::Sealed), (2, Stage::Ready), (3, Stage::Ready)]);
+        let mut agreement = after(&[(1, Stage::Stopped), (2, Stage::Ready), (3, Stage::Ready)]);
         assert_eq!(
             (agreement.advance(Instant::ZERO, FOUR, || false), agreement.may_leave()),
-            (Stage::Sealed, false)
+            (Stage::Stopped, false)
         );
         assert_eq!(
             (agreement.advance(Instant::ZERO, FOUR, || true), agreement.may_leave()),

@@ -44,7 +44,7 @@ impl Core {
         bodies: &mut Vec<MissingBody>,
     ) -> Result<bool, String> {
         while !bodies.is_empty() {
-            let count = DIGESTS_MAX.min(self.piece_bytes() / size_of::<Digest>()).max(1);
+            let count = DIGESTS_MAX.min(self.chunk_bytes() / size_of::<Digest>()).max(1);
             let (mut wanted, mut outcome) = (bodies.split_off(bodies.len().saturating_sub(count)), Ok(()));
             for peer in self.peers_of(group) {
                 if !wanted.is_empty() && outcome.is_ok() {
@@ -96,8 +96,8 @@ impl Core {
         while body.len() < missing.len as usize {
             let request = [&(body.len() as u64).to_le_bytes()[..], &missing.digest.0].concat();
             match self.request(group, peer, BODY_REQUEST, &request).await? {
-                piece if piece.is_empty() => break,
-                piece => body.extend_from_slice(&piece),
+                chunk if chunk.is_empty() => break,
+                chunk => body.extend_from_slice(&chunk),
             }
         }
         Some(body)
@@ -139,6 +139,6 @@ impl Core {
         let body = env::unblock_apart(read).await.ok()?.unwrap_or_default();
         self.read_pace.spend(body.len()).await;
         let rest = body.get(offset as usize..).unwrap_or_default();
-        Some(rest[..rest.len().min(self.piece_bytes())].to_vec())
+        Some(rest[..rest.len().min(self.chunk_bytes())].to_vec())
     }
 }

@@ -134,10 +134,10 @@ impl Core {
         // A store with stubs decides itself that its next checkpoint is full.
         if let Some(newest) = self.newest(group.id).filter(|it| it.parts.iter().any(|part| part.slot < from))
         {
-            newest.baseline.borrow_mut().take_if(|baseline| !baseline.is_checkpoint());
+            newest.baseline.borrow_mut().take_if(|baseline| !baseline.uses_stubs());
         }
         let oldest =
-            self.shelves.borrow().get(&group.id).map(|shelf| shelf.oldest_file()).unwrap_or_default();
+            self.snapshot_sets.borrow().get(&group.id).map(|set| set.oldest_file()).unwrap_or_default();
         if from <= oldest && self.export_slot(group.id).is_none_or(|export| from <= export) {
             steps.saved.set(number);
         }

@@ -4,8 +4,8 @@
 //! Where another state is wanted before this one is whole, or the node ends, the file is left for the next one to copy from, like the own
 //! snapshot. It goes once that has been done, or when a snapshot is durable, or when the disk has refused something.
 
-use super::retention::Piece;
-use super::source::{PIECE_BYTES_MAX, Volume};
+use super::retention::FetchedChunk;
+use super::source::{CHUNK_BYTES_MAX, Volume};
 use super::writer::Writer;
 use super::{Core, open};
 use crate::snapshot_files::{GATHERED, left_path};
@@ -13,7 +13,7 @@ use crate::sync::env;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GroupId, Slot};
 use quorate_core::wire::hop::{Certified, Kept, SnapshotId};
-use quorate_store::keyspace::transfer::{Gathering, Next, Then, Took};
+use quorate_store::keyspace::transfer::{ChunkOutcome, Gathering, Next, ResponseState};
 use quorate_store::snapshot::ranges::Index;
 use std::rc::Rc;
 
@@ -47,18 +47,18 @@ impl Core {
         let Some(known) = gathered.as_mut() else { return };
         self.counts.of(id.group, |tally| tally.ranges_fetched_bytes += body.len() as u64);
         match known.gathering.take(offset, total, body, &certified.ranges) {
-            Took::Nothing | Took::Part => {}
-            Took::Again(next) => self.ask_again(id, next).await,
-            Took::Poisoned(why) => self.poisoned(id, &why).await,
-            Took::Outlined(head) => {
-                let begun = self.begin_file(known, &head).await;
+            ChunkOutcome::Nothing | ChunkOutcome::Part => {}
+            ChunkOutcome::Again(next) => self.ask_again(id, next).await,
+            ChunkOutcome::Poisoned(why) => self.poisoned(id, &why).await,
+            ChunkOutcome::Manifest(preamble) => {
+                let begun = self.begin_file(known, &preamble).await;
                 self.go_on(begun, gathered).await;
             }
-            Took::Ranges(bytes, then) => {
+            ChunkOutcome::Ranges(bytes, then) => {
                 let written = self.write_ranges(known, &bytes).await;
                 match (written, then) {
-                    (Ok(()), Then::Part) => {}
-                    (Ok(()), Then::Poisoned(why)) => self.poisoned(id, why).await,
+                    (Ok(()), ResponseState::Part) => {}
+                    (Ok(()), ResponseState::Poisoned(why)) => self.poisoned(id, why).await,
                     (written, _) => self.go_on(written, gathered).await,
                 }
             }
@@ -77,13 +77,13 @@ impl Core {
     }
 
     /// Begins the file, with all that the own newest snapshot has, and what has come before of another state.
-    async fn begin_file(&self, known: &mut Gathered, head: &[u8]) -> Result<(), String> {
+    async fn begin_file(&self, known: &mut Gathered, preamble: &[u8]) -> Result<(), String> {
         let id = known.id;
         let created = Writer::create(&self.options.directory, id, GATHERED, None).await;
         known.writer = Some(created.map_err(|error| error.to_string())?);
-        self.write_ranges(known, head).await?;
+        self.write_ranges(known, preamble).await?;
         let newest =
-            self.shelves.borrow_mut().get_mut(&id.group).and_then(|shelf| shelf.ask(None, env::now()));
+            self.snapshot_sets.borrow_mut().get_mut(&id.group).and_then(|set| set.ask(None, env::now()));
         if let Some(volume) = newest {
             match volume.index(&self.read_pace).await {
                 Ok(index) => self.copy_had(known, &volume, &index).await?,
@@ -193,17 +193,17 @@ impl Core {
         ranges: &[u8],
         offset: u64,
         bytes: usize,
-    ) -> Piece {
+    ) -> FetchedChunk {
         if self.is_fenced(group) {
             return None;
         }
-        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(Some(slot), env::now())?;
-        self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
+        let volume = self.snapshot_sets.borrow_mut().get_mut(&group)?.ask(Some(slot), env::now())?;
+        self.read_pace.spend(bytes.min(CHUNK_BYTES_MAX)).await;
         match volume.answer(&self.read_pace, ranges, offset, bytes).await {
             Ok(answer) => {
-                let (total, piece) = answer?;
-                self.counts.of(group, |tally| tally.shipped_bytes += piece.len() as u64);
-                Some((volume.id, total, offset, Body::new(piece)))
+                let (total, chunk) = answer?;
+                self.counts.of(group, |tally| tally.shipped_bytes += chunk.len() as u64);
+                Some((volume.id, total, offset, Body::new(chunk)))
             }
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);

@@ -21,7 +21,7 @@ fn put(store: &mut Store, keys: impl Iterator<Item = usize>, value: u8) {
         let body = Body::new(body.into());
         let kind = EntryKind::Batch;
         let entry =
-            Entry { slot, stamp: Stamp(5), kind, origin, sequence, floor: 1, body, ..Entry::default() };
+            Entry { slot, stamp: Stamp(5), kind, origin, sequence, min_pending: 1, body, ..Entry::default() };
         store.apply(&entry, None);
     }
 }
@@ -40,22 +40,22 @@ fn keep(plane: &mut Plane, store: &mut Store) -> SnapshotId {
     id
 }
 
-/// What a core would do: asks `source` for what `taker` wants, until that has something else to say. `lie` may change an answer.
+/// What a core would do: asks `source` for what `taker` wants, until that has something else to say. `corrupt` may change an answer.
 fn transfer(
     (source, taker): (&mut Plane, &mut Plane),
     (id, digest): (SnapshotId, Digest),
-    lie: impl Fn(&Body, &mut Vec<u8>),
+    corrupt: impl Fn(&Body, &mut Vec<u8>),
 ) -> (Kept, usize) {
     let (mut ranges, mut travelled) = (Body::EMPTY, 0);
     loop {
         let (job, group, slot, bytes) = (JobId(5), GROUP_ONE, id.slot, 1 << 20);
         source.replica(Keep::FetchRange { job, group, slot, ranges: ranges.clone(), offset: 0, bytes });
-        let Kept::Fetched { piece: Some((its, total, 0, body)), .. } = source.kept() else {
+        let Kept::Fetched { chunk: Some((its, total, 0, body)), .. } = source.kept() else {
             panic!("it has this snapshot")
         };
         assert_eq!((its, total), (id, body.len() as u64), "one piece is enough here");
         let mut answer = body.bytes().to_vec();
-        lie(&ranges, &mut answer);
+        corrupt(&ranges, &mut answer);
         travelled += answer.len();
         let certified = Certified { digest, ranges };
         let body = Body::new(answer.into());
@@ -73,7 +73,7 @@ fn begin((source, taker): (&mut Plane, &mut Plane), (id, digest): (SnapshotId, D
     for bytes in [1 << 20, first] {
         let (job, group, slot) = (JobId(5), GROUP_ONE, id.slot);
         source.replica(Keep::FetchRange { job, group, slot, ranges: ranges.clone(), offset: 0, bytes });
-        let Kept::Fetched { piece: Some((_, total, _, body)), .. } = source.kept() else {
+        let Kept::Fetched { chunk: Some((_, total, _, body)), .. } = source.kept() else {
             panic!("it is there")
         };
         let certified = Certified { digest, ranges: ranges.clone() };
@@ -86,7 +86,7 @@ fn begin((source, taker): (&mut Plane, &mut Plane), (id, digest): (SnapshotId, D
     // What it is asked now it answers after it has taken all that.
     let (job, group, slot) = (JobId(5), GROUP_ONE, id.slot);
     taker.replica(Keep::FetchRange { job, group, slot, ranges, offset: 0, bytes: 1 });
-    assert_eq!(taker.kept(), Kept::Fetched { job, group, piece: None });
+    assert_eq!(taker.kept(), Kept::Fetched { job, group, chunk: None });
 }
 
 #[test]
@@ -135,12 +135,12 @@ fn poisoned_state_transfer_by_ranges_goes_on_with_another_source_where_it_stood(
     let id = keep(&mut source, &mut store);
     let digest = store.digest();
 
-    let outline = |ranges: &Body, answer: &mut Vec<u8>| {
+    let manifest = |ranges: &Body, answer: &mut Vec<u8>| {
         if ranges.is_empty() {
             answer[50] ^= 1;
         }
     };
-    let (kept, _) = transfer((&mut source, &mut taker), (id, digest), outline);
+    let (kept, _) = transfer((&mut source, &mut taker), (id, digest), manifest);
     assert_eq!(kept, Kept::Poisoned { id });
     let last = |ranges: &Body, answer: &mut Vec<u8>| {
         if let Some(byte) = answer.last_mut().filter(|_| !ranges.is_empty()) {
@@ -173,7 +173,7 @@ fn ranges_of_a_snapshot_that_is_not_there_or_has_none_such_are_not_made_up() {
     for (slot, ranges) in [(id.slot, wanted), (id.slot.next(), Body::EMPTY)] {
         let (job, group) = (JobId(1), GROUP_ONE);
         plane.replica(Keep::FetchRange { job, group, slot, ranges, offset: 0, bytes: 100 });
-        assert_eq!(plane.kept(), Kept::Fetched { job, group, piece: None });
+        assert_eq!(plane.kept(), Kept::Fetched { job, group, chunk: None });
     }
     plane.stop();
 }

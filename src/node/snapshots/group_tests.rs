@@ -1,6 +1,6 @@
 //! The snapshot manager with the groups of a shard.
 
-use super::tests::{Plane, id, names, plane_of_groups, sealed};
+use super::tests::{Plane, checksummed, id, names, plane_of_groups};
 use super::*;
 use crate::apply::group_tests::{directory, drop_class};
 use quorate_core::base::JobId;
@@ -23,7 +23,7 @@ fn open_files(directory: &Path) -> usize {
 impl Plane {
     /// Writes the snapshots interleaved, and waits until all are durable.
     fn snapshots(&mut self, ids: &[SnapshotId]) {
-        let content = |id: &SnapshotId| Bytes::from(sealed(100, u64::from(id.group.0) * id.slot.0));
+        let content = |id: &SnapshotId| Bytes::from(checksummed(100, u64::from(id.group.0) * id.slot.0));
         let steps: [&dyn Fn(&SnapshotId) -> Keep; 3] =
             [&|id| Keep::Begin(*id), &|id| Keep::Chunk(content(id).slice(..50)), &|id| {
                 Keep::Chunk(content(id).slice(50..))
@@ -41,12 +41,12 @@ impl Plane {
     }
     fn fetch_of(&mut self, group: GroupId, slot: Option<Slot>) -> Option<Bytes> {
         self.replica(Keep::Fetch { job: JobId(1), group, slot, offset: 0, bytes: 1000 });
-        let Kept::Fetched { piece, .. } = self.kept() else { panic!("a chunk was requested") };
-        piece.map(|(.., body)| body.bytes().clone())
+        let Kept::Fetched { chunk, .. } = self.kept() else { panic!("a chunk was requested") };
+        chunk.map(|(.., body)| body.bytes().clone())
     }
     fn send(&mut self, id: SnapshotId, content: &[u8], part: std::ops::Range<usize>) {
         let (offset, total) = (part.start as u64, content.len() as u64);
-        self.replica(Keep::Piece { id, offset, total, body: Body::new(content[part].to_vec().into()) });
+        self.replica(Keep::PeerChunk { id, offset, total, body: Body::new(content[part].to_vec().into()) });
     }
 }
 
@@ -59,7 +59,7 @@ fn interleaved_snapshots_follow_the_settings_of_their_group_and_go_with_it() {
     assert_eq!(names(scratch.path()), ["snapshot-2-9.qs", "snapshot-3-5.qs", "snapshot-3-9.qs"]);
     assert_eq!(
         plane.fetch_of(GroupId(2), Some(Slot(5))),
-        Some(sealed(100, 10).into()),
+        Some(checksummed(100, 10).into()),
         "a follower was reading it"
     );
 
@@ -89,7 +89,7 @@ fn idle_groups_and_stalled_transfers_keep_few_files_open() {
     GROUPS.for_each(|group| plane.snapshots(&[of(group, 1)]));
     assert_eq!(open_files(scratch.path()), 0);
 
-    let content = |group: u32| sealed(1000, group.into());
+    let content = |group: u32| checksummed(1000, group.into());
     GROUPS.for_each(|group| plane.send(of(group, 7), &content(group), 0..500));
     for group in GROUPS {
         plane.replica(Keep::Fetch {
@@ -121,7 +121,7 @@ fn a_flood_of_requests_in_one_group_does_not_delay_another() {
         |group| Keep::Fetch { job: JobId(1), group: GroupId(group), slot: None, offset: 0, bytes: 1 << 20 };
     (0..inbox::QUEUED_MAX).for_each(|_| plane.replica(fetch(2)));
     plane.replica(fetch(3));
-    let is_other = |kept: Kept| matches!(kept, Kept::Fetched { group: GroupId(3), piece: Some(_), .. });
+    let is_other = |kept: Kept| matches!(kept, Kept::Fetched { group: GroupId(3), chunk: Some(_), .. });
     let position = std::iter::repeat_with(|| plane.kept()).position(is_other);
     assert!(position < Some(10), "{position:?}");
     plane.stop();

@@ -54,9 +54,9 @@ pub(super) struct Inboxes {
 
 fn chunk_bytes(request: &Keep) -> usize {
     match request {
-        Keep::Piece { body, .. } | Keep::Range { body, .. } | Keep::Report(Report::Received { body, .. }) => {
-            body.len()
-        }
+        Keep::PeerChunk { body, .. }
+        | Keep::Range { body, .. }
+        | Keep::Report(Report::Received { body, .. }) => body.len(),
         _ => 0,
     }
 }
@@ -128,15 +128,15 @@ impl Core {
 
     async fn sort(self: &Rc<Self>, selected: GroupId, request: Keep) {
         let group = match request {
-            Keep::Piece { id, .. } | Keep::Range { id, .. } => id.group,
+            Keep::PeerChunk { id, .. } | Keep::Range { id, .. } => id.group,
             Keep::Fetch { group, .. } | Keep::FetchRange { group, .. } | Keep::Drop(group) => group,
             _ => selected,
         };
         if self.inboxes.is_full(group, chunk_bytes(&request)) {
             match request {
-                Keep::Piece { .. } | Keep::Range { .. } | Keep::Report(_) => return,
+                Keep::PeerChunk { .. } | Keep::Range { .. } | Keep::Report(_) => return,
                 Keep::Fetch { job, .. } | Keep::FetchRange { job, .. } => {
-                    return self.tell(Kept::Fetched { job, group, piece: None }).await;
+                    return self.tell(Kept::Fetched { job, group, chunk: None }).await;
                 }
                 // A group has one drop, and one proof per member and kind.
                 _ => {}
@@ -171,20 +171,20 @@ impl Core {
             Keep::Group(_) | Keep::Begin(_) | Keep::Export(_) | Keep::Chunk(_) | Keep::End => {
                 unreachable!("only the store sends snapshots")
             }
-            Keep::Piece { .. } | Keep::Range { .. } if self.is_dropped(group) => {}
-            Keep::Piece { id, offset, total, body } => {
-                self.piece(id, offset, total, &body, &mut transfers.staged).await;
+            Keep::PeerChunk { .. } | Keep::Range { .. } if self.is_dropped(group) => {}
+            Keep::PeerChunk { id, offset, total, body } => {
+                self.stage_chunk(id, offset, total, &body, &mut transfers.staged).await;
             }
             Keep::Range { id, offset, total, body, certified } => {
                 self.range(id, (offset, total, body.bytes()), &certified, &mut transfers.gathered).await;
             }
             Keep::FetchRange { job, slot, ranges, offset, bytes, .. } => {
-                let piece = self.fetch_range(group, slot, ranges.bytes(), offset, bytes).await;
-                self.tell(Kept::Fetched { job, group, piece }).await;
+                let chunk = self.fetch_range(group, slot, ranges.bytes(), offset, bytes).await;
+                self.tell(Kept::Fetched { job, group, chunk }).await;
             }
             Keep::Fetch { job, slot, offset, bytes, .. } => {
-                let piece = self.fetch(group, slot, offset, bytes).await;
-                self.tell(Kept::Fetched { job, group, piece }).await;
+                let chunk = self.fetch(group, slot, offset, bytes).await;
+                self.tell(Kept::Fetched { job, group, chunk }).await;
             }
             Keep::Proof { accused, kind, proof } => self.proof(group, accused, kind, proof.bytes()).await,
             Keep::Report(report) => self.report(group, report).await,

@@ -10,7 +10,7 @@ use crate::events::Event;
 use crate::sync::env;
 use glommio::sync::Semaphore;
 use quorate_core::base::{Body, GroupId, SortedMap};
-use quorate_core::wire::hop::{Kept, Load, SnapshotId, StateHead};
+use quorate_core::wire::hop::{Kept, Load, SnapshotId, SnapshotMeta};
 use quorate_store::snapshot::inspect::Inspection;
 use std::cell::RefCell;
 use std::io;
@@ -97,7 +97,7 @@ pub(super) struct Staged {
 
 impl Core {
     /// Takes a piece. The first starts anew; others must join the previous one.
-    pub(super) async fn piece(
+    pub(super) async fn stage_chunk(
         self: &Rc<Self>,
         id: SnapshotId,
         offset: u64,
@@ -196,7 +196,7 @@ impl Core {
     /// brought to the store again. If it still cannot be read it counts no more, so that the leader's takes its place.
     pub(super) fn load_again(self: &Rc<Self>, sent: SnapshotId) {
         let newest =
-            self.shelves.borrow_mut().get_mut(&sent.group).and_then(|shelf| shelf.ask(None, env::now()));
+            self.snapshot_sets.borrow_mut().get_mut(&sent.group).and_then(|set| set.ask(None, env::now()));
         let Some(volume) = newest.filter(|_| self.installs.count(sent.group) == 0) else { return };
         self.spawn(sent, move |core| async move {
             let brought = core.bring(&volume).await;
@@ -284,11 +284,11 @@ impl Core {
     /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
     /// counts only with its end.
     async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
-        let head = self.load(Load::Begin(volume.id), volume).await?;
+        let meta = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
         self.succeeded(id.group, Event::SnapshotInstalled { slot: id.slot.0, bytes });
-        self.tell(Kept::Installed { id, bytes, head }).await;
+        self.tell(Kept::Installed { id, bytes, meta }).await;
         Ok(())
     }
 
@@ -309,23 +309,23 @@ impl Core {
     }
 
     /// Streams a snapshot to the store, after the message `begin`. Gives back what the core must know of it.
-    pub(super) async fn load(&self, begin: Load, volume: &Volume) -> io::Result<StateHead> {
+    pub(super) async fn load(&self, begin: Load, volume: &Volume) -> io::Result<SnapshotMeta> {
         self.hand_over(volume.id.group, begin).await;
         // Only what stands before the buckets is looked at; the store judges the whole.
-        let (mut offset, mut begun, mut head) = (0, Some(Inspection::of_any()), StateHead::default());
+        let (mut offset, mut begun, mut meta) = (0, Some(Inspection::of_any()), SnapshotMeta::default());
         while offset < volume.len().await? {
             self.read_pace.spend(CHUNK_BYTES).await;
-            let bytes = volume.piece(offset, CHUNK_BYTES).await?;
+            let bytes = volume.read_chunk(offset, CHUNK_BYTES).await?;
             if let Some(reading) = begun.as_mut().filter(|begun| begun.header().is_none()) {
                 let is_readable = reading.feed(&bytes).is_ok();
-                head = reading.state_head();
+                meta = reading.snapshot_meta();
                 begun = begun.filter(|_| is_readable);
             }
             offset += bytes.len() as u64;
             self.hand_over(volume.id.group, Load::Chunk(bytes)).await;
         }
         self.hand_over(volume.id.group, Load::End).await;
-        Ok(head)
+        Ok(meta)
     }
 
     pub(super) async fn hand_over(&self, group: GroupId, load: Load) {
@@ -343,7 +343,7 @@ impl Core {
 
     fn push(&self, group: GroupId, load: Load) -> Result<(), Load> {
         let mut ring = self.to_store.borrow_mut();
-        if CHUNKS_AHEAD_MAX <= ring.capacity() - ring.room() {
+        if CHUNKS_AHEAD_MAX <= ring.capacity() - ring.space() {
             return Err(load);
         }
         let mut selection = self.loads_at.get();

@@ -1,7 +1,7 @@
 //! The keeper of snapshots: makes them durable, brings a leader's to the store, serves pieces of the newest to followers. It keeps
 //! proofs that replicas lie as well (`proofs`).
 //!
-//! [`Keeper`] lives on the service thread. The store and the replica hand it `hop::Keep` values over rings and ring its bell; it
+//! [`SnapshotManager`] lives on the service thread. The store and the replica hand it `hop::Keep` values over rings and ring its bell; it
 //! answers with `hop::Kept` and `hop::Load` over rings and rings the data plane's doorbell. It is slow on purpose (a rate limit)
 //! and never in anybody's way: a full ring makes the store pause its snapshot, not its work.
 //!
@@ -43,10 +43,10 @@ pub(crate) use counts::Counts;
 pub(crate) use rate_limit::Limits;
 
 use super::events::{Event, EventSink};
-use super::status::{Convicted, Status};
+use super::status::{ProvenFault, Status};
 use crate::groups::{Directory, Group};
 use crate::snapshot_files::{fences::Mark, proofs};
-use crate::status::snapshot_requests::KeeperBell;
+use crate::status::snapshot_requests::ManagerBell;
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
 use bytes::Bytes;
@@ -64,8 +64,8 @@ use quorate_runtime::io::driver::Doorbell;
 use quorate_store as store;
 use rate_limit::Pace;
 use requests::Waiters;
-use retention::{Piece, Replaced, Shelf};
-use source::{PIECE_BYTES_MAX, Readers, Volume};
+use retention::{FetchedChunk, Replaced, SnapshotSet};
+use source::{CHUNK_BYTES_MAX, Readers, Volume};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::path::PathBuf;
@@ -132,14 +132,14 @@ pub struct Ports {
 }
 
 /// The keeper, ready to be moved to the service thread.
-pub struct Keeper {
+pub struct SnapshotManager {
     options: Options,
     ports: Ports,
     newest: Vec<(SnapshotId, PathBuf)>,
     verify: Arc<dyn Verify>,
     status: Arc<Status>,
     events: EventSink,
-    bell: KeeperBell,
+    bell: ManagerBell,
     counts: Arc<Counts>,
     retry_pause: Duration,
     limits: Limits,
@@ -148,22 +148,22 @@ pub struct Keeper {
     fences: SortedMap<GroupId, Slot>,
 }
 
-impl Keeper {
+impl SnapshotManager {
     /// A keeper that `bell` wakes. `newest` are the snapshots that the node has started from, of a group the newest and before it, where it
     /// is kept, the one before; `files::sweep` has been called.
     pub fn new(
         options: Options,
         ports: Ports,
-        bell: KeeperBell,
+        bell: ManagerBell,
         newest: Vec<(SnapshotId, PathBuf)>,
         verify: Arc<dyn Verify>,
         status: Arc<Status>,
         events: EventSink,
-    ) -> Keeper {
+    ) -> SnapshotManager {
         let counts = Arc::new(Counts::default());
         let limits = Limits::new(options.write_bytes_per_second, options.read_bytes_per_second);
         let (retry_pause, directory) = (RETRY_PAUSE, None);
-        Keeper {
+        SnapshotManager {
             options,
             ports,
             newest,
@@ -183,29 +183,29 @@ impl Keeper {
     /// Serves the groups that `directory` places on `shard`. Their settings replace `Options::keep_previous` and `Verify::options`, and
     /// `limits` replace the rates in `Options`. Call it before the node serves, because it restores the fences of replicas.
     #[must_use]
-    pub(crate) fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> Keeper {
+    pub(crate) fn for_shard(self, directory: Directory, shard: u8, limits: Limits) -> SnapshotManager {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
         self.status.snapshots.register(shard, self.bell.clone());
-        self.status.snapshots.map.get_or_init(|| directory.routes().latest().fronts.shard_map().clone());
+        self.status.snapshots.map.get_or_init(|| directory.routes().latest().front_ends.shard_map().clone());
         // Recovery has just listed the directory, and has stopped the node if that failed.
         directory.storage().damage.summary().into_iter().for_each(|why| _ = self.status.damage.set(why));
         let mut fences = Mark::Fence.survey(&self.options.directory).unwrap_or_default();
         fences.retain(|group, _| directory.shard_of(*group) == shard);
         let groups = directory.latest();
         let fenced = fences.keys().filter_map(|group| groups.all.get(group)).filter(|group| group.is_member);
-        fenced.for_each(|group| group.told.repairing.set(1));
-        Keeper { counts, limits, directory: Some(directory), shard, fences, ..self }
+        fenced.for_each(|group| group.status.repairing.set(1));
+        SnapshotManager { counts, limits, directory: Some(directory), shard, fences, ..self }
     }
 
     /// Changes how long after a failure a leader's snapshot is asked for again.
     #[cfg(test)]
-    pub(crate) fn retry_after(mut self, pause: Duration) -> Keeper {
+    pub(crate) fn retry_after(mut self, pause: Duration) -> SnapshotManager {
         self.retry_pause = pause;
         self
     }
 
     /// What the data plane rings after it has put something into a ring.
-    pub(crate) fn bell(&self) -> KeeperBell {
+    pub(crate) fn bell(&self) -> ManagerBell {
         self.bell.clone()
     }
 
@@ -231,7 +231,7 @@ impl Keeper {
             readers: Rc::default(),
             waiters: Waiters::default(),
             comparisons: Comparisons::default(),
-            shelves: RefCell::default(),
+            snapshot_sets: RefCell::default(),
             scrubs: RefCell::default(),
             shipping: RefCell::default(),
             inboxes: Inboxes::new(),
@@ -277,7 +277,7 @@ struct Core {
     comparisons: Comparisons,
     write_pace: Arc<Pace>,
     read_pace: Arc<Pace>,
-    shelves: RefCell<SortedMap<GroupId, Shelf>>,
+    snapshot_sets: RefCell<SortedMap<GroupId, SnapshotSet>>,
     /// The groups whose shelf holds a replaced snapshot.
     shipping: RefCell<SortedSet<GroupId>>,
     scrubs: RefCell<scrub::Queue>,
@@ -321,20 +321,20 @@ impl Core {
         if let Err(error) = proofs::write(group, path, proof.clone()).await {
             self.disk_error(group, "storing evidence", &error);
         }
-        self.emit(group, Event::Convicted { peer: accused.0, kind: kind.into() });
+        self.emit(group, Event::ProvenFault { peer: accused.0, kind: kind.into() });
         if kind == FAULTY_REGION {
             let text = format!(
                 "there is proof that a node in the region of node {accused} is Byzantine; see `quorate ctl evidence`, and replace that region's nodes"
             );
             self.status.audit.alert("escalation", None, text);
         }
-        self.status.convict(group, Convicted { node: accused.0, kind: kind.into() }, proof.clone());
+        self.status.add_proof(group, ProvenFault { node: accused.0, kind: kind.into() }, proof.clone());
     }
 
     /// Deletes the snapshots of a dropped group. Its evidence stays, because that is about a node. The next start removes what fails here.
     async fn delete(&self, group: GroupId) {
         let (_turn, directory) = (self.publishing.acquire_permit(1).await, &self.options.directory);
-        let shelf = self.shelves.borrow_mut().remove(&group);
+        let set = self.snapshot_sets.borrow_mut().remove(&group);
         self.installs.forget(group);
         self.forget_comparisons(group);
         self.counts.retire(group);
@@ -345,7 +345,7 @@ impl Core {
             crate::snapshot_files::spare_path(directory, group),
             crate::snapshot_files::left_path(directory, group),
         ];
-        for path in shelf.iter().flat_map(Shelf::paths).chain(extras) {
+        for path in set.iter().flat_map(SnapshotSet::paths).chain(extras) {
             let removed = env::file::remove(path).await;
             if let Some(error) = removed.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 self.disk_error(group, "removing a snapshot of a dropped group", &error);
@@ -381,7 +381,7 @@ impl Core {
         if published.is_err()
             && let Some(name) = env::unblock(|| env::fs::exists(&name).then_some(name)).await
         {
-            self.shelves.borrow_mut().entry(group).or_default().abandon(name);
+            self.snapshot_sets.borrow_mut().entry(group).or_default().abandon(name);
         }
         let volume = published?;
         self.counts.of(group, |tally| tally.written_bytes += written);
@@ -393,17 +393,17 @@ impl Core {
 
     /// A piece for a follower. No piece when the snapshot is gone or cannot be read: the leader then begins with the newest. When that is
     /// the one that cannot be read, the store is asked for another, for the next may not be due for long.
-    async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> Piece {
+    async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> FetchedChunk {
         // A follower would take the divergence over, and the two could outvote a sound replica.
         if self.is_fenced(group) || (self.has_suspect_snapshots(group) && self.schedules_snapshots(group)) {
             return None;
         }
-        let volume = self.shelves.borrow_mut().get_mut(&group)?.ask(slot, env::now())?;
-        self.read_pace.spend(bytes.min(PIECE_BYTES_MAX)).await;
-        match async { Ok((volume.len().await?, volume.piece(offset, bytes).await?)) }.await {
-            Ok((total, piece)) => {
-                self.counts.of(group, |tally| tally.shipped_bytes += piece.len() as u64);
-                Some((volume.id, total, offset, Body::new(piece)))
+        let volume = self.snapshot_sets.borrow_mut().get_mut(&group)?.ask(slot, env::now())?;
+        self.read_pace.spend(bytes.min(CHUNK_BYTES_MAX)).await;
+        match async { Ok((volume.len().await?, volume.read_chunk(offset, bytes).await?)) }.await {
+            Ok((total, chunk)) => {
+                self.counts.of(group, |tally| tally.shipped_bytes += chunk.len() as u64);
+                Some((volume.id, total, offset, Body::new(chunk)))
             }
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);
@@ -422,7 +422,7 @@ impl Core {
             return false;
         }
         let was_newest =
-            self.shelves.borrow_mut().get_mut(&id.group).is_some_and(|shelf| shelf.lose(id.slot));
+            self.snapshot_sets.borrow_mut().get_mut(&id.group).is_some_and(|set| set.lose(id.slot));
         self.note_base(id.group);
         was_newest
     }
@@ -433,11 +433,11 @@ impl Core {
     }
 
     fn newest(&self, group: GroupId) -> Option<Rc<Volume>> {
-        self.shelves.borrow().get(&group)?.newest()
+        self.snapshot_sets.borrow().get(&group)?.newest()
     }
 
     fn newest_slot(&self, group: GroupId) -> Slot {
-        self.shelves.borrow().get(&group).map(Shelf::newest_slot).unwrap_or_default()
+        self.snapshot_sets.borrow().get(&group).map(SnapshotSet::newest_slot).unwrap_or_default()
     }
 
     /// Whether the group has a snapshot that is at least as new, or was dropped.
@@ -454,12 +454,13 @@ impl Core {
         let keep_previous =
             self.group(id.group).map_or(self.options.keep_previous, |group| group.keeps_previous_snapshot());
         let Replaced { in_use, files, reusable } = {
-            let (mut shelves, mut shipping) = (self.shelves.borrow_mut(), self.shipping.borrow_mut());
+            let (mut snapshot_sets, mut shipping) =
+                (self.snapshot_sets.borrow_mut(), self.shipping.borrow_mut());
             let may_ship =
                 shipping.len() < SHIPPING_GROUPS_MAX || shipping.contains(&id.group) || id.group == GROUP_ONE;
-            let shelf = shelves.entry(id.group).or_default();
-            let replaced = shelf.place(volume.clone(), keep_previous, may_ship, env::now());
-            shipping.extend(shelf.has_older().then_some(id.group));
+            let set = snapshot_sets.entry(id.group).or_default();
+            let replaced = set.place(volume.clone(), keep_previous, may_ship, env::now());
+            shipping.extend(set.has_older().then_some(id.group));
             replaced
         };
         self.counts.of(id.group, |tally| {
@@ -495,9 +496,9 @@ impl Core {
         let now = env::now();
         self.readers.close_idle(now);
         for group in self.shipping.take() {
-            if let Some(shelf) = self.shelves.borrow_mut().get_mut(&group) {
-                shelf.forget_idle(now);
-                self.shipping.borrow_mut().extend(shelf.has_older().then_some(group));
+            if let Some(set) = self.snapshot_sets.borrow_mut().get_mut(&group) {
+                set.forget_idle(now);
+                self.shipping.borrow_mut().extend(set.has_older().then_some(group));
             }
             self.note_retention(group);
         }

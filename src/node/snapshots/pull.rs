@@ -13,7 +13,7 @@ use super::Core;
 use super::bodies::{BODY_REQUEST, FIND_REQUEST};
 use super::discard::SIZE_REQUEST;
 use super::install::CHUNK_BYTES;
-use super::restore::{OFFERS_REQUEST, PIECE_REQUEST};
+use super::restore::{CHUNK_REQUEST, OFFERS_REQUEST};
 use super::source::Volume;
 use super::writer::Writer;
 use crate::sync::bell::Bell;
@@ -25,14 +25,14 @@ use quorate_core::wire::hop::{Kept, SnapshotId};
 use quorate_core::wire::members::Members;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_store::snapshot::inspect::Inspection;
-use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::snapshot::merge::uses_stubs;
 use quorate_store::values::{ValueDigest, Values};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 const REQUEST: u8 = 5;
-const REQUESTS: [u8; 6] = [REQUEST, FIND_REQUEST, BODY_REQUEST, OFFERS_REQUEST, PIECE_REQUEST, SIZE_REQUEST];
+const REQUESTS: [u8; 6] = [REQUEST, FIND_REQUEST, BODY_REQUEST, OFFERS_REQUEST, CHUNK_REQUEST, SIZE_REQUEST];
 /// The requests that one transfer has outstanding, and that a shard serves at a time.
 const WINDOW: usize = 8;
 const SERVED_MAX: usize = 16;
@@ -88,7 +88,7 @@ impl Core {
         let Some(values) = self.values() else { return Ok(0) };
         let (mut pull, total) =
             (Pull::new(self, values, own.id), own.len().await.map_err(|it| it.to_string())?);
-        pull.run(total, async |offset, len| own.piece(offset, len).await).await?;
+        pull.run(total, async |offset, len| own.read_chunk(offset, len).await).await?;
         Ok(pull.fetched.get())
     }
 
@@ -106,7 +106,7 @@ impl Core {
     pub(super) fn peers_of(&self, id: GroupId) -> Vec<NodeId> {
         let Some((directory, group)) = self.directory.as_ref().zip(self.group(id)) else { return Vec::new() };
         let all = if id == GROUP_ONE {
-            directory.roster().latest().membership.nodes()
+            directory.membership().latest().membership.nodes()
         } else {
             group.placement.positions()
         };
@@ -128,13 +128,13 @@ impl Core {
         self.send_to(group, peer, [&[tag][..], &number.to_le_bytes(), request].concat()).await;
         // The peer's rate limit may be as low as this node's.
         let rate = self.options.read_bytes_per_second;
-        let queued = ((SERVED_MAX * self.piece_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
+        let queued = ((SERVED_MAX * self.chunk_bytes()) as u64 * 1000).checked_div(rate).unwrap_or(0);
         env::timeout(TIMEOUT + Duration::from_millis(queued), response.bell.rung()).await;
         pulls.open.borrow_mut().remove(&(number, peer));
         response.bytes.take()
     }
 
-    pub(super) fn piece_bytes(&self) -> usize {
+    pub(super) fn chunk_bytes(&self) -> usize {
         self.directory.as_ref().map_or(CHUNK_BYTES, |directory| directory.config().raft.snapshot_piece_bytes)
     }
 
@@ -157,7 +157,7 @@ impl Core {
                         BODY_REQUEST => core.read_body(group, rest).await,
                         OFFERS_REQUEST => core.offers(group, rest).await,
                         SIZE_REQUEST => core.snapshot_size(group),
-                        _ => core.read_piece(group, rest).await,
+                        _ => core.read_chunk(group, rest).await,
                     };
                     if let Some(bytes) = response {
                         core.send_to(group, from, [&[RESPONSE][..], &request.to_le_bytes(), &bytes].concat())
@@ -179,9 +179,9 @@ impl Core {
 
     async fn read_values(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (slot, offset) = (Slot(request.try_get_u64_le().ok()?), request.try_get_u64_le().ok()?);
-        let (values, most) = (self.segments.as_ref()?.files.values.clone(), self.piece_bytes());
+        let (values, most) = (self.segments.as_ref()?.files.values.clone(), self.chunk_bytes());
         // That keeps the checkpoint, and so its values.
-        self.shelves.borrow_mut().get_mut(&group).and_then(|shelf| shelf.ask(Some(slot), env::now()));
+        self.snapshot_sets.borrow_mut().get_mut(&group).and_then(|set| set.ask(Some(slot), env::now()));
         self.export(group);
         let read = move || {
             let (mut out, mut skip) = (Vec::new(), offset as usize);
@@ -238,7 +238,7 @@ impl<'a> Pull<'a> {
         for offset in (0..total).step_by(CHUNK_BYTES) {
             let chunk = read(offset, CHUNK_BYTES.min((total - offset) as usize)).await;
             let chunk = chunk.map_err(|error| error.to_string())?;
-            if offset == 0 && !is_checkpoint(&chunk) {
+            if offset == 0 && !uses_stubs(&chunk) {
                 return Ok(());
             }
             inspection.feed(&chunk).map_err(|damage| damage.to_string())?;
@@ -267,10 +267,10 @@ impl<'a> Pull<'a> {
     /// The leader comes first, because its checkpoint is probably the one that was received.
     fn find_peers(&mut self, inspection: &Inspection) {
         let Some(group) = self.core.group(self.id.group).filter(|_| self.peers.is_empty()) else { return };
-        let members = Members::decode(inspection.state_head().members.bytes());
+        let members = Members::decode(inspection.snapshot_meta().members.bytes());
         let named =
             members.as_ref().and_then(Members::now).map(|(_, now)| now.nodes().without(now.witnesses));
-        let leader = NodeId(group.told.leader.get() as u8);
+        let leader = NodeId(group.status.leader.get() as u8);
         let all = NodeSet(named.unwrap_or(group.class.members).0 | group.class.members.0);
         let me = self.core.directory.as_ref().map(|directory| directory.config().node.id);
         let others = all.iter().filter(|node| *node != leader);
@@ -281,7 +281,7 @@ impl<'a> Pull<'a> {
     async fn fetch_all(&self, wanted: &[Wanted]) -> Result<(), String> {
         let rest = Cell::new(wanted);
         let next = || {
-            let (mut bytes, most) = (0, self.core.piece_bytes());
+            let (mut bytes, most) = (0, self.core.chunk_bytes());
             let fits = |(_, len): &&Wanted| {
                 bytes += *len as usize;
                 bytes <= most.max(*len as usize)

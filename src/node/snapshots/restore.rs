@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(super) const OFFERS_REQUEST: u8 = 8;
-pub(super) const PIECE_REQUEST: u8 = 9;
+pub(super) const CHUNK_REQUEST: u8 = 9;
 const OFFER_BYTES: usize = 64;
 /// What an eventual replica responds instead of offers.
 const HAS_STATE: u8 = 1;
@@ -164,7 +164,7 @@ impl Core {
             }
         }
         // Deltas that were based on a damaged file would be passed over at every start.
-        let kept = self.shelves.borrow().get(&group).map(|shelf| shelf.paths()).unwrap_or_default();
+        let kept = self.snapshot_sets.borrow().get(&group).map(|set| set.paths()).unwrap_or_default();
         for (_, path) in lack.unusable.iter().filter(|(_, path)| !kept.contains(path)) {
             let _ = env::file::remove(path.clone()).await;
         }
@@ -242,14 +242,14 @@ impl Core {
         let (Offer { id, len, digest }, io) = (*offer, |error: std::io::Error| error.to_string());
         let mut indexing = self.is_byzantine(id.group).then(Indexing::begin);
         while writer.len() < len {
-            let piece =
-                self.request(id.group, peer, PIECE_REQUEST, &numbers(&[id.slot.0, writer.len()])).await;
-            let piece = piece.filter(|it| !it.is_empty()).ok_or("it has stopped sending")?;
-            indexing.iter_mut().try_for_each(|it| it.feed(&piece)).map_err(|damage| damage.to_string())?;
-            writer.append(&piece, &self.write_pace).await.map_err(io)?;
+            let chunk =
+                self.request(id.group, peer, CHUNK_REQUEST, &numbers(&[id.slot.0, writer.len()])).await;
+            let chunk = chunk.filter(|it| !it.is_empty()).ok_or("it has stopped sending")?;
+            indexing.iter_mut().try_for_each(|it| it.feed(&chunk)).map_err(|damage| damage.to_string())?;
+            writer.append(&chunk, &self.write_pace).await.map_err(io)?;
         }
         if let Some(indexing) = indexing
-            && indexing.finish().map_err(|damage| damage.to_string())?.outline().digest() != digest
+            && indexing.finish().map_err(|damage| damage.to_string())?.manifest().digest() != digest
         {
             return Err("it does not have the certified digest".into());
         }
@@ -263,7 +263,7 @@ impl Core {
         let (from, mut out) = (Slot(request.try_get_u64_le().ok()?), Vec::new());
         if self.is_eventual(group) {
             let own = self.group(group)?;
-            let replication = self.directory.as_ref()?.routes().latest().fronts.replication(group)?;
+            let replication = self.directory.as_ref()?.routes().latest().front_ends.replication(group)?;
             let is_loaded = !self.is_suspended(group) && Slot::ZERO < replication.applied;
             let has_state = is_loaded && replication.service == Service::Local;
             return Some(Vec::from_iter(
@@ -271,12 +271,12 @@ impl Core {
             ));
         }
         let is_trusted = !self.is_fenced(group) && !self.has_suspect_snapshots(group);
-        let volumes = self.shelves.borrow().get(&group).map(|shelf| shelf.durable()).unwrap_or_default();
+        let volumes = self.snapshot_sets.borrow().get(&group).map(|set| set.durable()).unwrap_or_default();
         for volume in volumes.iter().filter(|volume| is_trusted && from <= volume.id.slot) {
             // The peer may wait for other offers, while this node takes a newer snapshot.
-            self.shelves.borrow_mut().get_mut(&group)?.ask(Some(volume.id.slot), env::now());
+            self.snapshot_sets.borrow_mut().get_mut(&group)?.ask(Some(volume.id.slot), env::now());
             let digest = match self.is_byzantine(group) {
-                true => volume.index(&self.read_pace).await.ok().map(|index| index.outline().digest()),
+                true => volume.index(&self.read_pace).await.ok().map(|index| index.manifest().digest()),
                 false => Some(Digest::default()),
             };
             let Some((digest, len)) = digest.zip(volume.len().await.ok()) else { continue };
@@ -289,16 +289,16 @@ impl Core {
             let own = self.group(group)?;
             match self.schedules_snapshots(group) && from.0 <= own.store.applied.get() {
                 true => self.hand_over(group, Load::Wanted).await,
-                false => own.usage.want_checkpoint(from, Slot(own.store.applied.get())),
+                false => own.usage.want_snapshot(from, Slot(own.store.applied.get())),
             }
         }
         Some(out)
     }
 
-    /// The response to `PIECE_REQUEST`.
-    pub(super) async fn read_piece(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
+    /// The response to `CHUNK_REQUEST`.
+    pub(super) async fn read_chunk(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (slot, offset) = (Slot(request.try_get_u64_le().ok()?), request.try_get_u64_le().ok()?);
-        let piece = self.fetch(group, Some(slot), offset, self.piece_bytes().min(CHUNK_BYTES)).await;
-        Some(piece.map_or(Vec::new(), |(.., body)| body.bytes().to_vec()))
+        let chunk = self.fetch(group, Some(slot), offset, self.chunk_bytes().min(CHUNK_BYTES)).await;
+        Some(chunk.map_or(Vec::new(), |(.., body)| body.bytes().to_vec()))
     }
 }

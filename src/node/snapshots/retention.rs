@@ -15,7 +15,7 @@ const OLDER_MAX: usize = 2;
 
 /// What is on the shelf of one group.
 #[derive(Default)]
-pub(super) struct Shelf {
+pub(super) struct SnapshotSet {
     newest: Option<Placed>,
     /// The one before, where the newest may be of no use to others yet. Its file keeps its name, so that a restart has it too.
     previous: Option<Placed>,
@@ -47,7 +47,7 @@ impl Placed {
     }
 }
 
-impl Shelf {
+impl SnapshotSet {
     pub(super) fn newest_slot(&self) -> Slot {
         self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
     }
@@ -152,4 +152,4 @@ impl Shelf {
 }
 
 /// A piece as the replica wants it.
-pub(super) type Piece = Option<(SnapshotId, u64, u64, Body)>;
+pub(super) type FetchedChunk = Option<(SnapshotId, u64, u64, Body)>;

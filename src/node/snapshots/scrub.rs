@@ -50,9 +50,9 @@ impl Core {
                 env::sleep(interval).await;
                 damage.log(core.shard).scrubs_asked.add(1);
                 core.wake_data_plane();
-                let groups = Vec::from_iter(core.shelves.borrow().keys().copied());
+                let groups = Vec::from_iter(core.snapshot_sets.borrow().keys().copied());
                 for group in groups {
-                    let volumes = core.shelves.borrow().get(&group).map(|shelf| shelf.durable());
+                    let volumes = core.snapshot_sets.borrow().get(&group).map(|set| set.durable());
                     for volume in volumes.unwrap_or_default() {
                         damage.scrubbed_bytes.add(volume.disk_bytes());
                         core.scrub_snapshot(volume, &pace).await;
@@ -193,7 +193,7 @@ impl Core {
 
     /// The group's newest snapshot that needs `part`.
     fn snapshot_with(&self, group: GroupId, part: &Part) -> Option<SnapshotId> {
-        let volumes = self.shelves.borrow().get(&group)?.durable();
+        let volumes = self.snapshot_sets.borrow().get(&group)?.durable();
         volumes.iter().find(|volume| volume.parts.contains(part)).map(|volume| volume.id)
     }
 

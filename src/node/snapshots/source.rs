@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// What is read at a time to find out where ranges lie.
 const INDEXED_BYTES: usize = 256 << 10;
 /// The maximum size of a snapshot chunk, in bytes.
-pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
+pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The packed snapshots that stay open between reads, and for how long. Each has a cache, and a descriptor for each file of its chain.
 const READERS_MAX: usize = 8;
 const READER_IDLE_MAX: Duration = Duration::from_secs(10);
@@ -231,7 +231,7 @@ impl Volume {
         let (mut indexing, mut offset, mut read) = (Indexing::begin(), 0, Ok(()));
         while offset < self.len().await? && read.is_ok() {
             pace.spend(INDEXED_BYTES).await;
-            let bytes = self.piece(offset, INDEXED_BYTES).await?;
+            let bytes = self.read_chunk(offset, INDEXED_BYTES).await?;
             offset += bytes.len() as u64;
             read = indexing.feed(&bytes);
         }
@@ -252,10 +252,10 @@ impl Volume {
             Form::Plain(file) => Some(self.open_plain(file).await?),
             Form::Packed(_) => None,
         };
-        let Some((total, segments)) = index.answer(ranges, offset, most.min(PIECE_BYTES_MAX)) else {
+        let Some((total, segments)) = index.answer(ranges, offset, most.min(CHUNK_BYTES_MAX)) else {
             return Ok(None);
         };
-        let mut body = BytesMut::with_capacity(most.min(PIECE_BYTES_MAX));
+        let mut body = BytesMut::with_capacity(most.min(CHUNK_BYTES_MAX));
         for segment in segments {
             match segment {
                 Segment::Bytes(bytes) => body.extend_from_slice(&bytes),
@@ -280,8 +280,8 @@ impl Volume {
     }
 
     /// At most `bytes` bytes from `offset`; none at and behind the end.
-    pub(super) async fn piece(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
-        let bytes = bytes.min(PIECE_BYTES_MAX) as u64;
+    pub(super) async fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
+        let bytes = bytes.min(CHUNK_BYTES_MAX) as u64;
         let want = self.len().await?.saturating_sub(offset).min(bytes) as usize;
         if want == 0 {
             return Ok(Bytes::new());

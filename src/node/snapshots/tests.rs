@@ -3,14 +3,14 @@
 use super::*;
 use crate::snapshot_files;
 use crate::snapshot_files::{path_of, survey};
-use crate::status::{Convicted, Facts};
+use crate::status::{Facts, ProvenFault};
 use crate::sync::bell::Bell;
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use glommio::{LocalExecutorBuilder, Placement};
 use quorate_core::base::ring::ring;
 use quorate_core::base::{Body, Digest, GROUP_ONE, JobId, Slot, Stamp, Term};
-use quorate_core::wire::hop::StateHead;
+use quorate_core::wire::hop::SnapshotMeta;
 use quorate_runtime::io::scratch::Scratch;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,33 +21,33 @@ pub(super) const OPTIONS: store::Options =
     store::Options { group: GROUP_ONE, key: store::HashKey([7; 16]), bucket_bits: 6 };
 
 /// Accepts bytes whose last 32 are the digest of those before.
-struct Sealed;
-struct SealedCheck(Vec<u8>);
+struct Checksummed;
+struct ChecksumCheck(Vec<u8>);
 
-impl Verify for Sealed {
+impl Verify for Checksummed {
     fn begin(&self, _: SnapshotId) -> Box<dyn Check> {
-        Box::new(SealedCheck(Vec::new()))
+        Box::new(ChecksumCheck(Vec::new()))
     }
     fn options(&self) -> store::Options {
         OPTIONS
     }
 }
-impl Check for SealedCheck {
+impl Check for ChecksumCheck {
     fn update(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.0.extend_from_slice(bytes);
         Ok(())
     }
     fn finish(self: Box<Self>) -> Result<(), String> {
-        let (content, seal) = self.0.split_last_chunk::<32>().ok_or("too short")?;
-        if Digest::of(content).0 == *seal { Ok(()) } else { Err("the seal is broken".to_string()) }
+        let (content, checksum) = self.0.split_last_chunk::<32>().ok_or("too short")?;
+        if Digest::of(content).0 == *checksum { Ok(()) } else { Err("the seal is broken".to_string()) }
     }
 }
 
-pub(super) fn sealed(bytes: usize, seed: u64) -> Vec<u8> {
+pub(super) fn checksummed(bytes: usize, seed: u64) -> Vec<u8> {
     let mut random = quorate_core::base::Prng::from_seed(seed);
     let mut content: Vec<u8> = (0..bytes).map(|_| random.next_u64() as u8).collect();
-    let seal = Digest::of(&content);
-    content.extend_from_slice(&seal.0);
+    let checksum = Digest::of(&content);
+    content.extend_from_slice(&checksum.0);
     content
 }
 
@@ -70,7 +70,7 @@ pub(super) struct Plane {
     kept: Consumer<Kept>,
     load: Consumer<Load>,
     loading: Vec<Load>,
-    bell: KeeperBell,
+    bell: ManagerBell,
     knocks: Receiver<()>,
     status: Arc<Status>,
     stop: Bell,
@@ -82,18 +82,20 @@ pub(super) fn plane(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>) -> Pla
 }
 
 fn plane_that(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>, keep_previous: bool) -> Plane {
-    plane_with(directory, newest, keep_previous, |keeper| keeper)
+    plane_with(directory, newest, keep_previous, |manager| manager)
 }
 
 pub(super) fn plane_of_groups(directory: &Path, groups: Directory, read_rate: u64) -> Plane {
-    plane_with(directory, Vec::new(), false, |keeper| keeper.for_shard(groups, 0, Limits::new(0, read_rate)))
+    plane_with(directory, Vec::new(), false, |manager| {
+        manager.for_shard(groups, 0, Limits::new(0, read_rate))
+    })
 }
 
 fn plane_with(
     directory: &Path,
     newest: Vec<(SnapshotId, PathBuf)>,
     keep_previous: bool,
-    configure: impl FnOnce(Keeper) -> Keeper,
+    configure: impl FnOnce(SnapshotManager) -> SnapshotManager,
 ) -> Plane {
     let (store, from_store) = ring(8);
     let (replica, from_replica) = ring(8);
@@ -112,14 +114,22 @@ fn plane_with(
     };
     let status = Arc::new(Status::new(1, Duration::from_secs(3600), Facts::default()));
     let (events, _) = EventSink::new();
-    let bell = KeeperBell::default();
-    let keeper = Keeper::new(options, ports, bell.clone(), newest, Arc::new(Sealed), status.clone(), events);
-    let keeper = configure(keeper).retry_after(Duration::ZERO);
+    let bell = ManagerBell::default();
+    let manager = SnapshotManager::new(
+        options,
+        ports,
+        bell.clone(),
+        newest,
+        Arc::new(Checksummed),
+        status.clone(),
+        events,
+    );
+    let manager = configure(manager).retry_after(Duration::ZERO);
     let stop = Bell::new();
     let until = stop.clone();
     let thread = std::thread::spawn(move || {
         let serve = async move {
-            crate::sync::env::detach(keeper.run());
+            crate::sync::env::detach(manager.run());
             until.rung().await;
         };
         match quorate_runtime::io::backend::is_epoll() {
@@ -136,7 +146,7 @@ fn plane_with(
 }
 
 impl Plane {
-    fn put(producer: &mut Producer<Keep>, bell: &KeeperBell, keep: Keep) {
+    fn put(producer: &mut Producer<Keep>, bell: &ManagerBell, keep: Keep) {
         let mut keep = keep;
         while let Err(back) = producer.push(keep) {
             keep = back;
@@ -218,19 +228,19 @@ impl Plane {
             std::thread::yield_now();
         }
     }
-    fn piece(&mut self, slot: u64, content: &[u8], offset: usize, bytes: usize) {
+    fn chunk(&mut self, slot: u64, content: &[u8], offset: usize, bytes: usize) {
         let end = content.len().min(offset + bytes);
         let body = Body::new(Bytes::copy_from_slice(&content[offset..end]));
         let total = content.len() as u64;
-        self.replica(Keep::Piece { id: id(slot), offset: offset as u64, total, body });
+        self.replica(Keep::PeerChunk { id: id(slot), offset: offset as u64, total, body });
     }
-    fn pieces(&mut self, slot: u64, content: &[u8]) {
-        (0..content.len()).step_by(50_000).for_each(|offset| self.piece(slot, content, offset, 50_000));
+    fn chunks(&mut self, slot: u64, content: &[u8]) {
+        (0..content.len()).step_by(50_000).for_each(|offset| self.chunk(slot, content, offset, 50_000));
     }
-    fn fetch(&mut self, slot: Option<u64>, offset: u64, bytes: usize) -> Piece {
+    fn fetch(&mut self, slot: Option<u64>, offset: u64, bytes: usize) -> FetchedChunk {
         self.replica(Keep::Fetch { job: JobId(5), group: GROUP_ONE, slot: slot.map(Slot), offset, bytes });
         match self.kept() {
-            Kept::Fetched { job: JobId(5), group: GROUP_ONE, piece } => piece,
+            Kept::Fetched { job: JobId(5), group: GROUP_ONE, chunk } => chunk,
             other => panic!("{other:?}"),
         }
     }
@@ -287,7 +297,7 @@ fn an_own_snapshot_becomes_a_file_and_can_be_shipped() {
     let scratch = Scratch::new("keeper-own");
     let mut plane = plane(scratch.path(), Vec::new());
     assert_eq!(plane.fetch(None, 0, 100), None);
-    let first = sealed(700_001, 1);
+    let first = checksummed(700_001, 1);
     plane.snapshot(10, &first);
     assert_eq!(fs::read(path_of(scratch.path(), GROUP_ONE, Slot(10))).unwrap(), first);
     assert_eq!(plane.ship(None), (id(10), first.clone()));
@@ -296,7 +306,7 @@ fn an_own_snapshot_becomes_a_file_and_can_be_shipped() {
 
     // A newer one replaces it; what is being shipped goes on to its end.
     let begun = plane.fetch(Some(10), 0, 1000).unwrap();
-    let second = sealed(100_000, 2);
+    let second = checksummed(100_000, 2);
     plane.snapshot(20, &second);
     assert_eq!(names(scratch.path()), ["snapshot-1-20.qs"]);
     assert_eq!(begun.3.bytes(), &first[..1000]);
@@ -313,7 +323,7 @@ fn a_snapshot_that_is_begun_anew_or_too_late_leaves_nothing() {
     let mut plane = plane(scratch.path(), Vec::new());
     plane.store(Keep::Begin(id(5)));
     plane.store(Keep::Chunk(Bytes::from(vec![1; 400_000])));
-    let content = sealed(300, 3);
+    let content = checksummed(300, 3);
     plane.snapshot(6, &content);
     assert_eq!(names(scratch.path()), ["snapshot-1-6.qs"]);
     // Older than what is there, and a chunk and an end that belong to nothing.
@@ -331,7 +341,7 @@ fn a_snapshot_is_written_over_one_that_was_replaced_whether_longer_or_shorter() 
     let mut plane = plane(scratch.path(), Vec::new());
     let mut opened = Vec::new();
     for (slot, bytes) in [(1, 700_000), (2, 1_000), (3, 300_001), (4, 600_000)] {
-        let (content, path) = (sealed(bytes, slot), path_of(scratch.path(), GROUP_ONE, Slot(slot)));
+        let (content, path) = (checksummed(bytes, slot), path_of(scratch.path(), GROUP_ONE, Slot(slot)));
         plane.snapshot(slot, &content);
         assert_eq!(fs::read(&path).unwrap(), content);
         // While a file is open no other gets its number.
@@ -347,7 +357,7 @@ fn a_snapshot_is_written_over_one_that_was_replaced_whether_longer_or_shorter() 
 fn a_snapshot_does_not_stay_in_the_page_cache() {
     let scratch = Scratch::new("keeper-cache");
     let mut plane = plane(scratch.path(), Vec::new());
-    let (content, path) = (sealed(8 << 20, 1), path_of(scratch.path(), GROUP_ONE, Slot(1)));
+    let (content, path) = (checksummed(8 << 20, 1), path_of(scratch.path(), GROUP_ONE, Slot(1)));
     plane.snapshot(1, &content);
     match quorate_runtime::io::page_cache::held_bytes(&fs::File::open(&path).unwrap()) {
         Some(held) => assert!(held < content.len() / 8, "{held} bytes are held"),
@@ -361,12 +371,12 @@ fn a_snapshot_does_not_stay_in_the_page_cache() {
 fn a_snapshot_that_is_shipped_or_has_another_name_is_not_written_over() {
     let scratch = Scratch::new("keeper-wanted");
     let mut plane = plane(scratch.path(), Vec::new());
-    let (shipped, linked, link) = (sealed(5_000, 1), sealed(5_000, 2), scratch.path().join("kept"));
+    let (shipped, linked, link) = (checksummed(5_000, 1), checksummed(5_000, 2), scratch.path().join("kept"));
     plane.snapshot(1, &shipped);
     plane.fetch(Some(1), 0, 1000).unwrap();
     plane.snapshot(2, &linked);
     fs::hard_link(path_of(scratch.path(), GROUP_ONE, Slot(2)), &link).unwrap();
-    (3..6).for_each(|slot| plane.snapshot(slot, &sealed(5_000, slot)));
+    (3..6).for_each(|slot| plane.snapshot(slot, &checksummed(5_000, slot)));
     assert_eq!(plane.ship(Some(1)), (id(1), shipped));
     assert_eq!(fs::read(link).unwrap(), linked);
     plane.stop();
@@ -376,28 +386,28 @@ fn a_snapshot_that_is_shipped_or_has_another_name_is_not_written_over() {
 fn a_leaders_snapshot_is_staged_checked_and_brought_to_the_store() {
     let scratch = Scratch::new("keeper-install");
     let mut plane = plane(scratch.path(), Vec::new());
-    let content = sealed(600_000, 4);
-    plane.piece(30, &content, 0, 50_000);
-    plane.piece(30, &content, 50_000, 50_000);
+    let content = checksummed(600_000, 4);
+    plane.chunk(30, &content, 0, 50_000);
+    plane.chunk(30, &content, 50_000, 50_000);
     // A new start begins anew; what has come already is let go by.
-    plane.piece(30, &content, 0, 20_000);
+    plane.chunk(30, &content, 0, 20_000);
     for offset in (20_000..content.len()).step_by(40_000) {
-        plane.piece(30, &content, offset, 40_000);
-        plane.piece(30, &content, offset, 40_000);
+        plane.chunk(30, &content, offset, 40_000);
+        plane.chunk(30, &content, offset, 40_000);
     }
     assert_eq!(plane.loaded(), (id(30), content.clone()));
     assert_eq!(
         plane.kept(),
-        Kept::Installed { id: id(30), bytes: content.len() as u64, head: StateHead::default() }
+        Kept::Installed { id: id(30), bytes: content.len() as u64, meta: SnapshotMeta::default() }
     );
     assert_eq!(names(scratch.path()), ["snapshot-1-30.qs"]);
     assert_eq!(plane.ship(Some(30)), (id(30), content.clone()));
     // A leader that sends it again had not heard of it: the store gets it once more.
-    plane.piece(30, &content, 0, 20_000);
+    plane.chunk(30, &content, 0, 20_000);
     assert_eq!(plane.loaded(), (id(30), content.clone()));
     assert_eq!(
         plane.kept(),
-        Kept::Installed { id: id(30), bytes: content.len() as u64, head: StateHead::default() }
+        Kept::Installed { id: id(30), bytes: content.len() as u64, meta: SnapshotMeta::default() }
     );
     plane.stop();
 }
@@ -406,15 +416,15 @@ fn a_leaders_snapshot_is_staged_checked_and_brought_to_the_store() {
 fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
     let scratch = Scratch::new("keeper-lost");
     let mut plane = plane(scratch.path(), Vec::new());
-    let content = sealed(300_000, 4);
-    plane.piece(30, &content, 50_000, 50_000);
+    let content = checksummed(300_000, 4);
+    plane.chunk(30, &content, 50_000, 50_000);
     assert_eq!(plane.rewound(30, 0), None);
-    plane.piece(30, &content, 0, 50_000);
+    plane.chunk(30, &content, 0, 50_000);
     // The flood behind a gap is answered once.
-    (2..6).for_each(|piece| plane.piece(30, &content, piece * 50_000, 50_000));
+    (2..6).for_each(|chunk| plane.chunk(30, &content, chunk * 50_000, 50_000));
     assert_eq!(plane.rewound(30, 50_000), None);
     for offset in (50_000..content.len()).step_by(50_000) {
-        plane.piece(30, &content, offset, 50_000);
+        plane.chunk(30, &content, offset, 50_000);
     }
     assert_eq!(plane.loaded(), (id(30), content.clone()));
     let mut kept = plane.kept();
@@ -422,10 +432,13 @@ fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
         // The flood took longer than the pause between two answers.
         kept = plane.kept();
     }
-    assert_eq!(kept, Kept::Installed { id: id(30), bytes: content.len() as u64, head: StateHead::default() });
+    assert_eq!(
+        kept,
+        Kept::Installed { id: id(30), bytes: content.len() as u64, meta: SnapshotMeta::default() }
+    );
 
     // When it was the last pieces that were lost, nothing follows that would tell of the gap.
-    plane.piece(40, &content, 0, 50_000);
+    plane.chunk(40, &content, 0, 50_000);
     let asked = loop {
         plane.bell.ring();
         match plane.kept.pop() {
@@ -441,18 +454,18 @@ fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
 fn a_damaged_snapshot_is_refused_and_a_sound_one_taken_after_it() {
     let scratch = Scratch::new("keeper-damage");
     let mut plane = plane(scratch.path(), Vec::new());
-    let content = sealed(300_000, 5);
+    let content = checksummed(300_000, 5);
     for at in [0, 150_000, content.len() - 1] {
         let mut damaged = content.clone();
         damaged[at] ^= 1;
-        plane.pieces(40, &damaged);
+        plane.chunks(40, &damaged);
         assert_eq!(plane.rewound(40, 0).unwrap(), "the seal is broken");
     }
     assert!(plane.load.is_empty(), "nothing of a damaged snapshot reaches the store");
     assert!(names(scratch.path()).is_empty());
-    plane.piece(41, &content[..20], 0, 20);
+    plane.chunk(41, &content[..20], 0, 20);
     assert_eq!(plane.rewound(41, 0).unwrap(), "too short");
-    plane.pieces(40, &content);
+    plane.chunks(40, &content);
     assert_eq!(plane.loaded(), (id(40), content));
     assert!(matches!(plane.kept(), Kept::Installed { .. }));
     plane.stop();
@@ -463,9 +476,9 @@ fn more_bytes_than_told_or_allowed_are_refused() {
     let scratch = Scratch::new("keeper-size");
     let mut plane = plane(scratch.path(), Vec::new());
     let body = Body::new(Bytes::from(vec![7; 100]));
-    plane.replica(Keep::Piece { id: id(3), offset: 0, total: 50, body: body.clone() });
+    plane.replica(Keep::PeerChunk { id: id(3), offset: 0, total: 50, body: body.clone() });
     assert_eq!(plane.rewound(3, 0).unwrap(), "received 100 of the snapshot's 50 bytes");
-    plane.replica(Keep::Piece { id: id(3), offset: 0, total: u64::MAX, body });
+    plane.replica(Keep::PeerChunk { id: id(3), offset: 0, total: u64::MAX, body });
     let why = plane.rewound(3, 0).unwrap();
     assert!(why.starts_with("the leader's snapshot has 18446744073709551615 bytes"), "{why}");
     assert!(names(scratch.path()).is_empty());
@@ -481,9 +494,9 @@ fn a_proof_is_durable_and_shown() {
     // An errand behind it has been done when it is answered.
     plane.replica(Keep::Fetch { job: JobId(1), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 });
     assert!(matches!(plane.kept(), Kept::Fetched { .. }));
-    let convicted = Convicted { node: 3, kind: "two-proposals".into() };
-    assert_eq!(plane.status.proofs(), [(convicted.clone(), proof.bytes().clone())]);
-    assert_eq!(plane.status.facts().convicted, [convicted]);
+    let fault = ProvenFault { node: 3, kind: "two-proposals".into() };
+    assert_eq!(plane.status.proofs(), [(fault.clone(), proof.bytes().clone())]);
+    assert_eq!(plane.status.facts().convicted, [fault]);
     let path = scratch.path().join("node-3-two-proposals.proof");
     assert_eq!(proofs::survey(scratch.path()).unwrap(), [(path, proof.bytes().clone())]);
     assert_eq!(names(scratch.path()), ["node-3-two-proposals.proof"], "nothing unfinished is left");
@@ -494,7 +507,7 @@ fn a_proof_is_durable_and_shown() {
 fn the_snapshot_before_the_newest_is_there_for_who_may_not_take_the_newest() {
     let scratch = Scratch::new("keeper-previous");
     let mut plane = plane_that(scratch.path(), Vec::new(), true);
-    let contents = [5, 6, 7].map(|seed| sealed(100_000, seed));
+    let contents = [5, 6, 7].map(|seed| checksummed(100_000, seed));
     for (slot, content) in [10, 20, 30].into_iter().zip(&contents) {
         plane.snapshot(slot, content);
     }
@@ -518,19 +531,19 @@ fn the_snapshot_before_the_newest_is_there_for_who_may_not_take_the_newest() {
 fn two_leaders_snapshots_one_after_the_other_are_both_brought() {
     let scratch = Scratch::new("keeper-two");
     let mut plane = plane(scratch.path(), Vec::new());
-    let (first, second) = (sealed(400_000, 21), sealed(500_000, 22));
+    let (first, second) = (checksummed(400_000, 21), checksummed(500_000, 22));
     // The second is staged while the first waits for the store to take it.
-    plane.pieces(50, &first);
-    plane.pieces(60, &second);
+    plane.chunks(50, &first);
+    plane.chunks(60, &second);
     assert_eq!(plane.loaded(), (id(50), first.clone()));
     assert_eq!(
         plane.kept(),
-        Kept::Installed { id: id(50), bytes: first.len() as u64, head: StateHead::default() }
+        Kept::Installed { id: id(50), bytes: first.len() as u64, meta: SnapshotMeta::default() }
     );
     assert_eq!(plane.loaded(), (id(60), second.clone()));
     assert_eq!(
         plane.kept(),
-        Kept::Installed { id: id(60), bytes: second.len() as u64, head: StateHead::default() }
+        Kept::Installed { id: id(60), bytes: second.len() as u64, meta: SnapshotMeta::default() }
     );
     assert_eq!(names(scratch.path()), ["snapshot-1-60.qs", SPARE]);
     plane.stop();
@@ -542,7 +555,7 @@ fn a_full_disk_costs_one_snapshot_and_not_the_node() {
     let mut plane = plane(scratch.path(), Vec::new());
     // Writing through this name meets a device that is always full.
     std::os::unix::fs::symlink("/dev/full", scratch.path().join("snapshot-1-8.qs.own.tmp")).unwrap();
-    let content = sealed(900_000, 6);
+    let content = checksummed(900_000, 6);
     plane.own(8, &content);
     let why = plane.trouble();
     assert!(why.contains("No space left"), "{why}");
@@ -558,12 +571,12 @@ fn a_directory_that_is_gone_costs_snapshots_and_not_the_node() {
     let inner = scratch.path().join("inner");
     fs::create_dir(&inner).unwrap();
     let mut plane = plane(&inner, Vec::new());
-    let content = sealed(1000, 7);
+    let content = checksummed(1000, 7);
     fs::remove_dir(&inner).unwrap();
     plane.own(8, &content);
     // Two queues: what the store brings could be met after the pieces, when the directory is there again.
     assert!(plane.trouble().contains("No such file"));
-    plane.pieces(9, &content);
+    plane.chunks(9, &content);
     let why = plane.rewound(9, 0).unwrap();
     assert!(why.contains("No such file"), "{why}");
     fs::create_dir(&inner).unwrap();
@@ -574,7 +587,7 @@ fn a_directory_that_is_gone_costs_snapshots_and_not_the_node() {
 #[test]
 fn a_restart_goes_on_with_the_newest() {
     let scratch = Scratch::new("keeper-restart");
-    let content = sealed(123_456, 8);
+    let content = checksummed(123_456, 8);
     let mut first = plane(scratch.path(), Vec::new());
     first.snapshot(50, &content);
     first.store(Keep::Begin(id(60)));
@@ -605,7 +618,7 @@ fn cut(directory: &Path, slot: u64) {
 fn a_leader_that_cannot_read_its_snapshot_has_its_store_make_another() {
     let scratch = Scratch::new("keeper-unreadable");
     let mut plane = plane(scratch.path(), Vec::new());
-    let content = sealed(200_000, 31);
+    let content = checksummed(200_000, 31);
     plane.snapshot(10, &content);
     cut(scratch.path(), 10);
     assert_eq!(plane.fetch(None, 0, 70_000), None);
@@ -627,15 +640,15 @@ fn a_leader_that_cannot_read_its_snapshot_has_its_store_make_another() {
 fn a_follower_that_cannot_read_what_it_has_stored_takes_it_again() {
     let scratch = Scratch::new("keeper-again");
     let mut plane = plane(scratch.path(), Vec::new());
-    let content = sealed(200_000, 32);
+    let content = checksummed(200_000, 32);
     plane.snapshot(10, &content);
     cut(scratch.path(), 10);
     // The store has not come there, so the leader sends it; what is on the shelf fails first.
-    plane.piece(10, &content, 0, 50_000);
+    plane.chunk(10, &content, 0, 50_000);
     let why = plane.rewound(10, 0).unwrap();
     assert!(why.contains("the file ends at 100"), "{why}");
     while plane.load.pop().is_some() {}
-    plane.pieces(10, &content);
+    plane.chunks(10, &content);
     assert_eq!(plane.loaded(), (id(10), content.clone()));
     assert!(matches!(plane.kept(), Kept::Installed { .. }));
     assert_eq!(fs::read(path_of(scratch.path(), GROUP_ONE, Slot(10))).unwrap(), content);

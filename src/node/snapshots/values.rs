@@ -11,7 +11,7 @@ use glommio::sync::Semaphore;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_store::snapshot::inspect::Inspection;
-use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::snapshot::merge::uses_stubs;
 use quorate_store::values::{Location, Row, Values};
 use std::io;
 use std::path::PathBuf;
@@ -263,9 +263,9 @@ impl Core {
             self.count_repairs(moved);
         }
         if moved < unlisted.len() {
-            for checkpoint in groups.iter().filter_map(|group| self.newest(*group)) {
+            for snapshot in groups.iter().filter_map(|group| self.newest(*group)) {
                 // The scrubber reports a damaged checkpoint.
-                let _ = note_lost(&files.values, &checkpoint, &unlisted).await;
+                let _ = note_lost(&files.values, &snapshot, &unlisted).await;
             }
         }
         Ok(())
@@ -275,7 +275,7 @@ impl Core {
     pub(super) fn note_base(&self, group: GroupId) {
         let base = self
             .newest(group)
-            .filter(|newest| newest.baseline.borrow().as_ref().is_some_and(|it| it.is_checkpoint()));
+            .filter(|newest| newest.baseline.borrow().as_ref().is_some_and(|it| it.uses_stubs()));
         self.values()
             .into_iter()
             .for_each(|values| values.set_base(group, base.as_ref().map(|it| it.id.slot)));
@@ -283,7 +283,7 @@ impl Core {
 
     /// Frees the values that only snapshots needed which are gone now.
     pub(super) fn note_retention(&self, group: GroupId) {
-        let oldest = self.shelves.borrow().get(&group).and_then(|shelf| shelf.oldest_slot());
+        let oldest = self.snapshot_sets.borrow().get(&group).and_then(|set| set.oldest_slot());
         if let Some((values, oldest)) = self.values().zip(oldest) {
             values.set_oldest(group, self.export_slot(group).map_or(oldest, |export| export.min(oldest)));
         }
@@ -296,18 +296,18 @@ impl Core {
 }
 
 /// Has the values repaired that were lost together with their rows. Peers find a value by its digest, which only a checkpoint still has.
-async fn note_lost(values: &Values, checkpoint: &Volume, lost: &[Location]) -> io::Result<()> {
-    let (mut inspection, total) = (Inspection::of_any(), checkpoint.len().await?);
+async fn note_lost(values: &Values, snapshot: &Volume, lost: &[Location]) -> io::Result<()> {
+    let (mut inspection, total) = (Inspection::of_any(), snapshot.len().await?);
     // The first call makes it collect them.
     inspection.take_values();
     for offset in (0..total).step_by(CHUNK_BYTES) {
-        let chunk = checkpoint.piece(offset, CHUNK_BYTES.min((total - offset) as usize)).await?;
-        if offset == 0 && !is_checkpoint(&chunk) {
+        let chunk = snapshot.read_chunk(offset, CHUNK_BYTES.min((total - offset) as usize)).await?;
+        if offset == 0 && !uses_stubs(&chunk) {
             break;
         }
         inspection.feed(&chunk).map_err(|damage| io::Error::other(damage.to_string()))?;
         for (digest, _) in inspection.take_values() {
-            values.note_if_lost(checkpoint.id.group, &digest, lost);
+            values.note_if_lost(snapshot.id.group, &digest, lost);
         }
         env::yield_if_needed().await;
     }

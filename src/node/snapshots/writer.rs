@@ -221,9 +221,9 @@ impl Writer {
 
     async fn store(&mut self, mut bytes: &[u8], pace: &Pace) -> io::Result<()> {
         while !bytes.is_empty() {
-            let room = WRITE_BYTES - self.buffer.len();
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.buffer.reserve_exact(room);
+            let space = WRITE_BYTES - self.buffer.len();
+            let (now, later) = bytes.split_at(space.min(bytes.len()));
+            self.buffer.reserve_exact(space);
             self.buffer.extend_from_slice(now);
             bytes = later;
             if self.buffer.len() == WRITE_BYTES {

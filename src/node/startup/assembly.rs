@@ -6,34 +6,34 @@ use super::recovery::BootedShard;
 use super::safeguards::Safeguards;
 use super::threads::Threads;
 use super::wiring::Embedding;
-use super::wiring::{Begun, Surroundings, Wired, wire_embedded};
+use super::wiring::{AgentEnv, Begun, Wired, wire_embedded};
 use super::{STALL_AFTER, reclaim, snapshots};
 use crate::admin::guard::Guard;
 use crate::admin::server::Limits as HttpLimits;
 use crate::admin::{Service, ServiceOptions};
-use crate::byzantine::{self, Gang, Lies};
+use crate::byzantine::{self, AttackPlan, Coalition};
 use crate::context::Context;
-use crate::control::{adapt, healing, partition};
+use crate::control::{adapt, healing, network_split};
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::event_loop::Core;
-use crate::event_loop::reporting::{MembersSight, Sights, Watch};
-use crate::event_loop::shard_reporting::{CatalogSight, LinksSight, LogSight};
+use crate::event_loop::reporting::{MembersReporter, Reporters, Watch};
+use crate::event_loop::shard_reporting::{CatalogReporter, LinksSight, LogReporter};
 use crate::events::{Event, EventSink};
 use crate::groups::Directory;
 use crate::identity::keys::{Maker, Secrets};
 use crate::probe::GroupAccess;
-use crate::snapshots::{Keeper, Limits as SnapshotLimits};
-use crate::status::snapshot_requests::KeeperBell;
-use crate::status::{Convicted, Facts, PeerFacts, Status};
+use crate::snapshots::{Limits as SnapshotLimits, SnapshotManager};
+use crate::status::snapshot_requests::ManagerBell;
+use crate::status::{Facts, PeerFacts, ProvenFault, Status};
 use crossbeam::channel::{Receiver, Sender};
-use quorate_core::base::{GROUP_ONE, Number};
-use quorate_core::protocol::Lead;
+use quorate_core::base::{GROUP_ONE, SharedCounter};
+use quorate_core::protocol::ProtocolExt;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::{SystemEntropy, listener};
-use quorate_runtime::meter::Board;
+use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::tls::Credentials;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,7 @@ struct Common<'a> {
     threads: &'a Threads,
     secrets: Secrets,
     status: Arc<Status>,
-    board: Arc<Board>,
+    board: Arc<MetricsBoard>,
     events: &'a EventSink,
     snapshot_limits: SnapshotLimits,
     /// The node runs inside another program, so it has no admin endpoint and takes no signals.
@@ -86,7 +86,7 @@ struct Common<'a> {
 
 pub(crate) fn assemble(
     directory: &Directory,
-    lies: Option<Lies>,
+    attack_plan: Option<AttackPlan>,
     threads: &Threads,
     (begun, booted): (Vec<Begun>, Vec<BootedShard>),
     events: &EventSink,
@@ -99,30 +99,48 @@ pub(crate) fn assemble(
         threads,
         secrets: Secrets::read(config)?,
         status: Arc::new(Status::new(threads.count(), STALL_AFTER, facts(config, &booted[0]))),
-        board: Arc::new(Board::new(threads.count())),
+        board: Arc::new(MetricsBoard::new(threads.count())),
         events,
         snapshot_limits: snapshots::limits(config),
         is_embedded: embedding.is_some(),
         tls,
     };
-    let liars = lies.map(|lies| common.lying(&lies)).transpose()?;
+    let attackers = attack_plan.map(|attack_plan| common.prepare_attacks(&attack_plan)).transpose()?;
     // Only the last shard's copy says that the logs exist.
     let superblock = booted.last().expect("a node has a shard").rest.superblock;
-    let (mut cores, mut keepers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut cores, mut managers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let (mut keys, mut first) = (Vec::new(), None);
     for ((begun, booted), shard) in begun.into_iter().zip(booted).zip(0..) {
         let (bell, snapshots, is_direct) =
-            (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
-        let mut wired = common.wire(shard, (begun, booted), &bell, liars.clone(), embedding.take());
-        let sights = sights(&wired, shard, is_direct);
-        let agents = Distribution::new(threads, shard, &mut wired, common.is_embedded || liars.is_some());
-        let Wired { keeper, probe, keys: maker, sight, links, peers: numbers, levels, caller, .. } = wired;
-        let replica = (shard == 0).then_some(sight);
-        cores.extend(common.cores(shard, agents, Sights { links: Some(links), replica, ..sights }));
+            (ManagerBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
+        let mut wired = common.wire(shard, (begun, booted), &bell, attackers.clone(), embedding.take());
+        let reporters = reporters(&wired, shard, is_direct);
+        let agents = Distribution::new(threads, shard, &mut wired, common.is_embedded || attackers.is_some());
+        let Wired {
+            manager_ports,
+            probe,
+            keys: maker,
+            reporter,
+            links,
+            peers: peer_counters,
+            levels,
+            caller,
+            ..
+        } = wired;
+        let replica = (shard == 0).then_some(reporter);
+        cores.extend(common.cores(shard, agents, Reporters { links: Some(links), replica, ..reporters }));
         let (limits, reports) = (&common.snapshot_limits, (&common.status, events));
-        keepers.push(snapshots::for_shard(directory, shard, keeper, bell, snapshots, limits, reports));
+        managers.push(snapshots::for_shard(
+            directory,
+            shard,
+            manager_ports,
+            bell,
+            snapshots,
+            limits,
+            reports,
+        ));
         probes.push(probe);
-        peers.push(numbers);
+        peers.push(peer_counters);
         keys.push(maker);
         first.get_or_insert((levels, caller));
     }
@@ -137,10 +155,10 @@ pub(crate) fn assemble(
     let _reclaim = (!common.is_embedded).then(|| reclaim::start(stored)).transpose();
     let _reclaim =
         _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
-    let (status, probe, counts) = (common.status.clone(), probes[0].clone(), keepers[0].counts());
+    let (status, probe, counts) = (common.status.clone(), probes[0].clone(), managers[0].counts());
     let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
-    let (service, _healing) = common.serve(all_shards, keys, keepers)?;
+    let (service, _healing) = common.serve(all_shards, keys, managers)?;
     let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
     Ok(Node { cores, service, status, probe, counts, removed, safeguards, _healing, _reclaim })
 }
@@ -150,23 +168,23 @@ impl Common<'_> {
         &self,
         shard: u8,
         (begun, booted): (Begun, BootedShard),
-        bell: &KeeperBell,
-        liars: Option<(Vec<Gang>, Number)>,
+        bell: &ManagerBell,
+        attackers: Option<(Vec<Coalition>, SharedCounter)>,
         embedding: Option<Embedding>,
     ) -> Wired {
         restore_evidence(&self.status, &booted);
-        let around = Surroundings {
+        let around = AgentEnv {
             doorbells: &|role| self.threads.doorbell(shard, role),
-            keeper: Arc::new(bell.clone()),
+            manager_bell: Arc::new(bell.clone()),
             entropy: Box::new(SystemEntropy),
-            liars,
-            judges: self.threads.placement.judges(),
+            attackers,
+            verifies_ahead: self.threads.placement.verifies_ahead(),
         };
         wire_embedded(begun, self.secrets.clone(), booted, around, embedding)
     }
 
     /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
-    fn cores(&self, shard: u8, mut distribution: Distribution<'_>, mut sights: Sights) -> Vec<Core> {
+    fn cores(&self, shard: u8, mut distribution: Distribution<'_>, mut reporters: Reporters) -> Vec<Core> {
         let config = self.directory.config();
         let (node, number) = (config.node.id.to_string(), shard.to_string());
         let labels = [("node", &*node), ("shard", &*number)];
@@ -174,14 +192,14 @@ impl Common<'_> {
         let core = |(core, roles): (usize, &Vec<Role>)| {
             let Share { agents, names, neighbours } = distribution.take(core);
             let (has_rx, has_replica) = (roles.contains(&Role::Rx), roles.contains(&Role::Replica));
-            let sights = Sights {
-                links: sights.links.take_if(|_| has_rx),
-                shard_links: sights.shard_links.take_if(|_| has_rx),
-                unlinked: sights.unlinked.clone(),
-                replica: sights.replica.take_if(|_| has_replica),
-                members: sights.members.take_if(|_| has_replica),
-                catalog: sights.catalog.take_if(|_| has_replica),
-                shard_log: sights.shard_log.take_if(|_| has_replica),
+            let reporters = Reporters {
+                links: reporters.links.take_if(|_| has_rx),
+                shard_links: reporters.shard_links.take_if(|_| has_rx),
+                unlinked: reporters.unlinked.clone(),
+                replica: reporters.replica.take_if(|_| has_replica),
+                members: reporters.members.take_if(|_| has_replica),
+                catalog: reporters.catalog.take_if(|_| has_replica),
+                shard_log: reporters.shard_log.take_if(|_| has_replica),
             };
             let (index, status, board) =
                 (self.threads.index(shard, core), self.status.clone(), self.board.clone());
@@ -190,7 +208,7 @@ impl Common<'_> {
                 agents,
                 begun: Vec::new(),
                 neighbours,
-                watch: Watch::new(index, status, board, self.events.clone(), &names, labels, sights),
+                watch: Watch::new(index, status, board, self.events.clone(), &names, labels, reporters),
                 stop: self.threads.stop.clone(),
             }
         };
@@ -201,7 +219,7 @@ impl Common<'_> {
         self,
         probe: NodeProbe,
         keys: Maker,
-        keepers: Vec<Keeper>,
+        managers: Vec<SnapshotManager>,
     ) -> Result<(Service, Vec<Sender<()>>), RunError> {
         let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, tls, .. } = self;
@@ -211,11 +229,12 @@ impl Common<'_> {
         let healing = options.is_some().then(start).transpose();
         let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
         context.own.push(Arc::new(healing::Metrics(context.status.clone())));
-        let partition = options.is_some().then(|| partition::start(&mut context, events)).transpose()?;
+        let split_tasks =
+            options.is_some().then(|| network_split::start(&mut context, events)).transpose()?;
         let adapt = options.is_some().then(|| adapt::start(&context)).transpose();
         let adapt = adapt.map_err(machine("cannot start the thread for adaptation", MORE_PROCESSES))?;
-        let running = healing.into_iter().chain(partition).chain(adapt.flatten()).collect();
-        Ok((Service::start_for_shards(options, context, keepers, events.clone())?, running))
+        let running = healing.into_iter().chain(split_tasks).chain(adapt.flatten()).collect();
+        Ok((Service::start_for_shards(options, context, managers, events.clone())?, running))
     }
 
     fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {
@@ -236,18 +255,18 @@ impl Common<'_> {
     }
 
     /// The attacks of a node that was started with `--byzantine`, and the number of the current one.
-    fn lying(&self, lies: &Lies) -> Result<(Vec<Gang>, Number), RunError> {
-        let turn = if self.is_embedded { Ok(Number::new(1)) } else { byzantine::watch(lies) };
+    fn prepare_attacks(&self, attack_plan: &AttackPlan) -> Result<(Vec<Coalition>, SharedCounter), RunError> {
+        let turn = if self.is_embedded { Ok(SharedCounter::new(1)) } else { byzantine::watch(attack_plan) };
         let turn = turn.map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;
-        Ok((lies.liars(self.directory.config(), &self.secrets.own), turn))
+        Ok((attack_plan.attackers(self.directory.config(), &self.secrets.own), turn))
     }
 }
 
 pub(super) fn restore_evidence(status: &Status, booted: &BootedShard) {
     for (group, engine) in booted.engines() {
         for (node, kind, proof) in engine.evidence() {
-            let convicted = Convicted { node: node.0, kind: kind.into() };
-            status.convict(group, convicted, proof.bytes().clone());
+            let fault = ProvenFault { node: node.0, kind: kind.into() };
+            status.add_proof(group, fault, proof.bytes().clone());
         }
     }
 }
@@ -255,7 +274,7 @@ pub(super) fn restore_evidence(status: &Status, booted: &BootedShard) {
 pub(super) fn context(
     directory: &Directory,
     status: Arc<Status>,
-    board: Arc<Board>,
+    board: Arc<MetricsBoard>,
     probe: NodeProbe,
     keys: Maker,
     token: Option<Token>,
@@ -265,7 +284,7 @@ pub(super) fn context(
         status,
         board,
         probe: Arc::new(probe),
-        roster: directory.roster().clone(),
+        membership: directory.membership().clone(),
         keys: Arc::new(keys),
         token,
         applied_lag_max: APPLIED_LAG_MAX,
@@ -279,18 +298,18 @@ pub(super) fn context(
 }
 
 /// What a shard shows operators, apart from its links and group 1's replica.
-pub(super) fn sights(wired: &Wired, shard: u8, is_direct: bool) -> Sights {
+pub(super) fn reporters(wired: &Wired, shard: u8, is_direct: bool) -> Reporters {
     match shard {
-        0 => Sights {
-            unlinked: wired.sight.unlinked.clone(),
-            members: Some(MembersSight::new(wired.roster.clone())),
-            catalog: Some(CatalogSight::new(wired.directory.clone())),
-            ..Sights::default()
+        0 => Reporters {
+            unlinked: wired.reporter.unlinked.clone(),
+            members: Some(MembersReporter::new(wired.membership.clone())),
+            catalog: Some(CatalogReporter::new(wired.directory.clone())),
+            ..Reporters::default()
         },
-        _ => Sights {
+        _ => Reporters {
             shard_links: Some(LinksSight::new(shard)),
-            shard_log: Some(LogSight::new(shard, wired.sight.log.clone(), is_direct)),
-            ..Sights::default()
+            shard_log: Some(LogReporter::new(shard, wired.reporter.log.clone(), is_direct)),
+            ..Reporters::default()
         },
     }
 }

@@ -1,7 +1,7 @@
 //! Distributes the agents of a shard over its threads, and decides which threads wake which.
 
 use super::threads::Threads;
-use super::wiring::{Crossing, Helper, Wired};
+use super::wiring::{CrossThreadRing, Helper, Wired};
 use crate::agent::NodeAgent;
 use crate::event_loop::wakeups::Wakeups;
 use quorate_runtime::config::cores::Role;
@@ -25,9 +25,9 @@ pub(super) struct Distribution<'t> {
     agents: Vec<(Role, Box<dyn NodeAgent>)>,
     helpers: Vec<Helper>,
     /// `None` if the shard has further rings, so that each thread must wake all others.
-    crossings: Option<Vec<Crossing>>,
+    crossings: Option<Vec<CrossThreadRing>>,
     /// Whether the front ends' agents run already.
-    has_early_fronts: bool,
+    has_early_front_ends: bool,
 }
 
 /// What one thread runs.
@@ -44,8 +44,8 @@ impl<'t> Distribution<'t> {
     pub fn new(threads: &'t Threads, shard: u8, wired: &mut Wired, has_own_rings: bool) -> Distribution<'t> {
         let (agents, helpers) = (std::mem::take(&mut wired.agents), std::mem::take(&mut wired.helpers));
         let crossings = (!has_own_rings).then(|| std::mem::take(&mut wired.crossings));
-        let has_early_fronts = agents.iter().all(|(role, _)| *role != Role::Take);
-        Distribution { threads, shard, agents, helpers, crossings, has_early_fronts }
+        let has_early_front_ends = agents.iter().all(|(role, _)| *role != Role::Take);
+        Distribution { threads, shard, agents, helpers, crossings, has_early_front_ends }
     }
 
     /// Call it for each thread in turn.
@@ -58,7 +58,7 @@ impl<'t> Distribution<'t> {
         }
         for role in roles {
             let agent = self.agents.iter().position(|(of, _)| of == role).map(|at| self.agents.remove(at).1);
-            let is_early = self.has_early_fronts && matches!(role, Role::Take | Role::Reply);
+            let is_early = self.has_early_front_ends && matches!(role, Role::Take | Role::Reply);
             share.names.extend((agent.is_some() || is_early).then_some(role.agent()));
             share.agents.extend(agent);
         }
@@ -83,7 +83,9 @@ impl<'t> Distribution<'t> {
 
     fn wakeups(&self, thread: usize) -> Option<Wakeups> {
         let (placement, mut wakeups) = (&self.threads.placement, Wakeups::default());
-        for Crossing { to, arrivals, .. } in self.crossings.as_ref()?.iter().filter(|it| it.from == thread) {
+        for CrossThreadRing { to, arrivals, .. } in
+            self.crossings.as_ref()?.iter().filter(|it| it.from == thread)
+        {
             wakeups.add_ring(arrivals.clone(), self.threads.doorbell_at(self.shard, *to));
         }
         let published = FEEDBACK.iter().filter(|(role, _)| placement.cores[thread].contains(role));

@@ -17,7 +17,7 @@ pub(crate) mod threads;
 pub(crate) mod tls;
 pub mod wiring;
 
-use crate::byzantine::Lies;
+use crate::byzantine::AttackPlan;
 use crate::control::backup::continuous;
 use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::events::log_lines::{LogFormat, LogLines};
@@ -68,7 +68,7 @@ fn limit_connections(config: &mut Resolved) {
 pub fn run(
     mut config: Resolved,
     source: Option<reload::Source>,
-    lies: Option<Lies>,
+    attack_plan: Option<AttackPlan>,
     announce: impl FnOnce(&Ready),
 ) -> Result<(), RunError> {
     limit_connections(&mut config);
@@ -82,7 +82,7 @@ pub fn run(
     let (events, lines) = LogLines::start(format, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
     let mut next = Next::End;
-    let ended = live(&config, source, lies, &events, (announce, &mut next));
+    let ended = live(&config, source, attack_plan, &events, (announce, &mut next));
     if let Err(why) = &ended
         && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
     {
@@ -129,12 +129,12 @@ impl Next {
 fn live(
     config: &Resolved,
     mut source: Option<reload::Source>,
-    lies: Option<Lies>,
+    attack_plan: Option<AttackPlan>,
     events: &EventSink,
     (announce, next): (impl FnOnce(&Ready), &mut Next),
 ) -> Result<(), RunError> {
     let (hang_up, hangups) = crossbeam::channel::bounded(1);
-    let signals = signals::signals(events, lies.is_some(), source.as_ref().map(|_| hang_up.clone()))?;
+    let signals = signals::signals(events, attack_plan.is_some(), source.as_ref().map(|_| hang_up.clone()))?;
     let tls = startup::tls::Reloading::start(config, true, events)?;
     let mut threads = Threads::start(config, None)?;
     threads.remarks.drain(..).for_each(|what| events.emit(Event::Warning { what }));
@@ -143,9 +143,10 @@ fn live(
     let mut begun = begin(&directory, origin, &threads.placement, &doorbell);
     let mut ahead = Vec::new();
     for (begun, shard) in begun.iter_mut().zip(0..) {
-        let fronts = begun.clients.take().into_iter().chain(begun.more_clients.drain(..));
-        let secured = fronts.map(|agents| startup::tls::secure(tls.as_ref(), &config.client.listen, agents));
-        for (places, agents) in threads.front_places(shard).zip(secured) {
+        let front_ends = begun.clients.take().into_iter().chain(begun.more_clients.drain(..));
+        let secured =
+            front_ends.map(|agents| startup::tls::secure(tls.as_ref(), &config.client.listen, agents));
+        for (places, agents) in threads.front_end_places(shard).zip(secured) {
             ahead.extend(places.into_iter().zip(agents));
         }
     }
@@ -161,8 +162,15 @@ fn live(
     log_recovery(&booted, events);
     let _tracking = groups::crash_loop::Tracker::start(&directory, events)?;
     let credentials = tls.as_ref().map(|tls| tls.credentials.clone());
-    let mut node =
-        startup::assembly::assemble(&directory, lies, &threads, (begun, booted), events, None, credentials)?;
+    let mut node = startup::assembly::assemble(
+        &directory,
+        attack_plan,
+        &threads,
+        (begun, booted),
+        events,
+        None,
+        credentials,
+    )?;
     threads.hand_out(std::mem::take(&mut node.cores))?;
     let (clients, peers) = (config.client.listen.clone(), config.peer.listen.clone());
     let ready = Ready { node: config.node.id, clients, peers, admin: node.service.address() };
@@ -175,7 +183,7 @@ fn live(
         kernel: with_placement(&threads.ring, source.as_ref()),
     });
     let mut reload =
-        || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().fronts, None, events));
+        || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().front_ends, None, events));
     let ends = [&node.removed, &directory.storage().damage.restarts.1];
     let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
     *next = Next::after(&ended, &directory, events);
@@ -204,7 +212,7 @@ fn with_placement(kernel: &str, source: Option<&reload::Source>) -> String {
 /// A replica that drains takes no further batch, and transactions across partitions need several.
 fn finish_transactions(directory: &groups::Directory, within: Duration) {
     let until = clock::monotonic().after(within);
-    while !directory.routes().latest().fronts.transactions().stop() && clock::monotonic() < until {
+    while !directory.routes().latest().front_ends.transactions().stop() && clock::monotonic() < until {
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -6,7 +6,7 @@ use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::{Cores, Role};
 
 /// The front ends of a node. Each has its own rings to each shard, and a share of the node's limits.
-const FRONTS_MAX: usize = 128;
+const FRONT_ENDS_MAX: usize = 128;
 /// Peers are divided among the threads that authenticate, so more would rarely have work.
 const AUTHENTICATORS_MAX: usize = 8;
 
@@ -45,8 +45,8 @@ impl Placement {
     /// Like [`Placement::of`], without the front ends that exceed the limit of a node.
     pub fn of_node(config: &Resolved) -> Placement {
         let mut placement = Placement::of(&config.placement.cores);
-        let fronts_max = FRONTS_MAX / usize::from(config.cluster.shards);
-        for thread in Vec::from_iter(placement.threads_of(Role::Take).skip(fronts_max)) {
+        let front_ends_max = FRONT_ENDS_MAX / usize::from(config.cluster.shards);
+        for thread in Vec::from_iter(placement.threads_of(Role::Take).skip(front_ends_max)) {
             placement.cores[thread].retain(|role| !matches!(role, Role::Take | Role::Reply));
         }
         placement.cores.retain(|roles| !roles.is_empty());
@@ -54,7 +54,7 @@ impl Placement {
     }
 
     /// Whether signatures are checked where frames are opened, which pays if that takes them off the replica's thread.
-    pub(crate) fn judges(&self) -> bool {
+    pub(crate) fn verifies_ahead(&self) -> bool {
         self.threads_of(Role::Open).any(|thread| thread != self.core_of(Role::Replica))
     }
 
@@ -93,7 +93,7 @@ mod tests {
             let list = Vec::from_iter(placement.cores.iter().map(names)).join(", ");
             assert_eq!(Cores::parse(&list), Ok(Cores::Roles(placement.cores.clone())));
             assert_eq!((placement.cores.len(), placement.is_store_apart()), (count, 2 <= count));
-            assert_eq!(placement.judges(), 4 <= count);
+            assert_eq!(placement.verifies_ahead(), 4 <= count);
             assert_eq!(1 < placement.threads_of(Role::Take).count(), 5 <= count);
             assert_eq!(1 < placement.threads_of(Role::Open).count(), 9 <= count);
         }

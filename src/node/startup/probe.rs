@@ -47,8 +47,8 @@ impl Probe for DataPlaneProbe {
             Ask::Excuse { nodes } => {
                 Question::Excuse { nodes, answer: Box::new(|verdict| answer.give(verdict)) }
             }
-            Ask::Amend { batch } => {
-                Question::Amend { batch, answer: Box::new(|verdict| answer.give(verdict)) }
+            Ask::ReconfigureSigned { batch } => {
+                Question::ReconfigureSigned { batch, answer: Box::new(|verdict| answer.give(verdict)) }
             }
         };
         self.send(question);

@@ -4,7 +4,7 @@ use crate::control::backup::continuous::agent;
 use crate::events::{Event, EventSink, log_lines};
 use crate::status::SETTINGS;
 use quorate_core::base::lock;
-use quorate_front::Fronts;
+use quorate_front::FrontEnds;
 use quorate_runtime::config::{ClientCerts, ConfigError, Layers, Origin, Resolved, is_local};
 use quorate_runtime::http::token;
 use quorate_runtime::io::backend;
@@ -32,10 +32,10 @@ pub struct Source<'a> {
 
 /// Applies the settings that hold for the whole process.
 pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
-    let (io, level) = layers.of_process()?;
+    let (io, severity) = layers.of_process()?;
     quorate_front::shared::discovery::set_aliases(layers.sentinel_names()?);
     backend::choose(io);
-    log_lines::set_level(level);
+    log_lines::set_severity_min(severity);
     quorate_front::show_single_master(layers.single_master()?);
     for (limit, bytes) in crate::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
         limit.store(bytes, std::sync::atomic::Ordering::Relaxed);
@@ -63,17 +63,17 @@ pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
 
 impl Source<'_> {
     /// Reloads the settings of a node, or of the native client that listens on `native`.
-    pub(crate) fn reload(&mut self, fronts: &Fronts, native: Option<&str>, events: &EventSink) {
+    pub(crate) fn reload(&mut self, front_ends: &FrontEnds, native: Option<&str>, events: &EventSink) {
         for error in token::reload() {
             events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
         }
-        let outcome = self.apply(fronts, native).unwrap_or_else(|why| {
+        let outcome = self.apply(front_ends, native).unwrap_or_else(|why| {
             format!("the previous settings stay in use, and a restart would fail: {why}")
         });
         events.emit(Event::Warning { what: format!("SIGHUP: {outcome}") });
     }
 
-    fn apply(&mut self, fronts: &Fronts, native: Option<&str>) -> Result<String, String> {
+    fn apply(&mut self, front_ends: &FrontEnds, native: Option<&str>) -> Result<String, String> {
         let new = (self.read)()?;
         new.resolve().map_err(|error| error.to_string())?;
         let changed =
@@ -91,7 +91,7 @@ impl Source<'_> {
             None => super::limit_connections(&mut config),
         }
         configure_process(&mixed).map_err(|error| error.to_string())?;
-        fronts.reload(super::wiring::client_options(&config));
+        front_ends.reload(super::wiring::client_options(&config));
         self.layers = mixed;
         let left = if left.is_empty() {
             String::new()

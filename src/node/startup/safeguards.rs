@@ -16,7 +16,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::level::{self, Levels};
 use quorate_core::base::{Digest, NodeId, incarnation};
 use quorate_core::limits::is_client;
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_core::wire::hop::PeerCounters;
 use quorate_runtime::log::LogError;
 use quorate_runtime::log::superblock::Superblock;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const LOOKS_NEAR_RESERVE: u32 = 25;
 const ROW_BYTES: usize = 24;
 const ROWS: usize = 64;
 
-type Peers = BTreeMap<NodeId, PeerNumbers>;
+type Peers = BTreeMap<NodeId, PeerCounters>;
 
 /// Fails if the node has stopped before because its directory was rolled back.
 pub fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
@@ -232,8 +232,8 @@ impl Files {
 
 impl MembersFile {
     fn update(&mut self, level: u64) -> io::Result<()> {
-        let (config, roll) = (self.directory.config(), self.directory.roster().latest());
-        let membership = self.directory.unlogged().removal.get().unwrap_or(&roll.membership);
+        let (config, current) = (self.directory.config(), self.directory.membership().latest());
+        let membership = self.directory.unlogged().removal.get().unwrap_or(&current.membership);
         let (has_learners, is_removed) =
             (members::has_learners(config), members::has_removed(config, membership));
         // An older release would start from the file under every protocol.
@@ -269,7 +269,7 @@ impl PeersFile {
     }
 }
 
-fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerNumbers)> {
+fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerCounters)> {
     peers.iter().filter(|(id, _)| !is_client(**id)).map(|(id, peer)| (usize::from(id.0) * ROW_BYTES, peer))
 }
 

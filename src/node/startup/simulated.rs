@@ -7,23 +7,23 @@ use super::wiring::Wired;
 use super::{STALL_AFTER, assembly, safeguards, snapshots};
 use crate::admin::server::Endpoint;
 use crate::admin::service;
-use crate::control::{healing, partition};
+use crate::control::{healing, network_split};
 use crate::error::RunError;
 use crate::event_loop::REPORT_EVERY;
-use crate::event_loop::reporting::{Sights, Watch};
+use crate::event_loop::reporting::{Reporters, Watch};
 use crate::events::EventSink;
 use crate::groups::Directory;
 use crate::identity::keys::Maker;
 use crate::probe::{GroupAccess, Probe};
 use crate::status::Status;
-use crate::status::snapshot_requests::KeeperBell;
+use crate::status::snapshot_requests::ManagerBell;
 use crate::sync::env;
 use crossbeam::channel::Receiver;
 use quorate_core::base::Instant;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::Driver;
-use quorate_runtime::meter::Board;
+use quorate_runtime::meter::MetricsBoard;
 use std::sync::Arc;
 
 pub use snapshots::check_of;
@@ -49,22 +49,23 @@ impl Services {
         booted: Vec<BootedShard>,
         token: Token,
         events: &EventSink,
-        mut wire: impl FnMut(u8, BootedShard, KeeperBell) -> Wired,
+        mut wire: impl FnMut(u8, BootedShard, ManagerBell) -> Wired,
     ) -> Result<Services, RunError> {
         let (config, superblock) = (directory.config(), booted[0].rest.superblock);
         let status = Arc::new(Status::new(booted.len(), STALL_AFTER, assembly::facts(config, &booted[0])));
-        let (board, limits) = (Arc::new(Board::new(booted.len())), snapshots::limits(config));
-        let (mut watches, mut keepers, mut probes, mut makers) = (vec![], vec![], vec![], vec![]);
+        let (board, limits) = (Arc::new(MetricsBoard::new(booted.len())), snapshots::limits(config));
+        let (mut watches, mut managers, mut probes, mut makers) = (vec![], vec![], vec![], vec![]);
         let mut first = None;
         super::log_recovery(&booted, events);
         for (booted, shard) in booted.into_iter().zip(0..) {
             assembly::restore_evidence(&status, &booted);
             let (bell, found, is_direct) =
-                (KeeperBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
+                (ManagerBell::default(), booted.snapshots.clone(), !booted.log.is_buffered());
             let wired = wire(shard, booted, bell.clone());
-            let sights = assembly::sights(&wired, shard, is_direct);
-            let Wired { keeper, probe, keys, sight, links, levels, caller, .. } = wired;
-            let sights = Sights { links: Some(links), replica: (shard == 0).then_some(sight), ..sights };
+            let reporters = assembly::reporters(&wired, shard, is_direct);
+            let Wired { manager_ports, probe, keys, reporter, links, levels, caller, .. } = wired;
+            let reporters =
+                Reporters { links: Some(links), replica: (shard == 0).then_some(reporter), ..reporters };
             watches.push(Watch::new(
                 shard.into(),
                 status.clone(),
@@ -72,12 +73,12 @@ impl Services {
                 events.clone(),
                 &[],
                 &[],
-                sights,
+                reporters,
             ));
-            keepers.push(snapshots::for_shard(
+            managers.push(snapshots::for_shard(
                 directory,
                 shard,
-                keeper,
+                manager_ports,
                 bell,
                 found,
                 &limits,
@@ -94,8 +95,8 @@ impl Services {
         let keys = makers.into_iter().reduce(Maker::merge).expect("a node has a shard");
         let mut context =
             assembly::context(directory, status.clone(), board, probe, keys, Some(token.clone()));
-        env::detach(partition::connect_queue(&mut context, events)?());
-        let (context, counts) = service::start_tasks(context, keepers, events.clone(), true);
+        env::detach(network_split::connect_queue(&mut context, events)?());
+        let (context, counts) = service::start_tasks(context, managers, events.clone(), true);
         let (probe, endpoint) = (context.probe.clone(), Endpoint::new(context, counts));
         if config.healing.mode != HealingMode::Off {
             env::detach(healing::run(status.clone(), probe.clone(), Some(token)));

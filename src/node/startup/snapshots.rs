@@ -3,9 +3,9 @@
 use super::recovery::{self, evidence};
 use crate::events::EventSink;
 use crate::groups::Directory;
-use crate::snapshots::{self, Check, Keeper, Limits, Verify};
+use crate::snapshots::{self, Check, Limits, SnapshotManager, Verify};
 use crate::status::Status;
-use crate::status::snapshot_requests::KeeperBell;
+use crate::status::snapshot_requests::ManagerBell;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::config::Resolved;
 use quorate_store as store;
@@ -26,11 +26,11 @@ pub fn for_shard(
     directory: &Directory,
     shard: u8,
     ports: snapshots::Ports,
-    bell: KeeperBell,
+    bell: ManagerBell,
     snapshots: Vec<(SnapshotId, PathBuf)>,
     limits: &Limits,
     (status, events): (&Arc<Status>, &EventSink),
-) -> Keeper {
+) -> SnapshotManager {
     let config = directory.config();
     let options = snapshots::Options {
         directory: recovery::snapshots(&config.node.dir),
@@ -41,8 +41,9 @@ pub fn for_shard(
         keep_previous: directory.latest().first().keeps_previous_snapshot(),
     };
     let verify = Arc::new(GroupCheck(directory.clone()));
-    let keeper = Keeper::new(options, ports, bell, snapshots, verify, status.clone(), events.clone());
-    keeper.for_shard(directory.clone(), shard, limits.clone())
+    let manager =
+        SnapshotManager::new(options, ports, bell, snapshots, verify, status.clone(), events.clone());
+    manager.for_shard(directory.clone(), shard, limits.clone())
 }
 
 /// Checks a received snapshot against the settings of its group's store.

@@ -13,7 +13,7 @@ use crate::identity::keys::Secrets;
 use crate::sizes::Sizes;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use quorate_core::base::place::Place as Work;
-use quorate_core::base::{Arrange, Number, Origin};
+use quorate_core::base::{Arrange, Origin, SharedCounter};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
@@ -45,7 +45,7 @@ const READING: UringOptions = UringOptions {
 pub(super) const REPAIRED: &str = "its files are repaired, and the node starts again";
 
 /// What a thread tells the main one.
-enum Word {
+enum ThreadEvent {
     Known(Origin, Directory),
     Booted(Vec<BootedShard>),
     Started,
@@ -61,9 +61,9 @@ pub(crate) struct Threads {
     doorbells: Vec<Arc<dyn Doorbell>>,
     aheads: Vec<Sender<Vec<Ahead>>>,
     cores: Vec<Sender<Core>>,
-    words: Receiver<Word>,
+    thread_events: Receiver<ThreadEvent>,
     handles: Vec<std::thread::JoinHandle<()>>,
-    pub(crate) stop: Number,
+    pub(crate) stop: SharedCounter,
     /// What the kernel offers the data plane.
     pub(crate) ring: String,
     /// What is not as the configuration wishes, though the node goes on.
@@ -84,7 +84,7 @@ impl Threads {
     /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
     pub(crate) fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
         let placement = Placement::of_node(config);
-        let (tell, words) = unbounded();
+        let (tell, thread_events) = unbounded();
         let (tell_bell, bells) = unbounded();
         let count = placement.cores.len() * usize::from(config.cluster.shards);
         let pins = config.placement.pin.then(|| pinned_cpus(config, count));
@@ -93,9 +93,9 @@ impl Threads {
             doorbells: Vec::new(),
             aheads: Vec::new(),
             cores: Vec::new(),
-            words,
+            thread_events,
             handles: Vec::new(),
-            stop: Number::default(),
+            stop: SharedCounter::default(),
             ring: String::new(),
             remarks: resource_warnings(config),
         };
@@ -104,7 +104,7 @@ impl Threads {
             move || {
                 if let Err(error) = guarded(|| read_back(&config, observer, &tell)) {
                     // Nobody listens any more once the node has ended; so below.
-                    let _ = tell.send(Word::Ended(Err(error)));
+                    let _ = tell.send(ThreadEvent::Ended(Err(error)));
                 }
             }
         };
@@ -127,7 +127,7 @@ impl Threads {
                 };
                 let ended =
                     guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
-                let _ = tell.send(Word::Ended(ended));
+                let _ = tell.send(ThreadEvent::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
             threads.aheads.push(ahead);
@@ -153,9 +153,9 @@ impl Threads {
 
     /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
     pub(crate) fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
-        match self.word(signals)? {
+        match self.next_event(signals)? {
             None => Ok(None),
-            Some(Word::Known(origin, directory)) => Ok(Some((origin, directory))),
+            Some(ThreadEvent::Known(origin, directory)) => Ok(Some((origin, directory))),
             Some(_) => Err(self.first_error()),
         }
     }
@@ -172,20 +172,20 @@ impl Threads {
 
     /// Waits for what each shard has stored. `None` when a signal comes before.
     pub(crate) fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
-        match self.word(signals)? {
+        match self.next_event(signals)? {
             None => Ok(None),
-            Some(Word::Booted(booted)) => Ok(Some(booted)),
+            Some(ThreadEvent::Booted(booted)) => Ok(Some(booted)),
             Some(_) => Err(self.first_error()),
         }
     }
 
     /// The next word of a thread; an error when it is that one has failed, `None` when a signal comes before.
-    fn word(&self, signals: &Receiver<i32>) -> Result<Option<Word>, RunError> {
+    fn next_event(&self, signals: &Receiver<i32>) -> Result<Option<ThreadEvent>, RunError> {
         select! {
             recv(signals) -> _ => Ok(None),
-            recv(self.words) -> word => match word {
-                Ok(Word::Ended(Err(error))) => Err(error),
-                Ok(word) => Ok(Some(word)),
+            recv(self.thread_events) -> event => match event {
+                Ok(ThreadEvent::Ended(Err(error))) => Err(error),
+                Ok(event) => Ok(Some(event)),
                 Err(_) => Err(self.first_error()),
             },
         }
@@ -198,9 +198,9 @@ impl Threads {
         }
         self.doorbells.iter().for_each(|doorbell| doorbell.ring());
         for _ in 0..self.handles.len() {
-            match self.words.recv() {
-                Ok(Word::Started) => (),
-                Ok(Word::Ended(Err(error))) => return Err(error),
+            match self.thread_events.recv() {
+                Ok(ThreadEvent::Started) => (),
+                Ok(ThreadEvent::Ended(Err(error))) => return Err(error),
                 _ => return Err(self.first_error()),
             }
         }
@@ -220,8 +220,8 @@ impl Threads {
                 recv(signals) -> _ => return Ok("a signal"),
                 recv(repaired) -> _ => return Ok(REPAIRED),
                 recv(removed) -> _ => return Ok("this node was removed from the cluster"),
-                recv(self.words) -> word => return match word {
-                    Ok(Word::Ended(Err(error))) => Err(error),
+                recv(self.thread_events) -> event => return match event {
+                    Ok(ThreadEvent::Ended(Err(error))) => Err(error),
                     _ => Err(self.first_error()),
                 },
             }
@@ -263,7 +263,7 @@ impl Threads {
     }
 
     /// Where the agents of a shard's front ends run: `take` and `reply` of each.
-    pub(crate) fn front_places(&self, shard: u8) -> impl Iterator<Item = [Place; 2]> {
+    pub(crate) fn front_end_places(&self, shard: u8) -> impl Iterator<Item = [Place; 2]> {
         self.placement.threads_of(Role::Take).map(move |thread| {
             let slot = |role| self.placement.cores[thread].iter().position(|other| *other == role);
             [Role::Take, Role::Reply]
@@ -289,16 +289,16 @@ impl Threads {
 
     /// The error with which a thread has ended, if one has.
     pub(crate) fn failure(&self) -> Option<RunError> {
-        self.words.try_iter().find_map(|word| match word {
-            Word::Ended(Err(error)) => Some(error),
+        self.thread_events.try_iter().find_map(|event| match event {
+            ThreadEvent::Ended(Err(error)) => Some(error),
             _ => None,
         })
     }
 
     /// A thread that cannot start drops its sender of doorbells before it says why.
     fn await_error(&self) -> RunError {
-        match self.words.iter().find(|word| matches!(word, Word::Ended(_))) {
-            Some(Word::Ended(Err(error))) => error,
+        match self.thread_events.iter().find(|event| matches!(event, ThreadEvent::Ended(_))) {
+            Some(ThreadEvent::Ended(Err(error))) => error,
             _ => self.first_error(),
         }
     }
@@ -445,7 +445,7 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread
 fn read_back(
     config: &Resolved,
     observer: Option<RecordObserver>,
-    tell: &Sender<Word>,
+    tell: &Sender<ThreadEvent>,
 ) -> Result<(), RunError> {
     let mut driver = Uring::new(READING)?;
     let mut known = recovery::identify(config, &mut driver)?;
@@ -457,21 +457,21 @@ fn read_back(
             .and_then(|()| quorate_runtime::fs::sync_directory(path.parent().unwrap_or(&config.node.dir)));
         made.map_err(|error| RunError::Unreadable { path, error })?;
     }
-    let fronts = Placement::of_node(config).threads_of(Role::Take).count();
-    let directory = Directory::with_fronts(config, &Sizes::NODE, known.charter(), fronts);
-    let _ = tell.send(Word::Known(known.origin, directory.clone()));
+    let front_ends = Placement::of_node(config).threads_of(Role::Take).count();
+    let directory = Directory::with_front_ends(config, &Sizes::NODE, known.certificate(), front_ends);
+    let _ = tell.send(ThreadEvent::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);
     let files = &mut SnapshotFiles::of(&config.node.dir);
     let boot =
         |shard| recovery::boot_shard(&mut known, &directory, shard, &secrets, &mut driver, entropy, files);
-    let _ = tell.send(Word::Booted((0..config.cluster.shards).map(boot).collect::<Result<_, _>>()?));
+    let _ = tell.send(ThreadEvent::Booted((0..config.cluster.shards).map(boot).collect::<Result<_, _>>()?));
     Ok(())
 }
 
 /// One core's thread: its driver, the agents that run ahead, and then its loop.
 fn core_thread(
     (options, wanted): (UringOptions, Acceleration),
-    tell: &Sender<Word>,
+    tell: &Sender<ThreadEvent>,
     tell_bell: Sender<Awake>,
     bell: impl FnOnce(&Uring) -> Awake,
     aheads: &Receiver<Vec<Ahead>>,
@@ -483,6 +483,6 @@ fn core_thread(
     drop(tell_bell);
     let Ok(agents) = aheads.recv() else { return Ok(()) };
     let Some(core) = early_agents::run(agents, whole, &mut driver)? else { return Ok(()) };
-    event_loop::run(core, &mut driver, || drop(tell.send(Word::Started)))?;
+    event_loop::run(core, &mut driver, || drop(tell.send(ThreadEvent::Started)))?;
     Ok(())
 }

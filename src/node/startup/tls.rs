@@ -56,18 +56,18 @@ impl Reloading {
         let thread = std::thread::Builder::new().name("tls".into()).spawn(run);
         thread.map_err(machine("cannot start the thread that reloads certificates", MORE_PROCESSES))?;
         let handshakes_max =
-            (config.client.connections_max / 8 / fronts(config)).clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
+            (config.client.connections_max / 8 / front_ends(config)).clamp(HANDSHAKES_MIN, HANDSHAKES_MAX);
         Ok(Some(Reloading { credentials, handshakes_max, _running }))
     }
 }
 
 /// How many of `files` descriptors client connections may take. Sockets in a handshake or being closed need the rest.
 pub(crate) fn files_for_clients(config: &Resolved, files: usize) -> usize {
-    let reserved = 2 * HANDSHAKES_MIN * fronts(config);
+    let reserved = 2 * HANDSHAKES_MIN * front_ends(config);
     if config.tls.is_some() { files.saturating_sub(reserved) / 5 * 4 } else { files }
 }
 
-fn fronts(config: &Resolved) -> usize {
+fn front_ends(config: &Resolved) -> usize {
     let each = super::placement::Placement::of_node(config).threads_of(Role::Take).count();
     each * usize::from(config.cluster.shards)
 }

@@ -1,10 +1,10 @@
 //! The part of the status that is computed on request from the directory of groups, so that idle groups cost the data plane nothing.
 
 use super::{Facts, FollowerFacts, GroupCounts, Status};
-use crate::groups::status::Told;
+use crate::groups::status::ReplicaStatus;
 use crate::groups::{Group, Groups};
-use quorate_core::base::{GROUP_ONE, NodeId, Reign, level, lock};
-use quorate_core::protocol::FollowerStanding;
+use quorate_core::base::{EpochTerm, GROUP_ONE, NodeId, level, lock};
+use quorate_core::protocol::ReplicationStatus;
 use quorate_core::wire::members::{MemberRole, Membership};
 
 /// The role of a node in a group of which it is not a member.
@@ -21,7 +21,7 @@ pub(crate) fn facts(status: &Status, groups: &Groups, group: &Group) -> Facts {
         return facts;
     }
     (facts.group, facts.protocol) = (group.id.0, group.class.protocol.name().to_string());
-    fill_replica(&mut facts, &group.told);
+    fill_replica(&mut facts, &group.status);
     if !group.is_member {
         facts.role = NO_ROLE.to_string();
     }
@@ -49,22 +49,22 @@ pub(crate) fn fill_role(facts: &mut Facts, membership: &Membership) {
 }
 
 /// Copies what a replica publishes.
-pub(crate) fn fill_replica(facts: &mut Facts, told: &Told) {
-    let leader = told.leader.get() as u8;
+pub(crate) fn fill_replica(facts: &mut Facts, status: &ReplicaStatus) {
+    let leader = status.leader.get() as u8;
     facts.leader = (leader != 0).then_some(leader);
     facts.role = match leader {
-        _ if told.leaderless.get() != 0 => Facts::LEADERLESS_ROLE,
+        _ if status.leaderless.get() != 0 => Facts::LEADERLESS_ROLE,
         0 => "candidate",
         leader if leader == facts.node => "leader",
         _ => "follower",
     }
     .to_string();
-    Reign { epoch: facts.epoch, term: facts.term } = Reign::of(told.term.get());
-    facts.commit = told.commit.get();
-    facts.last = told.last.get();
-    facts.elections = told.elections.get();
-    let followers = lock(&told.followers);
-    let follower = |f: &FollowerStanding| FollowerFacts {
+    EpochTerm { epoch: facts.epoch, term: facts.term } = EpochTerm::of(status.term.get());
+    facts.commit = status.commit.get();
+    facts.last = status.last.get();
+    facts.elections = status.elections.get();
+    let followers = lock(&status.followers);
+    let follower = |f: &ReplicationStatus| FollowerFacts {
         node: f.id.0,
         matched: f.matched.0,
         behind: facts.last.saturating_sub(f.matched.0),
@@ -75,12 +75,12 @@ pub(crate) fn fill_replica(facts: &mut Facts, told: &Told) {
 
 fn count(groups: &Groups, me: u8) -> GroupCounts {
     let mut counts = GroupCounts { total: groups.all.len() as u64, ..GroupCounts::default() };
-    for told in groups.all.values().filter(|group| group.is_member).map(|group| &group.told) {
-        let leader = told.leader.get();
+    for status in groups.all.values().filter(|group| group.is_member).map(|group| &group.status) {
+        let leader = status.leader.get();
         counts.hosted += 1;
         counts.led += u64::from(leader == u64::from(me));
-        counts.leaderless += u64::from(leader == 0 && told.leaderless.get() == 0);
-        counts.awake += u64::from(told.quiescent.get() == 0);
+        counts.leaderless += u64::from(leader == 0 && status.leaderless.get() == 0);
+        counts.awake += u64::from(status.quiescent.get() == 0);
     }
     counts
 }
@@ -92,7 +92,7 @@ pub(crate) fn readiness(status: &Status, groups: &Groups) -> Result<String, Stri
         return Err(format!("the event loop of core {core} is stalled"));
     }
     let hosted = || groups.all.values().filter(|group| group.is_member);
-    let mut loading = hosted().filter(|group| group.told.loaded.get() == 0);
+    let mut loading = hosted().filter(|group| group.status.loaded.get() == 0);
     match loading.next() {
         Some(first) => Err(format!("group {} and {} more are loading", first.id, loading.count())),
         None => Ok(format!("{} hosted groups are loaded", hosted().count())),

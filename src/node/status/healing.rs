@@ -139,14 +139,14 @@ impl Local {
         directory
             .routes()
             .latest()
-            .fronts
+            .front_ends
             .restrict(steps.contains(&Step::StopReads), steps.contains(&Step::RateLimit));
         let could_lead = inner.may_lead();
         (inner.renewed, inner.restrictions) = ((!steps.is_empty()).then(env::now), steps);
         let is_eligible = inner.may_lead();
         // A Byzantine-tolerant group declines a transfer now and then, and its leadership rotates back.
         let still_leads =
-            inner.renewed.is_some() && groups.first().told.leader.get() == u64::from(config.node.id.0);
+            inner.renewed.is_some() && groups.first().status.leader.get() == u64::from(config.node.id.0);
         if could_lead != is_eligible || (!is_eligible && still_leads) {
             for shard in 0..config.cluster.shards {
                 probe.question(shard, Question::Eligible { is_eligible, answer: Box::new(|| {}) });

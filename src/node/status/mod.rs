@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crossbeam::utils::CachePadded;
 use model_quality::ModelQuality;
 use overview::Summaries;
-use quorate_core::base::{GroupId, Reign, SortedMap, lock};
+use quorate_core::base::{EpochTerm, GroupId, SortedMap, lock};
 use quorate_core::protocol::bft::FAULTY_REGION;
 use quorate_runtime::http::client::ClientError;
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ pub struct Facts {
     /// What is wrong with the disk, if anything.
     pub disk_error: Option<String>,
     /// Replicas against which there is proof.
-    pub convicted: Vec<Convicted>,
+    pub convicted: Vec<ProvenFault>,
     /// The package's version.
     pub version: String,
     /// The protocol version between nodes.
@@ -168,8 +168,8 @@ impl Facts {
             })
     }
     /// The term and its epoch.
-    pub fn reign(&self) -> Reign {
-        Reign { epoch: self.epoch, term: self.term }
+    pub fn epoch_term(&self) -> EpochTerm {
+        EpochTerm { epoch: self.epoch, term: self.term }
     }
 }
 
@@ -206,7 +206,7 @@ pub struct PeerFacts {
 /// A replica that lies, and by which kind of proof that is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Convicted {
+pub struct ProvenFault {
     /// The id of the faulty replica.
     pub node: u8,
     /// What it did, in a word.
@@ -269,8 +269,8 @@ pub struct Status {
     facts: Mutex<Facts>,
     /// Of the shards from 1 on.
     shards: Mutex<Vec<ShardFacts>>,
-    /// The proofs of `Facts::convicted`: one for each replica, kind and group.
-    proofs: Mutex<SortedMap<(Convicted, GroupId), Bytes>>,
+    /// The proofs of `Facts::proven_faulty`: one for each replica, kind and group.
+    proofs: Mutex<SortedMap<(ProvenFault, GroupId), Bytes>>,
     cores: Vec<CachePadded<AtomicU64>>,
     watched: Mutex<Vec<Watched>>,
     stall_after: Duration,
@@ -333,19 +333,19 @@ impl Status {
         }
     }
 
-    /// Like `convict`, for any group.
-    pub(crate) fn convict(&self, group: GroupId, convicted: Convicted, proof: Bytes) {
-        lock(&self.proofs).insert((convicted.clone(), group), proof);
+    /// Like `add_proof`, for any group.
+    pub(crate) fn add_proof(&self, group: GroupId, fault: ProvenFault, proof: Bytes) {
+        lock(&self.proofs).insert((fault.clone(), group), proof);
         self.update(|facts| {
-            if convicted.kind != FAULTY_REGION && !facts.convicted.contains(&convicted) {
-                facts.convicted.push(convicted);
+            if fault.kind != FAULTY_REGION && !facts.convicted.contains(&fault) {
+                facts.convicted.push(fault);
             }
         });
     }
 
     /// Returns each replica that was proved faulty, with the encoded proof.
-    pub(crate) fn proofs(&self) -> Vec<(Convicted, Bytes)> {
-        lock(&self.proofs).iter().map(|((convicted, _), proof)| (convicted.clone(), proof.clone())).collect()
+    pub(crate) fn proofs(&self) -> Vec<(ProvenFault, Bytes)> {
+        lock(&self.proofs).iter().map(|((fault, _), proof)| (fault.clone(), proof.clone())).collect()
     }
 
     /// A copy of the facts. The disk error and the links cover all shards.

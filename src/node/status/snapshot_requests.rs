@@ -22,7 +22,7 @@ pub struct Requests {
 }
 
 struct Queue {
-    bell: KeeperBell,
+    bell: ManagerBell,
     requests: Vec<(GroupId, Callback)>,
 }
 
@@ -46,7 +46,7 @@ impl Requests {
         drop(queues);
         done(Err(refusal));
     }
-    pub(crate) fn register(&self, shard: u8, bell: KeeperBell) {
+    pub(crate) fn register(&self, shard: u8, bell: ManagerBell) {
         lock(&self.queues).insert(shard, Queue { bell, requests: Vec::new() });
     }
     pub(crate) fn take(&self, shard: u8) -> Vec<(GroupId, Callback)> {
@@ -59,12 +59,12 @@ impl Requests {
 
 /// What wakes the keeper. Rung by the data plane after it has put something into one of the rings.
 #[derive(Clone, Default)]
-pub struct KeeperBell {
+pub struct ManagerBell {
     pub(crate) store: Bell,
     pub(crate) replica: Bell,
 }
 
-impl Doorbell for KeeperBell {
+impl Doorbell for ManagerBell {
     fn ring(&self) {
         self.store.ring();
         self.replica.ring();

@@ -124,9 +124,9 @@ mod tests {
             ("XREADGROUP GROUP streams streams NOACK streams a >", "a"),
             ("PUBLISH channel message", ""),
         ] {
-            let mut words = line.split(' ').map(str::as_bytes);
-            let Kind::Data(op) = find(words.next().unwrap()).unwrap().kind else { panic!("{line}") };
-            assert_eq!(op.keys(words).collect::<Vec<_>>().join(&b' '), expected.as_bytes(), "{line}");
+            let mut argv = line.split(' ').map(str::as_bytes);
+            let Kind::Data(op) = find(argv.next().unwrap()).unwrap().kind else { panic!("{line}") };
+            assert_eq!(op.keys(argv).collect::<Vec<_>>().join(&b' '), expected.as_bytes(), "{line}");
         }
     }
 }

@@ -159,8 +159,8 @@ impl<'a> Message<'a> {
     }
     /// A batch of this message.
     pub fn encode(&self) -> Vec<u8> {
-        let head = [&[self.verb as u8][..], &self.id, &self.number.to_le_bytes()].concat();
-        frame(OPCODE, self.is_tentative.into(), &[&head, self.extra, self.body])
+        let header = [&[self.verb as u8][..], &self.id, &self.number.to_le_bytes()].concat();
+        frame(OPCODE, self.is_tentative.into(), &[&header, self.extra, self.body])
     }
     /// `None` for a frame that `encode` cannot have written.
     pub fn decode(frame: &Frame<'a>) -> Option<Message<'a>> {
@@ -179,7 +179,7 @@ pub struct Part<'a> {
     /// The lower one gets a contested lock.
     pub priority: u64,
     /// After so long without progress, other nodes finish the transaction.
-    pub patience_ms: u32,
+    pub timeout_ms: u32,
     /// Its locks exclude only other transactions. From feature level 6 on, barriers do not exclude each other.
     pub is_barrier: bool,
     /// All groups of the transaction.
@@ -197,20 +197,22 @@ pub struct Part<'a> {
 impl<'a> Part<'a> {
     /// The body of a first [`Verb::Prepare`] or [`Verb::Enqueue`].
     pub fn encode(&self) -> Vec<u8> {
-        let head =
-            [&self.priority.to_le_bytes()[..], &self.patience_ms.to_le_bytes(), &[self.is_barrier.into()]]
+        let header =
+            [&self.priority.to_le_bytes()[..], &self.timeout_ms.to_le_bytes(), &[self.is_barrier.into()]]
                 .concat();
-        let args = [&head, self.groups, self.locks, self.commands, self.program, &self.amount.to_le_bytes()];
+        let args =
+            [&header, self.groups, self.locks, self.commands, self.program, &self.amount.to_le_bytes()];
         frame(0, 0, &args[..args.len() - usize::from(self.amount == 0)])
     }
     /// `None` for bytes that `encode` cannot have written.
     pub fn decode(bytes: &'a [u8]) -> Option<Part<'a>> {
         let mut args = Frames::new(bytes).next()?.args();
-        let mut head = args.next().filter(|head| head.len() == 13)?;
-        let (priority, patience_ms, is_barrier) = (head.get_u64_le(), head.get_u32_le(), head.get_u8() != 0);
+        let mut header = args.next().filter(|header| header.len() == 13)?;
+        let (priority, timeout_ms, is_barrier) =
+            (header.get_u64_le(), header.get_u32_le(), header.get_u8() != 0);
         let [groups, locks, commands, program] = [args.next()?, args.next()?, args.next()?, args.next()?];
         let amount = args.next().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
-        Some(Part { priority, patience_ms, is_barrier, groups, locks, commands, program, amount })
+        Some(Part { priority, timeout_ms, is_barrier, groups, locks, commands, program, amount })
     }
 }
 

@@ -34,8 +34,8 @@ pub struct File<'a> {
 impl<'a> File<'a> {
     pub fn open(source: &'a mut dyn std::io::Read) -> Decoded<File<'a>> {
         let mut input = Input::new(source, u64::MAX);
-        let head = input.array::<9>()?;
-        let what = match head.strip_prefix(b"REDIS").or(head.strip_prefix(b"VALKEY")).and_then(number) {
+        let header = input.array::<9>()?;
+        let what = match header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY")).and_then(number) {
             Some(version) if is_known_version(version, input.level) => {
                 return Ok(File { input, version, database: 0, kind: code::END });
             }

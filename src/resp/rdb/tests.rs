@@ -137,8 +137,8 @@ fn the_hash_templates_of_version_15_need_level_5() {
         assert!(value_at(&bytes, METERING, None).unwrap_err().what.contains("not a known type"));
     }
     let file = |values: &str| {
-        let head = b"REDIS0015\xf2\x07\x02\x01a\x01b\x20\x01x\x07\x011\x012\x1e\x01y";
-        read(&[&head[..], &listpack(values), &[0xff], &[0; 8]].concat())
+        let header = b"REDIS0015\xf2\x07\x02\x01a\x01b\x20\x01x\x07\x011\x012\x1e\x01y";
+        read(&[&header[..], &listpack(values), &[0xff], &[0; 8]].concat())
     };
     assert_eq!(Vec::from_iter(file("7 1 2").unwrap().into_values()), [hash.clone(), hash]);
     for wrong in ["8 1 2", "7 1", "7 1 2 3"] {

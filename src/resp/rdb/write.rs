@@ -5,7 +5,7 @@ use super::{CRC, Collection, Consumer, Counters, Entry, Group, JSON_MODULE, Key,
 use bytes::BufMut;
 
 /// The first bytes of a file, and the last before its checksum.
-pub const FILE_HEAD: &[u8] = b"REDIS0010";
+pub const FILE_HEADER: &[u8] = b"REDIS0010";
 pub const FILE_END: &[u8] = &[code::END];
 /// A node of a stream ends once it has this size, as in Redis.
 const NODE_BYTES: usize = 4096;
@@ -122,14 +122,14 @@ impl Value {
         let (mut entries, mut nodes, mut len) = (entries.peekable(), Value::part(), 0);
         let first = entries.peek().map_or(0, |entry| entry.0);
         let count = nodes.stream_nodes(&mut entries.inspect(|_| len += 1), usize::MAX);
-        let mut value = Value::stream_head(count, has_activity);
+        let mut value = Value::stream_header(count, has_activity);
         value.append(nodes);
         value.stream_tail((len, first), counters, groups, has_activity);
         value
     }
 
     /// The caller adds that many `stream_nodes`, and the `stream_tail`.
-    pub fn stream_head(nodes: u64, has_activity: bool) -> Value {
+    pub fn stream_header(nodes: u64, has_activity: bool) -> Value {
         let mut value =
             Value::new(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
         value.lengths([nodes]);
@@ -210,15 +210,15 @@ impl Value {
 
     /// The bytes of a key in a file.
     pub fn record(mut self, key: &Key) -> Vec<u8> {
-        let mut head = Value::new(vec![code::DATABASE]);
-        head.lengths([key.database]);
+        let mut header = Value::new(vec![code::DATABASE]);
+        header.lengths([key.database]);
         if let Some(deadline) = key.deadline {
-            head.bytes.put_u8(code::DEADLINE_MS);
-            head.bytes.put_u64_le(deadline);
+            header.bytes.put_u8(code::DEADLINE_MS);
+            header.bytes.put_u64_le(deadline);
         }
-        head.bytes.put_u8(self.bytes[0]);
-        head.word(&key.name);
-        self.bytes.splice(..1, head.bytes);
+        header.bytes.put_u8(self.bytes[0]);
+        header.word(&key.name);
+        self.bytes.splice(..1, header.bytes);
         self.bytes
     }
 }
@@ -232,11 +232,11 @@ struct Listpack {
 }
 
 impl Listpack {
-    fn element(&mut self, head: &[u8], body: &[u8]) {
-        let len = head.len() + body.len();
+    fn element(&mut self, header: &[u8], body: &[u8]) {
+        let len = header.len() + body.len();
         let count = back_length_bytes(len);
         self.has_ambiguous_trailer |= count != len.ilog2() as usize / 7 + 1;
-        self.bytes.put_slice(head);
+        self.bytes.put_slice(header);
         self.bytes.put_slice(body);
         self.bytes.extend(
             (0..count).rev().map(|at| (len >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < count) << 7),
@@ -264,10 +264,10 @@ impl Listpack {
     }
 
     fn finish(self, entries: u64) -> Vec<u8> {
-        let mut head = Listpack::default();
-        [entries, 0, 0, 0].into_iter().for_each(|number| head.integer(number));
-        let len = (7 + head.bytes.len() + self.bytes.len()) as u32;
-        let elements = u16::try_from(head.elements + self.elements).unwrap_or(u16::MAX);
-        [&len.to_le_bytes()[..], &elements.to_le_bytes(), &head.bytes, &self.bytes, &[0xff]].concat()
+        let mut header = Listpack::default();
+        [entries, 0, 0, 0].into_iter().for_each(|number| header.integer(number));
+        let len = (7 + header.bytes.len() + self.bytes.len()) as u32;
+        let elements = u16::try_from(header.elements + self.elements).unwrap_or(u16::MAX);
+        [&len.to_le_bytes()[..], &elements.to_le_bytes(), &header.bytes, &self.bytes, &[0xff]].concat()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Two agents, because one for both directions would close a cycle of rings: [`Open`] stands between the network and the replica,
 //! [`Seal`] between the replica and the network. Both learn of links from the network's receiver and hold the keys of one life of
-//! each link. Where that is not the replica's core, a [`Judge`] checks signatures there too.
+//! each link. Where that is not the replica's core, a [`SignatureVerifier`] checks signatures there too.
 
 pub(crate) mod open;
 pub mod seal;
@@ -11,7 +11,7 @@ pub(crate) mod verifier;
 
 pub use open::Open;
 pub use seal::Seal;
-pub use verifier::Judge;
+pub use verifier::SignatureVerifier;
 
 /// Places in tables by peer: the ids of nodes and native clients are below it.
 const PEERS_MAX: usize = 1 + quorate_core::limits::NODES_MAX + quorate_core::limits::CLIENTS_MAX;

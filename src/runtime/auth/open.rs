@@ -1,6 +1,6 @@
 //! [`Open`]: checks the frames that came in and hands their messages to the replica.
 
-use super::{Judge, PEERS_MAX};
+use super::{PEERS_MAX, SignatureVerifier};
 use crate::io::agent::FULL_PAUSE;
 use crate::io::{Agent, Driver};
 use crate::meter::{Metered, Report};
@@ -11,7 +11,7 @@ use quorate_core::limits::INCOMING_BYTES_MAX;
 use quorate_core::protocol::task::Task;
 use quorate_core::wire::Opened;
 use quorate_core::wire::frame::FrameError;
-use quorate_core::wire::hop::{Incoming, LinkId, PeerNumbers};
+use quorate_core::wire::hop::{Incoming, LinkId, PeerCounters};
 use quorate_core::wire::opener::Opener;
 use std::collections::BTreeMap;
 
@@ -28,10 +28,10 @@ pub struct Open {
     out: Producer<Opened>,
     /// Tracks how many bytes are queued in `out`.
     load: Load,
-    numbers: BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: BTreeMap<NodeId, PeerCounters>,
     links: [Option<Link>; PEERS_MAX],
     /// Checks signatures, where this is not the replica's core.
-    judge: Option<Judge>,
+    verifier: Option<SignatureVerifier>,
     /// The cores' expensive computations and the ring for their results, where this is not the replica's core.
     tasks: Option<(Consumer<Task>, Producer<Task>)>,
     /// The number of them that have run.
@@ -74,16 +74,16 @@ impl Open {
     pub fn new(
         incoming: Consumer<Incoming>,
         out: Producer<Opened>,
-        numbers: BTreeMap<NodeId, PeerNumbers>,
+        peer_counters: BTreeMap<NodeId, PeerCounters>,
     ) -> Open {
-        assert!(numbers.keys().all(|peer| usize::from(peer.0) < PEERS_MAX));
+        assert!(peer_counters.keys().all(|peer| usize::from(peer.0) < PEERS_MAX));
         Open {
             incoming,
             out,
             load: Load::default(),
-            numbers,
+            peer_counters,
             links: [const { None }; PEERS_MAX],
-            judge: None,
+            verifier: None,
             tasks: None,
             computed: 0,
             waiting: Vec::new(),
@@ -94,8 +94,8 @@ impl Open {
     }
     /// Checks signatures too, so that the replica need not.
     #[must_use]
-    pub fn judging(mut self, judge: Option<Judge>) -> Open {
-        self.judge = judge;
+    pub fn with_verifier(mut self, verifier: Option<SignatureVerifier>) -> Open {
+        self.verifier = verifier;
         self
     }
     /// Also runs the tasks of the replica's cores, in order.
@@ -137,7 +137,7 @@ impl Open {
     /// Runs at most one task, because a task can take milliseconds and frames wait meanwhile.
     fn compute(&mut self) -> usize {
         let Some((tasks, results)) = &mut self.tasks else { return 0 };
-        let Some(mut task) = (results.room() != 0).then(|| tasks.pop()).flatten() else { return 0 };
+        let Some(mut task) = (results.space() != 0).then(|| tasks.pop()).flatten() else { return 0 };
         task.run();
         assert!(results.push(task).is_ok(), "the ring had space");
         self.computed += 1;
@@ -157,13 +157,13 @@ impl Open {
             }
             Err(error) => {
                 match error {
-                    FrameError::Tag => self.counters.forged += 1,
+                    FrameError::Mac => self.counters.forged += 1,
                     FrameError::Counter { .. } => self.counters.disordered += 1,
                     _ => self.counters.malformed += 1,
                 }
                 self.forget(peer, link);
-                if let Some(numbers) = self.numbers.get(&peer) {
-                    numbers.refused.set(link.0);
+                if let Some(peer_counters) = self.peer_counters.get(&peer) {
+                    peer_counters.refused.set(link.0);
                 }
             }
         }
@@ -181,8 +181,8 @@ impl Open {
             && let Some(mut message) = self.waiting.pop()
         {
             // What finds no room is judged when it does.
-            if let Some(judge) = self.judge.as_mut().filter(|_| self.out.room() != 0) {
-                *signatures += judge.judge(&mut message);
+            if let Some(verifier) = self.verifier.as_mut().filter(|_| self.out.space() != 0) {
+                *signatures += verifier.verify(&mut message);
                 self.counters.signatures += message.checks.len() as u64;
             }
             if let Err(message) = self.out.push(message) {
@@ -236,11 +236,11 @@ impl Metered for Open {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::auth::verifier::tests::{ORIGIN, batch, judge, key};
+    use crate::auth::verifier::tests::{ORIGIN, batch, key, verifier};
     use quorate_core::base::ring::ring;
     use quorate_core::base::{GroupId, Term};
     use quorate_core::crypto::DirectionKeys;
-    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::frame::Priority;
     use quorate_core::wire::sealer::Sealer;
     use quorate_core::wire::{pbft, raft};
 
@@ -251,27 +251,27 @@ mod tests {
         rx: Producer<Incoming>,
         open: Open,
         replica: Consumer<Opened>,
-        numbers: PeerNumbers,
+        peer_counters: PeerCounters,
         sealer: Sealer,
     }
     fn keys() -> DirectionKeys {
         DirectionKeys::derive(&[1; 32], false)
     }
-    fn rig(room: usize) -> Rig {
+    fn rig(capacity: usize) -> Rig {
         let (mut rx, incoming) = ring(64);
-        let (out, replica) = ring(room);
-        let numbers = PeerNumbers::default();
-        let open = Open::new(incoming, out, BTreeMap::from([(PEER, numbers.clone())]));
+        let (out, replica) = ring(capacity);
+        let peer_counters = PeerCounters::default();
+        let open = Open::new(incoming, out, BTreeMap::from([(PEER, peer_counters.clone())]));
         rx.push(Incoming::Up { peer: PEER, link: LINK, keys: keys() }).expect("room");
-        Rig { rx, open, replica, numbers, sealer: Sealer::new(PEER, keys()) }
+        Rig { rx, open, replica, peer_counters, sealer: Sealer::new(PEER, keys()) }
     }
     impl Rig {
         fn frame(&mut self, terms: std::ops::Range<u64>) -> Bytes {
             for term in terms {
                 let message = raft::Message::TimeoutNow { term: Term(term) }.into();
-                self.sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
+                self.sealer.push(Priority::Urgent, GroupId(1), &message).expect("it fits");
             }
-            self.sealer.seal(Lane::Urgent).parts.concat().into()
+            self.sealer.seal(Priority::Urgent).parts.concat().into()
         }
         fn bring(&mut self, frame: Bytes) {
             self.rx.push(Incoming::Frame { peer: PEER, link: LINK, frame }).expect("room");
@@ -305,12 +305,12 @@ mod tests {
     #[test]
     fn signatures_are_looked_at_once_and_a_few_a_turn() {
         let mut rig = rig(64);
-        rig.open.judge = Some(judge());
+        rig.open.verifier = Some(verifier());
         let request = pbft::Message::Request { batch: batch(ORIGIN, &key(2)) }.into();
         for _ in 0..100 {
-            rig.sealer.push(Lane::Urgent, GroupId(1), &request).expect("it fits");
+            rig.sealer.push(Priority::Urgent, GroupId(1), &request).expect("it fits");
         }
-        let frame = rig.sealer.seal(Lane::Urgent).parts.concat().into();
+        let frame = rig.sealer.seal(Priority::Urgent).parts.concat().into();
         rig.bring(frame);
         let seen = |rig: &Rig| rig.open.counters().signatures as usize;
         for turn in 1..=4 {
@@ -335,7 +335,7 @@ mod tests {
         rig.bring(behind);
         while rig.open.turn() != 0 {}
         assert_eq!(rig.terms(), [0]);
-        assert_eq!(rig.numbers.refused.get(), LINK.0);
+        assert_eq!(rig.peer_counters.refused.get(), LINK.0);
         let counters = rig.open.counters();
         assert_eq!((counters.frames, counters.forged, counters.disordered, counters.malformed), (1, 1, 0, 0));
     }
@@ -348,7 +348,7 @@ mod tests {
         rig.bring(frame);
         while rig.open.turn() != 0 {}
         assert_eq!((rig.terms(), rig.open.counters().disordered), (vec![0], 1));
-        assert_eq!(rig.numbers.refused.get(), LINK.0);
+        assert_eq!(rig.peer_counters.refused.get(), LINK.0);
     }
 
     #[test]

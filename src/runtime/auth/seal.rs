@@ -19,8 +19,8 @@ use quorate_core::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::wire::Message;
 use quorate_core::wire::envelope::SharedBodies;
 use quorate_core::wire::forward::{Message::Replied, Reply};
-use quorate_core::wire::frame::Lane;
-use quorate_core::wire::hop::{LinkId, Outgoing, PeerNumbers, SealLink, SealedFrame};
+use quorate_core::wire::frame::Priority;
+use quorate_core::wire::hop::{LinkId, Outgoing, PeerCounters, SealLink, SealedFrame};
 use quorate_core::wire::reply_parts::{PART_BYTES, part};
 use quorate_core::wire::sealer::{NotTaken, Sealer};
 use std::collections::{BTreeMap, VecDeque};
@@ -67,7 +67,7 @@ pub struct Seal {
     links: Consumer<SealLink>,
     out: Producer<SealedFrame>,
     /// What flows back, for everybody to whom there may ever be a link.
-    numbers: BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: BTreeMap<NodeId, PeerCounters>,
     /// To whom there is a link, or was. Rising by id.
     peers: Vec<Peer>,
     /// Where somebody stands in `peers`, by the id.
@@ -85,9 +85,9 @@ pub struct Seal {
 
 struct Peer {
     id: NodeId,
-    numbers: PeerNumbers,
+    peer_counters: PeerCounters,
     link: Option<Link>,
-    /// Bytes handed to the sender, over all links. Invariant: at least `numbers.left`.
+    /// Bytes handed to the sender, over all links. Invariant: at least `peer_counters.left`.
     sealed_bytes: u64,
     /// Something was dropped since `lost` rose last.
     dropping: bool,
@@ -146,7 +146,7 @@ impl Seal {
         outgoing: [Consumer<Outgoing>; 2],
         links: Consumer<SealLink>,
         out: Producer<SealedFrame>,
-        numbers: BTreeMap<NodeId, PeerNumbers>,
+        peer_counters: BTreeMap<NodeId, PeerCounters>,
     ) -> Seal {
         let (places, peers) = ([None; PEERS_MAX], Vec::new());
         let (unfinished, counters) = (false, Counters::default());
@@ -156,7 +156,7 @@ impl Seal {
             outgoing,
             links,
             out,
-            numbers,
+            peer_counters,
             peers,
             places,
             unfinished,
@@ -230,11 +230,19 @@ impl Seal {
         if let Some(place) = self.places[usize::from(id.0)] {
             return Some(place.into());
         }
-        let numbers = self.numbers.get(&id)?.clone();
+        let peer_counters = self.peer_counters.get(&id)?.clone();
         let place = self.peers.partition_point(|peer| peer.id < id);
         self.peers.insert(
             place,
-            Peer { id, numbers, link: None, sealed_bytes: 0, dropping: false, shares: None, renewals: 0 },
+            Peer {
+                id,
+                peer_counters,
+                link: None,
+                sealed_bytes: 0,
+                dropping: false,
+                shares: None,
+                renewals: 0,
+            },
         );
         for (place, peer) in self.peers.iter().enumerate() {
             self.places[usize::from(peer.id.0)] = Some(place as u8);
@@ -277,7 +285,7 @@ impl Seal {
         self.has_held = false;
         for place in 0..self.peers.len() {
             let peer = &mut self.peers[place];
-            let (to, has_space) = (peer.id, peer.waiting_bytes() < window && self.out.room() != 0);
+            let (to, has_space) = (peer.id, peer.waiting_bytes() < window && self.out.space() != 0);
             let Some(Link { held, .. }) = &mut peer.link else { continue };
             self.has_held |= !held.is_empty();
             let Some((group, mut reply, offset)) = has_space.then(|| held.pop_front()).flatten() else {
@@ -302,17 +310,18 @@ impl Seal {
             return;
         };
         let peer = &mut self.peers[usize::from(place)];
-        let mut lane = Lane::of(&outgoing.message);
+        let mut priority = Priority::of(&outgoing.message);
         let (waiting, share) = (peer.waiting_bytes(), peer.share_of(outgoing.group));
         let Some(link) = &mut peer.link else {
             self.counters.unlinked += 1;
             return;
         };
-        let more = if lane == Lane::Urgent { URGENT_BYTES_MORE } else { 0 };
+        let more = if priority == Priority::Urgent { URGENT_BYTES_MORE } else { 0 };
         // A heartbeat stays behind its own group's entries only.
-        let bulk_waits = share.map_or(0 < waiting || 0 < link.sealer.waiting(Lane::Bulk), |share| 0 < share);
-        if bulk_waits && Lane::keeps_its_place(&outgoing.message) {
-            lane = Lane::Bulk;
+        let bulk_waits =
+            share.map_or(0 < waiting || 0 < link.sealer.waiting(Priority::Bulk), |share| 0 < share);
+        if bulk_waits && Priority::keeps_its_place(&outgoing.message) {
+            priority = Priority::Bulk;
         }
         let limit = self.settings.queue_bytes_max as u64;
         let reserve = share.map_or(0, |share| limit.saturating_sub(share) / 4);
@@ -322,15 +331,15 @@ impl Seal {
             return;
         }
         let before = share.map(|_| peer.sealed_bytes + link.sealer.waiting_bytes() as u64);
-        let mut taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
-        if taken == Err(NotTaken::Full) && self.out.room() != 0 {
-            seal(peer, lane, now, &mut self.out, &mut self.counters, &mut self.shared);
+        let mut taken = link.sealer.push(priority, outgoing.group, &outgoing.message);
+        if taken == Err(NotTaken::Full) && self.out.space() != 0 {
+            seal(peer, priority, now, &mut self.out, &mut self.counters, &mut self.shared);
             let link = peer.link.as_mut().expect("it was there");
-            taken = link.sealer.push(lane, outgoing.group, &outgoing.message);
+            taken = link.sealer.push(priority, outgoing.group, &outgoing.message);
         }
         match taken {
             Ok(()) => {
-                if let Some(before) = before.filter(|_| lane == Lane::Bulk) {
+                if let Some(before) = before.filter(|_| priority == Priority::Bulk) {
                     let end = peer.queued_up_to();
                     peer.shares.iter_mut().for_each(|shares| shares.add(outgoing.group, end, end - before));
                 }
@@ -349,15 +358,15 @@ impl Seal {
         for peer in &mut self.peers {
             done += usize::from(peer.tell_lost(self.settings.queue_bytes_max));
             unfinished |= peer.dropping;
-            for lane in Lane::ALL {
+            for priority in Priority::ALL {
                 let Some(link) = &peer.link else { continue };
-                let quiet = lane == Lane::Urgent && link.spoke.after(self.settings.keep_alive) <= now;
-                if 0 < link.sealer.waiting(lane) || quiet || peer.must_renew(lane, now) {
-                    if self.out.room() == 0 {
+                let quiet = priority == Priority::Urgent && link.spoke.after(self.settings.keep_alive) <= now;
+                if 0 < link.sealer.waiting(priority) || quiet || peer.must_renew(priority, now) {
+                    if self.out.space() == 0 {
                         unfinished = true;
                         continue;
                     }
-                    seal(peer, lane, now, &mut self.out, &mut self.counters, &mut self.shared);
+                    seal(peer, priority, now, &mut self.out, &mut self.counters, &mut self.shared);
                     done += 1;
                 }
             }
@@ -373,40 +382,40 @@ impl Seal {
 /// Seals a lane's frame and hands it over. There is room: whoever calls has looked.
 fn seal(
     peer: &mut Peer,
-    lane: Lane,
+    priority: Priority,
     now: Instant,
     out: &mut Producer<SealedFrame>,
     counters: &mut Counters,
     shared: &mut SharedBodies,
 ) {
-    let renews = peer.must_renew(lane, now);
+    let renews = peer.must_renew(priority, now);
     let link = peer.link.as_mut().expect("only links seal");
-    let budget = &mut link.budgets[lane as usize];
+    let budget = &mut link.budgets[priority as usize];
     if renews {
         (*budget, peer.renewals) = (link.renewal.budget(now), peer.renewals + 1);
-        link.sealer.renew(lane);
+        link.sealer.renew(priority);
     }
-    let sealed = link.sealer.seal_sharing(lane, shared);
+    let sealed = link.sealer.seal_sharing(priority, shared);
     budget.bytes = budget.bytes.saturating_sub(sealed.bytes as u64);
     link.spoke = now;
     peer.sealed_bytes += sealed.bytes as u64;
     counters.frames += 1;
     counters.bytes += sealed.bytes as u64;
     counters.messages += sealed.messages as u64;
-    let frame = SealedFrame { peer: peer.id, link: link.id, lane, sealed };
+    let frame = SealedFrame { peer: peer.id, link: link.id, priority, sealed };
     assert!(out.push(frame).is_ok());
 }
 
 impl Peer {
     /// Whether the keys of a lane are used up. A peer below feature level 3 could not follow, so it keeps them for the life of the link.
-    fn must_renew(&self, lane: Lane, now: Instant) -> bool {
-        let budget = self.link.as_ref().map(|link| link.budgets[lane as usize]);
+    fn must_renew(&self, priority: Priority, now: Instant) -> bool {
+        let budget = self.link.as_ref().map(|link| link.budgets[priority as usize]);
         budget.is_some_and(|left| left.bytes == 0 || left.until <= now)
-            && level::GROUPS <= self.numbers.level.get()
+            && level::GROUPS <= self.peer_counters.level.get()
     }
     /// Bytes that were sealed and have not left.
     fn waiting_bytes(&self) -> u64 {
-        self.sealed_bytes.saturating_sub(self.numbers.left.get())
+        self.sealed_bytes.saturating_sub(self.peer_counters.left.get())
     }
     /// The position of the end of the queue, with the messages that are not sealed yet.
     fn queued_up_to(&self) -> u64 {
@@ -417,7 +426,7 @@ impl Peer {
         if self.shares.is_none() && group == GROUP_ONE {
             return None;
         }
-        let (end, left) = (self.queued_up_to(), self.numbers.left.get());
+        let (end, left) = (self.queued_up_to(), self.peer_counters.left.get());
         let shares =
             self.shares.get_or_insert_with(|| Shares::after_first_group(end, end.saturating_sub(left)));
         // Messages that were not sealed when a link ended never leave.
@@ -429,7 +438,7 @@ impl Peer {
         let tells = self.dropping && self.waiting_bytes() <= queue_bytes_max as u64 / 2;
         if tells {
             self.dropping = false;
-            self.numbers.lost.add(1);
+            self.peer_counters.lost.add(1);
         }
         tells
     }
@@ -491,20 +500,21 @@ mod tests {
         rx: Producer<SealLink>,
         seal: Seal,
         tx: Consumer<SealedFrame>,
-        numbers: BTreeMap<NodeId, PeerNumbers>,
+        peer_counters: BTreeMap<NodeId, PeerCounters>,
     }
     fn keys() -> DirectionKeys {
         DirectionKeys::derive(&[1; 32], false)
     }
-    fn rig(room: usize) -> Rig {
-        let ((replica, outgoing), (mut rx, links), (out, tx)) = (ring(4096), ring(16), ring(room));
-        let numbers: BTreeMap<_, _> = PEERS.into_iter().map(|peer| (peer, PeerNumbers::default())).collect();
+    fn rig(capacity: usize) -> Rig {
+        let ((replica, outgoing), (mut rx, links), (out, tx)) = (ring(4096), ring(16), ring(capacity));
+        let peer_counters: BTreeMap<_, _> =
+            PEERS.into_iter().map(|peer| (peer, PeerCounters::default())).collect();
         let settings = Settings { node: SELF, queue_bytes_max: QUEUE, keep_alive: KEEP_ALIVE };
-        let seal = Seal::new(settings, [outgoing, ring(1).1], links, out, numbers.clone());
+        let seal = Seal::new(settings, [outgoing, ring(1).1], links, out, peer_counters.clone());
         for peer in PEERS {
             rx.push(SealLink::Up { peer, link: LinkId(1), keys: keys() }).expect("room");
         }
-        Rig { replica, rx, seal, tx, numbers }
+        Rig { replica, rx, seal, tx, peer_counters }
     }
     fn urgent(term: u64) -> Message {
         raft::Message::TimeoutNow { term: Term(term) }.into()
@@ -516,7 +526,7 @@ mod tests {
             .into()
     }
     fn bulk(bytes: usize) -> Message {
-        raft::Message::Piece {
+        raft::Message::Chunk {
             term: Term(1),
             slot: Slot(1),
             slot_term: Term(1),
@@ -531,9 +541,9 @@ mod tests {
         fn say(&mut self, to: NodeId, message: Message) {
             self.replica.push(Outgoing { to, group: GroupId(1), message }).expect("room");
         }
-        fn frames(&mut self) -> Vec<(NodeId, Lane, usize)> {
+        fn frames(&mut self) -> Vec<(NodeId, Priority, usize)> {
             let frames = std::iter::from_fn(|| self.tx.pop());
-            frames.map(|frame| (frame.peer, frame.lane, frame.sealed.messages)).collect()
+            frames.map(|frame| (frame.peer, frame.priority, frame.sealed.messages)).collect()
         }
     }
 
@@ -550,7 +560,7 @@ mod tests {
             (0..3).for_each(|_| _ = rig.seal.turn(Instant::ZERO));
             let bytes = rig.tx.pop()?.sealed.bytes;
             assert!(rig.tx.pop().is_none());
-            rig.numbers[&PEERS[0]].left.add(bytes as u64);
+            rig.peer_counters[&PEERS[0]].left.add(bytes as u64);
             Some(bytes / PART_BYTES)
         };
         assert_eq!(Vec::from_iter(std::iter::from_fn(drain)), [&[1; 10][..], &[0]].concat());
@@ -565,8 +575,11 @@ mod tests {
             rig.say(PEERS[1], bulk(100));
         }
         rig.seal.turn(Instant::ZERO);
-        let expected =
-            [(PEERS[0], Lane::Urgent, 10), (PEERS[1], Lane::Urgent, 10), (PEERS[1], Lane::Bulk, 10)];
+        let expected = [
+            (PEERS[0], Priority::Urgent, 10),
+            (PEERS[1], Priority::Urgent, 10),
+            (PEERS[1], Priority::Bulk, 10),
+        ];
         assert_eq!(rig.frames(), expected);
     }
 
@@ -600,7 +613,7 @@ mod tests {
             while let Some(frame) = rig.tx.pop() {
                 // The second peer takes what it gets, the first nothing.
                 if frame.peer == PEERS[1] {
-                    rig.numbers[&PEERS[1]].left.add(frame.sealed.bytes as u64);
+                    rig.peer_counters[&PEERS[1]].left.add(frame.sealed.bytes as u64);
                 } else {
                     sealed += frame.sealed.bytes as u64;
                 }
@@ -610,13 +623,13 @@ mod tests {
         assert!(QUEUE as u64 <= sealed && sealed < QUEUE as u64 + 11_000);
         rig.say(PEERS[0], urgent(1));
         rig.seal.turn(Instant::ZERO);
-        assert_eq!(rig.frames(), [(PEERS[0], Lane::Urgent, 1)]);
-        assert_eq!(rig.numbers[&PEERS[0]].lost.get(), 0, "there is no room to say anything again");
-        rig.numbers[&PEERS[0]].left.add(sealed / 2 + 10_000);
+        assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 1)]);
+        assert_eq!(rig.peer_counters[&PEERS[0]].lost.get(), 0, "there is no room to say anything again");
+        rig.peer_counters[&PEERS[0]].left.add(sealed / 2 + 10_000);
         // The replica works before this agent: it has to look again.
         assert_eq!((rig.seal.turn(Instant::ZERO), rig.seal.turn(Instant::ZERO)), (1, 0));
-        assert_eq!(rig.numbers[&PEERS[0]].lost.get(), 1);
-        assert_eq!(rig.numbers[&PEERS[1]].lost.get(), 0);
+        assert_eq!(rig.peer_counters[&PEERS[0]].lost.get(), 1);
+        assert_eq!(rig.peer_counters[&PEERS[1]].lost.get(), 0);
     }
 
     #[test]
@@ -625,20 +638,20 @@ mod tests {
         let send = |rig: &mut Rig, group: u32, message: Message| {
             rig.replica.push(Outgoing { to: PEERS[0], group: GroupId(group), message }).expect("room");
             rig.seal.turn(Instant::ZERO);
-            rig.tx.pop().map(|frame| frame.lane)
+            rig.tx.pop().map(|frame| frame.priority)
         };
         let flood = |rig: &mut Rig, group| (0..200).filter_map(|_| send(rig, group, bulk(1000))).count();
         for hog in [1, 5] {
             let admitted = flood(&mut rig, hog);
             assert!((80..100).contains(&admitted), "{admitted}");
-            assert_eq!(send(&mut rig, hog, heartbeat()), Some(Lane::Bulk));
-            assert_eq!(send(&mut rig, 2, heartbeat()), Some(Lane::Urgent));
+            assert_eq!(send(&mut rig, hog, heartbeat()), Some(Priority::Bulk));
+            assert_eq!(send(&mut rig, 2, heartbeat()), Some(Priority::Urgent));
             let admitted = flood(&mut rig, 2);
             assert!((10..25).contains(&admitted), "{admitted}");
             (6..30).for_each(|group| _ = flood(&mut rig, group));
             let waiting = rig.seal.peers[0].waiting_bytes();
             assert!(waiting < QUEUE as u64 * 5 / 4 + 2000, "{waiting}");
-            rig.numbers[&PEERS[0]].left.add(waiting);
+            rig.peer_counters[&PEERS[0]].left.add(waiting);
         }
     }
 
@@ -648,18 +661,18 @@ mod tests {
         rig.say(PEERS[0], heartbeat());
         rig.seal.turn(Instant::ZERO);
         let Some(first) = rig.tx.pop() else { panic!("nothing waits before it") };
-        assert_eq!(first.lane, Lane::Urgent);
-        rig.numbers[&PEERS[0]].left.add(first.sealed.bytes as u64);
+        assert_eq!(first.priority, Priority::Urgent);
+        rig.peer_counters[&PEERS[0]].left.add(first.sealed.bytes as u64);
         for message in [bulk(100), heartbeat(), urgent(1)] {
             rig.say(PEERS[0], message);
         }
         rig.seal.turn(Instant::ZERO);
-        assert_eq!(rig.frames(), [(PEERS[0], Lane::Urgent, 1), (PEERS[0], Lane::Bulk, 2)]);
+        assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 1), (PEERS[0], Priority::Bulk, 2)]);
         for message in [bulk(QUEUE), heartbeat(), bulk(1), heartbeat()] {
             rig.say(PEERS[0], message);
             rig.seal.turn(Instant::ZERO);
         }
-        let bulk = [1, 1, 1].map(|messages| (PEERS[0], Lane::Bulk, messages));
+        let bulk = [1, 1, 1].map(|messages| (PEERS[0], Priority::Bulk, messages));
         assert_eq!((rig.frames(), rig.seal.counters().overflowed), (bulk.to_vec(), 1));
     }
 
@@ -668,8 +681,8 @@ mod tests {
         for encrypt in [false, true] {
             let (mut rig, keys) = (rig(64), || DirectionKeys::derive(&[1; 32], encrypt));
             rig.seal.renewal = Renewal { after: 10 * KEEP_ALIVE, bytes: 1000 };
-            rig.numbers[&PEERS[0]].level.set(level::GROUPS);
-            rig.numbers[&PEERS[1]].level.set(level::FIRST);
+            rig.peer_counters[&PEERS[0]].level.set(level::GROUPS);
+            rig.peer_counters[&PEERS[1]].level.set(level::FIRST);
             rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(2), keys: keys() }).expect("room");
             for term in 0..4 {
                 PEERS
@@ -683,7 +696,7 @@ mod tests {
             assert_eq!(renewals(&rig), [5, 0], "both lanes are renewed, although they are idle");
             let mut frames: Vec<_> =
                 std::iter::from_fn(|| rig.tx.pop()).filter(|it| it.peer == PEERS[0]).collect();
-            frames.sort_by_key(|frame| frame.lane as u8);
+            frames.sort_by_key(|frame| frame.priority as u8);
             let open = |frames: &[SealedFrame]| {
                 let (mut opener, mut out) = (Opener::new(SELF, keys()), Vec::new());
                 let is_ok = frames
@@ -703,9 +716,9 @@ mod tests {
         rig.say(PEERS[0], urgent(1));
         rig.say(PEERS[1], urgent(2));
         rig.seal.turn(Instant::ZERO);
-        assert_eq!(rig.frames(), [(PEERS[0], Lane::Urgent, 1)]);
+        assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 1)]);
         assert_eq!(rig.seal.turn(Instant::ZERO), 1);
-        assert_eq!(rig.frames(), [(PEERS[1], Lane::Urgent, 1)]);
+        assert_eq!(rig.frames(), [(PEERS[1], Priority::Urgent, 1)]);
         assert_eq!(rig.seal.turn(Instant::ZERO), 0);
     }
 
@@ -721,7 +734,7 @@ mod tests {
         assert_eq!((rig.frames(), rig.seal.counters().unlinked), (vec![], 1));
         assert_eq!(rig.seal.deadline(), Some(Instant::ZERO.after(KEEP_ALIVE)));
         rig.seal.turn(Instant::ZERO.after(KEEP_ALIVE));
-        assert_eq!(rig.frames(), [(PEERS[0], Lane::Urgent, 0)]);
+        assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 0)]);
         assert_eq!(rig.seal.deadline(), Some(Instant::ZERO.after(KEEP_ALIVE * 2)));
     }
 }

@@ -1,15 +1,15 @@
-//! [`Judge`]: checks signatures before the replica sees them, where authentication has a core of its own.
+//! [`SignatureVerifier`]: checks signatures before the replica sees them, where authentication has a core of its own.
 //!
 //! It looks at what is paid for with each batch: who signed it. What holds is noted beside the message ([`Check`](quorate_core::crypto::Check)),
 //! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Number, SortedMap};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, SharedCounter, SortedMap};
 use quorate_core::catalog::{Class, Placement};
 use quorate_core::crypto::Keyring;
 use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
-use quorate_core::wire::roster::Roster;
+use quorate_core::wire::current_membership::SharedMembership;
 use std::sync::Arc;
 
 /// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
@@ -24,13 +24,13 @@ pub type FindGroup = Box<dyn FnMut(GroupId) -> Option<(Placed, NodeId)> + Send>;
 pub type Placed = (Arc<Class>, Arc<Placement>);
 
 /// Checks by the keys of the present epoch.
-pub struct Judge {
-    roster: Roster,
+pub struct SignatureVerifier {
+    membership: SharedMembership,
     /// Changes of the roster that `keys` has followed.
     seen: u64,
     keys: Keyring,
     /// Who leads, as the replica sees it.
-    leader: Number,
+    leader: SharedCounter,
     /// How many messages of each are not looked at here.
     unseen: SortedMap<NodeId, u32>,
     /// Without it there is only group 1.
@@ -39,22 +39,22 @@ pub struct Judge {
     classes: SortedMap<(GroupId, u64), Keyring>,
 }
 
-impl Judge {
+impl SignatureVerifier {
     /// Learns of the keys from the roster.
-    pub fn new(roster: Roster, leader: Number) -> Judge {
+    pub fn new(membership: SharedMembership, leader: SharedCounter) -> SignatureVerifier {
         let (keys, unseen, classes) = (Keyring::checking([]), SortedMap::new(), SortedMap::new());
-        Judge { roster, seen: 0, keys, leader, unseen, find_group: None, classes }
+        SignatureVerifier { membership, seen: 0, keys, leader, unseen, find_group: None, classes }
     }
 
     /// Checks the signatures of the groups that `find_group` finds, and of no others.
     #[must_use]
-    pub fn finding_groups(self, find_group: FindGroup) -> Judge {
-        Judge { find_group: Some(find_group), ..self }
+    pub fn finding_groups(self, find_group: FindGroup) -> SignatureVerifier {
+        SignatureVerifier { find_group: Some(find_group), ..self }
     }
 
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
-    pub(crate) fn judge(&mut self, opened: &mut Opened) -> usize {
+    pub(crate) fn verify(&mut self, opened: &mut Opened) -> usize {
         let group = quorate_core::catalog::switch::untagged(opened.group);
         let found = match &mut self.find_group {
             Some(find_group) => find_group(group).map(|(class, leader)| (Some(class), leader)),
@@ -80,8 +80,8 @@ impl Judge {
     /// The keys of a class, or of group 1.
     fn keys_of(&mut self, class: Option<&Placed>) -> &mut Keyring {
         let Some((class, placement)) = class else {
-            if let Some(roll) = self.roster.news(&mut self.seen) {
-                self.keys = Keyring::checking(roll.membership.signing_keys());
+            if let Some(current) = self.membership.news(&mut self.seen) {
+                self.keys = Keyring::checking(current.membership.signing_keys());
             }
             return &mut self.keys;
         };
@@ -99,9 +99,9 @@ pub(super) mod tests {
     use crate::config::NativeClient;
     use quorate_core::base::{Body, Origin, Slot, View};
     use quorate_core::crypto::{PublicKey, Signature, SigningKey};
+    use quorate_core::wire::current_membership::CurrentMembership;
     use quorate_core::wire::members::{Member, Membership};
     use quorate_core::wire::pbft::{Proposal, Vote};
-    use quorate_core::wire::roster::Roll;
     use quorate_core::wire::{Batch, Entry, EntryKind};
     use quorate_core::wire::{forward, pbft};
 
@@ -113,7 +113,7 @@ pub(super) mod tests {
         SigningKey::from_entropy([number; 32])
     }
     /// Members 1 and 2, whose keys have these numbers.
-    fn roll(epoch: u64, keys: [u8; 2]) -> Roll {
+    fn current(epoch: u64, keys: [u8; 2]) -> CurrentMembership {
         let member = |(id, key_number): (NodeId, u8)| Member {
             signing_key: key(key_number).public(),
             ..Member::bare(id)
@@ -121,11 +121,11 @@ pub(super) mod tests {
         let members = [PRIMARY, ORIGIN].into_iter().zip(keys).map(member).collect();
         let client = NativeClient { id: CLIENT, key: PublicKey([1; 32]), signing_key: key(3).public() };
         let membership = Membership { epoch, members, clients: vec![client], ..Membership::default() };
-        Roll::new(membership, Vote::default(), 1, 1)
+        CurrentMembership::new(membership, Vote::default(), 1, 1)
     }
-    pub fn judge() -> Judge {
-        let roster = Roster::new(roll(0, [1, 2]));
-        Judge::new(roster, Number::new(u64::from(PRIMARY.0)))
+    pub fn verifier() -> SignatureVerifier {
+        let membership = SharedMembership::new(current(0, [1, 2]));
+        SignatureVerifier::new(membership, SharedCounter::new(u64::from(PRIMARY.0)))
     }
     pub fn batch(node: NodeId, by: &SigningKey) -> Batch {
         let origin = Origin { node, lane: 0, boot: 1 };
@@ -136,10 +136,10 @@ pub(super) mod tests {
     /// A pre-prepare of batches of member 2, which are signed by these keys.
     fn pre_prepare(from: NodeId, signers: &[u8]) -> Opened {
         let proposal = |(slot, signer): (u64, &u8)| {
-            let Batch { origin, sequence, floor, body, signature, .. } = batch(ORIGIN, &key(*signer));
+            let Batch { origin, sequence, min_pending, body, signature, .. } = batch(ORIGIN, &key(*signer));
             let (slot, kind) = (Slot(slot), EntryKind::Batch);
             Proposal {
-                entry: Entry { slot, kind, origin, sequence, floor, body, ..Entry::default() },
+                entry: Entry { slot, kind, origin, sequence, min_pending, body, ..Entry::default() },
                 signature,
                 ..Proposal::default()
             }
@@ -149,39 +149,44 @@ pub(super) mod tests {
         Opened::assumed(from, GROUP_ONE, message.into())
     }
     /// How many signatures were looked at, and how many of them are noted.
-    fn judged(judge: &mut Judge, mut opened: Opened) -> (usize, usize) {
-        (judge.judge(&mut opened), opened.checks.len())
+    fn verify_counts(verifier: &mut SignatureVerifier, mut opened: Opened) -> (usize, usize) {
+        (verifier.verify(&mut opened), opened.checks.len())
     }
 
     #[test]
     fn what_the_origins_have_signed_is_noted_up_to_what_does_not_hold() {
-        let mut judge = judge();
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2, 2, 2])), (3, 3));
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2, 9, 2])), (3, 1));
-        (0..UNSEEN).for_each(|_| assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[9])), (0, 0)));
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 1));
-        assert_eq!(judged(&mut judge, pre_prepare(ORIGIN, &[2])), (0, 0), "it does not lead");
+        let mut verifier = verifier();
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2, 2, 2])), (3, 3));
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2, 9, 2])), (3, 1));
+        (0..UNSEEN)
+            .for_each(|_| assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[9])), (0, 0)));
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2])), (1, 1));
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(ORIGIN, &[2])), (0, 0), "it does not lead");
     }
 
     #[test]
     fn batches_are_looked_at_however_they_come_unless_a_tag_stands_for_them() {
-        let (mut judge, client) = (judge(), batch(CLIENT, &key(3)));
+        let (mut verifier, client) = (verifier(), batch(CLIENT, &key(3)));
         let request = |batch: &Batch| pbft::Message::Request { batch: batch.clone() }.into();
         let forwarded = forward::Message::Batch { batch: client.clone(), attempt: 1 }.into();
         for message in [request(&client), forwarded] {
-            assert_eq!(judged(&mut judge, Opened::assumed(CLIENT, GROUP_ONE, message)), (1, 1));
+            assert_eq!(verify_counts(&mut verifier, Opened::assumed(CLIENT, GROUP_ONE, message)), (1, 1));
         }
-        let tagged = request(&Batch { signature: Signature::NONE, ..client });
-        assert_eq!(judged(&mut judge, Opened::assumed(CLIENT, GROUP_ONE, tagged)), (0, 0));
+        let mac_only = request(&Batch { signature: Signature::NONE, ..client });
+        assert_eq!(verify_counts(&mut verifier, Opened::assumed(CLIENT, GROUP_ONE, mac_only)), (0, 0));
     }
 
     #[test]
     fn the_keys_of_another_epoch_count_from_when_the_roster_says_so() {
-        let mut judge = judge();
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 1));
-        judge.roster.put(roll(1, [1, 4]));
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[2])), (1, 0), "the origin's has changed");
-        judge.unseen.clear();
-        assert_eq!(judged(&mut judge, pre_prepare(PRIMARY, &[4])), (1, 1));
+        let mut verifier = verifier();
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2])), (1, 1));
+        verifier.membership.put(current(1, [1, 4]));
+        assert_eq!(
+            verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2])),
+            (1, 0),
+            "the origin's has changed"
+        );
+        verifier.unseen.clear();
+        assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[4])), (1, 1));
     }
 }

@@ -104,7 +104,7 @@ impl Resolved {
             limits::FRAME_BYTES_MAX,
             limits::FRAME_MESSAGES_MAX,
             limits::FRAME_BODIES_MAX,
-            limits::PIECE_BYTES_MAX,
+            limits::SNAPSHOT_CHUNK_BYTES_MAX,
         ] {
             settings.extend_from_slice(&(limit as u64).to_le_bytes());
         }

@@ -1,6 +1,6 @@
 //! Groups, partitions and shards in a configuration: what is accepted, and what nodes must agree on.
 
-use super::tests::{HEAD, load, member};
+use super::tests::{PREAMBLE, load, member};
 use super::*;
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Catalog;
@@ -18,7 +18,7 @@ fn key(seed: u8) -> String {
 /// Five nodes, as release 0.1.0 wrote them for Raft.
 fn old(tables: &str, flags: Flags) -> Result<Resolved, ConfigError> {
     let signing = |id| member(id, 7000 + 100 * u16::from(id)) + &format!("signing_key = \"{}\"\n", key(id));
-    load(&[HEAD, &(1..=5).map(signing).collect::<String>(), tables].concat(), &[], flags)
+    load(&[PREAMBLE, &(1..=5).map(signing).collect::<String>(), tables].concat(), &[], flags)
 }
 
 /// The same, as `init` writes them.

@@ -569,7 +569,7 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "raft.snapshot_piece_bytes",
-        size(4 * KIB, limits::PIECE_BYTES_MAX),
+        size(4 * KIB, limits::SNAPSHOT_CHUNK_BYTES_MAX),
         Value("128KiB"),
         "Chunk size of snapshot transfers. Larger chunks delay other traffic on the link.",
     ),

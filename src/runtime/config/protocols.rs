@@ -42,7 +42,7 @@ impl Resolved {
 
     fn raft_options(&self) -> raft::Options {
         let raft = &self.raft;
-        let piece_window = (raft.window_bytes as u64).max(raft::Options::default().piece_window_bytes_max);
+        let chunk_window = (raft.window_bytes as u64).max(raft::Options::default().chunk_window_bytes_max);
         raft::Options {
             election_min: raft.election_min,
             election_max: raft.election_max,
@@ -54,10 +54,10 @@ impl Resolved {
             cache_bytes_max: raft.tail_bytes,
             unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
             trailing_entries: raft.snapshot_keep.max(1),
-            piece_bytes_max: raft.snapshot_piece_bytes,
+            chunk_bytes_max: raft.snapshot_piece_bytes,
             // With a smaller window than the log's, a follower on a WAN would need one snapshot after another.
-            piece_window_bytes_max: piece_window,
-            pieces_bytes_max: 2 * piece_window,
+            chunk_window_bytes_max: chunk_window,
+            in_flight_chunk_bytes_max: 2 * chunk_window,
             ..raft::Options::default()
         }
     }

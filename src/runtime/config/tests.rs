@@ -5,7 +5,7 @@ use quorate_core::crypto::SigningKey;
 use std::path::Path;
 use std::time::Duration;
 
-pub(super) const HEAD: &str = r#"
+pub(super) const PREAMBLE: &str = r#"
 [cluster]
 id = "000102030405060708090a0b0c0d0e0f"
 [node]
@@ -21,7 +21,7 @@ pub(super) fn member(id: u8, port: u16) -> String {
     )
 }
 fn file() -> String {
-    format!("{HEAD}{}{}", member(1, 7000), member(2, 7100))
+    format!("{PREAMBLE}{}{}", member(1, 7000), member(2, 7100))
 }
 pub(super) fn load(
     text: &str,
@@ -42,7 +42,7 @@ fn nodes_of_one_group_agree_on_members_and_rules_and_on_nothing_that_is_their_ow
     let one = load(&file(), &[], &[]).unwrap();
     let own = load(&file(), &[], &[("client.listen", "127.0.0.1:9")]).unwrap();
     assert_eq!((one.fingerprint(), one.membership()), (own.fingerprint(), own.membership()));
-    let alone = load(&[HEAD, &member(2, 7000)].concat(), &[], &[]).unwrap();
+    let alone = load(&[PREAMBLE, &member(2, 7000)].concat(), &[], &[]).unwrap();
     assert!(alone.fingerprint() != one.fingerprint() && alone.membership() != one.membership());
 }
 
@@ -52,7 +52,7 @@ fn nodes_of_a_pbft_group_agree_on_all_that_their_settings_say_is_equal() {
     let signing = format!("signing_key = \"{}\"\n", SigningKey::from_entropy([2; 32]).public());
     let members: String = (1..=4).map(|id| member(id, 7000 + 100 * u16::from(id)) + &signing).collect();
     let group = |flags: &[(&str, &str)]| {
-        let text = [HEAD, &members, "[group]\nprotocol = \"pbft\"\nverify = true\n"].concat();
+        let text = [PREAMBLE, &members, "[group]\nprotocol = \"pbft\"\nverify = true\n"].concat();
         load(&text, &[], flags).unwrap().fingerprint()
     };
     let others = [
@@ -81,7 +81,7 @@ fn who_may_change_the_members_of_a_group_is_agreed_on_too() {
     let group = |operator: &[(&str, &str)]| {
         let signing = format!("signing_key = \"{}\"\n", key(2));
         let group = "[group]\nprotocol = \"pbft\"\n";
-        load(&[HEAD, &member(2, 7000), &signing, group].concat(), &[], operator)
+        load(&[PREAMBLE, &member(2, 7000), &signing, group].concat(), &[], operator)
     };
     let named = |key: &str| group(&[("cluster.operator", key)]);
     let none = group(&[]).unwrap();
@@ -218,7 +218,8 @@ fn native_clients_have_ids_above_all_members_and_keys_of_their_own_and_ask_for_a
 
 #[test]
 fn members_share_neither_id_nor_address_nor_key() {
-    let three = |second: String| complaint(&format!("{HEAD}{}{}{second}", member(1, 7000), member(2, 7100)));
+    let three =
+        |second: String| complaint(&format!("{PREAMBLE}{}{}{second}", member(1, 7000), member(2, 7100)));
     assert!(three(member(1, 7200)).contains("`cluster.members.id` is 1, but member 1 has the same"));
     assert!(
         three(member(3, 7000))
@@ -252,7 +253,7 @@ fn a_sentinel_name_stands_for_the_default_class_or_a_named_one() {
 #[test]
 fn what_has_no_default_is_asked_for() {
     assert!(
-        complaint(HEAD)
+        complaint(PREAMBLE)
             .starts_with("`cluster.members` is not set; write one [[cluster.members]] section per node")
     );
     let error = complaint(&file().replace("dir = \"node-2\"\n", ""));

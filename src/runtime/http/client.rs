@@ -14,7 +14,7 @@ use ureq::http::{Request, Response, Uri, Version};
 use ureq::{Agent, Body};
 
 /// How long each step of an operator's request may take.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
@@ -344,7 +344,7 @@ mod tests {
             assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
             let _ = stream.write_all(&response);
         });
-        Client::new(&address, PATIENCE, None)
+        Client::new(&address, HTTP_TIMEOUT, None)
     }
 
     #[test]
@@ -376,7 +376,7 @@ mod tests {
     fn reads_share_a_connection_until_it_closes_and_a_change_gets_its_own() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client =
-            Client::new(&listener.local_addr().unwrap().to_string(), PATIENCE, None).with_keep_alive();
+            Client::new(&listener.local_addr().unwrap().to_string(), HTTP_TIMEOUT, None).with_keep_alive();
         // Each connection answers two requests with its number.
         std::thread::spawn(move || {
             for (number, mut stream) in listener.incoming().flatten().take(3).enumerate() {
@@ -391,7 +391,7 @@ mod tests {
         });
         let first = [client.get("/"), client.post("/")];
         // The first request's deadline must not apply to the next.
-        std::thread::sleep(PATIENCE);
+        std::thread::sleep(HTTP_TIMEOUT);
         let later = [client.get("/"), client.get("/"), client.get("/")];
         assert_eq!(String::from_iter(first.into_iter().chain(later).map(|it| it.unwrap().body)), "01022");
     }

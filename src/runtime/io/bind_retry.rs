@@ -11,7 +11,7 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 
 /// Tries again while the address is taken: the kernel lets go of a ring's sockets a little after its process has ended, and a node
 /// that is started again at once would meet its own former life.
-pub fn patiently<T>(mut begin: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn with_retries<T>(mut begin: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let until = clock::monotonic().after(ADDRESS_WAIT);
     loop {
         match begin() {
@@ -30,12 +30,12 @@ mod tests {
     #[test]
     fn only_a_taken_address_is_tried_again() {
         let mut tries = 0;
-        let freed = patiently(|| {
+        let freed = with_retries(|| {
             tries += 1;
             if tries < 3 { Err(io::ErrorKind::AddrInUse.into()) } else { Ok(tries) }
         });
         assert_eq!(freed.unwrap(), 3);
-        let refused: io::Result<()> = patiently(|| Err(io::ErrorKind::PermissionDenied.into()));
+        let refused: io::Result<()> = with_retries(|| Err(io::ErrorKind::PermissionDenied.into()));
         assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
     }
 }

@@ -1,6 +1,6 @@
 //! Listening sockets for the admin endpoint, which runs on glommio's reactor.
 
-use super::bind_retry::patiently;
+use super::bind_retry::with_retries;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{FromRawFd, IntoRawFd};
@@ -8,7 +8,7 @@ use std::os::fd::{FromRawFd, IntoRawFd};
 /// Listens on `address` for nobody else: glommio's own `bind` shares ports (`SO_REUSEPORT`), which would let two nodes take turns on one
 /// address without a word, and fails for a minute after others' connections there have ended (`TIME_WAIT`).
 pub fn listen(address: SocketAddr) -> io::Result<glommio::net::TcpListener> {
-    let listener = patiently(|| std::net::TcpListener::bind(address))?;
+    let listener = with_retries(|| std::net::TcpListener::bind(address))?;
     // SAFETY: the descriptor is open, is a listening socket, and `into_raw_fd` has given up its only owner.
     Ok(unsafe { glommio::net::TcpListener::from_raw_fd(listener.into_raw_fd()) })
 }

@@ -185,7 +185,7 @@ mod tests {
         Token { agent: 1, value }
     }
     /// What has come of which operation, and the two ends if they were made.
-    fn told(pipes: &mut Pipes) -> Vec<(u64, String, bool)> {
+    fn completions(pipes: &mut Pipes) -> Vec<(u64, String, bool)> {
         let mut all = Vec::new();
         pipes.reap(&mut all);
         let one = |completion: Completion| {
@@ -226,7 +226,7 @@ mod tests {
         assert!(!is_taken(&mut pipes, connect("/another"), 1));
         assert!(is_taken(&mut pipes, connect(ADDRESS), 1));
         let both = [(1, "connected 0".to_string(), true), (2, "accepted 1".to_string(), false)];
-        assert_eq!(told(&mut pipes), both);
+        assert_eq!(completions(&mut pipes), both);
         (pipes, Fd(ENDS), Fd(ENDS + 1))
     }
     fn says(value: u64, what: &str, last: bool) -> (u64, String, bool) {
@@ -239,15 +239,15 @@ mod tests {
         send(&mut pipes, near, &[b"one ", b"two"], 3);
         assert!(!pipes.is_ready(), "nobody receives");
         assert!(is_taken(&mut pipes, Op::Receive { fd: far }, 4));
-        assert_eq!(told(&mut pipes), [says(4, "one two", false), says(3, "sent 7", true)]);
+        assert_eq!(completions(&mut pipes), [says(4, "one two", false), says(3, "sent 7", true)]);
         assert!(is_taken(&mut pipes, Op::Receive { fd: near }, 5));
         send(&mut pipes, far, &[b"three"], 6);
-        assert_eq!(told(&mut pipes), [says(5, "three", false), says(6, "sent 5", true)]);
+        assert_eq!(completions(&mut pipes), [says(5, "three", false), says(6, "sent 5", true)]);
         assert!(is_taken(&mut pipes, Op::StopReceive { fd: far }, 0));
         send(&mut pipes, near, &[b"four"], 7);
-        assert_eq!(told(&mut pipes), [says(4, "closed, stopped: true", true)]);
+        assert_eq!(completions(&mut pipes), [says(4, "closed, stopped: true", true)]);
         assert!(is_taken(&mut pipes, Op::Receive { fd: far }, 8));
-        assert_eq!(told(&mut pipes), [says(8, "four", false), says(7, "sent 4", true)]);
+        assert_eq!(completions(&mut pipes), [says(8, "four", false), says(7, "sent 4", true)]);
     }
 
     #[test]
@@ -257,14 +257,17 @@ mod tests {
         assert!(is_taken(&mut pipes, Op::Receive { fd: near }, 3));
         assert!(is_taken(&mut pipes, Op::Receive { fd: far }, 4));
         assert!(is_taken(&mut pipes, Op::Close { fd: near }, 0));
-        assert_eq!(told(&mut pipes), [says(3, &aborted, true), says(4, "closed, stopped: false", true)]);
+        assert_eq!(
+            completions(&mut pipes),
+            [says(3, &aborted, true), says(4, "closed, stopped: false", true)]
+        );
         send(&mut pipes, far, &[b"late"], 5);
-        assert_eq!(told(&mut pipes), [says(5, &aborted, true)]);
+        assert_eq!(completions(&mut pipes), [says(5, &aborted, true)]);
 
         let (mut pipes, near, far) = connected();
         send(&mut pipes, far, &[b"unread"], 6);
         assert!(is_taken(&mut pipes, Op::Close { fd: near }, 0));
-        assert_eq!(told(&mut pipes), [says(6, &aborted, true)], "nobody will receive it");
+        assert_eq!(completions(&mut pipes), [says(6, &aborted, true)], "nobody will receive it");
         assert!(is_taken(&mut pipes, Op::Close { fd: far }, 0) && !pipes.is_ready());
     }
 }

@@ -1,6 +1,6 @@
 //! Lets a node start again in its own process, which is how repaired files take effect.
 
-use quorate_core::base::{Number, lock};
+use quorate_core::base::{SharedCounter, lock};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Mutex;
@@ -14,7 +14,7 @@ const PAUSE_SECONDS_MIN: u64 = 5;
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
 /// The numbers that the next process gets, each in an environment variable.
-static KEPT: Mutex<Vec<(&str, Number)>> = Mutex::new(Vec::new());
+static KEPT: Mutex<Vec<(&str, SharedCounter)>> = Mutex::new(Vec::new());
 
 /// Declares that this process is one node, and may be replaced by itself with the same arguments.
 pub fn allow() {
@@ -27,13 +27,13 @@ pub fn is_allowed() -> bool {
 }
 
 /// A number that keeps its value when the process starts again, by way of this environment variable. At first it is 0.
-pub fn kept_number(variable: &'static str) -> Number {
+pub fn kept_counter(variable: &'static str) -> SharedCounter {
     if !is_allowed() {
-        return Number::default();
+        return SharedCounter::default();
     }
-    let number = Number::new(read(variable).unwrap_or(0));
-    lock(&KEPT).push((variable, number.clone()));
-    number
+    let counter = SharedCounter::new(read(variable).unwrap_or(0));
+    lock(&KEPT).push((variable, counter.clone()));
+    counter
 }
 
 fn read(variable: &str) -> Option<u64> {

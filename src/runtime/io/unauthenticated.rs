@@ -1,4 +1,4 @@
-//! [`Strangers`]: connections that have not authenticated, and which of them to close when a listener is full.
+//! [`Unauthenticated`]: connections that have not authenticated, and which of them to close when a listener is full.
 //!
 //! The victim is the oldest connection of the source that has the most. A flood from one host therefore displaces only its own
 //! connections, and a flood from many hosts displaces those that have had the longest time to authenticate.
@@ -20,20 +20,24 @@ pub(crate) fn source_of(address: &str) -> Source {
 
 /// Unauthenticated connections, each with a value. Ids must rise with the time of arrival.
 #[derive(Debug)]
-pub struct Strangers<T> {
+pub struct Unauthenticated<T> {
     connections: SortedMap<u64, (Source, T)>,
     sources: SortedMap<Source, SortedSet<u64>>,
     /// For each source, the number of its connections and the id of its oldest.
     ranking: SortedSet<(usize, Reverse<u64>)>,
 }
 
-impl<T> Default for Strangers<T> {
-    fn default() -> Strangers<T> {
-        Strangers { connections: SortedMap::new(), sources: SortedMap::new(), ranking: SortedSet::new() }
+impl<T> Default for Unauthenticated<T> {
+    fn default() -> Unauthenticated<T> {
+        Unauthenticated {
+            connections: SortedMap::new(),
+            sources: SortedMap::new(),
+            ranking: SortedSet::new(),
+        }
     }
 }
 
-impl<T> Strangers<T> {
+impl<T> Unauthenticated<T> {
     /// The number of connections.
     pub fn len(&self) -> usize {
         self.connections.len()
@@ -89,13 +93,17 @@ mod tests {
 
     #[test]
     fn a_flood_from_one_source_displaces_its_own_connections_first() {
-        let mut strangers = Strangers::default();
+        let mut unauthenticated = Unauthenticated::default();
         let peers = ["10.0.0.1:1", "[fd00::1]:1", "[fd00::2]:1", "[fd00::3]:1", "", "[::ffff:10.0.0.1]:2"];
-        (1..).zip(peers).for_each(|(id, peer)| strangers.insert(id, peer, ()));
-        assert_eq!(strangers.remove(6), Some(()));
-        assert_eq!((strangers.len(), strangers.oldest()), (5, Some((1, &()))));
-        let order: Vec<u64> = std::iter::from_fn(|| strangers.evict()).map(|(id, ())| id).collect();
+        (1..).zip(peers).for_each(|(id, peer)| unauthenticated.insert(id, peer, ()));
+        assert_eq!(unauthenticated.remove(6), Some(()));
+        assert_eq!((unauthenticated.len(), unauthenticated.oldest()), (5, Some((1, &()))));
+        let order: Vec<u64> = std::iter::from_fn(|| unauthenticated.evict()).map(|(id, ())| id).collect();
         assert_eq!(order, [2, 3, 1, 4, 5]);
-        assert!(strangers.is_empty() && strangers.sources.is_empty() && strangers.ranking.is_empty());
+        assert!(
+            unauthenticated.is_empty()
+                && unauthenticated.sources.is_empty()
+                && unauthenticated.ranking.is_empty()
+        );
     }
 }

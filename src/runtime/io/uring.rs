@@ -406,7 +406,7 @@ impl Uring {
                 self.enter(0, None);
             }
             let late = until.is_some_and(|until| until <= clock::monotonic());
-            if late || self.bell.heard() || self.has_results() {
+            if late || self.bell.has_rung() || self.has_results() {
                 return;
             }
             std::hint::spin_loop();

@@ -8,7 +8,7 @@ use crate::io::{Agent, Completion, Driver};
 use crate::meter::stages::Stage;
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, SharedCounter};
 use quorate_core::wire::hop::{LogFetch, LogFetched, Stored};
 use quorate_core::wire::record::CATALOG_RECORDS;
 use std::sync::Arc;
@@ -26,27 +26,27 @@ pub struct Rings {
     /// The results of `fetches`.
     pub fetched: Producer<LogFetched>,
     /// The ticket up to which all records are written, and on stable storage if the log is durable.
-    pub durable: Number,
+    pub durable: SharedCounter,
     /// What the log says of itself.
-    pub told: Told,
+    pub status: LogStatus,
     /// Rung when one of these has changed and the shard runs on another core.
     pub doorbell: Option<Arc<dyn Doorbell>>,
 }
 
 /// What the log publishes of its space.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub struct LogStatus {
     /// While the disk is full, bytes of batches that fit into prepared segments; else `u64::MAX`. Whoever accepts writes refuses them when
     /// it falls below what may still be on its way: nothing is half written then, and the node goes on when there is space again.
-    pub room: Number,
+    pub space: SharedCounter,
     /// The number of segments still needed.
-    pub segments: Number,
+    pub segments: SharedCounter,
     /// The total size of those segments and of the archive, in bytes.
-    pub bytes: Number,
+    pub bytes: SharedCounter,
     /// The oldest place of the first group that they hold; 0 for none.
-    pub first: Number,
+    pub first: SharedCounter,
     /// The number of the newest durable batch. It rises over all starts.
-    pub position: Number,
+    pub position: SharedCounter,
 }
 
 /// The log role of a shard.
@@ -67,8 +67,8 @@ impl LogAgent {
     /// Creates the agent for a recovered log.
     pub fn new(log: Log, rings: Rings) -> LogAgent {
         rings.durable.set(0);
-        rings.told.room.set(log.room_known());
-        rings.told.position.set(log.durable_through);
+        rings.status.space.set(log.known_space());
+        rings.status.position.set(log.durable_through);
         let (last_with_metrics, flush_delay) = (Box::new(|| GROUP_ONE), FlushDelay::default());
         LogAgent {
             log,
@@ -91,12 +91,12 @@ impl LogAgent {
     }
     /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room. It creates
     /// further ones while `may_grow` is 1.
-    pub fn with_room_max(mut self, bytes: Number, may_grow: Number) -> LogAgent {
-        (self.log.room_max, self.log.may_grow) = (bytes, may_grow);
+    pub fn with_space_max(mut self, bytes: SharedCounter, may_grow: SharedCounter) -> LogAgent {
+        (self.log.space_max, self.log.may_grow) = (bytes, may_grow);
         self
     }
     /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
-    pub fn with_flush_delay(mut self, nanos: Number) -> LogAgent {
+    pub fn with_flush_delay(mut self, nanos: SharedCounter) -> LogAgent {
         if self.log.is_durable() {
             self.flush_delay.nanos = nanos;
         }
@@ -135,33 +135,34 @@ impl LogAgent {
     }
     fn pass_on(&mut self, completion: Completion, driver: &mut dyn Driver) {
         self.log.complete(completion, driver);
-        self.rings.told.position.set(self.log.durable_through);
+        self.rings.status.position.set(self.log.durable_through);
     }
     /// Publishes what has changed. Returns how much did.
     fn tell(&mut self) -> usize {
-        let mut told = 0;
+        let mut changes = 0;
         while let Some(fetched) = self.log.take_fetched() {
             if let Err(fetched) = self.rings.fetched.push(fetched) {
                 self.log.return_fetched(fetched);
                 break;
             }
-            told += 1;
+            changes += 1;
         }
-        let Told { room, .. } = &self.rings.told;
-        for (number, value) in [(&self.rings.durable, self.log.durable().0), (room, self.log.room_known())] {
-            if number.get() != value {
-                number.set(value);
-                told += 1;
+        let LogStatus { space, .. } = &self.rings.status;
+        for (counter, value) in [(&self.rings.durable, self.log.durable().0), (space, self.log.known_space())]
+        {
+            if counter.get() != value {
+                counter.set(value);
+                changes += 1;
             }
         }
-        if let Some(doorbell) = self.rings.doorbell.as_ref().filter(|_| 0 < told) {
+        if let Some(doorbell) = self.rings.doorbell.as_ref().filter(|_| 0 < changes) {
             doorbell.ring();
         }
-        told
+        changes
     }
     /// Publishes what is only shown.
     fn show(&self) {
-        let Told { segments, bytes, first, .. } = &self.rings.told;
+        let LogStatus { segments, bytes, first, .. } = &self.rings.status;
         segments.set(self.log.segment_count() as u64);
         bytes.set(self.log.needed_bytes());
         first.set(self.log.first(GROUP_ONE).0);
@@ -189,7 +190,7 @@ impl LogAgent {
 }
 
 /// How many waiting records are looked at to size a batch.
-const BURST_RECORDS_MAX: usize = 16;
+const LOOKAHEAD_RECORDS_MAX: usize = 16;
 
 impl Agent for LogAgent {
     fn name(&self) -> &'static str {
@@ -220,16 +221,16 @@ impl Agent for LogAgent {
             done += usize::from(self.log.close(driver));
         } else if !self.lingers(driver.now()) {
             let records = &mut self.rings.records;
-            let bytes = records.waiting().take(BURST_RECORDS_MAX).map(super::record::record_bytes).sum();
-            let is_whole = (1..=BURST_RECORDS_MAX).contains(&records.len());
+            let bytes = records.waiting().take(LOOKAHEAD_RECORDS_MAX).map(super::record::record_bytes).sum();
+            let is_whole = (1..=LOOKAHEAD_RECORDS_MAX).contains(&records.len());
             if !(is_whole && self.log.holds_back(driver.now(), bytes)) {
-                done += self.log.append_burst(driver, &mut || records.pop(), bytes);
+                done += self.log.append_with_hint(driver, &mut || records.pop(), bytes);
             }
             (self.write_at, self.is_behind) = (None, !records.is_empty());
         }
         done += self.fetch(driver) + usize::from(self.log.erase(&self.erasure, driver));
-        if self.log.seal_at().is_some_and(|at| at <= driver.now()) {
-            done += usize::from(self.log.seal(driver));
+        if self.log.marker_at().is_some_and(|at| at <= driver.now()) {
+            done += usize::from(self.log.write_marker(driver));
         }
         done += usize::from(self.log.prepare(driver));
         done += usize::from(self.log.write_mirror(driver)) + usize::from(self.log.scrub(driver));
@@ -244,7 +245,7 @@ impl Agent for LogAgent {
             return None;
         }
         [
-            self.log.seal_at(),
+            self.log.marker_at(),
             self.log.prepare_at(),
             self.log.retry_at(),
             self.log.mirror_at(),
@@ -271,7 +272,7 @@ impl Metered for LogAgent {
             ("quorate_log_batches_total", "Batches written to the log.", f.batches),
             ("quorate_log_records_total", "Records written to the log.", f.records),
             ("quorate_log_bytes_total", "Bytes written to the log.", f.bytes),
-            ("quorate_log_seals_total", "Empty batches written to mark earlier ones as durable.", f.seals),
+            ("quorate_log_seals_total", "Empty batches written to mark earlier ones as durable.", f.markers),
             ("quorate_log_stalls_total", "Times that a write had to wait for the next segment.", f.stalls),
             ("quorate_log_segments_recycled_total", "Segment files reused.", f.recycled),
             ("quorate_log_segments_created_total", "Segment files created.", f.created),
@@ -281,12 +282,12 @@ impl Metered for LogAgent {
         counters.into_iter().for_each(|(name, help, value)| to.counter(name, help, labels, value));
         let flag = |is: bool| f64::from(u8::from(is));
         let gauges = [
-            ("quorate_log_room_bytes", "Free bytes in preallocated segments.", self.log.room() as f64),
+            ("quorate_log_room_bytes", "Free bytes in preallocated segments.", self.log.space() as f64),
             ("quorate_log_segments", "Segments in use.", self.log.segment_count() as f64),
             (
                 "quorate_log_disk_full",
                 "1 while the disk is down to its reserve, or the log cannot write for lack of space.",
-                flag(self.log.is_disk_full() || self.log.room_max.get() != u64::MAX),
+                flag(self.log.is_disk_full() || self.log.space_max.get() != u64::MAX),
             ),
             (
                 "quorate_log_buffered",
@@ -306,7 +307,7 @@ impl Metered for LogAgent {
             let entries = held.places().end - held.places().start;
             to.gauge("quorate_log_entries", "Entries of the group in the log.", labels, entries as f64);
             let help = "Index up to which the group's log is compacted.";
-            to.gauge("quorate_log_floor_slot", help, labels, held.floor_place().0 as f64);
+            to.gauge("quorate_log_floor_slot", help, labels, held.compacted_slot().0 as f64);
         }
         Stage::Append.report(("shard", &shard), &f.append, to);
         Stage::Sync.report(("shard", &shard), &f.sync, to);

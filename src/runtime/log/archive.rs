@@ -164,19 +164,19 @@ impl Tail {
     }
 }
 
-/// Reads the header of a batch that is known to be durable. It must belong at `at`, end within `room` bytes,
+/// Reads the header of a batch that is known to be durable. It must belong at `at`, end within `space` bytes,
 /// and follow the checksum `previous` if that is known.
 pub(super) fn durable_header(
     keys: &Keys,
     bytes: &[u8],
-    (at, room): (Location, u64),
+    (at, space): (Location, u64),
     previous: Option<Checksum>,
 ) -> Result<(BatchHeader, Checksum), Flaw> {
     let (header, checksum) = BatchHeader::read(keys, bytes)?;
     if (header.segment, header.position) != (at.segment, at.position) {
         return Err(Flaw::Misplaced);
     }
-    if !header.is_sound(room) {
+    if !header.is_sound(space) {
         return Err(Flaw::Length);
     }
     if previous.is_some_and(|previous| previous != header.previous) {

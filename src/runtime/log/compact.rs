@@ -16,7 +16,7 @@ use std::io;
 use std::time::Duration;
 
 /// Zeros go out in pieces of this size, one at a time: a synced write of the log waits behind one.
-const PIECE: u32 = 64 << 10;
+const WRITE_BYTES: u32 = 64 << 10;
 /// Pause between pieces while nothing else is written.
 const PACE: Duration = Duration::from_millis(1);
 /// The next segment fills with zeros so many times as fast as the present one with records: in one go it was what writes waited for.
@@ -100,7 +100,7 @@ impl Log {
         }
         let takes_space =
             step != Step::Name && !preparing.allocated && preparing.filled < self.options.segment_bytes;
-        let is_short = self.room_max.get() != u64::MAX;
+        let is_short = self.space_max.get() != u64::MAX;
         self.from_reserve = self.from_reserve.or(takes_space.then_some(preparing.file)).filter(|_| is_short);
         if self.may_grow.get() != 0 && takes_space {
             self.from_reserve = is_short.then_some(preparing.file);
@@ -160,19 +160,19 @@ impl Log {
     /// Whether the segment in the making is far enough for what the present one holds, or the disk has no time for it. The next write looks
     /// again, and the seal that ends a burst of them.
     fn is_ahead(&self, preparing: &Preparing) -> bool {
-        let (bytes, room) = (u64::from(self.options.segment_bytes), self.active().room() as u64);
-        let is_far = LEAD * bytes.saturating_sub(room) < u64::from(preparing.filled);
+        let (bytes, space) = (u64::from(self.options.segment_bytes), self.active().space() as u64);
+        let is_far = LEAD * bytes.saturating_sub(space) < u64::from(preparing.filled);
         !self.is_quiet() && !self.disk_full && (is_far || (preparing.ready && self.is_busy()))
     }
     /// Whether writes are long, and mostly wait for a fast disk's bandwidth.
     pub(super) fn is_saturated(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
-        (PIECE as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.lately)
+        (WRITE_BYTES as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.lately)
     }
     /// Zeros spare each write a block of metadata, which a long write hardly notices.
     fn is_busy(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
-        fastest + BUSY_BEYOND < self.lately || (PIECE as usize) < self.mean_write_bytes
+        fastest + BUSY_BEYOND < self.lately || (WRITE_BYTES as usize) < self.mean_write_bytes
     }
     /// Whether the next segment can be begun: it is ready, and no zeros are on their way to it, beside which no record may be written.
     pub(super) fn has_next(&self) -> bool {
@@ -237,7 +237,7 @@ impl Log {
     }
     /// The next piece of zeros.
     fn zeros(&self, driver: &mut dyn Driver, filled: u32) -> Buffer {
-        let len = (PIECE.min(self.options.segment_bytes - filled) as usize).next_multiple_of(ALIGN);
+        let len = (WRITE_BYTES.min(self.options.segment_bytes - filled) as usize).next_multiple_of(ALIGN);
         let mut buffer = driver.buffer(len);
         buffer.space()[..len].fill(0);
         buffer.len = len;

@@ -10,13 +10,13 @@ use super::writer::{ERASE, Free, Log};
 use crate::fs;
 use crate::io::driver::ALIGN;
 use crate::io::{Driver, Op, Outcome};
-use quorate_core::base::{GroupId, Instant, Number, Slot, SortedMap, SortedSet, lock};
+use quorate_core::base::{GroupId, Instant, SharedCounter, Slot, SortedMap, SortedSet, lock};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
-const PIECE_BYTES: u64 = 256 << 10;
+const WIPE_BYTES: u64 = 256 << 10;
 /// There may be thousands of floors to check.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
@@ -24,8 +24,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub struct Erasure {
     /// The number of the newest request, and of the newest that is done.
-    asked: Number,
-    done: Number,
+    asked: SharedCounter,
+    done: SharedCounter,
     /// The groups whose floors it waits for.
     awaited: Mutex<SortedMap<GroupId, Slot>>,
     /// The files of the mirror that it could not empty.
@@ -53,7 +53,7 @@ impl Erasure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Floors,
+    Compactions,
     Segments,
     /// Zeroes the file to which the archive will move.
     NextArchive,
@@ -75,7 +75,7 @@ struct Wipe {
 pub(super) struct Erasing {
     number: u64,
     stage: Stage,
-    floors: SortedMap<GroupId, Slot>,
+    targets: SortedMap<GroupId, Slot>,
     check_at: Instant,
     /// The files of segments that may hold old entries.
     dirty: SortedSet<u16>,
@@ -122,17 +122,18 @@ impl Log {
         let is_outdated = |erasing: &Erasing| erasing.number < shared.asked.get() && erasing.wipe.is_none();
         if self.erasing.as_deref().is_none_or(is_outdated) {
             let (number, check_at) = (shared.asked.get(), driver.now());
-            let floors = self.index.groups().map(|(id, group)| (id, group.newest())).collect();
-            let (stage, dirty, failures, wipe) = (Stage::Floors, SortedSet::new(), Vec::new(), None);
-            self.erasing = Some(Box::new(Erasing { number, stage, floors, check_at, dirty, failures, wipe }));
+            let targets = self.index.groups().map(|(id, group)| (id, group.newest())).collect();
+            let (stage, dirty, failures, wipe) = (Stage::Compactions, SortedSet::new(), Vec::new(), None);
+            self.erasing =
+                Some(Box::new(Erasing { number, stage, targets, check_at, dirty, failures, wipe }));
         }
         if self.erasing_mut().wipe.is_some() {
             return self.write_zeros(driver);
         }
         let stage = self.erasing_mut().stage;
         let next = match stage {
-            Stage::Floors if driver.now() < self.erasing_mut().check_at => Ok(stage),
-            Stage::Floors => Ok(self.await_floors(shared, driver.now())),
+            Stage::Compactions if driver.now() < self.erasing_mut().check_at => Ok(stage),
+            Stage::Compactions => Ok(self.await_compactions(shared, driver.now())),
             Stage::Segments => self.erase_segments(driver),
             Stage::NextArchive | Stage::OldArchive => self.wipe_archive(stage, driver),
             Stage::Compaction(epoch) if self.archive.committed.epoch == epoch => {
@@ -158,16 +159,16 @@ impl Log {
         self.erasing.as_mut().expect("an erasure is in progress")
     }
 
-    fn await_floors(&mut self, shared: &Erasure, now: Instant) -> Stage {
+    fn await_compactions(&mut self, shared: &Erasure, now: Instant) -> Stage {
         let (erasing, mut awaited) = (self.erasing.as_mut().expect("it has begun"), lock(&shared.awaited));
         let is_behind = |id: &GroupId, slot: &Slot| {
-            self.index.group(*id).is_some_and(|group| group.floor_durable < group.newest().min(*slot))
+            self.index.group(*id).is_some_and(|group| group.compacted_durably < group.newest().min(*slot))
         };
-        erasing.floors.retain(|id, slot| is_behind(id, slot));
-        awaited.clone_from(&erasing.floors);
+        erasing.targets.retain(|id, slot| is_behind(id, slot));
+        awaited.clone_from(&erasing.targets);
         erasing.check_at = now.after(CHECK_EVERY);
-        if !erasing.floors.is_empty() {
-            return Stage::Floors;
+        if !erasing.targets.is_empty() {
+            return Stage::Compactions;
         }
         erasing.dirty = (1..=self.file_count).collect();
         Stage::Segments
@@ -180,7 +181,7 @@ impl Log {
         } else if self.erasing_mut().dirty.is_empty() {
             return Ok(Stage::NextArchive);
         } else if self.must_change_segment() {
-            self.seal_now(driver.now());
+            self.request_marker(driver.now());
         } else {
             self.retire();
         }
@@ -227,7 +228,7 @@ impl Log {
         }
         let wipe = self.erasing_mut().wipe.as_mut().expect("it is due");
         wipe.in_flight = true;
-        let (file, offset, len) = (wipe.file, wipe.offset, PIECE_BYTES.min(wipe.end - wipe.offset) as usize);
+        let (file, offset, len) = (wipe.file, wipe.offset, WIPE_BYTES.min(wipe.end - wipe.offset) as usize);
         let mut buffer = driver.buffer(len);
         buffer.space()[..len].fill(0);
         buffer.len = len;

@@ -8,7 +8,7 @@
 
 use super::Fatal;
 use super::index::{Extent, Location};
-use super::record::{self, Flaw, Head};
+use super::record::{self, Flaw, RecordHeader};
 use super::segment;
 use super::writer::{FETCH, Log};
 use crate::io::driver::ALIGN;
@@ -202,23 +202,23 @@ impl Log {
             let Some(at) = location.offset().checked_sub(running.offset) else { break };
             let flawed = |flaw| (location.offset(), flaw);
             let rest = bytes.get(at as usize..).unwrap_or(&[]);
-            let head = match Head::read(&self.keys, rest) {
-                Ok(head) => head,
+            let header = match RecordHeader::read(&self.keys, rest) {
+                Ok(header) => header,
                 // A later one may be cut off by the end of the read.
                 Err(_) if !records.is_empty() => break,
                 Err(flaw) => return Err(flawed(flaw)),
             };
-            let is_kind = matches!(head.kind, RecordKind::Entry | RecordKind::Value);
-            if head.location() != location || head.group != id || head.place != place || !is_kind {
+            let is_kind = matches!(header.kind, RecordKind::Entry | RecordKind::Value);
+            if header.location() != location || header.group != id || header.place != place || !is_kind {
                 return Err(flawed(Flaw::Misplaced));
             }
-            total += head.body as usize;
+            total += header.body as usize;
             let Some(body) =
-                rest.get(head.body_at()..head.bytes()).filter(|_| records.is_empty() || total <= most)
+                rest.get(header.body_at()..header.bytes()).filter(|_| records.is_empty() || total <= most)
             else {
                 break;
             };
-            records.push(head.with_body(Bytes::copy_from_slice(body)).map_err(flawed)?);
+            records.push(header.with_body(Bytes::copy_from_slice(body)).map_err(flawed)?);
         }
         Ok(records)
     }
@@ -226,7 +226,7 @@ impl Log {
 
 /// The bytes from the first wanted entry to the end of the last one that is worth reading with it. `None` if they are too many to count.
 fn span(mut extents: impl Iterator<Item = Extent>, fetch: &LogFetch) -> Option<u64> {
-    let body = |extent: Extent| (extent.bytes as usize).saturating_sub(record::RECORD_HEAD + META_MAX);
+    let body = |extent: Extent| (extent.bytes as usize).saturating_sub(record::RECORD_HEADER + META_MAX);
     let first = extents.next()?;
     let (mut bodies, mut end) = (body(first), first.at.offset() + u64::from(first.bytes));
     for (counted, next) in extents.take(fetch.count.saturating_sub(1)).enumerate() {

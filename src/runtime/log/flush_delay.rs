@@ -4,14 +4,14 @@
 
 use super::writer::{FETCH, PREPARE, REWRITE};
 use crate::io::Completion;
-use quorate_core::base::{Instant, Number};
+use quorate_core::base::{Instant, SharedCounter};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct FlushDelay {
     /// Another thread may change it at any time.
-    pub nanos: Number,
+    pub nanos: SharedCounter,
     /// Completions with their arrival times, oldest first. The log's window bounds their number.
     held: VecDeque<(Instant, Completion)>,
     /// The time of the last call of `release`.

@@ -9,7 +9,7 @@
 //!
 //! A `Reset` record also voids the group's entries, notes and values, and a `Drop` record voids everything of the group.
 
-use super::record::{self, BATCH_HEADER, Flaw, Head};
+use super::record::{self, BATCH_HEADER, Flaw, RecordHeader};
 use super::segment::FIRST_BATCH;
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet};
 use quorate_core::wire::hop::{RecordKind, Stored};
@@ -92,11 +92,11 @@ pub struct Group {
     /// The newest vote record.
     pub vote: Option<Stored>,
     /// The newest, always as `RecordKind::Floor`: what a `Reset` voids lies before it, and goes before it.
-    pub floor: Option<Stored>,
+    pub compaction: Option<Stored>,
     /// The floor as far as it is durable.
-    pub floor_durable: Slot,
+    pub compacted_durably: Slot,
     vote_extent: Option<Extent>,
-    floor_extent: Option<Extent>,
+    compaction_extent: Option<Extent>,
     /// The place of `entries[0]`.
     first: Slot,
     /// Each entry, at twelve bytes per slot.
@@ -127,19 +127,19 @@ impl Group {
     /// The highest place that has, or had, an entry or a value; 0 for none.
     pub(crate) fn newest(&self) -> Slot {
         let value = self.values.last_key_value().map_or(Slot::ZERO, |(place, _)| *place);
-        Slot(self.places().end.saturating_sub(1)).max(value).max(self.floor_place())
+        Slot(self.places().end.saturating_sub(1)).max(value).max(self.compacted_slot())
     }
     /// Up to which place entries are no longer needed.
-    pub fn floor_place(&self) -> Slot {
-        self.floor.as_ref().map_or(Slot::ZERO, |f| f.place)
+    pub fn compacted_slot(&self) -> Slot {
+        self.compaction.as_ref().map_or(Slot::ZERO, |f| f.place)
     }
     /// Whether the entries begin right above the floor. Holds in a running log, and for a whole recovered one.
     pub(crate) fn is_dense(&self) -> bool {
-        self.entries.is_empty() || self.first == self.floor_place().next()
+        self.entries.is_empty() || self.first == self.compacted_slot().next()
     }
     /// The newest vote and floor.
     pub(super) fn state(&self) -> impl Iterator<Item = Stored> + use<> {
-        [self.vote.clone(), self.floor.clone()].into_iter().flatten()
+        [self.vote.clone(), self.compaction.clone()].into_iter().flatten()
     }
     /// The places that have a value, rising.
     pub(super) fn value_places(&self) -> impl Iterator<Item = Slot> + Clone {
@@ -148,7 +148,7 @@ impl Group {
     /// All live records.
     pub(super) fn extents(&self) -> impl Iterator<Item = Extent> {
         let records = self.entries.iter().chain(self.notes.iter().map(|(_, extent)| extent));
-        records.chain(&self.vote_extent).chain(&self.floor_extent).copied()
+        records.chain(&self.vote_extent).chain(&self.compaction_extent).copied()
     }
 
     fn entry_index(&self, place: Slot) -> Option<usize> {
@@ -161,7 +161,7 @@ impl Group {
     fn is_live(&self, kind: RecordKind, place: Slot, at: Location) -> bool {
         let extent = match kind {
             RecordKind::Vote | RecordKind::View => self.vote_extent,
-            RecordKind::Floor | RecordKind::Reset => self.floor_extent,
+            RecordKind::Floor | RecordKind::Reset => self.compaction_extent,
             RecordKind::Entry => self.entry_index(place).map(|index| self.entries[index]),
             RecordKind::Note | RecordKind::Value => self.note_index(at).map(|index| self.notes[index].1),
             RecordKind::Drop => None,
@@ -185,22 +185,25 @@ impl Group {
         usage.add(extent);
         Ok(cuts)
     }
-    fn raise_floor(&mut self, usage: &mut Usage, stored: Stored, extent: Extent) {
-        if stored.place < self.floor_place() {
+    fn advance_compaction(&mut self, usage: &mut Usage, stored: Stored, extent: Extent) {
+        if stored.place < self.compacted_slot() {
             return;
         }
-        let floor = stored.place;
-        let drop = (floor.0 + 1).saturating_sub(self.first.0).min(self.entries.len() as u64);
+        let compacted = stored.place;
+        let drop = (compacted.0 + 1).saturating_sub(self.first.0).min(self.entries.len() as u64);
         self.entries.drain(..drop as usize).for_each(|passed| usage.remove(passed));
         self.first = Slot(self.first.0 + drop);
         // A preamble repeats the floor, which passes nothing then.
-        if self.floor_place() < floor {
-            self.values = self.values.split_off(&floor.next());
-            self.notes.iter().filter(|(place, _)| *place <= floor).for_each(|(_, note)| usage.remove(*note));
-            self.notes.retain(|(place, _)| floor < *place);
+        if self.compacted_slot() < compacted {
+            self.values = self.values.split_off(&compacted.next());
+            self.notes
+                .iter()
+                .filter(|(place, _)| *place <= compacted)
+                .for_each(|(_, note)| usage.remove(*note));
+            self.notes.retain(|(place, _)| compacted < *place);
         }
-        usage.set_state(stored.group, &mut self.floor_extent, Some(extent));
-        self.floor = Some(Stored { kind: RecordKind::Floor, ..stored });
+        usage.set_state(stored.group, &mut self.compaction_extent, Some(extent));
+        self.compaction = Some(Stored { kind: RecordKind::Floor, ..stored });
     }
     fn void(&mut self, usage: &mut Usage) {
         let notes = self.notes.drain(..).map(|(_, note)| note);
@@ -275,7 +278,7 @@ impl Index {
                 usage.set_state(id, &mut group.vote_extent, Some(extent));
             }
             RecordKind::Entry => voids = group.put_entry(usage, place, extent)?,
-            RecordKind::Value | RecordKind::Note if group.floor_place() < place => {
+            RecordKind::Value | RecordKind::Note if group.compacted_slot() < place => {
                 if kind == RecordKind::Value {
                     group.values.insert(place, extent.at);
                 }
@@ -284,11 +287,11 @@ impl Index {
             }
             // What lies at or below the floor leaves the log with its segment, and nothing may lead there.
             RecordKind::Value | RecordKind::Note | RecordKind::Drop => (),
-            RecordKind::Floor => group.raise_floor(usage, stored()?, extent),
+            RecordKind::Floor => group.advance_compaction(usage, stored()?, extent),
             RecordKind::Reset => {
                 voids = true;
                 group.void(usage);
-                group.raise_floor(usage, stored()?, extent);
+                group.advance_compaction(usage, stored()?, extent);
             }
         }
         if voids && group.has_archived {
@@ -300,21 +303,21 @@ impl Index {
         let Some(mut group) = self.groups.remove(&id) else { return };
         group.void(&mut self.usage);
         self.usage.set_state(id, &mut group.vote_extent, None);
-        self.usage.set_state(id, &mut group.floor_extent, None);
+        self.usage.set_state(id, &mut group.compaction_extent, None);
         (self.dropped_in, self.is_shared) = (at.segment, true);
         if group.has_archived {
             self.tombstones.insert(at);
         }
     }
     /// A floor has become durable.
-    pub(crate) fn floor_durable(&mut self, group: GroupId, place: Slot) {
+    pub(crate) fn mark_compacted(&mut self, group: GroupId, place: Slot) {
         if let Some(group) = self.groups.get_mut(&group) {
-            group.floor_durable = place.max(group.floor_durable);
+            group.compacted_durably = place.max(group.compacted_durably);
         }
     }
     /// Everything so far has become durable.
     pub(crate) fn all_durable(&mut self) {
-        self.groups.values_mut().for_each(|g| g.floor_durable = g.floor_place());
+        self.groups.values_mut().for_each(|g| g.compacted_durably = g.compacted_slot());
     }
     /// The newest vote and floor of every group. The catalog comes first.
     pub(crate) fn preamble(&self) -> impl Iterator<Item = Stored> {
@@ -334,8 +337,9 @@ impl Index {
     pub(super) fn has_one_group_since(&self, oldest: u32) -> bool {
         self.dropped_in < oldest && self.len() <= 1 + usize::from(self.group(CATALOG_RECORDS).is_some())
     }
-    pub(super) fn is_live(&self, head: &Head) -> bool {
-        self.group(head.group).is_some_and(|group| group.is_live(head.kind, head.place, head.location()))
+    pub(super) fn is_live(&self, header: &RecordHeader) -> bool {
+        self.group(header.group)
+            .is_some_and(|group| group.is_live(header.kind, header.place, header.location()))
     }
     /// Whether the record may void archived ones: a `Drop`, a `Reset`, or an entry that replaced others. Live or
     /// not, it must follow them into the archive, or recovery would bring them back.
@@ -377,7 +381,7 @@ impl Index {
         };
         let state = match kind {
             RecordKind::Vote | RecordKind::View => &mut group.vote_extent,
-            RecordKind::Floor | RecordKind::Reset => &mut group.floor_extent,
+            RecordKind::Floor | RecordKind::Reset => &mut group.compaction_extent,
             RecordKind::Entry => {
                 let index = group.entry_index(place).expect("it is live");
                 return self.usage.shift(&mut group.entries[index], to);

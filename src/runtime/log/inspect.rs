@@ -6,7 +6,7 @@
 use super::archive::{self, Mark};
 use super::index::Index;
 use super::live::Live;
-use super::record::{BatchHeader, Flaw, Head, Keys};
+use super::record::{BatchHeader, Flaw, Keys, RecordHeader};
 use super::scan::{Expected, Source, Step};
 use super::superblock::{self, Copy, Superblock};
 use super::{Identity, LogError, SuperblockError, segment};
@@ -192,7 +192,7 @@ pub struct GroupReport {
 /// Reads a data directory's superblock. Fails as a start would, but for whose it is.
 pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
     let (file, bytes) = read_superblock(data)?;
-    let Superblock { identity, generation, established, .. } = superblock::judge(&file, &bytes, None)?;
+    let Superblock { identity, generation, established, .. } = superblock::validate(&file, &bytes, None)?;
     let found = superblock::copies(&bytes);
     let copies = found.map(|copy| match copy {
         Copy::Valid(s) => format!("valid, generation {}", s.generation),
@@ -206,7 +206,7 @@ pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
 /// Whose data directory it is.
 pub fn identity(data: &Path) -> Result<Identity, SuperblockError> {
     let (file, bytes) = read_superblock(data)?;
-    superblock::judge(&file, &bytes, None).map(|s| s.identity)
+    superblock::validate(&file, &bytes, None).map(|s| s.identity)
 }
 
 fn read_superblock(data: &Path) -> Result<(PathBuf, Vec<u8>), SuperblockError> {
@@ -238,10 +238,10 @@ pub fn log(
     let mut report = LogReport { files: files.files().len(), ..LogReport::default() };
     let (mut index, mut done, mut began) = (Index::default(), 0, mark.bytes());
     let live = Live::find(&expected, &keys, &mut files, &survey)?;
-    let mut take = |head: &Head, body: &[u8]| {
-        let stored = head.with_body(Bytes::copy_from_slice(body))?;
-        let is_live = live.as_ref().is_none_or(|live| live.contains(head));
-        if is_live { index.insert(&stored, head.location()) } else { Ok(()) }
+    let mut take = |record: &RecordHeader, body: &[u8]| {
+        let stored = record.with_body(Bytes::copy_from_slice(body))?;
+        let is_live = live.as_ref().is_none_or(|live| live.contains(record));
+        if is_live { index.insert(&stored, record.location()) } else { Ok(()) }
     };
     if mark.exists() {
         report.archive = Some(read_archive(&expected, &keys, &mut files, mark, &mut take, tell)?);
@@ -261,10 +261,10 @@ pub fn log(
                 progress(done + u64::from(header.position + header.length), total);
                 tell(Line::batch(header));
             }
-            Step::Record(head, body) => {
+            Step::Record(record, body) => {
                 report.records += 1;
-                take(head, body)?;
-                tell(Line::record(head));
+                take(record, body)?;
+                tell(Line::record(record));
             }
         }
         Ok(())
@@ -288,17 +288,17 @@ fn read_archive(
     keys: &Keys,
     files: &mut Files,
     mark: Mark,
-    take: &mut impl FnMut(&Head, &[u8]) -> Result<(), Flaw>,
+    take: &mut impl FnMut(&RecordHeader, &[u8]) -> Result<(), Flaw>,
     tell: &mut dyn FnMut(Line),
 ) -> Result<ArchiveReport, LogError> {
     let (file, epoch, bytes) = (segment::path(&expected.directory, mark.file()), mark.epoch(), mark.bytes());
     tell(Line::Archive { file: file.clone(), epoch, bytes });
     let mut records = 0;
     expected.walk_archive(keys, files, mark, &mut |step: Step<'_>| {
-        if let Step::Record(head, body) = step {
+        if let Step::Record(record, body) = step {
             records += 1;
-            take(head, body)?;
-            tell(Line::archived(head));
+            take(record, body)?;
+            tell(Line::archived(record));
         }
         Ok(())
     })?;
@@ -307,7 +307,7 @@ fn read_archive(
 /// Raft stores its entries in sequence. PBFT stores each as a value record, in any order.
 fn groups(index: &Index) -> Vec<GroupReport> {
     let report = |(id, group): (GroupId, &super::index::Group)| {
-        let floor = group.floor_place().0;
+        let floor = group.compacted_slot().0;
         let places = group.places().chain(group.value_places().map(|place| place.0));
         let archived = group.extents().filter(|extent| extent.at.is_archived());
         GroupReport {
@@ -336,26 +336,26 @@ impl Line {
             generation: header.generation,
         }
     }
-    fn archived(head: &Head) -> Line {
+    fn archived(header: &RecordHeader) -> Line {
         Line::Archived {
-            offset: head.location().offset(),
-            group: head.group.0,
-            kind: format!("{:?}", head.kind).to_lowercase(),
-            place: head.place.0,
-            body_bytes: head.body,
-            digest: to_hex(&head.digest.0),
+            offset: header.location().offset(),
+            group: header.group.0,
+            kind: format!("{:?}", header.kind).to_lowercase(),
+            place: header.place.0,
+            body_bytes: header.body,
+            digest: to_hex(&header.digest.0),
         }
     }
-    fn record(head: &Head) -> Line {
+    fn record(header: &RecordHeader) -> Line {
         Line::Record {
-            offset: head.position,
-            group: head.group.0,
-            kind: format!("{:?}", head.kind).to_lowercase(),
-            place: head.place.0,
-            ticket: head.ticket.0,
-            meta_bytes: head.meta.bytes().len(),
-            body_bytes: head.body,
-            digest: to_hex(&head.digest.0),
+            offset: header.position,
+            group: header.group.0,
+            kind: format!("{:?}", header.kind).to_lowercase(),
+            place: header.place.0,
+            ticket: header.ticket.0,
+            meta_bytes: header.meta.bytes().len(),
+            body_bytes: header.body,
+            digest: to_hex(&header.digest.0),
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use super::LogError;
 use super::index::{self, Location};
-use super::record::{Flaw, Head, Keys};
+use super::record::{Flaw, Keys, RecordHeader};
 use super::scan::{Expected, Source, Step, Survey};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Slot, SortedMap};
@@ -29,8 +29,8 @@ pub(super) struct Live {
 #[derive(Default)]
 struct Group {
     vote: Option<Location>,
-    floor: Option<Location>,
-    floor_place: Slot,
+    compaction: Option<Location>,
+    compacted_slot: Slot,
     /// The newest `Reset` or `Drop`.
     void_before: Option<Location>,
     /// By rising place, possibly with gaps.
@@ -51,7 +51,7 @@ impl Live {
         }
         let mut live = Live::default();
         let mut visit = |step: Step<'_>| match step {
-            Step::Record(head, body) => live.take(head, body),
+            Step::Record(header, body) => live.take(header, body),
             Step::Segment(_) | Step::Batch(_) => Ok(()),
         };
         expected.walk_archive(keys, source, survey.statements.archive, &mut visit)?;
@@ -59,35 +59,35 @@ impl Live {
         Ok(Some(live))
     }
 
-    fn take(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
-        let (at, place) = (head.location(), head.place);
-        if index::is_catalog(head.group, head.kind) {
-            self.catalog = Some(head.with_body(Bytes::copy_from_slice(body))?);
+    fn take(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), Flaw> {
+        let (at, place) = (header.location(), header.place);
+        if index::is_catalog(header.group, header.kind) {
+            self.catalog = Some(header.with_body(Bytes::copy_from_slice(body))?);
         }
-        let group = self.groups.entry(head.group).or_default();
+        let group = self.groups.entry(header.group).or_default();
         group.has_archived |= at.is_archived();
-        let mut voids = matches!(head.kind, RecordKind::Reset | RecordKind::Drop);
+        let mut voids = matches!(header.kind, RecordKind::Reset | RecordKind::Drop);
         if voids {
             group.entries.clear();
             group.void_before = Some(at);
         }
-        match head.kind {
+        match header.kind {
             RecordKind::Vote | RecordKind::View => group.vote = Some(at),
             RecordKind::Entry => {
                 let kept = group.entries.partition_point(|(earlier, _)| *earlier < place);
                 voids = kept < group.entries.len();
                 group.entries.truncate(kept);
-                if group.floor_place < place {
+                if group.compacted_slot < place {
                     group.entries.push_back((place, at));
                 }
             }
-            RecordKind::Floor | RecordKind::Reset if group.floor_place <= place => {
-                (group.floor, group.floor_place) = (Some(at), place);
+            RecordKind::Floor | RecordKind::Reset if group.compacted_slot <= place => {
+                (group.compaction, group.compacted_slot) = (Some(at), place);
                 let passed = group.entries.partition_point(|(earlier, _)| *earlier <= place);
                 group.entries.drain(..passed);
             }
             RecordKind::Drop => {
-                (group.vote, group.floor) = (None, None);
+                (group.vote, group.compaction) = (None, None);
                 if !at.is_archived() {
                     self.dropped_in = at.segment;
                 }
@@ -101,14 +101,14 @@ impl Live {
     }
 
     /// Whether the record is live.
-    pub(super) fn contains(&self, head: &Head) -> bool {
-        let (Some(group), at) = (self.groups.get(&head.group), head.location()) else { return false };
-        match head.kind {
+    pub(super) fn contains(&self, header: &RecordHeader) -> bool {
+        let (Some(group), at) = (self.groups.get(&header.group), header.location()) else { return false };
+        match header.kind {
             RecordKind::Vote | RecordKind::View => group.vote == Some(at),
-            RecordKind::Floor | RecordKind::Reset => group.floor == Some(at),
-            RecordKind::Entry => group.entries.binary_search(&(head.place, at)).is_ok(),
+            RecordKind::Floor | RecordKind::Reset => group.compaction == Some(at),
+            RecordKind::Entry => group.entries.binary_search(&(header.place, at)).is_ok(),
             RecordKind::Note | RecordKind::Value => {
-                group.floor_place < head.place && group.void_before.is_none_or(|void| void.precedes(at))
+                group.compacted_slot < header.place && group.void_before.is_none_or(|void| void.precedes(at))
             }
             RecordKind::Drop => false,
         }

@@ -11,7 +11,7 @@
 //! The first batch after an empty one is copied without delay. So a mirror that ends with an empty batch shows that the log ended there too.
 
 use super::index::Location;
-use super::record::{BATCH_HEADER, BatchHeader, Head, Keys, RECORD_HEAD, u32_at};
+use super::record::{BATCH_HEADER, BatchHeader, Keys, RECORD_HEADER, RecordHeader, u32_at};
 use super::segment;
 use super::writer::{Log, MIRROR};
 use crate::fs;
@@ -57,11 +57,11 @@ fn copy(batch: &[u8], out: &mut Vec<u8>) {
     let (mut at, used) = (BATCH_HEADER, u32_at(batch, 104) as usize);
     out.extend_from_slice(&batch[..at]);
     while at < used {
-        let (head, body) = (RECORD_HEAD + usize::from(batch[at + 105]), u32_at(batch, at + 92) as usize);
+        let (header, body) = (RECORD_HEADER + usize::from(batch[at + 105]), u32_at(batch, at + 92) as usize);
         out.extend_from_slice(
-            &batch[at..at + head + if is_left_out(batch[at + 104], body) { 0 } else { body }],
+            &batch[at..at + header + if is_left_out(batch[at + 104], body) { 0 } else { body }],
         );
-        at += head + body;
+        at += header + body;
     }
 }
 
@@ -83,13 +83,13 @@ impl<'a> Mirrored<'a> {
         let (header_bytes, mut records) = (rest.split_off(..BATCH_HEADER)?, Vec::new());
         let (mut at, mut chain) = (BATCH_HEADER, header.previous);
         for _ in 0..header.records {
-            let head = Head::read(keys, rest).ok().filter(|head| head.previous == chain)?;
-            let has_body = !is_left_out(head.kind as u8, head.body as usize);
-            let bytes = rest.split_off(..if has_body { head.bytes() } else { head.body_at() })?;
-            let is_intact = !has_body || head.fits(&bytes[head.body_at()..]);
-            (is_intact || is_replicated(head.kind as u8)).then_some(())?;
-            records.push((at, if is_intact { bytes } else { &bytes[..head.body_at()] }));
-            (at, chain) = (at + head.bytes(), head.checksum);
+            let record = RecordHeader::read(keys, rest).ok().filter(|record| record.previous == chain)?;
+            let has_body = !is_left_out(record.kind as u8, record.body as usize);
+            let bytes = rest.split_off(..if has_body { record.bytes() } else { record.body_at() })?;
+            let is_intact = !has_body || record.fits(&bytes[record.body_at()..]);
+            (is_intact || is_replicated(record.kind as u8)).then_some(())?;
+            records.push((at, if is_intact { bytes } else { &bytes[..record.body_at()] }));
+            (at, chain) = (at + record.bytes(), record.checksum);
         }
         (chain == header.last).then_some(Mirrored { header, header_bytes, records })
     }
@@ -268,7 +268,7 @@ impl Log {
     fn write_chunk(&mut self, driver: &mut dyn Driver) -> Option<()> {
         let (token, mirror) = (self.token(MIRROR), self.mirror.as_mut()?);
         let Chunk { file, is_first, bytes, .. } = mirror.chunks.pop_front()?;
-        if is_first && self.room_max.get() != u64::MAX {
+        if is_first && self.space_max.get() != u64::MAX {
             // The copies grow with the share of short records, so a short disk gets back those that nothing needs.
             for free in &self.free {
                 let _ = fs::File::open_or_create(&path(&self.options.directory, free.file), 0o666)
@@ -291,12 +291,12 @@ impl Log {
     /// Ends the log with an empty batch, and copies all of it. Returns whether it has done a step.
     #[cold]
     pub(super) fn close(&mut self, driver: &mut dyn Driver) -> bool {
-        let has_sealed = self.seal(driver);
+        let wrote_marker = self.write_marker(driver);
         self.mirror.iter_mut().for_each(|mirror| mirror.hurry(driver.now()));
         if self.mirror.as_ref().is_none_or(|it| self.is_quiet() && it.chunks.is_empty() && !it.in_flight) {
             self.health.is_closed.set(1);
         }
-        has_sealed
+        wrote_marker
     }
 
     pub(super) fn mirrored(&mut self, _: Outcome) {

@@ -64,7 +64,7 @@ pub(crate) mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use agent::{LogAgent, Rings, Told};
+pub use agent::{LogAgent, LogStatus, Rings};
 pub use erase::Erasure;
 pub use error::{Fatal, LogError};
 pub use mirror::MIRRORED_BODY_BYTES_MAX;
@@ -131,7 +131,7 @@ pub struct Options {
     /// crash may lose acknowledged writes.
     pub durable: bool,
     /// How long the log must be idle before it writes a durability marker for the newest batch.
-    pub seal_after: Duration,
+    pub marker_delay: Duration,
 }
 
 impl Options {
@@ -149,7 +149,7 @@ impl Options {
             window: 4,
             spares: 1,
             durable: true,
-            seal_after: Duration::from_millis(50),
+            marker_delay: Duration::from_millis(50),
         }
     }
     /// Panics if the options contradict each other. `config` has already validated those that a user can set.

@@ -23,7 +23,7 @@ pub fn create(driver: &mut dyn Driver, options: Options, records: Vec<Stored>) -
     while 0 < records.len() || !log.is_quiet() || log.is_preparing() {
         log.append(driver, &mut || records.next());
         log.retry(driver);
-        if !log.seal(driver) && log.flights.is_empty() && !log.is_quiet() {
+        if !log.write_marker(driver) && log.flights.is_empty() && !log.is_quiet() {
             log.prepare_segment(driver);
         }
         let prepare_at = log.prepare_segment_at().filter(|_| log.flights.is_empty());
@@ -99,15 +99,15 @@ fn read(
     let live = Live::find(&expected, &keys, &mut files, &survey)?;
     live.iter().filter_map(|live| live.catalog.clone()).for_each(|catalog| emit(catalog, None));
     let mut visit = |step: Step<'_>| {
-        if let Step::Record(head, body) = step
+        if let Step::Record(header, body) = step
             && live
                 .as_ref()
-                .is_none_or(|live| live.contains(head) && !index::is_catalog(head.group, head.kind))
+                .is_none_or(|live| live.contains(header) && !index::is_catalog(header.group, header.kind))
         {
             let body = Bytes::copy_from_slice(body);
-            match head.with_body(body.clone()) {
-                Err(_) if is_salvaged && mirror::is_replicated(head.kind as u8) => {
-                    emit(head.with_any_body(body), Some(head.digest));
+            match header.with_body(body.clone()) {
+                Err(_) if is_salvaged && mirror::is_replicated(header.kind as u8) => {
+                    emit(header.with_any_body(body), Some(header.digest));
                 }
                 stored => emit(stored?, None),
             }

@@ -24,17 +24,17 @@ pub type Checksum = [u8; 16];
 /// Bytes of a batch header.
 pub const BATCH_HEADER: usize = 128;
 /// Bytes of a record's head.
-pub(crate) const RECORD_HEAD: usize = 112;
+pub(crate) const RECORD_HEADER: usize = 112;
 
 const BATCH_MAGIC: u64 = u64::from_le_bytes(*b"QUOBATCH");
 
 /// Bytes that a record takes.
 pub(crate) fn record_bytes(stored: &Stored) -> usize {
-    RECORD_HEAD + stored.meta.bytes().len() + stored.body.len()
+    RECORD_HEADER + stored.meta.bytes().len() + stored.body.len()
 }
 /// Most bytes of a batch that holds one record with a body of `body` bytes.
 pub fn batch_bytes(body: usize) -> usize {
-    (BATCH_HEADER + RECORD_HEAD + META_MAX + body).next_multiple_of(ALIGN)
+    (BATCH_HEADER + RECORD_HEADER + META_MAX + body).next_multiple_of(ALIGN)
 }
 
 /// What checksums are keyed with: one key for batch headers, one for records.
@@ -174,11 +174,11 @@ impl BatchHeader {
         out[..16].copy_from_slice(&checksum);
         checksum
     }
-    /// Whether its lengths agree with each other and it fits into `room` bytes.
-    pub(super) fn is_sound(&self, room: u64) -> bool {
+    /// Whether its lengths agree with each other and it fits into `space` bytes.
+    pub(super) fn is_sound(&self, space: u64) -> bool {
         (BATCH_HEADER as u32..=self.length).contains(&self.used)
             && self.length.is_multiple_of(ALIGN as u32)
-            && u64::from(self.length) <= room
+            && u64::from(self.length) <= space
     }
     /// Reads the header at the start of `bytes`, with its checksum. Where it lies and what it follows is for the caller to compare.
     pub fn read(keys: &Keys, bytes: &[u8]) -> Result<(BatchHeader, Checksum), Flaw> {
@@ -210,7 +210,7 @@ impl BatchHeader {
 
 /// A record's head as it lies on disk, and its meta.
 #[derive(Clone, Copy, Debug)]
-pub struct Head {
+pub struct RecordHeader {
     /// The checksum of this header and its meta.
     pub checksum: Checksum,
     /// The previous checksum in the chain.
@@ -257,20 +257,20 @@ pub(crate) fn write_record(
     out: &mut [u8],
 ) -> Checksum {
     let meta = stored.meta.bytes();
-    let (head, rest) = out.split_at_mut(RECORD_HEAD + meta.len());
-    head[16..32].copy_from_slice(&previous);
-    head[32..64].copy_from_slice(&stored.body.digest().0);
+    let (header, rest) = out.split_at_mut(RECORD_HEADER + meta.len());
+    header[16..32].copy_from_slice(&previous);
+    header[32..64].copy_from_slice(&stored.body.digest().0);
     for (i, n) in [stored.ticket.0, stored.place.0, at.batch].into_iter().enumerate() {
-        head[64 + 8 * i..72 + 8 * i].copy_from_slice(&n.to_le_bytes());
+        header[64 + 8 * i..72 + 8 * i].copy_from_slice(&n.to_le_bytes());
     }
     let words = [stored.group.0, stored.body.len() as u32, at.segment, at.position];
     for (i, n) in words.into_iter().enumerate() {
-        head[88 + 4 * i..92 + 4 * i].copy_from_slice(&n.to_le_bytes());
+        header[88 + 4 * i..92 + 4 * i].copy_from_slice(&n.to_le_bytes());
     }
-    head[104..RECORD_HEAD].copy_from_slice(&[stored.kind as u8, meta.len() as u8, 0, 0, 0, 0, 0, 0]);
-    head[RECORD_HEAD..].copy_from_slice(meta);
-    let checksum = sum(&keys.record, &head[16..]);
-    head[..16].copy_from_slice(&checksum);
+    header[104..RECORD_HEADER].copy_from_slice(&[stored.kind as u8, meta.len() as u8, 0, 0, 0, 0, 0, 0]);
+    header[RECORD_HEADER..].copy_from_slice(meta);
+    let checksum = sum(&keys.record, &header[16..]);
+    header[..16].copy_from_slice(&checksum);
     crate::io::uncached::copy(&mut rest[..stored.body.len()], stored.body.bytes());
     checksum
 }
@@ -281,20 +281,20 @@ fn kind_of(byte: u8) -> Option<RecordKind> {
     kinds.into_iter().find(|k| *k as u8 == byte)
 }
 
-impl Head {
+impl RecordHeader {
     /// Reads and verifies the head and meta at the start of `bytes`, which may end before the body does.
-    pub(crate) fn read(keys: &Keys, bytes: &[u8]) -> Result<Head, Flaw> {
-        if bytes.len() < RECORD_HEAD {
+    pub(crate) fn read(keys: &Keys, bytes: &[u8]) -> Result<RecordHeader, Flaw> {
+        if bytes.len() < RECORD_HEADER {
             return Err(Flaw::Length);
         }
         let meta = bytes[105] as usize;
-        if META_MAX < meta || bytes.len() < RECORD_HEAD + meta {
+        if META_MAX < meta || bytes.len() < RECORD_HEADER + meta {
             return Err(Flaw::Length);
         }
-        if checksum_at(bytes, 0) != sum(&keys.record, &bytes[16..RECORD_HEAD + meta]) {
+        if checksum_at(bytes, 0) != sum(&keys.record, &bytes[16..RECORD_HEADER + meta]) {
             return Err(Flaw::RecordChecksum);
         }
-        Ok(Head {
+        Ok(RecordHeader {
             checksum: checksum_at(bytes, 0),
             previous: checksum_at(bytes, 16),
             digest: Digest(bytes[32..64].try_into().expect("32 bytes")),
@@ -306,7 +306,7 @@ impl Head {
             segment: u32_at(bytes, 96),
             position: u32_at(bytes, 100),
             kind: kind_of(bytes[104]).ok_or(Flaw::Kind)?,
-            meta: Meta::new(&bytes[RECORD_HEAD..RECORD_HEAD + meta]),
+            meta: Meta::new(&bytes[RECORD_HEADER..RECORD_HEADER + meta]),
         })
     }
     pub(super) fn location(&self) -> Location {
@@ -318,7 +318,7 @@ impl Head {
     }
     /// Where the body begins, from the start of the head.
     pub(crate) fn body_at(&self) -> usize {
-        RECORD_HEAD + self.meta.bytes().len()
+        RECORD_HEADER + self.meta.bytes().len()
     }
     /// The record, if `body` has the digest that the head names.
     pub(crate) fn with_body(&self, body: Bytes) -> Result<Stored, Flaw> {
@@ -327,12 +327,12 @@ impl Head {
         } else {
             Body::verified(body, self.digest).ok_or(Flaw::Body)?
         };
-        let Head { ticket, group, kind, place, meta, .. } = *self;
+        let RecordHeader { ticket, group, kind, place, meta, .. } = *self;
         Ok(Stored { ticket, group, kind, place, meta, body })
     }
     /// The record with a body of which nothing is known.
     pub(super) fn with_any_body(&self, body: Bytes) -> Stored {
-        let Head { ticket, group, kind, place, meta, .. } = *self;
+        let RecordHeader { ticket, group, kind, place, meta, .. } = *self;
         Stored { ticket, group, kind, place, meta, body: Body::new(body) }
     }
     /// Whether the bytes have the digest that the head names; makes no copy.
@@ -346,7 +346,7 @@ pub struct Found<'a> {
     /// Where it lies, from the batch's start.
     pub at: usize,
     /// The record's header, with its checksum verified.
-    pub head: Head,
+    pub header: RecordHeader,
     /// Not compared with its digest.
     pub body: &'a [u8],
 }
@@ -382,21 +382,21 @@ impl<'a> Records<'a> {
     }
     fn next_record(&mut self) -> Result<Found<'a>, Flaw> {
         let rest = self.bytes.get(self.at..self.header.used as usize).ok_or(Flaw::Length)?;
-        let head = Head::read(self.keys, rest)?;
-        if head.segment != self.header.segment || head.batch != self.header.number {
+        let header = RecordHeader::read(self.keys, rest)?;
+        if header.segment != self.header.segment || header.batch != self.header.number {
             return Err(Flaw::Misplaced);
         }
-        if head.position as usize != self.header.position as usize + self.at {
+        if header.position as usize != self.header.position as usize + self.at {
             return Err(Flaw::Misplaced);
         }
-        if head.previous != self.chain {
+        if header.previous != self.chain {
             return Err(Flaw::RecordChain);
         }
-        let body = rest.get(head.body_at()..head.bytes()).ok_or(Flaw::Length)?;
+        let body = rest.get(header.body_at()..header.bytes()).ok_or(Flaw::Length)?;
         let at = self.at;
-        self.at += head.bytes();
+        self.at += header.bytes();
         self.left -= 1;
-        self.chain = head.checksum;
-        Ok(Found { at, head, body })
+        self.chain = header.checksum;
+        Ok(Found { at, header, body })
     }
 }

@@ -20,7 +20,7 @@ use super::files::{Files, TOKEN};
 use super::index::{self, Index, Location};
 use super::live::Live;
 use super::mirror::{self, Mirror, Refill};
-use super::record::{BatchHeader, Flaw, Head, Keys};
+use super::record::{BatchHeader, Flaw, Keys, RecordHeader};
 use super::scan::{End, Expected, Source, Step, Survey, Visitor};
 use super::segment::{self, FIRST_BATCH, Segment};
 use super::writer::{Free, Log};
@@ -118,7 +118,7 @@ impl Log {
         driver.sync_directory(&directory).map_err(|error| LogError::Io { file: directory, error })?;
         self.named_count = self.file_count;
         self.carry = self.preamble();
-        self.sealed = false;
+        self.is_marked = false;
         let mut completions = Vec::new();
         while !self.is_quiet() || self.active().sequence == 0 {
             if self.active().sequence == 0 && !self.spares.is_empty() {
@@ -129,7 +129,7 @@ impl Log {
                 // Not with the seal: the preamble may be longer than a batch, for a new-view is part of it.
                 self.append(driver, &mut || None);
             }
-            if !is_begun || !self.seal(driver) && self.flights.is_empty() {
+            if !is_begun || !self.write_marker(driver) && self.flights.is_empty() {
                 self.prepare_segment(driver);
             }
             driver.park(if self.flights.is_empty() { self.prepare_segment_at() } else { None });
@@ -163,7 +163,7 @@ struct Recovered {
     segments: VecDeque<Segment>,
     /// Batches that no statement calls durable: file, position, length.
     doubtful: Vec<(u16, u32, u32)>,
-    missing: SortedMap<Location, Head>,
+    missing: SortedMap<Location, RecordHeader>,
     refill: Option<Refill>,
 }
 
@@ -176,7 +176,7 @@ struct Gathering<'a> {
     /// Each generation with its last batch, rising.
     ends: Vec<(u64, u64)>,
     /// Records whose bodies do not fit. They are damage if they count in the end.
-    flawed: SortedMap<Location, Head>,
+    flawed: SortedMap<Location, RecordHeader>,
     /// Any body that peers may have may be flawed, and not only that of an entry.
     repairs: bool,
     refill: Option<Refill>,
@@ -208,7 +208,7 @@ impl Visitor for Gathering<'_> {
                     self.doubtful.push((segment.file, header.position, header.length));
                 }
             }
-            Step::Record(head, body) => self.record(head, body)?,
+            Step::Record(record, body) => self.record(record, body)?,
         }
         Ok(())
     }
@@ -219,28 +219,28 @@ impl Gathering<'_> {
         self.refill.iter_mut().for_each(|refill| refill.begin(self.keys, &self.expected.directory, file));
     }
 
-    fn record(&mut self, head: &Head, body: &[u8]) -> Result<(), Flaw> {
-        let location = head.location();
-        let may_be_flawed = head.kind == RecordKind::Entry && !location.is_archived()
-            || self.repairs && mirror::is_replicated(head.kind as u8);
-        if self.live.is_some_and(|live| !live.contains(head)) {
-            return if may_be_flawed || head.fits(body) { Ok(()) } else { Err(Flaw::Body) };
+    fn record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), Flaw> {
+        let location = header.location();
+        let may_be_flawed = header.kind == RecordKind::Entry && !location.is_archived()
+            || self.repairs && mirror::is_replicated(header.kind as u8);
+        if self.live.is_some_and(|live| !live.contains(header)) {
+            return if may_be_flawed || header.fits(body) { Ok(()) } else { Err(Flaw::Body) };
         }
         let body = Bytes::copy_from_slice(body);
-        if let RecordKind::Entry | RecordKind::Note | RecordKind::Value = head.kind
+        if let RecordKind::Entry | RecordKind::Note | RecordKind::Value = header.kind
             && let Some(segment) = self.segments.back_mut()
         {
-            segment.holds(head.group, head.place);
+            segment.holds(header.group, header.place);
         }
-        let stored = match head.with_body(body.clone()) {
+        let stored = match header.with_body(body.clone()) {
             Err(_) if may_be_flawed && (self.repairs || self.flawed.len() < FLAWED_MAX) => {
-                self.flawed.insert(location, *head);
-                head.with_any_body(body)
+                self.flawed.insert(location, *header);
+                header.with_any_body(body)
             }
             stored => stored?,
         };
         self.index.insert(&stored, location)?;
-        let came_first = self.live.is_some() && index::is_catalog(head.group, head.kind);
+        let came_first = self.live.is_some() && index::is_catalog(header.group, header.kind);
         if !came_first {
             (self.emit)(stored, !self.flawed.contains_key(&location));
         }
@@ -257,8 +257,8 @@ fn read(
     emit: &mut dyn FnMut(Stored, bool),
 ) -> Result<Option<Recovered>, LogError> {
     let mut survey = expected.survey(keys, source)?;
-    let is_fatal = |head: &Head| match repairs {
-        Repairs::LongBodies => !mirror::is_left_out(head.kind as u8, head.body as usize),
+    let is_fatal = |header: &RecordHeader| match repairs {
+        Repairs::LongBodies => !mirror::is_left_out(header.kind as u8, header.body as usize),
         other => other == Repairs::None,
     };
     let repairs = repairs != Repairs::None;
@@ -298,8 +298,8 @@ fn read(
     {
         return Err(LogError::Generation { log: end.generation, superblock: options.generation });
     }
-    if let Some(head) = flawed.values().find(|head| is_fatal(head) && index.is_live(head)) {
-        return Err(damaged(expected, &survey, head.location(), Flaw::Body));
+    if let Some(header) = flawed.values().find(|header| is_fatal(header) && index.is_live(header)) {
+        return Err(damaged(expected, &survey, header.location(), Flaw::Body));
     }
     check_dense(expected, &survey, &index)?;
     if let Some(history) = history {

@@ -3,7 +3,7 @@
 use super::archive::{FILES, Mark, Tail};
 use super::index::Location;
 use super::mirror::{self, Mirrored};
-use super::record::{BatchHeader, Head, Keys};
+use super::record::{BatchHeader, Keys, RecordHeader};
 use super::scan::Survey;
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{LogError, Options};
@@ -36,9 +36,16 @@ pub struct MissingBody {
 }
 
 impl MissingBody {
-    pub(super) fn of(head: &Head, file: PathBuf) -> MissingBody {
-        let offset = head.location().offset() + head.body_at() as u64;
-        MissingBody { group: head.group, slot: head.place, digest: head.digest, len: head.body, file, offset }
+    pub(super) fn of(header: &RecordHeader, file: PathBuf) -> MissingBody {
+        let offset = header.location().offset() + header.body_at() as u64;
+        MissingBody {
+            group: header.group,
+            slot: header.place,
+            digest: header.digest,
+            len: header.body,
+            file,
+            offset,
+        }
     }
 
     /// For a node that has nobody to ask.
@@ -122,11 +129,11 @@ impl BodyPlace {
         for file in mirror_files(log) {
             let bytes = read_mirror(log, file);
             let records = mirror::batches(keys, &bytes).flat_map(|batch| batch.records);
-            for head in records.filter_map(|(_, record)| Head::read(keys, record).ok()) {
-                if untagged(head.group) == group && wanted.contains(&head.digest) {
+            for header in records.filter_map(|(_, record)| RecordHeader::read(keys, record).ok()) {
+                if untagged(header.group) == group && wanted.contains(&header.digest) {
                     let MissingBody { file, offset, len, .. } =
-                        MissingBody::of(&head, segment::path(log, file));
-                    found.push((head.digest, BodyPlace { file, offset, len }));
+                        MissingBody::of(&header, segment::path(log, file));
+                    found.push((header.digest, BodyPlace { file, offset, len }));
                 }
             }
         }

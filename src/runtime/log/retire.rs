@@ -50,7 +50,7 @@ impl Log {
         self.retiring.is_unfinished = false;
         if !self.archive.is_reading_segment() && self.archive.commit(self.durable_through) {
             self.figures.compactions += 1;
-            self.sealed = false;
+            self.is_marked = false;
         }
         while 1 < self.segments.len() && self.release_oldest() {
             let segment = self.segments.pop_front().expect("checked above");
@@ -58,7 +58,7 @@ impl Log {
             self.retired.push_back(segment);
             self.retiring.dead_after = None;
             // A batch has to say so before the file can be used again.
-            self.sealed = false;
+            self.is_marked = false;
         }
         let stated = self.oldest_stated;
         while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
@@ -97,7 +97,8 @@ impl Log {
             let Some(highest) = oldest.highest.first_entry() else {
                 return !self.index.is_pinned(oldest.sequence, self.archive.committed.mark().exists());
             };
-            if self.index.group(*highest.key()).is_some_and(|group| group.floor_durable < *highest.get()) {
+            if self.index.group(*highest.key()).is_some_and(|group| group.compacted_durably < *highest.get())
+            {
                 return false;
             }
             highest.remove();

@@ -155,7 +155,7 @@ impl Log {
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
         let (must_compact, is_wiped) = self.archive_orders();
         // A body that is missing cannot be copied, and is put back at its present place.
-        self.missing.retain(|_, head| self.index.is_live(head));
+        self.missing.retain(|_, header| self.index.is_live(header));
         if self.is_rewriting() || is_wiped || !self.missing.is_empty() {
             return;
         }
@@ -179,7 +179,7 @@ impl Log {
     fn excess(&self) -> u64 {
         let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
         // On a short disk the log cannot grow into its slack, and a large copy would take the space that checkpoints need.
-        let budget = match self.room_max.get() {
+        let budget = match self.space_max.get() {
             u64::MAX => segments_budget(live, self.options.segment_bytes),
             _ if live <= segment / 4 => 2 * segment,
             _ => u64::MAX,
@@ -368,7 +368,7 @@ impl Log {
                 if let Some(stored) = self.keep(&found).map_err(|flaw| (offset + found.at as u64, flaw))? {
                     self.index.note_archived(stored.group);
                     job.output_bytes += record::record_bytes(&stored);
-                    job.output.push((found.head.location(), stored));
+                    job.output.push((found.header.location(), stored));
                 }
             }
             (job.offset, job.chain, bytes) = (offset + u64::from(header.length), Some(checksum), rest);
@@ -376,16 +376,16 @@ impl Log {
         Ok(())
     }
     /// The record as the archive must hold it, if it must.
-    fn keep(&self, Found { head, body, .. }: &Found<'_>) -> Result<Option<Stored>, Flaw> {
-        let is_in_preamble = head.group == GROUP_ONE && index::is_state(head.kind);
-        let is_live = !is_in_preamble && self.index.is_live(head);
-        if !is_live && !self.index.is_tombstone(head.location()) {
+    fn keep(&self, Found { header, body, .. }: &Found<'_>) -> Result<Option<Stored>, Flaw> {
+        let is_in_preamble = header.group == GROUP_ONE && index::is_state(header.kind);
+        let is_live = !is_in_preamble && self.index.is_live(header);
+        if !is_live && !self.index.is_tombstone(header.location()) {
             return Ok(None);
         }
-        if !is_live && head.kind == RecordKind::Entry {
+        if !is_live && header.kind == RecordKind::Entry {
             // It only has to truncate what the archive holds. It is never replayed.
-            return Ok(Some(head.with_any_body(Bytes::new())));
+            return Ok(Some(header.with_any_body(Bytes::new())));
         }
-        head.with_body(Bytes::copy_from_slice(body)).map(Some)
+        header.with_body(Bytes::copy_from_slice(body)).map(Some)
     }
 }

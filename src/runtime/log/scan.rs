@@ -8,7 +8,7 @@
 //! 3. *Verdict*: that batch is damage if a header records it as durable; otherwise it is the end of the log.
 
 use super::archive::Mark;
-use super::record::{BatchHeader, Checksum, Flaw, Head, Keys, Records};
+use super::record::{BatchHeader, Checksum, Flaw, Keys, RecordHeader, Records};
 use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{FORMAT_VERSION, Identity, LogError};
 use crate::io::driver::ALIGN;
@@ -78,7 +78,7 @@ pub enum Step<'a> {
     /// A batch that verifies, wholly when its durability is in doubt, else but for the bodies of its records.
     Batch(&'a BatchHeader),
     /// A record of that batch, and its body, which has not been compared with its digest.
-    Record(&'a Head, &'a [u8]),
+    Record(&'a RecordHeader, &'a [u8]),
 }
 
 /// What a walk tells.
@@ -250,8 +250,8 @@ impl Walker<'_> {
     /// Walks through one segment. False when the log ends in it.
     fn segment(&mut self, sequence: u32) -> Result<bool, LogError> {
         let header = self.survey.segments[&sequence];
-        let told = self.visit.step(Step::Segment(&header));
-        told.map_err(|flaw| self.damaged(header.file, 0, flaw))?;
+        let visited = self.visit.step(Step::Segment(&header));
+        visited.map_err(|flaw| self.damaged(header.file, 0, flaw))?;
         let mut position = FIRST_BATCH;
         loop {
             match self.batch(&header, position)? {
@@ -331,7 +331,7 @@ impl Walker<'_> {
         let was_durable = expected <= self.survey.statements.durable_through;
         if expected == 0 || was_durable && !canary::on(Canary::DamageCutAsTorn) {
             let (file, offset, flaw) = match next {
-                Some(next) if expected != 0 && self.lies_in_next(segment, position, &next, expected)? => {
+                Some(next) if expected != 0 && self.is_in_next(segment, position, &next, expected)? => {
                     let flaw = self.header(&next, FIRST_BATCH)?.err().unwrap_or(flaw);
                     (next.file, FIRST_BATCH, flaw)
                 }
@@ -348,7 +348,7 @@ impl Walker<'_> {
     }
     /// Whether the batch that is damaged was the first of the next segment rather than one at `position`: nothing of this segment lies
     /// there or behind, and the next one does not begin with a later batch.
-    fn lies_in_next(
+    fn is_in_next(
         &mut self,
         segment: &SegmentHeader,
         position: u32,
@@ -380,7 +380,7 @@ fn verify(keys: &Keys, header: &BatchHeader, bytes: &[u8]) -> Result<(), Flaw> {
     let mut records = Records::of(keys, *header, bytes);
     while let Some(record) = records.read() {
         let record = record?;
-        if !record.head.fits(record.body) {
+        if !record.header.fits(record.body) {
             return Err(Flaw::Body);
         }
     }
@@ -398,7 +398,7 @@ pub(super) fn tell(
     let mut records = Records::of(keys, *header, bytes);
     while let Some(record) = records.read() {
         let record = record.map_err(|flaw| (records.at(), flaw))?;
-        visit.step(Step::Record(&record.head, record.body)).map_err(|flaw| (record.at, flaw))?;
+        visit.step(Step::Record(&record.header, record.body)).map_err(|flaw| (record.at, flaw))?;
     }
     visit.end_batch(header, bytes);
     Ok(())

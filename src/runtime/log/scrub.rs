@@ -8,7 +8,7 @@ use super::segment::{FIRST_BATCH, Found, SegmentHeader};
 use super::writer::{Log, SCRUB};
 use crate::io::driver::OpenOptions;
 use crate::io::{Driver, Op, Outcome};
-use quorate_core::base::{Instant, Number};
+use quorate_core::base::{Instant, SharedCounter};
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -21,19 +21,19 @@ const STEP_PAUSE: Duration = Duration::from_millis(32);
 #[derive(Default)]
 pub struct Health {
     /// A pass begins whenever this has risen.
-    pub scrubs_asked: Number,
+    pub scrubs_asked: SharedCounter,
     /// The bytes that passes have verified.
-    pub scrubbed_bytes: Number,
+    pub scrubbed_bytes: SharedCounter,
     /// The damage for which the log has stopped. A start repairs it.
     pub damage: Mutex<Option<String>>,
     /// A pass has found damage. The log goes on until `may_stop`, so that snapshots can make the damaged entries needless.
-    pub is_damaged: Number,
+    pub is_damaged: SharedCounter,
     /// See `is_damaged`.
-    pub may_stop: Number,
+    pub may_stop: SharedCounter,
     /// The node stops in order. The log then takes no more records, and completes its mirror.
-    pub is_closing: Number,
+    pub is_closing: SharedCounter,
     /// It has done so.
-    pub is_closed: Number,
+    pub is_closed: SharedCounter,
 }
 
 #[derive(Default)]
@@ -174,9 +174,9 @@ impl Log {
                 let Some(batch) = bytes.get(..length as usize) else { break };
                 let mut records = Records::of(&self.keys, header, batch);
                 while let Some(found) = records.read().transpose()? {
-                    let is_needed =
-                        self.index.is_live(&found.head) && !self.missing.contains_key(&found.head.location());
-                    (!is_needed || found.head.fits(found.body)).then_some(()).ok_or(Flaw::Body)?;
+                    let is_needed = self.index.is_live(&found.header)
+                        && !self.missing.contains_key(&found.header.location());
+                    (!is_needed || found.header.fits(found.body)).then_some(()).ok_or(Flaw::Body)?;
                 }
                 self.scrub.chain = Some(checksum);
             }

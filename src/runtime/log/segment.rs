@@ -121,7 +121,7 @@ impl Segment {
         Segment { sequence, file, bytes, end: FIRST_BATCH, highest: BTreeMap::new(), opened_by: 0 }
     }
     /// Bytes that still fit.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn space(&self) -> usize {
         (self.bytes - self.end) as usize
     }
     /// Remembers that an entry lies in it.

@@ -156,7 +156,11 @@ pub fn lock(data: &Path) -> Result<std::fs::File, SuperblockError> {
 }
 
 /// Judges the file's bytes: what the node knows, or why it may not start.
-pub fn judge(file: &Path, bytes: &[u8], expected: Option<Identity>) -> Result<Superblock, SuperblockError> {
+pub fn validate(
+    file: &Path,
+    bytes: &[u8],
+    expected: Option<Identity>,
+) -> Result<Superblock, SuperblockError> {
     let file = file.to_path_buf();
     let copies = copies(bytes);
     let valid = copies.iter().filter_map(|c| if let Copy::Valid(s) = c { Some(*s) } else { None });
@@ -217,7 +221,7 @@ impl Superblock {
         let path = path(data);
         with_file(driver, &path, |driver, file| {
             let io = |error| SuperblockError::Io { file: path.clone(), error };
-            let found = judge(&path, &read_copies(driver, file).map_err(io)?, Some(expected))?;
+            let found = validate(&path, &read_copies(driver, file).map_err(io)?, Some(expected))?;
             if found.membership != [0; 32] && found.membership != membership {
                 return Err(SuperblockError::Regrouped { file: path.clone() });
             }
@@ -257,7 +261,7 @@ impl Superblock {
     /// Makes all later incarnations exceed `lost`, whatever the clock says. The history still lacks it, so peers refuse the node as before.
     pub fn skip_past(data: &Path, lost: u64) -> io::Result<()> {
         let file = path(data);
-        let found = judge(&file, &std::fs::read(&file)?, None).map_err(io::Error::other)?;
+        let found = validate(&file, &std::fs::read(&file)?, None).map_err(io::Error::other)?;
         let generation = incarnation::next(lost.max(found.generation), Stamp::ZERO, 0);
         Superblock { generation, history: found.history.with(generation), ..found }.overwrite(data)
     }
@@ -486,7 +490,7 @@ mod tests {
             history,
             level: 2,
         };
-        assert_eq!(judge(Path::new("d"), fixture, Some(ME)).unwrap(), expected);
+        assert_eq!(validate(Path::new("d"), fixture, Some(ME)).unwrap(), expected);
         assert_eq!(expected.encode().repeat(2), fixture);
         assert_eq!(
             u32_at(&Superblock { level: 1, ..expected }.encode(), 24),
@@ -500,7 +504,7 @@ mod tests {
         let data = std::env::temp_dir().join(format!("quorate-superblock-{}", std::process::id()));
         create(&data, ME, 2).unwrap();
         let bytes = std::fs::read(path(&data)).unwrap();
-        assert_eq!(judge(&path(&data), &bytes, Some(ME)).unwrap().generation, 0);
+        assert_eq!(validate(&path(&data), &bytes, Some(ME)).unwrap().generation, 0);
         assert!(data.join("wal").is_dir() && data.join("wal-1").is_dir());
         assert!(matches!(create(&data, ME, 1), Err(SuperblockError::Exists { .. })));
         let held = lock(&data).unwrap();

@@ -20,7 +20,7 @@ use crate::io::driver::{ALIGN, OpenOptions};
 use crate::io::{Buffer, Completion, Driver, FileId, Op, Outcome, Token};
 use hdrhistogram::Histogram;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, Instant, Number, Slot, SortedMap, Ticket, lock};
+use quorate_core::base::{GroupId, Instant, SharedCounter, Slot, SortedMap, Ticket, lock};
 use quorate_core::wire::hop::{RecordKind, Stored};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ const HELD_BYTES_MAX: usize = 512 << 10;
 /// A shard's log, recovered, to be written on. Made by [`Log::recover`]; it holds no open file until [`Log::start`].
 pub struct Log {
     pub(super) options: Options,
-    must_sync: Number,
+    must_sync: SharedCounter,
     pub(super) keys: Keys,
     pub(super) index: Index,
     /// Those that are needed, oldest first; the last is being written.
@@ -61,7 +61,7 @@ pub struct Log {
     pub(super) erasing: Option<Box<super::erase::Erasing>>,
     pub(super) mirror: Option<Box<super::mirror::Mirror>>,
     /// The records whose bodies recovery has found damaged, by their locations.
-    pub(super) missing: SortedMap<Location, record::Head>,
+    pub(super) missing: SortedMap<Location, record::RecordHeader>,
     pub(super) scrub: super::scrub::Scrub,
     pub(super) health: std::sync::Arc<super::Health>,
     /// The file system cannot set space aside.
@@ -73,8 +73,8 @@ pub struct Log {
     /// What the kernel said when it became so, or what else there was not enough of.
     pub(super) lacking: i32,
     /// Unless it is `u64::MAX`, the log reports no more room than this, and fills only one more file.
-    pub(super) room_max: Number,
-    pub(super) may_grow: Number,
+    pub(super) space_max: SharedCounter,
+    pub(super) may_grow: SharedCounter,
     /// That file.
     pub(super) from_reserve: Option<u16>,
     /// Before then no further file is made.
@@ -100,9 +100,9 @@ pub struct Log {
     pub(super) durable_end: Location,
     /// The highest `oldest` that a durable batch states.
     pub(super) oldest_stated: u32,
-    pub(super) flights: VecDeque<Flight>,
+    pub(super) flights: VecDeque<PendingWrite>,
     /// Floors that are not durable yet, with their batch.
-    pub(super) floors: VecDeque<(u64, GroupId, Slot)>,
+    pub(super) pending_compactions: VecDeque<(u64, GroupId, Slot)>,
     /// Preamble of the current segment that is still to be written.
     pub(super) carry: VecDeque<Stored>,
     /// Taken from the source, and did not fit.
@@ -110,9 +110,9 @@ pub struct Log {
     last_ticket: Ticket,
     durable_ticket: Ticket,
     /// The newest batch says nothing that wants to be sealed.
-    pub(super) sealed: bool,
+    pub(super) is_marked: bool,
     /// When to write a seal, if nothing else comes before.
-    seal_at: Option<Instant>,
+    marker_at: Option<Instant>,
     /// When records were first seen waiting.
     waiting_since: Option<Instant>,
     pub(super) fetches: super::fetch::Fetches,
@@ -129,7 +129,7 @@ pub struct Free {
     pub filled: bool,
 }
 
-pub(super) struct Flight {
+pub(super) struct PendingWrite {
     number: u64,
     done: bool,
     last_ticket: Ticket,
@@ -148,7 +148,7 @@ pub(super) struct Figures {
     pub batches: u64,
     pub records: u64,
     pub bytes: u64,
-    pub seals: u64,
+    pub markers: u64,
     pub stalls: u64,
     pub recycled: u64,
     pub created: u64,
@@ -170,7 +170,7 @@ impl Figures {
             batches: 0,
             records: 0,
             bytes: 0,
-            seals: 0,
+            markers: 0,
             stalls: 0,
             recycled: 0,
             created: 0,
@@ -201,7 +201,7 @@ impl Log {
     pub(super) fn assemble(options: Options, keys: Keys, index: Index, segments: VecDeque<Segment>) -> Log {
         Log {
             options,
-            must_sync: Number::default(),
+            must_sync: SharedCounter::default(),
             keys,
             index,
             segments,
@@ -217,8 +217,8 @@ impl Log {
             scrub: Default::default(),
             health: Default::default(),
             create_at: Instant::ZERO,
-            room_max: Number::new(u64::MAX),
-            may_grow: Number::default(),
+            space_max: SharedCounter::new(u64::MAX),
+            may_grow: SharedCounter::default(),
             from_reserve: None,
             lacking: 0,
             cannot_allocate: false,
@@ -237,13 +237,13 @@ impl Log {
             durable_end: Location::default(),
             oldest_stated: 0,
             flights: VecDeque::new(),
-            floors: VecDeque::new(),
+            pending_compactions: VecDeque::new(),
             carry: VecDeque::new(),
             held: None,
             last_ticket: Ticket::ZERO,
             durable_ticket: Ticket::ZERO,
-            sealed: true,
-            seal_at: None,
+            is_marked: true,
+            marker_at: None,
             waiting_since: None,
             fetches: super::fetch::Fetches::default(),
             failed: None,
@@ -292,7 +292,7 @@ impl Log {
         self.options.durable || self.must_sync.get() != 0
     }
     /// Setting this to 1 makes all later writes durable, whatever the options say.
-    pub fn must_sync(&self) -> Number {
+    pub fn must_sync(&self) -> SharedCounter {
         self.must_sync.clone()
     }
     /// Which of the node's shards it belongs to.
@@ -312,16 +312,16 @@ impl Log {
         self.buffered
     }
     /// How many bytes of batches fit into what is prepared. It falls towards zero only when no segment can be made (disk full).
-    pub(crate) fn room(&self) -> u64 {
-        let spares = self.spares.iter().map(|s| s.room() as u64).sum::<u64>();
-        spares + self.active().room() as u64
+    pub(crate) fn space(&self) -> u64 {
+        let spares = self.spares.iter().map(|s| s.space() as u64).sum::<u64>();
+        spares + self.active().space() as u64
     }
     /// The same while it can only fall; there is always more while segments can be made.
-    pub(crate) fn room_known(&self) -> u64 {
+    pub(crate) fn known_space(&self) -> u64 {
         match (self.is_blocked(), self.disk_full) {
             (true, _) => 0,
-            (false, true) => self.room().min(self.room_max.get()),
-            (false, false) => self.room_max.get(),
+            (false, true) => self.space().min(self.space_max.get()),
+            (false, false) => self.space_max.get(),
         }
     }
     /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
@@ -333,7 +333,7 @@ impl Log {
     }
     /// Nothing is in flight, and nothing more needs writing.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.flights.is_empty() && self.sealed && self.held.is_none() && self.carry.is_empty()
+        self.flights.is_empty() && self.is_marked && self.held.is_none() && self.carry.is_empty()
     }
     pub(super) fn active(&self) -> &Segment {
         self.segments.back().expect("a log has a segment")
@@ -350,7 +350,7 @@ impl Log {
 
     /// Takes records from `source` while the window and the prepared segments have room, and submits them. Returns how many.
     pub fn append(&mut self, driver: &mut dyn Driver, source: &mut impl FnMut() -> Option<Stored>) -> usize {
-        self.append_burst(driver, source, 0)
+        self.append_with_hint(driver, source, 0)
     }
     /// Whether a burst of this many bytes should wait for the write in flight. On a saturated disk it would delay that write, and the two
     /// would complete together, which leaves first the cores idle and then the disk.
@@ -364,7 +364,7 @@ impl Log {
         holds
     }
     /// Like `append`. If the caller knows that the source has this many `bytes`, several long records share one write and one sync.
-    pub(super) fn append_burst(
+    pub(super) fn append_with_hint(
         &mut self,
         driver: &mut dyn Driver,
         source: &mut dyn FnMut() -> Option<Stored>,
@@ -393,45 +393,46 @@ impl Log {
     }
     /// Writes a batch without records if the newest one's durability, or the oldest segment, is not yet written down. Returns whether
     /// it did.
-    pub(crate) fn seal(&mut self, driver: &mut dyn Driver) -> bool {
-        if self.failed.is_some() || self.sealed || !self.flights.is_empty() {
+    pub(crate) fn write_marker(&mut self, driver: &mut dyn Driver) -> bool {
+        if self.failed.is_some() || self.is_marked || !self.flights.is_empty() {
             return false;
         }
         let Some(building) = self.begin(driver, 0, 0) else { return false };
         self.fill_and_submit(driver, building, &mut || None);
-        self.figures.seals += 1;
+        self.figures.markers += 1;
         true
     }
     /// Makes a batch due, with or without records.
-    pub(super) fn seal_now(&mut self, now: Instant) {
-        (self.sealed, self.seal_at) = (false, Some(now));
+    pub(super) fn request_marker(&mut self, now: Instant) {
+        (self.is_marked, self.marker_at) = (false, Some(now));
     }
-    /// When `seal` is due. Not while it could do nothing: whoever waits for it would not sleep.
-    pub(crate) fn seal_at(&self) -> Option<Instant> {
-        let has_room = ALIGN <= self.active().room() || self.has_next();
-        if self.sealed || !self.flights.is_empty() || !has_room { None } else { self.seal_at }
+    /// When `write_marker` is due. Not while it could do nothing: whoever waits for it would not sleep.
+    pub(crate) fn marker_at(&self) -> Option<Instant> {
+        let has_space = ALIGN <= self.active().space() || self.has_next();
+        if self.is_marked || !self.flights.is_empty() || !has_space { None } else { self.marker_at }
     }
 
     /// A buffer for a batch whose first record takes `need` bytes; a new segment if it does not fit. `None` if there is none.
-    fn begin(&mut self, driver: &mut dyn Driver, need: usize, burst: usize) -> Option<Building> {
+    fn begin(&mut self, driver: &mut dyn Driver, need: usize, size_hint: usize) -> Option<Building> {
         assert!(
             need <= record::batch_bytes(self.options.body_max),
             "a record is larger than `body_max` allows"
         );
         let first = (BATCH_HEADER + need).next_multiple_of(ALIGN);
-        if self.active().room() < first || self.must_change_segment() {
+        if self.active().space() < first || self.must_change_segment() {
             if !self.has_next() {
                 self.figures.stalls += 1;
                 return None;
             }
             self.change_segment();
             // The preamble goes first now.
-            return self.begin(driver, self.carry.front().map_or(need, record::record_bytes), burst);
+            return self.begin(driver, self.carry.front().map_or(need, record::record_bytes), size_hint);
         }
-        let burst =
-            (BATCH_HEADER + burst).next_multiple_of(ALIGN).min(record::batch_bytes(self.options.body_max));
-        let expected = first.max(burst).min(self.active().room());
-        let limit = expected.max(self.options.batch_bytes).min(self.active().room());
+        let size_hint = (BATCH_HEADER + size_hint)
+            .next_multiple_of(ALIGN)
+            .min(record::batch_bytes(self.options.body_max));
+        let expected = first.max(size_hint).min(self.active().space());
+        let limit = expected.max(self.options.batch_bytes).min(self.active().space());
         let buffer = driver.buffer(expected);
         let last = self.chain;
         Some(Building { buffer, limit, used: BATCH_HEADER, records: 0, first_ticket: Ticket::ZERO, last })
@@ -461,7 +462,7 @@ impl Log {
                 taken += usize::from(self.held.is_some());
             }
             if let Some(stored) = &self.held {
-                let most = self.active().room().min(record::batch_bytes(self.options.body_max));
+                let most = self.active().space().min(record::batch_bytes(self.options.body_max));
                 building.grow_for(stored, most);
             }
             match self.held.take() {
@@ -494,7 +495,9 @@ impl Log {
         let (group, kind, place) = (stored.group, stored.kind, stored.place);
         match kind {
             RecordKind::Entry | RecordKind::Note | RecordKind::Value => segment.holds(group, place),
-            RecordKind::Floor | RecordKind::Reset => self.floors.push_back((self.number + 1, group, place)),
+            RecordKind::Floor | RecordKind::Reset => {
+                self.pending_compactions.push_back((self.number + 1, group, place))
+            }
             RecordKind::Drop => self.stop_fetching(group),
             RecordKind::Vote | RecordKind::View => {}
         }
@@ -539,7 +542,7 @@ impl Log {
         if segment.opened_by == 0 && self.carry.is_empty() {
             segment.opened_by = self.number;
         }
-        self.flights.push_back(Flight {
+        self.flights.push_back(PendingWrite {
             number: self.number,
             done: false,
             last_ticket: self.last_ticket,
@@ -550,7 +553,7 @@ impl Log {
             is_blocked: false,
             retry: None,
         });
-        self.sealed = building.records == 0;
+        self.is_marked = building.records == 0;
         self.figures.batches += 1;
         self.figures.records += u64::from(building.records);
         self.figures.bytes += length as u64;
@@ -654,8 +657,8 @@ impl Log {
             true => self.archive.committed.mark().file(),
             false => self.file_of(at.segment).expect("a live record lies in a needed segment"),
         };
-        let live = self.missing.iter().filter(|(_, head)| self.index.is_live(head));
-        live.map(|(at, head)| super::MissingBody::of(head, self.path(file(*at)))).collect()
+        let live = self.missing.iter().filter(|(_, header)| self.index.is_live(header));
+        live.map(|(at, header)| super::MissingBody::of(header, self.path(file(*at)))).collect()
     }
     /// What was wrong with the end that recovery has cut, if anything.
     pub fn torn(&self) -> Option<&str> {
@@ -691,12 +694,14 @@ impl Log {
             self.archive.epoch_stated = flight.archive_epoch;
         }
         let through = self.durable_through;
-        while let Some((_, group, place)) = pop_if(&mut self.floors, |(batch, ..)| *batch <= through) {
-            self.index.floor_durable(group, place);
+        while let Some((_, group, place)) =
+            pop_if(&mut self.pending_compactions, |(batch, ..)| *batch <= through)
+        {
+            self.index.mark_compacted(group, place);
         }
         self.retire();
         if self.flights.is_empty() {
-            self.seal_at = Some(now.after(self.options.seal_after));
+            self.marker_at = Some(now.after(self.options.marker_delay));
         }
     }
 }

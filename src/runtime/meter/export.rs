@@ -1,4 +1,4 @@
-//! Exports metrics. Agents report into [`Figures`], which are published on the [`Board`] and rendered as
+//! Exports metrics. Agents report into [`Figures`], which are published on the [`MetricsBoard`] and rendered as
 //! Prometheus text or JSON.
 //!
 //! About once a second, each core thread collects its agents' metrics and swaps them onto the board. The
@@ -234,8 +234,8 @@ impl Figures {
             for (labels, value) in &family.series {
                 match value {
                     Value::Counter(count) => line(&mut out, name, "", labels, None, &count.to_string()),
-                    Value::Gauge(level) | Value::Share(level) => {
-                        line(&mut out, name, "", labels, None, &float(*level))
+                    Value::Gauge(gauge) | Value::Share(gauge) => {
+                        line(&mut out, name, "", labels, None, &float(*gauge))
                     }
                     Value::Latency(latency) => write_latency(&mut out, name, labels, latency),
                 }
@@ -251,7 +251,7 @@ impl Figures {
                 let labels = labels.iter().map(|(k, v)| ((*k).to_string(), json!(v)));
                 let value = match value {
                     Value::Counter(count) => json!(count),
-                    Value::Gauge(level) | Value::Share(level) => json!(level),
+                    Value::Gauge(gauge) | Value::Share(gauge) => json!(gauge),
                     Value::Latency(latency) => latency.to_json(),
                 };
                 json!({ "labels": labels.collect::<Map<_, _>>(), "value": value })
@@ -294,7 +294,7 @@ impl Figures {
     pub fn total(&self, name: &str, only: &[(&str, &str)]) -> f64 {
         let number = |sum: f64, value: &Value| match value {
             Value::Counter(count) => sum + *count as f64,
-            Value::Gauge(level) | Value::Share(level) => sum + level,
+            Value::Gauge(gauge) | Value::Share(gauge) => sum + gauge,
             Value::Latency(_) => sum,
         };
         self.selected(name, only).into_iter().fold(0.0, number)
@@ -406,14 +406,14 @@ fn float(value: f64) -> String {
 }
 
 /// Where core threads lay their figures for whoever asks: one place a core.
-pub struct Board {
+pub struct MetricsBoard {
     places: Vec<Mutex<Figures>>,
 }
 
-impl Board {
+impl MetricsBoard {
     /// Creates a board with `places` slots for publishers.
-    pub fn new(places: usize) -> Board {
-        Board { places: (0..places).map(|_| Mutex::default()).collect() }
+    pub fn new(places: usize) -> MetricsBoard {
+        MetricsBoard { places: (0..places).map(|_| Mutex::default()).collect() }
     }
 
     /// Lays `figures` on a place and gives back what lay there, to be cleared and filled again.
@@ -495,7 +495,7 @@ mod tests {
 
     #[test]
     fn parts_of_several_cores_add_up() {
-        let board = Board::new(2);
+        let board = MetricsBoard::new(2);
         let mut figures = sample();
         board.publish(0, &mut figures);
         figures = sample();

@@ -6,7 +6,7 @@ pub(crate) mod export;
 pub mod stages;
 pub mod turn;
 
-pub use export::{Board, Buckets, Figures};
+pub use export::{Buckets, Figures, MetricsBoard};
 pub use stages::Stage;
 pub use turn::Turns;
 

@@ -69,7 +69,7 @@ mod tests {
     use quorate_core::base::{Body, GroupId, Term};
     use quorate_core::crypto::DirectionKeys;
     use quorate_core::limits::FRAME_BYTES_MAX;
-    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::frame::Priority;
     use quorate_core::wire::sealer::Sealer;
     use quorate_core::wire::{forward, raft};
 
@@ -82,8 +82,8 @@ mod tests {
         let (boot, lane, sequence, leader, epoch) = (1, 0, 1, NodeId(1), 0);
         let reply = forward::Reply { boot, lane, sequence, leader, epoch, digest, body };
         let message = forward::Message::Replied(reply).into();
-        sealer.push(Lane::Bulk, GroupId(1), &message).expect("a reply of any length fits");
-        let frame = sealer.seal(Lane::Bulk).parts.concat();
+        sealer.push(Priority::Bulk, GroupId(1), &message).expect("a reply of any length fits");
+        let frame = sealer.seal(Priority::Bulk).parts.concat();
         let taken = |me: u8| {
             let mut count = 0;
             Assembler::new(NodeId(me)).push(&frame, |_| count += 1).map(|()| count)
@@ -97,9 +97,9 @@ mod tests {
         let mut frame = |messages: u64| {
             for term in 0..messages {
                 let message = raft::Message::TimeoutNow { term: Term(term) }.into();
-                sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
+                sealer.push(Priority::Urgent, GroupId(1), &message).expect("it fits");
             }
-            sealer.seal(Lane::Urgent).parts.concat()
+            sealer.seal(Priority::Urgent).parts.concat()
         };
         let frames: Vec<_> = [0, 3, 0, 40].map(&mut frame).into();
         let bytes = frames.concat();

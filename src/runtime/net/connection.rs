@@ -14,7 +14,7 @@ use std::time::Duration;
 /// peer's own queue fills.
 pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// Bytes that may wait for a turn while a stranger shakes hands: a few packets.
-const STRANGER_BYTES_MAX: usize = 8 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
 /// The same for a peer that was dialled: its frames may follow its last packet at once, as many as a turn receives.
 const DIALLED_BYTES_MAX: usize = 1 << 20;
 
@@ -139,7 +139,7 @@ impl Connection {
         self.heard = now;
         match &mut self.stage {
             Stage::Shaking { inbox, dialled, .. } => {
-                let limit = if dialled.is_some() { DIALLED_BYTES_MAX } else { STRANGER_BYTES_MAX };
+                let limit = if dialled.is_some() { DIALLED_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
                 if limit < inbox.len() + bytes.len() {
                     return Err(format!("received more than {limit} bytes during the handshake"));
                 }
@@ -181,7 +181,7 @@ impl Connection {
         }
     }
     /// Whether it was taken in and nobody has proved to be anyone.
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         matches!(self.stage, Stage::Shaking { dialled: None, .. })
     }
 }
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use quorate_core::base::{GroupId, Term};
     use quorate_core::crypto::DirectionKeys;
-    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::frame::Priority;
     use quorate_core::wire::raft;
     use quorate_core::wire::sealer::Sealer;
 
@@ -206,8 +206,8 @@ mod tests {
     fn frame() -> Vec<u8> {
         let mut sealer = Sealer::new(NodeId(2), DirectionKeys::derive(&[1; 32], false));
         let message = raft::Message::TimeoutNow { term: Term(1) }.into();
-        sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
-        sealer.seal(Lane::Urgent).parts.concat()
+        sealer.push(Priority::Urgent, GroupId(1), &message).expect("it fits");
+        sealer.seal(Priority::Urgent).parts.concat()
     }
 
     /// The second in which the link ends that hears `first` and then a whole frame each second.

@@ -7,8 +7,8 @@
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::{self, Levels};
-use quorate_core::base::{NodeId, Number, Stamp};
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_core::base::{NodeId, SharedCounter, Stamp};
+use quorate_core::wire::hop::PeerCounters;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -37,8 +37,8 @@ impl Greeting {
             .collect()
     }
     pub fn decode(bytes: &[u8]) -> Option<Greeting> {
-        let (head, rest) = bytes.as_chunks().0.split_first_chunk()?;
-        let [incarnation, position, clock] = head.map(u64::from_le_bytes);
+        let (header, rest) = bytes.as_chunks().0.split_first_chunk()?;
+        let [incarnation, position, clock] = header.map(u64::from_le_bytes);
         let shards = rest.as_chunks::<2>().0.iter().map(|seen| seen.map(u64::from_le_bytes).into()).collect();
         Some(Greeting { incarnation, position, clock: Stamp(clock), shards })
     }
@@ -48,7 +48,7 @@ impl Greeting {
 /// carries and checks the evidence of all.
 pub(crate) struct ShardState {
     pub own: Continuity,
-    pub peers: BTreeMap<NodeId, PeerNumbers>,
+    pub peers: BTreeMap<NodeId, PeerCounters>,
 }
 
 /// The states of a node's shards, which are set before the first link. An only shard has none.
@@ -64,9 +64,9 @@ impl Shards {
     /// What each saw of `peer`. A shard that still knows an earlier holder of the position has no evidence against this one.
     pub(crate) fn seen(&self, peer: NodeId, generation: u64) -> Vec<(u64, u64)> {
         let seen = |shard: &OnceLock<ShardState>| {
-            let numbers = shard.get()?.peers.get(&peer)?;
-            let is_same = || numbers.generation.get() == generation;
-            is_same().then(|| numbers.seen()).filter(|_| is_same())
+            let counters = shard.get()?.peers.get(&peer)?;
+            let is_same = || counters.generation.get() == generation;
+            is_same().then(|| counters.seen()).filter(|_| is_same())
         };
         self.0.iter().map(|shard| seen(shard).unwrap_or_default()).collect()
     }
@@ -85,7 +85,7 @@ pub struct Continuity {
     /// The starts that the superblock records.
     pub history: History,
     /// The newest durable batch of the log.
-    pub position: Number,
+    pub position: SharedCounter,
     /// The node's feature levels.
     pub levels: Levels,
     /// Peers may be Byzantine, so the claim of a single one must not stop this node.
@@ -130,7 +130,7 @@ mod tests {
     fn a_lost_start_and_a_lost_end_of_the_log_are_found_even_after_the_log_has_grown_again() {
         let mut history = History::default().with(10).with(20);
         history.recovered(|_| 5);
-        let own = Continuity { history, position: Number::new(9), ..Continuity::default() };
+        let own = Continuity { history, position: SharedCounter::new(9), ..Continuity::default() };
         let is_lost = |(incarnation, position)| {
             let greeting = Greeting { incarnation, position, clock: Stamp(1), shards: vec![(2, 3)] };
             assert_eq!(greeting.encode(level::GROUPS).len(), 24);

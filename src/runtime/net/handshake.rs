@@ -21,7 +21,7 @@ mod hybrid;
 use super::continuity::{Continuity, Greeting, Shards};
 use crate::io::unauthenticated::Source;
 use quorate_core::base::{NodeId, SortedMap, Stamp, level};
-use quorate_core::crypto::tag::{has_hardware_aes, switch_to_aes, use_envelopes};
+use quorate_core::crypto::link_keys::{has_hardware_aes, switch_to_aes, use_envelopes};
 use quorate_core::crypto::{
     ClusterId, Exchange, Fingerprint, LinkKeys, Noise, NoiseError, PublicKey, SecretKey, Side,
 };
@@ -40,7 +40,7 @@ pub struct Identity {
     /// The node's id.
     pub node: NodeId,
     /// Which of its lives this is.
-    pub boot: u64,
+    pub incarnation: u64,
     /// The cluster that the node belongs to.
     pub cluster: ClusterId,
     /// Of the settings that must be equal everywhere.
@@ -59,7 +59,7 @@ pub struct Identity {
 
 /// The latest life in which each peer was met. A node that comes back in an earlier one runs from an older copy of its directory: it
 /// has forgotten votes and entries that others count on.
-pub type Lives = BTreeMap<NodeId, u64>;
+pub type Incarnations = BTreeMap<NodeId, u64>;
 
 impl Identity {
     /// The key to show to a peer.
@@ -91,7 +91,7 @@ impl Identity {
                 // A shared ciphertext would tell a client that another one got the same reply.
                 | if is_client(self.node) { 0 } else { CAPABILITY_ENVELOPE }
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
-            boot: self.boot,
+            incarnation: self.incarnation,
         }
     }
 }
@@ -129,7 +129,7 @@ pub struct Established {
     /// Who the other side is.
     pub peer: NodeId,
     /// Which of its lives this is.
-    pub boot: u64,
+    pub incarnation: u64,
     /// The link's keys, for both directions.
     pub keys: LinkKeys,
     /// What came in behind the last packet: the beginning of frames.
@@ -256,23 +256,23 @@ impl Handshake {
     pub fn receive(
         &mut self,
         identity: &Identity,
-        lives: &Lives,
+        incarnations: &Incarnations,
         bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
-        self.receive_as(identity, None, lives, bytes, out)
+        self.receive_as(identity, None, incarnations, bytes, out)
     }
     /// The same, with the checks of a `member`.
     pub(crate) fn receive_as(
         &mut self,
         identity: &Identity,
         member: Option<&Member>,
-        lives: &Lives,
+        incarnations: &Incarnations,
         bytes: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
         self.inbox.extend_from_slice(bytes);
-        let outcome = self.take_packets(identity, member, lives, out);
+        let outcome = self.take_packets(identity, member, incarnations, out);
         if let Err(HandshakeError::Refused { code, text }) = &outcome {
             Packet::Refuse { code: Some(*code), text: text.clone() }.encode(out);
         }
@@ -286,7 +286,7 @@ impl Handshake {
         &mut self,
         identity: &Identity,
         member: Option<&Member>,
-        lives: &Lives,
+        incarnations: &Incarnations,
         out: &mut Vec<u8>,
     ) -> Result<Option<Established>, HandshakeError> {
         while let Some((packet, length)) = Packet::decode(&self.inbox)? {
@@ -295,7 +295,7 @@ impl Handshake {
             if let Packet::Hello(hello) = &packet
                 && member.is_none_or(|_| !takes_greetings(hello))
             {
-                lives_on(identity, lives, hello)?;
+                check_incarnation(identity, incarnations, hello)?;
             }
             if let Some(established) = self.take(identity, member, packet, &bytes, out)? {
                 return Ok(Some(established));
@@ -457,7 +457,7 @@ impl Handshake {
         }
         let is_hybrid = self.exchange.is_some();
         if !is_hybrid {
-            self.judge_greeting(identity, member)?;
+            self.check_greeting(identity, member)?;
         }
         let payload =
             member.map(|member| (member.greeting)(theirs.node).encode(theirs.level())).unwrap_or_default();
@@ -488,16 +488,18 @@ impl Handshake {
     }
 
     /// Refuses the link if the greeting of the authenticated peer shows that this node has lost durable state.
-    fn judge_greeting(&mut self, identity: &Identity, member: Option<&Member>) -> Result<(), HandshakeError> {
+    fn check_greeting(&mut self, identity: &Identity, member: Option<&Member>) -> Result<(), HandshakeError> {
         let them = self.theirs.expect("a hello came before").node;
-        let judge = |(member, greeting): (&Member, &Greeting)| {
+        let find_evidence = |(member, greeting): (&Member, &Greeting)| {
             let own =
                 member.own.contradiction(identity.node, them, (greeting.incarnation, greeting.position));
             own.or_else(|| member.shards.contradiction(identity.node, them, greeting))
         };
-        let Some(evidence) = member.zip(self.greeting.as_ref()).and_then(judge) else { return Ok(()) };
+        let Some(evidence) = member.zip(self.greeting.as_ref()).and_then(find_evidence) else {
+            return Ok(());
+        };
         self.is_contradicted = true;
-        Err(refused(RefusalCode::Life, evidence))
+        Err(refused(RefusalCode::StaleIncarnation, evidence))
     }
 
     /// The static key, once it is known, must be the one that the configuration lists for the node that the hello named.
@@ -532,7 +534,7 @@ impl Handshake {
         let keys = if common & CAPABILITY_AES != 0 { switch_to_aes(keys) } else { keys };
         Established {
             peer: hello.node,
-            boot: hello.boot,
+            incarnation: hello.incarnation,
             keys: if common & CAPABILITY_ENVELOPE != 0 { use_envelopes(keys) } else { keys },
             rest: std::mem::take(&mut self.inbox),
             level: hello.level(),
@@ -558,22 +560,28 @@ fn supports_level(identity: &Identity, own: &Continuity, hello: &Hello) -> Resul
 }
 
 /// Incarnations only rise.
-fn lives_on(identity: &Identity, lives: &Lives, hello: &Hello) -> Result<(), HandshakeError> {
-    let (them, life) = (hello.node, hello.boot);
+fn check_incarnation(
+    identity: &Identity,
+    incarnations: &Incarnations,
+    hello: &Hello,
+) -> Result<(), HandshakeError> {
+    let (them, incarnation) = (hello.node, hello.incarnation);
     // A stranger's life says nothing about a member's.
-    let Some(met) = lives.get(&them).filter(|met| life < **met && hello.cluster == identity.cluster) else {
+    let Some(met) =
+        incarnations.get(&them).filter(|met| incarnation < **met && hello.cluster == identity.cluster)
+    else {
         return Ok(());
     };
     let us = identity.node;
     let text = match is_client(them) {
         true => format!(
-            "native client {them} has incarnation {life}, but node {us} has seen incarnation {met}: a later process uses its key; give each process a key of its own"
+            "native client {them} has incarnation {incarnation}, but node {us} has seen incarnation {met}: a later process uses its key; give each process a key of its own"
         ),
         false => format!(
-            "node {them} has incarnation {life}, but node {us} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}"
+            "node {them} has incarnation {incarnation}, but node {us} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}"
         ),
     };
-    Err(refused(RefusalCode::Life, text))
+    Err(refused(RefusalCode::StaleIncarnation, text))
 }
 
 fn refused(code: RefusalCode, text: String) -> HandshakeError {
@@ -592,7 +600,7 @@ mod tests {
         let others = (1..=3).filter(|other| *other != node);
         Identity {
             node: NodeId(node),
-            boot: u64::from(node) * 10,
+            incarnation: u64::from(node) * 10,
             cluster: ClusterId([9; 16]),
             fingerprint: Fingerprint([8; 32]),
             secret: secret(node),
@@ -641,11 +649,12 @@ mod tests {
         while !(to_acceptor.is_empty() && to_dialer.is_empty()) {
             let bytes: Vec<u8> = to_acceptor.drain(..step.min(to_acceptor.len())).collect();
             if accepted.is_none() && !bytes.is_empty() {
-                accepted = accepting.receive(acceptor, &Lives::new(), &bytes, &mut to_dialer).transpose();
+                accepted =
+                    accepting.receive(acceptor, &Incarnations::new(), &bytes, &mut to_dialer).transpose();
             }
             let bytes: Vec<u8> = to_dialer.drain(..step.min(to_dialer.len())).collect();
             if dialed.is_none() && !bytes.is_empty() {
-                dialed = dialing.receive(dialer, &Lives::new(), &bytes, &mut to_acceptor).transpose();
+                dialed = dialing.receive(dialer, &Incarnations::new(), &bytes, &mut to_acceptor).transpose();
             }
         }
         (dialed, accepted)
@@ -657,16 +666,16 @@ mod tests {
         let ends = (dialed.expect("it ended").map(|_| ()), accepted.expect("it ended").map(|_| ()));
         let ((
             Err(HandshakeError::Refused { code, text }),
-            Err(HandshakeError::RefusedByPeer { code: told, text: said }),
+            Err(HandshakeError::RefusedByPeer { code: peer_code, text: said }),
         )
         | (
-            Err(HandshakeError::RefusedByPeer { code: told, text: said }),
+            Err(HandshakeError::RefusedByPeer { code: peer_code, text: said }),
             Err(HandshakeError::Refused { code, text }),
         )) = ends
         else {
             panic!("one refuses and the other is told: {ends:?}")
         };
-        assert_eq!((told, &said), (Some(code), &text));
+        assert_eq!((peer_code, &said), (Some(code), &text));
         (code, text)
     }
 
@@ -676,9 +685,9 @@ mod tests {
             let (dialed, accepted) = run(&identity(2), &identity(1), step);
             let dialed = dialed.expect("it ended").expect("it is a member");
             let accepted = accepted.expect("it ended").expect("it is a member");
-            assert_eq!((dialed.peer, dialed.boot), (NodeId(1), 10));
-            assert_eq!((accepted.peer, accepted.boot), (NodeId(2), 20));
-            assert_eq!(dialed.keys.send.tagger().tag(), accepted.keys.receive.tagger().tag());
+            assert_eq!((dialed.peer, dialed.incarnation), (NodeId(1), 10));
+            assert_eq!((accepted.peer, accepted.incarnation), (NodeId(2), 20));
+            assert_eq!(dialed.keys.send.mac_hasher().mac(), accepted.keys.receive.mac_hasher().mac());
             assert!(!dialed.keys.send.encrypts());
         }
     }
@@ -714,15 +723,15 @@ mod tests {
 
     #[test]
     fn a_key_that_the_configuration_does_not_list_is_refused_by_whichever_side_sees_it() {
-        let stranger = Identity { secret: secret(99), ..identity(2) };
-        let (code, text) = refusal(&stranger, &identity(1));
+        let impostor = Identity { secret: secret(99), ..identity(2) };
+        let (code, text) = refusal(&impostor, &identity(1));
         assert_eq!(code, RefusalCode::Key);
         assert!(text.contains("node 2 presented a key"), "{text}");
         for key in [secret(99), secret(2)] {
             assert!(text.contains(&key.public().short()), "{text}");
         }
-        let stranger = Identity { secret: secret(98), ..identity(1) };
-        let (code, text) = refusal(&identity(2), &stranger);
+        let impostor = Identity { secret: secret(98), ..identity(1) };
+        let (code, text) = refusal(&identity(2), &impostor);
         assert_eq!(code, RefusalCode::Key);
         assert!(text.contains("node 1 presented a key"), "{text}");
     }
@@ -742,7 +751,7 @@ mod tests {
     #[test]
     fn a_shard_links_only_to_the_same_shard_even_if_the_hellos_are_rewritten() {
         const SHARD_AT: usize = 8 + 56 + 2;
-        let (dialer, acceptor, lives) = (identity(2), identity(1), Lives::new());
+        let (dialer, acceptor, incarnations) = (identity(2), identity(1), Incarnations::new());
         let meet = |shard: u8, is_rewritten: bool| {
             let (mut there, mut back) = (Vec::new(), Vec::new());
             let mut dialing = Handshake::begin(&dialer, 3, Some(NodeId(1)), [1; 32], &mut there);
@@ -751,12 +760,12 @@ mod tests {
                 if is_rewritten && turn == 0 {
                     there[SHARD_AT] = shard;
                 }
-                accepting.receive(&acceptor, &lives, &std::mem::take(&mut there), &mut back)?;
+                accepting.receive(&acceptor, &incarnations, &std::mem::take(&mut there), &mut back)?;
                 if is_rewritten && turn == 0 {
                     back[SHARD_AT] = 3;
                 }
                 if let Some(link) =
-                    dialing.receive(&dialer, &lives, &std::mem::take(&mut back), &mut there)?
+                    dialing.receive(&dialer, &incarnations, &std::mem::take(&mut back), &mut there)?
                 {
                     return Ok(link.peer);
                 }
@@ -776,7 +785,8 @@ mod tests {
         let mut hello = Vec::new();
         Packet::OtherVersion(VERSION + 1).encode(&mut hello);
         let acceptor = identity(1);
-        let ended = Handshake::accept(&acceptor, [0; 32]).receive(&acceptor, &Lives::new(), &hello, &mut out);
+        let ended =
+            Handshake::accept(&acceptor, [0; 32]).receive(&acceptor, &Incarnations::new(), &hello, &mut out);
         let Err(HandshakeError::Refused { code: RefusalCode::Version, text }) = ended else {
             panic!("{ended:?}")
         };
@@ -791,11 +801,13 @@ mod tests {
         let ended = |met: u64| {
             let (mut hello, mut out) = (Vec::new(), Vec::new());
             Handshake::dial(&identity(2), NodeId(1), [1; 32], &mut hello);
-            let lives = Lives::from([(NodeId(2), met)]);
-            Handshake::accept(&acceptor, [2; 32]).receive(&acceptor, &lives, &hello, &mut out).map(|_| ())
+            let incarnations = Incarnations::from([(NodeId(2), met)]);
+            Handshake::accept(&acceptor, [2; 32])
+                .receive(&acceptor, &incarnations, &hello, &mut out)
+                .map(|_| ())
         };
         assert_eq!(ended(20), Ok(()));
-        let Err(HandshakeError::Refused { code: RefusalCode::Life, text }) = ended(21) else {
+        let Err(HandshakeError::Refused { code: RefusalCode::StaleIncarnation, text }) = ended(21) else {
             panic!("{:?}", ended(21))
         };
         assert!(text.contains("node 2 has incarnation 20, but node 1 has seen incarnation 21"), "{text}");
@@ -808,19 +820,19 @@ mod tests {
         let mut dialing = Handshake::dial(&dialer, NodeId(1), [1; 32], &mut to_acceptor);
         let mut accepting = Handshake::accept(&acceptor, [2; 32]);
         accepting
-            .receive(&acceptor, &Lives::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer)
+            .receive(&acceptor, &Incarnations::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer)
             .expect("a good hello");
         // Somebody takes the wish for secrecy out of the acceptor's hello.
         let place = 8 + 56;
         assert_eq!(u64::from(to_dialer[place]) & !CAPABILITY_AES, CAPABILITY_ENCRYPT | CAPABILITY_ENVELOPE);
         to_dialer[place] ^= CAPABILITY_ENCRYPT as u8;
         dialing
-            .receive(&dialer, &Lives::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor)
+            .receive(&dialer, &Incarnations::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor)
             .expect("a good hello");
         accepting
-            .receive(&acceptor, &Lives::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer)
+            .receive(&acceptor, &Incarnations::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer)
             .expect("message 1");
-        let ended = dialing.receive(&dialer, &Lives::new(), &to_dialer, &mut to_acceptor);
+        let ended = dialing.receive(&dialer, &Incarnations::new(), &to_dialer, &mut to_acceptor);
         assert!(
             matches!(ended, Err(HandshakeError::Refused { code: RefusalCode::Handshake, .. })),
             "{ended:?}"
@@ -840,16 +852,16 @@ mod tests {
             let mut dialing = Handshake::dial(&dialer, NodeId(1), [1; 32], &mut to_acceptor);
             let mut accepting = Handshake::accept(&acceptor, [2; 32]);
             for _ in 0..turns.min(2) {
-                accepting.receive(&acceptor, &Lives::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer).expect("good");
-                dialing.receive(&dialer, &Lives::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor).expect("good");
+                accepting.receive(&acceptor, &Incarnations::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer).expect("good");
+                dialing.receive(&dialer, &Incarnations::new(), &std::mem::take(&mut to_dialer), &mut to_acceptor).expect("good");
             }
             let mut packet = b"QRH1".to_vec();
             packet.extend_from_slice(&[kind, 0]);
             packet.extend_from_slice(&(bytes.len() as u16).to_le_bytes());
             packet.extend_from_slice(&bytes);
             let mut out = Vec::new();
-            prop_assert!(!matches!(accepting.receive(&acceptor, &Lives::new(), &packet, &mut out), Ok(Some(_))));
-            prop_assert!(!matches!(accepting.receive(&acceptor, &Lives::new(), &bytes, &mut out), Ok(Some(_))));
+            prop_assert!(!matches!(accepting.receive(&acceptor, &Incarnations::new(), &packet, &mut out), Ok(Some(_))));
+            prop_assert!(!matches!(accepting.receive(&acceptor, &Incarnations::new(), &bytes, &mut out), Ok(Some(_))));
         }
     }
 }

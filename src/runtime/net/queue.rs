@@ -4,7 +4,7 @@
 //! else. The size of one send is therefore bounded. The queue drops nothing, because `seal` bounds its input.
 
 use bytes::Bytes;
-use quorate_core::wire::frame::Lane;
+use quorate_core::wire::frame::Priority;
 use quorate_core::wire::sealer::Sealed;
 use std::collections::VecDeque;
 
@@ -16,15 +16,15 @@ pub const SEND_PARTS_AIM: usize = 1024;
 /// The frames of one link.
 #[derive(Default)]
 pub struct Queue {
-    lanes: [VecDeque<Sealed>; 2],
+    queues: [VecDeque<Sealed>; 2],
     bytes: usize,
 }
 
 impl Queue {
     /// Adds a frame at its lane's end.
-    pub fn push(&mut self, lane: Lane, frame: Sealed) {
+    pub fn push(&mut self, priority: Priority, frame: Sealed) {
         self.bytes += frame.bytes;
-        self.lanes[lane as usize].push_back(frame);
+        self.queues[priority as usize].push_back(frame);
     }
     /// Bytes of all frames.
     pub fn bytes(&self) -> usize {
@@ -32,20 +32,20 @@ impl Queue {
     }
     /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
-        self.lanes.iter().all(VecDeque::is_empty)
+        self.queues.iter().all(VecDeque::is_empty)
     }
     /// Moves what the next send takes to `parts`; says how many bytes that are. At least one frame, if there is any.
     pub fn take(&mut self, parts: &mut Vec<Bytes>) -> usize {
         let mut taken = 0;
-        for lane in &mut self.lanes {
-            while let Some(next) = lane.front() {
+        for queue in &mut self.queues {
+            while let Some(next) = queue.front() {
                 let fits =
                     taken + next.bytes <= SEND_BYTES_AIM && parts.len() + next.parts.len() <= SEND_PARTS_AIM;
                 if !fits && 0 < taken {
                     self.bytes -= taken;
                     return taken;
                 }
-                let mut frame = lane.pop_front().expect("it was there");
+                let mut frame = queue.pop_front().expect("it was there");
                 taken += frame.bytes;
                 parts.append(&mut frame.parts);
             }
@@ -70,12 +70,12 @@ mod tests {
     fn urgent_frames_wait_for_one_send_only_and_each_lane_keeps_its_order() {
         let mut queue = Queue::default();
         for bytes in [200 << 10, 100 << 10, 101 << 10] {
-            queue.push(Lane::Bulk, frame(bytes, 1));
+            queue.push(Priority::Bulk, frame(bytes, 1));
         }
         let mut parts = Vec::new();
         assert_eq!(queue.take(&mut parts), 200 << 10);
-        queue.push(Lane::Urgent, frame(10, 1));
-        queue.push(Lane::Urgent, frame(11, 1));
+        queue.push(Priority::Urgent, frame(10, 1));
+        queue.push(Priority::Urgent, frame(11, 1));
         parts.clear();
         assert_eq!(queue.take(&mut parts), 21 + (201 << 10));
         assert_eq!(parts.iter().map(Bytes::len).collect::<Vec<_>>(), [10, 11, 100 << 10, 101 << 10]);
@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn a_frame_longer_than_a_send_goes_alone_and_many_pieces_are_spread_over_sends() {
         let mut queue = Queue::default();
-        queue.push(Lane::Bulk, frame(SEND_BYTES_AIM * 2, 1));
-        (0..3).for_each(|_| queue.push(Lane::Bulk, frame(1000, 500)));
+        queue.push(Priority::Bulk, frame(SEND_BYTES_AIM * 2, 1));
+        (0..3).for_each(|_| queue.push(Priority::Bulk, frame(1000, 500)));
         let mut sends = Vec::new();
         while !queue.is_empty() {
             let mut parts = Vec::new();

@@ -13,19 +13,19 @@ mod addresses;
 mod closing;
 mod connections;
 mod handshakes;
+mod membership;
 mod rejections;
-mod roster;
 mod shards;
 mod turn;
 mod unauthenticated;
 
 pub use addresses::Addresses;
-pub use roster::Following;
+pub use membership::Following;
 
 use super::backoff::Backoff;
 use super::connection::{Connection, Stage};
 use super::continuity::{Continuity, Shards};
-use super::handshake::{Identity, Lives};
+use super::handshake::{Identity, Incarnations};
 use crate::io::driver::listen_for;
 use crate::io::port::SharedPort;
 use crate::io::unauthenticated::Source;
@@ -34,13 +34,13 @@ use crate::meter::{Metered, Report};
 use bytes::Bytes;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, SortedMap};
-use quorate_core::wire::hop::{Incoming, LinkEvent, LinkId, PeerNumbers, SealLink, SendLink};
+use quorate_core::wire::hop::{Incoming, LinkEvent, LinkId, PeerCounters, SealLink, SendLink};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-/// Connections whose other end has not proved to be anyone. A further one displaces one of them (`strangers`).
-const STRANGERS_MAX: usize = 64;
+/// Connections whose other end has not proved to be anyone. A further one displaces one of them (`unauthenticated`).
+const UNAUTHENTICATED_MAX: usize = 64;
 /// Handshakes that one turn moves on: each costs up to a quarter of a millisecond of arithmetic.
 const TURN_HANDSHAKES_MAX: usize = 4;
 /// Frames of one link that one turn hands on.
@@ -51,7 +51,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why a peer has no link for a while.
-const BARRED: &str = "the peer flooded this node and is blocked for a few seconds";
+const BLOCKED: &str = "the peer flooded this node and is blocked for a few seconds";
 
 /// What an operator may choose.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ pub struct PeerAddress {
     /// `host:port`, or a path.
     pub address: String,
     /// The counters that this node's agents share about the peer.
-    pub numbers: PeerNumbers,
+    pub peer_counters: PeerCounters,
 }
 
 /// Whom the receiver tells what.
@@ -93,7 +93,7 @@ pub struct Rings {
 pub struct Rx {
     settings: Settings,
     identity: Identity,
-    lives: Lives,
+    incarnations: Incarnations,
     entropy: Box<dyn Entropy>,
     prng: Prng,
     rings: Rings,
@@ -117,7 +117,7 @@ pub struct Rx {
     /// No deadline is before it.
     due: Instant,
     /// The last reason for which a stranger was turned away.
-    stranger_refused: String,
+    last_refusal: String,
     refused_keys: unauthenticated::RefusedKeys,
     /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
@@ -141,7 +141,7 @@ pub struct Rx {
 
 struct Peer {
     address: String,
-    numbers: PeerNumbers,
+    peer_counters: PeerCounters,
     /// This node makes the connection.
     dials: bool,
     dialling: bool,
@@ -157,10 +157,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(dials: bool, PeerAddress { address, numbers }: PeerAddress, settings: &Settings) -> Peer {
+    fn new(dials: bool, PeerAddress { address, peer_counters }: PeerAddress, settings: &Settings) -> Peer {
         Peer {
             address,
-            numbers,
+            peer_counters,
             dials,
             dialling: false,
             dial_at: dials.then_some(Instant::ZERO),
@@ -170,18 +170,18 @@ impl Peer {
             source: None,
         }
     }
-    fn barred_until(&self) -> Instant {
-        Instant(self.numbers.barred.get())
+    fn blocked_until(&self) -> Instant {
+        Instant(self.peer_counters.blocked_until.get())
     }
     /// Its link, if another agent has found that it is beyond use, and why.
     fn beyond_use(&self, now: Instant) -> Option<(u64, &'static str)> {
         let id = self.connection?;
-        if self.numbers.refused.get() == id {
+        if self.peer_counters.refused.get() == id {
             Some((id, "received a frame that is unauthenticated, out of order or malformed"))
-        } else if self.numbers.stalled.get() == id {
+        } else if self.peer_counters.stalled.get() == id {
             Some((id, "sending on the link failed"))
-        } else if now < self.barred_until() {
-            Some((id, BARRED))
+        } else if now < self.blocked_until() {
+            Some((id, BLOCKED))
         } else {
             None
         }
@@ -245,7 +245,7 @@ impl Rx {
             prng: Prng::from_seed(entropy.seed()),
             settings,
             identity,
-            lives: Lives::new(),
+            incarnations: Incarnations::new(),
             entropy,
             rings,
             load: turn::Waiting::default(),
@@ -260,7 +260,7 @@ impl Rx {
             waiting: Vec::new(),
             announcements: VecDeque::new(),
             due: Instant::ZERO,
-            stranger_refused: String::new(),
+            last_refusal: String::new(),
             refused_keys: Default::default(),
             following: None,
             continuity: None,
@@ -364,8 +364,8 @@ impl Agent for Rx {
         }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        let mut done = self.heed_roster(driver) + self.take_passed(driver) + self.shake_hands(driver);
-        done += self.heed_level(driver) + self.heed_numbers(driver) + self.tick(driver);
+        let mut done = self.follow_membership(driver) + self.take_passed(driver) + self.shake_hands(driver);
+        done += self.heed_level(driver) + self.poll_peer_counters(driver) + self.tick(driver);
         done += self.announce(driver);
         if self.announcements.is_empty() {
             done += self.hand_over(driver);

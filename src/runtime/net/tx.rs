@@ -7,7 +7,7 @@ use crate::meter::{Metered, Report};
 use bytes::Bytes;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{Instant, NodeId, SortedMap};
-use quorate_core::wire::hop::{LinkId, PeerNumbers, SealedFrame, SendLink};
+use quorate_core::wire::hop::{LinkId, PeerCounters, SealedFrame, SendLink};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub struct Tx {
     frames: Consumer<SealedFrame>,
     links: Consumer<SendLink>,
     /// What flows back, for everybody to whom there may ever be a link.
-    numbers: BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: BTreeMap<NodeId, PeerCounters>,
     /// To whom there is a link, or was.
     peers: SortedMap<NodeId, Peer>,
     slot: u8,
@@ -27,7 +27,7 @@ pub struct Tx {
 
 #[derive(Default)]
 struct Peer {
-    numbers: PeerNumbers,
+    peer_counters: PeerCounters,
     link: Option<Link>,
     /// Empty vectors, for their capacity: one is with the driver at most.
     spare: Vec<Bytes>,
@@ -69,10 +69,10 @@ impl Tx {
         stall_max: Duration,
         frames: Consumer<SealedFrame>,
         links: Consumer<SendLink>,
-        numbers: BTreeMap<NodeId, PeerNumbers>,
+        peer_counters: BTreeMap<NodeId, PeerCounters>,
     ) -> Tx {
         let peers = SortedMap::new();
-        Tx { stall_max, frames, links, numbers, peers, slot: 0, counters: Counters::default() }
+        Tx { stall_max, frames, links, peer_counters, peers, slot: 0, counters: Counters::default() }
     }
 
     fn take_links(&mut self) -> usize {
@@ -80,8 +80,8 @@ impl Tx {
         while let Some(change) = self.links.pop() {
             done += 1;
             let (SendLink::Up { peer, .. } | SendLink::Down { peer, .. }) = change;
-            let Some(numbers) = self.numbers.get(&peer) else { continue };
-            let fresh = || Peer { numbers: numbers.clone(), ..Peer::default() };
+            let Some(peer_counters) = self.peer_counters.get(&peer) else { continue };
+            let fresh = || Peer { peer_counters: peer_counters.clone(), ..Peer::default() };
             let peer = self.peers.entry(peer).or_insert_with(fresh);
             match change {
                 SendLink::Up { link, socket, .. } => {
@@ -107,12 +107,12 @@ impl Tx {
             let link = self.peers.get_mut(&frame.peer).and_then(|peer| peer.link.as_mut());
             match link {
                 Some(link) if link.id == frame.link && !link.given_up => {
-                    link.queue.push(frame.lane, frame.sealed);
+                    link.queue.push(frame.priority, frame.sealed);
                     self.counters.frames += 1;
                 }
                 // Its keys have gone with its link.
                 _ => {
-                    self.numbers[&frame.peer].left.add(frame.sealed.bytes as u64);
+                    self.peer_counters[&frame.peer].left.add(frame.sealed.bytes as u64);
                     self.counters.discarded_bytes += frame.sealed.bytes as u64;
                 }
             }
@@ -151,13 +151,13 @@ impl Peer {
     fn drop_link(&mut self) -> u64 {
         let Some(link) = self.link.take() else { return 0 };
         let bytes = link.queue.bytes() + link.sending.map_or(0, |sending| sending.bytes);
-        self.numbers.left.add(bytes as u64);
+        self.peer_counters.left.add(bytes as u64);
         bytes as u64
     }
     fn give_up(&mut self) {
         if let Some(link) = &mut self.link {
             link.given_up = true;
-            self.numbers.stalled.set(link.id.0);
+            self.peer_counters.stalled.set(link.id.0);
         }
     }
 }
@@ -187,7 +187,7 @@ impl Agent for Tx {
                 self.counters.bytes += bytes as u64;
                 // The bytes of an older link were counted when it went.
                 if let Some(sending) = current.and_then(|link| link.sending.take()) {
-                    peer.numbers.left.add(sending.bytes as u64);
+                    peer.peer_counters.left.add(sending.bytes as u64);
                 }
             }
             _ if current.is_some() => {

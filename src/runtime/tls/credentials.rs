@@ -5,7 +5,7 @@ use super::files::{self, Certificate};
 use super::{Connector, TlsError, Trust, provider, versions};
 use crate::config::{ClientCerts, Tls};
 use crate::meter::{Metered, Report};
-use quorate_core::base::{Latest, Number, lock};
+use quorate_core::base::{Latest, SharedCounter, lock};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -27,9 +27,9 @@ pub struct Credentials {
     loaded: Latest<Loaded>,
     /// Held while the files are read or written, so that a reload sees no half of a renewal.
     files: Arc<Mutex<()>>,
-    pub(super) reloads: Number,
+    pub(super) reloads: SharedCounter,
     /// 1 while the files differ from what is served, because they cannot be used.
-    is_stale: Number,
+    is_stale: SharedCounter,
 }
 
 struct Loaded {
@@ -51,8 +51,8 @@ impl Credentials {
             settings: Arc::new(settings.clone()),
             post_quantum,
             files: Arc::default(),
-            reloads: Number::default(),
-            is_stale: Number::default(),
+            reloads: SharedCounter::default(),
+            is_stale: SharedCounter::default(),
         })
     }
 

@@ -4,10 +4,10 @@
 //! `Accepted` and `Connected` come only after the handshake, so a half-finished handshake never holds one of the user's connections.
 //! The layer bounds those itself, in number, in time and in CPU per turn.
 
-use super::link::{Link, Phase, Receive, Sender};
+use super::connection::{Connection, Phase, Receive, Sender};
 use super::records::Session;
 use super::{Connector, Credentials, HANDSHAKE_RECORD, Layered, prefetch};
-use crate::io::unauthenticated::Strangers;
+use crate::io::unauthenticated::Unauthenticated;
 use crate::io::{BufferId, Completion, Driver, Fd, Op, Outcome, Token};
 use crate::meter::{Metered, Report};
 use quorate_core::base::{Instant, SortedMap};
@@ -35,13 +35,13 @@ pub struct Layer {
     side: Side,
     /// Ids rise, and are never used twice.
     last_id: u64,
-    links: HashMap<u64, Box<Link>>,
+    connections: HashMap<u64, Box<Connection>>,
     /// The links that the user knows.
     open: HashMap<Fd, u64>,
     /// The user's outstanding `Accept` and `Connect` operations; the latter with their address.
     origins: SortedMap<u64, (Token, String)>,
     /// The links in the phase `Handshake`, with their deadlines.
-    handshakes: Strangers<Instant>,
+    handshakes: Unauthenticated<Instant>,
     /// The links that have `input`.
     waiting: VecDeque<u64>,
     /// The links in the phase `Closing`, by deadline. Some may be gone.
@@ -113,10 +113,10 @@ impl Layer {
         Layer {
             side,
             last_id: 0,
-            links: HashMap::default(),
+            connections: HashMap::default(),
             open: HashMap::default(),
             origins: SortedMap::new(),
-            handshakes: Strangers::default(),
+            handshakes: Unauthenticated::default(),
             waiting: VecDeque::new(),
             closing: VecDeque::new(),
             events: Events::default(),
@@ -143,7 +143,9 @@ impl Layer {
             self.origins.insert(self.last_id, (token, address));
             return driver.submit(op, Token { agent: token.agent, value: self.last_id << 1 });
         };
-        let Some((id, link)) = self.open.get(&fd).and_then(|id| Some((*id, self.links.get_mut(id)?))) else {
+        let Some((id, connection)) =
+            self.open.get(&fd).and_then(|id| Some((*id, self.connections.get_mut(id)?)))
+        else {
             return match op {
                 // A listener.
                 Op::Close { .. } => driver.submit(op, token),
@@ -151,23 +153,23 @@ impl Layer {
                 _ => self.emit(token, failed(io::ErrorKind::NotConnected.into())),
             };
         };
-        prefetch::<Link>(link);
+        prefetch::<Connection>(connection);
         match op {
-            Op::Receive { .. } => link.receiver = Some(token),
+            Op::Receive { .. } => connection.receiver = Some(token),
             Op::StopReceive { .. } => {
-                if let Some(receiver) = link.receiver.take() {
+                if let Some(receiver) = connection.receiver.take() {
                     self.emit(receiver, Outcome::Closed { stopped: true });
                 }
             }
-            Op::Send { mut parts, .. } => match link.encrypt(&parts) {
+            Op::Send { mut parts, .. } => match connection.encrypt(&parts) {
                 Ok(bytes) => {
                     parts.clear();
-                    link.sender = Some(Sender { token, bytes, parts, is_submitted: false });
+                    connection.sender = Some(Sender { token, bytes, parts, is_submitted: false });
                 }
                 Err(error) => self.emit(token, failed(error)),
             },
             _ => {
-                link.notify_close();
+                connection.notify_close();
                 return self.close(id, driver);
             }
         }
@@ -212,7 +214,7 @@ impl Layer {
         self.free.push(buffer.0);
     }
     pub(super) fn peer_name(&self, fd: Fd) -> Option<String> {
-        self.links.get(self.open.get(&fd)?)?.peer_name()
+        self.connections.get(self.open.get(&fd)?)?.peer_name()
     }
 
     fn emit(&mut self, token: Token, outcome: Outcome) {
@@ -225,36 +227,40 @@ impl Layer {
     /// Takes a completion of the driver.
     pub fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         let (id, is_send) = (completion.token.value >> 1, completion.token.value & SEND != 0);
-        let Some(link) = self.links.get_mut(&id) else { return self.complete_origin(id, completion, driver) };
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return self.complete_origin(id, completion, driver);
+        };
         if is_send {
-            link.is_sending = false;
+            connection.is_sending = false;
         } else if completion.last {
-            link.receive = Receive::Idle;
+            connection.receive = Receive::Idle;
         }
         match completion.outcome {
             Outcome::Received { buffer, len } => {
-                prefetch::<Link>(link);
+                prefetch::<Connection>(connection);
                 self.take_in(id, driver.received(buffer, len));
                 driver.recycle(buffer);
             }
             Outcome::Sent { parts, .. } => {
-                if let Some(Sender { token, bytes, .. }) = link.sender.take_if(|sender| sender.is_submitted) {
+                if let Some(Sender { token, bytes, .. }) =
+                    connection.sender.take_if(|sender| sender.is_submitted)
+                {
                     self.emit(token, Outcome::Sent { bytes, parts });
                 }
             }
             Outcome::Closed { stopped: true } => {}
             Outcome::Failed { error, .. } if is_send => {
-                link.records.ciphertext.clear();
-                match link.sender.take() {
+                connection.records.ciphertext.clear();
+                match connection.sender.take() {
                     Some(sender) => self.emit(sender.token, failed(error)),
-                    None => drop(link.end.get_or_insert(Err(error))),
+                    None => drop(connection.end.get_or_insert(Err(error))),
                 }
             }
             outcome => {
                 // What came before the end may complete the handshake, and may hold commands.
-                let input = std::mem::take(&mut link.input);
-                link.decrypt(&input);
-                link.end.get_or_insert(if let Outcome::Failed { error, .. } = outcome {
+                let input = std::mem::take(&mut connection.input);
+                connection.decrypt(&input);
+                connection.end.get_or_insert(if let Outcome::Failed { error, .. } = outcome {
                     Err(error)
                 } else {
                     Ok(())
@@ -265,25 +271,25 @@ impl Layer {
     }
 
     fn take_in(&mut self, id: u64, bytes: &[u8]) {
-        let link = self.links.get_mut(&id).expect("the caller found it");
-        let is_first = !std::mem::replace(&mut link.has_input, true);
-        match link.phase {
-            Phase::Open => link.decrypt(bytes),
+        let connection = self.connections.get_mut(&id).expect("the caller found it");
+        let is_first = !std::mem::replace(&mut connection.has_input, true);
+        match connection.phase {
+            Phase::Open => connection.decrypt(bytes),
             Phase::Closing => {}
             Phase::Handshake
                 if is_first
                     && matches!(self.side, Side::Server { .. })
                     && bytes.first() != Some(&HANDSHAKE_RECORD) =>
             {
-                link.records.ciphertext.extend_from_slice(NOT_TLS);
-                link.end = Some(Err(io::ErrorKind::InvalidData.into()));
+                connection.records.ciphertext.extend_from_slice(NOT_TLS);
+                connection.end = Some(Err(io::ErrorKind::InvalidData.into()));
             }
             Phase::Handshake => {
-                self.waiting.extend(link.input.is_empty().then_some(id));
-                link.input.extend_from_slice(bytes);
-                if INPUT_BYTES_MAX < link.input.len() {
-                    let input = std::mem::take(&mut link.input);
-                    link.decrypt(&input);
+                self.waiting.extend(connection.input.is_empty().then_some(id));
+                connection.input.extend_from_slice(bytes);
+                if INPUT_BYTES_MAX < connection.input.len() {
+                    let input = std::mem::take(&mut connection.input);
+                    connection.decrypt(&input);
                     self.waiting.retain(|other| *other != id);
                 }
             }
@@ -316,7 +322,7 @@ impl Layer {
         };
         self.last_id += 1;
         let (id, peer) = (self.last_id, driver.peer_address(fd).unwrap_or_default());
-        self.links.insert(id, Box::new(Link::new(fd, origin, session)));
+        self.connections.insert(id, Box::new(Connection::new(fd, origin, session)));
         self.handshakes.insert(id, &peer, driver.now().after(HANDSHAKE_WITHIN));
         self.advance(id, driver);
         if self.handshakes_max() < self.handshakes.len()
@@ -340,24 +346,24 @@ impl Layer {
         {
             self.reloads = credentials.reloads.get();
             let revoked = self
-                .links
+                .connections
                 .iter_mut()
-                .filter_map(|(id, link)| link.end_if_revoked(credentials).then_some(*id));
+                .filter_map(|(id, connection)| connection.end_if_revoked(credentials).then_some(*id));
             Vec::from_iter(revoked).into_iter().for_each(|id| self.advance(id, driver));
         }
         while done < HANDSHAKE_STEPS_PER_TURN
             && let Some(id) = self.waiting.pop_front()
         {
-            let Some(link) = self.links.get_mut(&id) else { continue };
-            let input = std::mem::take(&mut link.input);
-            link.decrypt(&input);
+            let Some(connection) = self.connections.get_mut(&id) else { continue };
+            let input = std::mem::take(&mut connection.input);
+            connection.decrypt(&input);
             self.advance(id, driver);
             done += 1;
         }
         while let Some((id, _)) = self.handshakes.oldest().filter(|(_, deadline)| **deadline <= now) {
             self.handshakes.remove(id);
-            if let Some(link) = self.remove(id, driver) {
-                self.fail_handshake(link.origin, io::ErrorKind::TimedOut.into());
+            if let Some(connection) = self.remove(id, driver) {
+                self.fail_handshake(connection.origin, io::ErrorKind::TimedOut.into());
             }
             done += 1;
         }
@@ -378,14 +384,14 @@ impl Layer {
 
     /// Called after anything has happened to a link.
     fn advance(&mut self, id: u64, driver: &mut dyn Driver) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        if link.phase == Phase::Handshake && !link.is_handshaking() {
-            link.phase = Phase::Open;
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        if connection.phase == Phase::Handshake && !connection.is_handshaking() {
+            connection.phase = Phase::Open;
             // The handshake may have begun before a reload.
             if let Side::Server { credentials, .. } = &self.side {
-                link.end_if_revoked(credentials);
+                connection.end_if_revoked(credentials);
             }
-            let (fd, origin) = (link.fd, link.origin);
+            let (fd, origin) = (connection.fd, connection.origin);
             self.handshakes.remove(id);
             self.open.insert(fd, id);
             self.counts.completed += 1;
@@ -393,48 +399,48 @@ impl Layer {
             self.emit(origin, if is_server { Outcome::Accepted(fd) } else { Outcome::Connected(fd) });
             return self.advance(id, driver);
         }
-        if link.phase == Phase::Handshake
-            && let Some(end) = link.end.as_mut().map(|end| std::mem::replace(end, Ok(())))
+        if connection.phase == Phase::Handshake
+            && let Some(end) = connection.end.as_mut().map(|end| std::mem::replace(end, Ok(())))
         {
-            let origin = link.origin;
+            let origin = connection.origin;
             self.fail_handshake(origin, end.err().unwrap_or(io::ErrorKind::UnexpectedEof.into()));
             return self.close(id, driver);
         }
-        if let Some(receiver) = link.receiver {
-            if !link.records.plaintext.is_empty() {
-                self.events.push(receiver, Event::Data(std::mem::take(&mut link.records.plaintext)));
+        if let Some(receiver) = connection.receiver {
+            if !connection.records.plaintext.is_empty() {
+                self.events.push(receiver, Event::Data(std::mem::take(&mut connection.records.plaintext)));
             }
-            if let Some(end) = &mut link.end {
+            if let Some(end) = &mut connection.end {
                 let outcome = std::mem::replace(end, Ok(()))
                     .map_or_else(failed, |()| Outcome::Closed { stopped: false });
                 self.events.push(receiver, Event::Other(outcome, true));
-                link.receiver = None;
+                connection.receiver = None;
             }
         }
-        let (fd, token) = (link.fd, Token { agent: link.origin.agent, value: id << 1 });
-        if !link.is_sending && !link.records.ciphertext.is_empty() {
-            link.is_sending = true;
-            let mut parts = link.sender.as_mut().map_or_else(Vec::new, |sender| {
+        let (fd, token) = (connection.fd, Token { agent: connection.origin.agent, value: id << 1 });
+        if !connection.is_sending && !connection.records.ciphertext.is_empty() {
+            connection.is_sending = true;
+            let mut parts = connection.sender.as_mut().map_or_else(Vec::new, |sender| {
                 sender.is_submitted = true;
                 std::mem::take(&mut sender.parts)
             });
-            parts.push(std::mem::take(&mut link.records.ciphertext).into());
+            parts.push(std::mem::take(&mut connection.records.ciphertext).into());
             driver.submit(Op::Send { fd, parts }, Token { value: token.value | SEND, ..token });
-        } else if !link.is_sending && link.phase == Phase::Closing {
+        } else if !connection.is_sending && connection.phase == Phase::Closing {
             return drop(self.remove(id, driver));
         } else if let Some(Sender { token, bytes, parts, .. }) =
-            link.sender.take_if(|sender| sender.bytes == 0)
+            connection.sender.take_if(|sender| sender.bytes == 0)
         {
             let event = Event::Other(Outcome::Sent { bytes, parts }, true);
             self.events.push(token, event);
         }
         // While the user does not receive, TCP must hold the peer back.
-        let wants_input = link.end.is_none() && link.records.plaintext.is_empty();
-        if wants_input && link.receive == Receive::Idle {
-            link.receive = Receive::Running;
+        let wants_input = connection.end.is_none() && connection.records.plaintext.is_empty();
+        if wants_input && connection.receive == Receive::Idle {
+            connection.receive = Receive::Running;
             driver.submit(Op::Receive { fd }, token);
-        } else if !wants_input && link.receive == Receive::Running && link.phase == Phase::Open {
-            link.receive = Receive::Stopping;
+        } else if !wants_input && connection.receive == Receive::Running && connection.phase == Phase::Open {
+            connection.receive = Receive::Stopping;
             driver.submit(Op::StopReceive { fd }, token);
         }
     }
@@ -455,10 +461,10 @@ impl Layer {
 
     /// Ends the user's operations, and closes the socket after its last record.
     fn close(&mut self, id: u64, driver: &mut dyn Driver) {
-        let Some(link) = self.links.get_mut(&id) else { return };
-        link.phase = Phase::Closing;
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        connection.phase = Phase::Closing;
         let (fd, receiver, sender) =
-            (link.fd, link.receiver.take(), link.sender.take().map(|sender| sender.token));
+            (connection.fd, connection.receiver.take(), connection.sender.take().map(|sender| sender.token));
         self.open.remove(&fd);
         self.handshakes.remove(id);
         for token in [receiver, sender].into_iter().flatten() {
@@ -477,10 +483,10 @@ impl Layer {
         self.advance(id, driver);
     }
 
-    fn remove(&mut self, id: u64, driver: &mut dyn Driver) -> Option<Box<Link>> {
-        let link = self.links.remove(&id)?;
-        driver.submit(Op::Close { fd: link.fd }, link.origin);
-        Some(link)
+    fn remove(&mut self, id: u64, driver: &mut dyn Driver) -> Option<Box<Connection>> {
+        let connection = self.connections.remove(&id)?;
+        driver.submit(Op::Close { fd: connection.fd }, connection.origin);
+        Some(connection)
     }
 }
 

@@ -6,12 +6,12 @@
 
 mod aes_gcm;
 mod authority;
+mod connection;
 mod connector;
 mod credentials;
 mod files;
 mod layer;
 mod layered;
-mod link;
 mod records;
 pub mod shared_secret;
 

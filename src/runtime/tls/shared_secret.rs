@@ -9,7 +9,7 @@ use std::net::TcpStream;
 
 const NAME: &str = "quorate.invalid";
 /// What precedes an Ed25519 seed in PKCS#8 (RFC 8410).
-const KEY_HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+const KEY_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// A blocking connection.
 pub trait Stream: Read + Write + Send {}
@@ -19,7 +19,7 @@ impl<T: Read + Write + Send> Stream for T {}
 pub fn secure(stream: TcpStream, secret: &str, is_server: bool) -> io::Result<Box<dyn Stream>> {
     let wrap = || -> Result<Box<dyn Stream>, Box<dyn std::error::Error + Send + Sync>> {
         let key = PrivatePkcs8KeyDer::from(
-            [KEY_HEAD, &blake3::derive_key("quorate v1 shared TLS key", secret.as_bytes())].concat(),
+            [KEY_PREFIX, &blake3::derive_key("quorate v1 shared TLS key", secret.as_bytes())].concat(),
         );
         let certificate = rcgen::CertificateParams::new(vec![NAME.to_owned()])?
             .self_signed(&rcgen::KeyPair::try_from(&key)?)?;

@@ -1,6 +1,6 @@
 //! Both sides of TLS on real sockets, with certificates from the cluster's CA.
 
-use super::link::Link;
+use super::connection::Connection;
 use super::records::Session;
 use super::*;
 use crate::config::{ClientCerts, Tls};
@@ -311,7 +311,7 @@ static SUITES: [SupportedCipherSuite; 3] = [
 
 /// A client and a server without sockets. Records have at most 100 bytes, so handshake messages span several.
 /// The client has the unchanged ciphers of rustls.
-fn pair(site: &Site, suite: SupportedCipherSuite) -> [Link; 2] {
+fn pair(site: &Site, suite: SupportedCipherSuite) -> [Connection; 2] {
     let provider = CryptoProvider { cipher_suites: vec![suite], ..aws_lc_rs::default_provider() };
     let client = rustls::ClientConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[suite.version()]);
@@ -322,15 +322,15 @@ fn pair(site: &Site, suite: SupportedCipherSuite) -> [Link; 2] {
     (client.max_fragment_size, server.max_fragment_size) = (Some(100), Some(100));
     let client = UnbufferedClientConnection::new(client.into(), "127.0.0.1".try_into().unwrap()).unwrap();
     [Session::Client(client), Session::Server(UnbufferedServerConnection::new(server.into()).unwrap())]
-        .map(|session| Link::new(crate::io::Fd(0), Token { agent: 0, value: 0 }, session))
+        .map(|session| Connection::new(crate::io::Fd(0), Token { agent: 0, value: 0 }, session))
 }
 
 /// Carries all that both have to say, in pieces of `step` bytes.
-fn exchange(links: &mut [Link; 2], step: usize, mut change: impl FnMut(&mut u8)) {
+fn exchange(connections: &mut [Connection; 2], step: usize, mut change: impl FnMut(&mut u8)) {
     for from in [0, 1].repeat(3) {
-        let mut bytes = std::mem::take(&mut links[from].records.ciphertext);
+        let mut bytes = std::mem::take(&mut connections[from].records.ciphertext);
         bytes.iter_mut().for_each(&mut change);
-        bytes.chunks(step).for_each(|piece| links[1 - from].decrypt(piece));
+        bytes.chunks(step).for_each(|piece| connections[1 - from].decrypt(piece));
     }
 }
 
@@ -340,20 +340,20 @@ fn records_may_be_cut_anywhere_and_a_client_that_has_closed_gets_its_replies() {
     let parts = [3, 0, 500, 70_000, 7].map(|len| bytes::Bytes::from_iter((0..len).map(|at| at as u8)));
     for suite in SUITES {
         for step in [1, 7, 150, 4096, usize::MAX] {
-            let mut links = pair(&site, suite);
-            exchange(&mut links, step, |_| ());
-            let [client, server] = &mut links;
+            let mut connections = pair(&site, suite);
+            exchange(&mut connections, step, |_| ());
+            let [client, server] = &mut connections;
             assert_eq!(client.encrypt(&parts).unwrap(), 70_510);
             client.notify_close();
             server.decrypt(client.records.ciphertext.drain(..9).as_slice());
             server.encrypt(&parts[..1]).unwrap();
-            exchange(&mut links, step, |_| ());
-            links[1].encrypt(&parts[1..]).unwrap();
-            links[1].notify_close();
-            exchange(&mut links, step, |_| ());
-            for link in links {
-                assert!(link.records.plaintext == parts.concat(), "{suite:?} in steps of {step}");
-                assert!(matches!(link.end, Some(Ok(()))));
+            exchange(&mut connections, step, |_| ());
+            connections[1].encrypt(&parts[1..]).unwrap();
+            connections[1].notify_close();
+            exchange(&mut connections, step, |_| ());
+            for connection in connections {
+                assert!(connection.records.plaintext == parts.concat(), "{suite:?} in steps of {step}");
+                assert!(matches!(connection.end, Some(Ok(()))));
             }
         }
     }
@@ -365,17 +365,17 @@ fn a_changed_byte_causes_no_panic_and_no_wrong_plaintext() {
     for &suite in &SUITES[..2] {
         let mut alerts = 0;
         for target in (0..4500).step_by(3) {
-            let (mut links, mut at) = (pair(&site, suite), 0..);
+            let (mut connections, mut at) = (pair(&site, suite), 0..);
             for _ in 0..2 {
-                exchange(&mut links, 1 + target % 300, |byte| {
+                exchange(&mut connections, 1 + target % 300, |byte| {
                     *byte ^= u8::from(at.next() == Some(target)) << (target % 8);
                 });
-                links.iter_mut().for_each(|link| drop(link.encrypt(&["PING".into()])));
+                connections.iter_mut().for_each(|connection| drop(connection.encrypt(&["PING".into()])));
             }
-            for mut link in links {
-                assert!(matches!(&link.records.plaintext[..], b"" | b"PING"), "byte {target}");
-                link.notify_close();
-                alerts += usize::from(format!("{:?}", link.end).contains("AlertReceived"));
+            for mut connection in connections {
+                assert!(matches!(&connection.records.plaintext[..], b"" | b"PING"), "byte {target}");
+                connection.notify_close();
+                alerts += usize::from(format!("{:?}", connection.end).contains("AlertReceived"));
             }
         }
         assert!(0 < alerts, "the other side learns of an error");
@@ -394,10 +394,10 @@ fn a_handshake_message_in_tiny_records_takes_bounded_memory() {
 fn a_record_that_is_too_short_for_its_tag_ends_the_connection() {
     let site = Site::new("tls-short");
     for length in [0, 1, 15, 16, 17] {
-        let mut links = pair(&site, SUITES[0]);
-        exchange(&mut links, usize::MAX, |_| ());
-        assert!(links[1].end.is_none());
-        links[1].decrypt(&[vec![0x17, 3, 3, 0, length], vec![0; length.into()]].concat());
-        assert!(matches!(links[1].end, Some(Err(_))), "{length} bytes");
+        let mut connections = pair(&site, SUITES[0]);
+        exchange(&mut connections, usize::MAX, |_| ());
+        assert!(connections[1].end.is_none());
+        connections[1].decrypt(&[vec![0x17, 3, 3, 0, length], vec![0; length.into()]].concat());
+        assert!(matches!(connections[1].end, Some(Err(_))), "{length} bytes");
     }
 }

@@ -13,7 +13,7 @@ pub use epochs::{Findings, Trial};
 pub(crate) use replicas::ReplicaChecks;
 pub use scheduler::Strategy;
 
-use crate::adversary::{Adversary, Fate, Word};
+use crate::adversary::{Adversary, MessageFate, Outbound};
 use crate::host::{Common, members};
 use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{Arrange, GROUP_ONE, Instant, NodeId, NodeSet, Prng};
@@ -39,7 +39,7 @@ pub(crate) struct Asynchronous {
     scripted: Vec<Packet>,
 }
 
-/// The adversary of a seed. `Fault::Liars` allows Byzantine members, and `Fault::Hunt` the scheduler.
+/// The adversary of a seed. `Fault::Byzantine` allows Byzantine members, and `Fault::Hunt` the scheduler.
 pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<Box<dyn Adversary>> {
     if common.protocol != ProtocolName::Honeybadger {
         return None;
@@ -47,7 +47,7 @@ pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option
     let target = target(common);
     let f = target.quorum.f() as u64;
     let count = if prng.chance(2, 3) { f } else { prng.below(f + 1) };
-    let is_corrupting = prng.chance(3, 4) && options.faults.has(Fault::Liars);
+    let is_corrupting = prng.chance(3, 4) && options.faults.has(Fault::Byzantine);
     let corrupted = choose(&mut prng, target.members, if is_corrupting { count as usize } else { 0 });
     let mut attacks: Vec<Attack> =
         (0..=prng.below(3)).map(|_| ATTACKS[prng.below(ATTACKS.len() as u64) as usize]).collect();
@@ -102,20 +102,20 @@ impl Adversary for Asynchronous {
     fn corrupted(&self) -> NodeSet {
         self.attackers.corrupted()
     }
-    fn instead(&mut self, _: Instant, word: Word, out: &mut Vec<Word>) {
-        let packet = Packet::decode(word.from, word.to, &word.message);
+    fn instead(&mut self, _: Instant, send: Outbound, out: &mut Vec<Outbound>) {
+        let packet = Packet::decode(send.from, send.to, &send.message);
         if !packet.is_some_and(|packet| self.scheduler.replaces(&packet)) {
-            self.attackers.instead(word, out);
+            self.attackers.instead(send, out);
         }
     }
-    fn unasked(&mut self, _: Instant, out: &mut Vec<Word>) {
+    fn unasked(&mut self, _: Instant, out: &mut Vec<Outbound>) {
         out.extend(self.scripted.drain(..).map(|packet| packet.encode()));
     }
-    fn fate(&mut self, _: Instant, from: NodeId, to: NodeId, message: &Message) -> Fate {
+    fn fate(&mut self, _: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate {
         if let Some(packet) = Packet::decode(from, to, message) {
             self.scheduler.observe(&packet, &mut self.scripted);
         }
-        Fate::Pass
+        MessageFate::Pass
     }
     fn keeps(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> bool {
         let is_kept = |packet: &Packet| self.kept.len() < KEPT_MAX && self.scheduler.blocks(packet);
@@ -123,7 +123,7 @@ impl Adversary for Asynchronous {
         self.kept.push_back((now.after(self.delay_max), packet));
         true
     }
-    fn release(&mut self, now: Instant, out: &mut Vec<Word>) -> Option<Instant> {
+    fn release(&mut self, now: Instant, out: &mut Vec<Outbound>) -> Option<Instant> {
         self.kept.retain(|(deadline, packet)| {
             let stays = now < *deadline && self.scheduler.blocks(packet);
             out.extend((!stays).then(|| packet.encode()));

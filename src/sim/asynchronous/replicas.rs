@@ -28,7 +28,7 @@ pub(crate) struct ReplicaChecks {
 
 impl ReplicaChecks {
     /// A burst of a correct replica has ended with `effects`.
-    pub fn burst(&mut self, node: NodeId, core: &HoneyBadger, effects: &Effects) {
+    pub fn check_turn(&mut self, node: NodeId, core: &HoneyBadger, effects: &Effects) {
         for (_, record) in &effects.records {
             if let Record::HoneyBadger { note, .. } = record {
                 self.logged(note);

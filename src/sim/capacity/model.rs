@@ -29,7 +29,7 @@ const KEPT_UP: f64 = 0.95;
 const SHARD_DOUBLING: f64 = 1.55;
 
 /// The generator answers so many pipelines in a turn, because its first requests are served while it writes the others.
-const GENERATOR_BURST: usize = 16;
+const GENERATOR_PIPELINES_PER_TURN: usize = 16;
 
 enum Event {
     /// An input reaches a shard, or the generator.
@@ -78,7 +78,7 @@ pub(super) struct Model<'a> {
     begins: Instant,
     prng: Prng,
     /// By time and order of scheduling, each with its thread.
-    agenda: SortedMap<(Instant, u64), (usize, Event)>,
+    event_queue: SortedMap<(Instant, u64), (usize, Event)>,
     scheduled: u64,
     /// Shard by shard. `threads` has the same order, and then the generator.
     nodes: Vec<Node<'a>>,
@@ -152,7 +152,7 @@ impl<'a> Model<'a> {
             now: Instant::ZERO,
             begins,
             prng: Prng::from_seed(1),
-            agenda: SortedMap::new(),
+            event_queue: SortedMap::new(),
             scheduled: 0,
             nodes: (0..count).map(node).collect(),
             generator: Generator::new(setup, begins),
@@ -217,7 +217,9 @@ impl<'a> Model<'a> {
     fn advance(&mut self, from: Instant, least: Duration, commands: u64) {
         let (earliest, latest) = (from.after(least), from.after(least + PHASE_MAX));
         while self.now < earliest || (self.generator.latencies.len() < commands && self.now < latest) {
-            let Some(((at, _), (thread, event))) = self.agenda.pop_first() else { return self.now = latest };
+            let Some(((at, _), (thread, event))) = self.event_queue.pop_first() else {
+                return self.now = latest;
+            };
             self.now = at;
             match event {
                 Event::Arrival(input) if self.has_helpers(thread) => self.receive(thread, input),
@@ -239,7 +241,7 @@ impl<'a> Model<'a> {
 
     fn schedule(&mut self, at: Instant, thread: usize, event: Event) {
         self.scheduled += 1;
-        self.agenda.insert((at, self.scheduled), (thread, event));
+        self.event_queue.insert((at, self.scheduled), (thread, event));
     }
 
     fn set_timer(&mut self, thread: usize, at: Option<Instant>) {
@@ -263,8 +265,11 @@ impl<'a> Model<'a> {
             let Some(thread) = self.machines[host].waiting.pop_front() else { return };
             self.machines[host].running += 1;
             let inbox = &mut self.threads[thread].inbox;
-            let count =
-                if thread == self.nodes.len() { inbox.len().min(GENERATOR_BURST) } else { inbox.len() };
+            let count = if thread == self.nodes.len() {
+                inbox.len().min(GENERATOR_PIPELINES_PER_TURN)
+            } else {
+                inbox.len()
+            };
             let inputs = inbox.drain(..count).collect();
             let (turn, us) =
                 if thread == self.nodes.len() { self.generate(inputs) } else { self.serve(thread, inputs) };

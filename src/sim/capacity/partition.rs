@@ -6,7 +6,7 @@ use super::roles::RoleWork;
 use crate::host::{Common, Effect, Host};
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, Instant, ReadMode, SortedMap, Stamp, Ticket, Tuning};
-use quorate_core::protocol::{Communication, Lead, pbft, raft};
+use quorate_core::protocol::{Communication, ProtocolExt, pbft, raft};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::hop::{Answer, Decided, Demand, Digested, LogFetch, Outgoing};
 use quorate_core::wire::{EntryKind, Message, Record, codec};
@@ -27,7 +27,7 @@ const FRAME_BYTES: usize = 128 << 10;
 /// The header of a log record.
 const RECORD_BYTES: usize = 64;
 /// Longer than a run, so that overload shows as latency.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What a turn has done. Each frame has the index of its receiver, its messages by partition, and its size.
 #[derive(Default)]
@@ -76,8 +76,8 @@ pub(super) fn settings(setup: &Setup, sync: Duration) -> Common {
         window_bytes_max: WINDOW_BYTES,
         ..usual
     };
-    let (mut route, reads) = group::waits(PATIENCE, PATIENCE);
-    route.retry_after = PATIENCE;
+    let (mut route, reads) = group::waits(TIMEOUT, TIMEOUT);
+    route.retry_after = TIMEOUT;
     let mut common = Common {
         raft,
         pbft: pbft::Options { collect_from: COLLECT_FROM, ..pbft::Options::default() },
@@ -122,12 +122,16 @@ impl<'a> Partition<'a> {
     }
 
     pub fn term(&self) -> u64 {
-        let led = self.host.shard.seat(GROUP_ONE).filter(|seat| !seat.engine.capabilities().is_leaderless());
-        led.map_or(0, |seat| seat.engine.standing().term)
+        let led = self
+            .host
+            .shard
+            .replica(GROUP_ONE)
+            .filter(|replica| !replica.engine.capabilities().is_leaderless());
+        led.map_or(0, |replica| replica.engine.standing().term)
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        let batch = self.batcher.due().filter(|_| self.host.shard.has_room(GROUP_ONE));
+        let batch = self.batcher.due().filter(|_| self.host.shard.has_space(GROUP_ONE));
         self.host.shard.deadline().into_iter().chain(batch).min()
     }
 
@@ -150,17 +154,17 @@ impl<'a> Partition<'a> {
     }
 
     fn submit(&mut self, now: Instant) {
-        if !self.gathered_reads.is_empty() && self.host.shard.has_room(GROUP_ONE) {
+        if !self.gathered_reads.is_empty() && self.host.shard.has_space(GROUP_ONE) {
             self.reads.1 += 1;
             self.reads.0.insert(self.reads.1, std::mem::take(&mut self.gathered_reads));
-            self.host.shard.demand(
+            self.host.shard.submit(
                 now,
                 GROUP_ONE,
                 Demand::read(self.reads.1, Bytes::new(), ReadMode::Linearizable),
             );
         }
         let (bytes_max, size) = (BATCH_BYTES_MAX.min(self.batcher.bytes_max()), self.setup.command_bytes());
-        while self.host.shard.has_room(GROUP_ONE) {
+        while self.host.shard.has_space(GROUP_ONE) {
             let Some(next) = self.waiting.front_mut() else {
                 return self.batcher.leave_due(now).into_iter().for_each(|batch| self.send(now, batch));
             };
@@ -185,7 +189,7 @@ impl<'a> Partition<'a> {
             *body = self.bodies.entry(body.len()).or_insert_with(|| body.clone()).clone();
             self.writes.insert(*sequence, (*left, std::mem::take(&mut self.gathered)));
         }
-        self.host.shard.demand(now, GROUP_ONE, batch);
+        self.host.shard.submit(now, GROUP_ONE, batch);
     }
 
     fn answered(&mut self, now: Instant, sequence: u64) -> Option<Vec<Pipeline>> {
@@ -208,7 +212,7 @@ impl<'a> Partition<'a> {
                 turn.frames.len() - 1
             });
             let (messages, bytes) = &mut turn.frames[open].1;
-            *bytes += codec::heads_bound(&message);
+            *bytes += codec::headers_bound(&message);
             codec::for_each_body(&message, |body| *bytes += body.len());
             messages.push((self.place, message));
         }

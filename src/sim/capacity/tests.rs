@@ -156,9 +156,9 @@ fn one_partition_gains_from_threads_until_its_busiest_is_full() {
 fn the_threads_of_a_role_share_its_work_times_its_factor() {
     let costly = |costs: &mut Work| costs.request = 100.0;
     let run = with_cores(8, costly, r#""take": 2"#);
-    let fronts = Vec::from_iter(run.threads.iter().filter(|it| it.roles.contains("take")));
-    let each = 200.0 / fronts.len() as f64;
-    assert!(fronts.iter().all(|it| (0.9..1.1).contains(&(it.cpu_us_per_op / each))), "{run:?}");
+    let front_ends = Vec::from_iter(run.threads.iter().filter(|it| it.roles.contains("take")));
+    let each = 200.0 / front_ends.len() as f64;
+    assert!(front_ends.iter().all(|it| (0.9..1.1).contains(&(it.cpu_us_per_op / each))), "{run:?}");
     let [plain, scaled] = ["", r#""take": 2"#].map(|roles| with_cores(1, costly, roles).per_second);
     assert_eq!(plain, scaled, "the total of one thread is fitted without the factors");
 }

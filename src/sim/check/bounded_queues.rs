@@ -12,22 +12,22 @@ use quorate_core::base::{NodeId, Slot};
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::Raft;
 use quorate_node::replica::gate::HELD_MAX;
-use quorate_node::replica::group::Seat;
+use quorate_node::replica::group::GroupReplica;
 
 const PROPERTY: &str = "bounded-queues";
 
 /// Looks at the queues that a node has whatever its protocol. A peer sends up to `window` messages that are not answered yet.
 #[cfg(test)]
 pub fn check(host: &Host, common: &Common, window: usize) {
-    check_seat(host.id(), host.shard.seat(GROUP_ONE).expect("the group is hosted"), common);
+    check_replica(host.id(), host.shard.replica(GROUP_ONE).expect("the group is hosted"), common);
     check_gate(host.id(), host.shard.held(), common.nodes * window);
 }
 
 /// Checks the requests that wait in one group.
-pub(super) fn check_seat(id: NodeId, seat: &Seat<Engine>, common: &Common) {
-    let (batches, reads) = seat.waiting();
+pub(super) fn check_replica(id: NodeId, replica: &GroupReplica<Engine>, common: &Common) {
+    let (batches, reads) = replica.waiting();
     hold!(PROPERTY, batches <= common.route.batches_max, "node {id}: {batches} batches are outstanding");
-    hold!(PROPERTY, reads <= common.reads.demands_max, "node {id}: {reads} reads wait");
+    hold!(PROPERTY, reads <= common.reads.pending_max, "node {id}: {reads} reads wait");
 }
 
 /// Checks a shard's gate, given how many unanswered messages the peers may send in all its groups together.
@@ -51,7 +51,7 @@ pub fn check_raft(host: &Replica, core: &Raft, common: &Common) {
     let above = |slot: Slot| (core.last().0 - slot.0) as usize;
     let unsettled = above(core.durable().min(core.applied())).max(options.cache_entries_max);
     let undurable = above(core.durable()).max(options.unapplied_entries_max);
-    let (cached, cached_max) = (core.tail().len(), unsettled.min(undurable));
+    let (cached, cached_max) = (core.log().len(), unsettled.min(undurable));
     hold!(PROPERTY, cached <= cached_max, "node {id}: {cached} entries in memory, at most {cached_max}");
     for inflight in core.inflight() {
         let most = options.window_appends_max;
@@ -79,7 +79,7 @@ mod tests {
         (0..4).for_each(|_| leader.append());
         leader.write();
         assert_eq!((leader.core.durable(), leader.core.applied()), (leader.core.last(), leader.core.last()));
-        assert_eq!(leader.core.tail().len(), 5);
+        assert_eq!(leader.core.log().len(), 5);
         let host = hosts(ProtocolName::Raft, 1).remove(0);
         let mut common = Common::new(1, ProtocolName::Raft);
         common.raft.cache_entries_max = 5;
@@ -93,7 +93,7 @@ mod tests {
         for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
             let mut host = hosts(protocol, 4).remove(0);
             let (body, left) = (Body::new(vec![1; 16].into()), Instant::ZERO);
-            host.shard.demand(left, GROUP_ONE, Demand::Write { sequence: 1, body, growth: 1, left });
+            host.shard.submit(left, GROUP_ONE, Demand::Write { sequence: 1, body, growth: 1, left });
             let mut common = Common::new(4, protocol);
             check(&host, &common, 1);
             common.route.batches_max = 0;

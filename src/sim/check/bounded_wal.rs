@@ -67,8 +67,9 @@ mod tests {
         host.disk.finish_all();
         assert!(!is_within(&host, 3, 6));
         violates("bounded-wal", || assert!(!is_within(&host, 3, 7)));
-        let floor = Record::Floor { group, slot: Slot(2), term: Term(1), stamp: Stamp::ZERO, reset: false };
-        host.disk.write(vec![(Ticket(6), floor)]);
+        let record =
+            Record::Compaction { group, slot: Slot(2), term: Term(1), stamp: Stamp::ZERO, reset: false };
+        host.disk.write(vec![(Ticket(6), record)]);
         host.disk.finish_all();
         assert!(is_within(&host, 3, 7));
         violates("bounded-wal", || dropped(host.id(), GroupId(2), true));

@@ -14,18 +14,14 @@ pub fn record(node: NodeId, group: GroupId, is_after_drop: bool) {
 }
 
 /// A burst has ended with these effects of a dropped group. In the burst of the drop, earlier inputs may have asked for disk work.
-pub fn burst(node: NodeId, group: GroupId, effects: &Effects, is_burst_of_drop: bool) {
+pub fn check_turn(node: NodeId, group: GroupId, effects: &Effects, is_turn_of_drop: bool) {
     let is_refusal =
         |message: &Message| matches!(message, Message::Forward(forward::Message::Refused { .. }));
     let sent = effects.outgoing.iter().find(|sent| !is_refusal(&sent.message));
     hold!(PROPERTY, sent.is_none(), "node {node} sends in the dropped group {group}: {sent:?}");
     hold!(PROPERTY, effects.decided.is_empty(), "node {node} commits in the dropped group {group}");
     let uses_disk = !effects.fetches.is_empty() || !effects.keeps.is_empty();
-    hold!(
-        PROPERTY,
-        is_burst_of_drop || !uses_disk,
-        "node {node} uses the disk for the dropped group {group}"
-    );
+    hold!(PROPERTY, is_turn_of_drop || !uses_disk, "node {node} uses the disk for the dropped group {group}");
 }
 
 #[cfg(test)]
@@ -45,9 +41,9 @@ mod tests {
         };
         let why = forward::Refusal::NotLeader;
         let refusal = forward::Message::Refused { boot: 1, lane: 0, sequence: 1, attempt: 1, why };
-        burst(node, group, &sends(refusal.into()), false);
+        check_turn(node, group, &sends(refusal.into()), false);
         let prepare = Message::Pbft(pbft::Message::Prepare { view: View(0), votes: Vec::new() });
-        violates("dropped-group-is-silent", || burst(node, group, &sends(prepare), true));
+        violates("dropped-group-is-silent", || check_turn(node, group, &sends(prepare), true));
         violates("dropped-group-is-silent", || record(node, group, true));
     }
 }

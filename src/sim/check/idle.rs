@@ -2,7 +2,7 @@
 
 use crate::violation::hold;
 use quorate_core::base::{GroupId, Instant, NodeId};
-use quorate_core::protocol::{Engine, Lead, Protocol};
+use quorate_core::protocol::{Engine, Protocol, ProtocolExt};
 use std::time::Duration;
 
 const PROPERTY: &str = "idle-group-is-silent";

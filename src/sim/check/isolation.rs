@@ -36,7 +36,7 @@ pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     let is_own = match record {
         Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => protocol == ProtocolName::Raft,
         Record::Pbft { .. } => protocol == ProtocolName::Pbft,
-        Record::Floor { .. } | Record::Catalog { .. } | Record::Drop { .. } => true,
+        Record::Compaction { .. } | Record::Catalog { .. } | Record::Drop { .. } => true,
         Record::Paxos { .. } => protocol.is_paxos(),
         Record::HoneyBadger { .. } => protocol == ProtocolName::Honeybadger,
     };

@@ -36,14 +36,14 @@ impl LeaderAppendOnly {
             );
         }
         if core.is_leader() {
-            self.led.insert(host.id(), (host.boot, core.term(), core.last()));
+            self.led.insert(host.id(), (host.incarnation, core.term(), core.last()));
         }
     }
 
     /// The newest slot of a node that leads the same term as before.
     fn last(&self, host: &Replica, core: &Raft) -> Option<Slot> {
-        let (boot, term, last) = *self.led.get(&host.id())?;
-        (core.is_leader() && (boot, term) == (host.boot, core.term())).then_some(last)
+        let (incarnation, term, last) = *self.led.get(&host.id())?;
+        (core.is_leader() && (incarnation, term) == (host.incarnation, core.term())).then_some(last)
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
         seen.observe(&host, &leader.core);
         violates("leader-append-only", || seen.appended(&host, &leader.core, &entry(1, 2, b"y")));
         violates("leader-append-only", || seen.observe(&host, &before));
-        host.boot += 1;
+        host.incarnation += 1;
         seen.observe(&host, &before);
     }
 }

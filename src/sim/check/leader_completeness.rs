@@ -24,11 +24,11 @@ impl LeaderCompleteness {
 
     /// A leader has just been elected.
     pub fn elected(&self, raft: &Raft) {
-        let floor = raft.tail().floor().slot.0 as usize;
-        for (index, (of, during)) in self.committed.iter().enumerate().skip(floor) {
+        let compacted = raft.log().compacted().slot.0 as usize;
+        for (index, (of, during)) in self.committed.iter().enumerate().skip(compacted) {
             let slot = Slot(index as u64 + 1);
             if *during < raft.term() {
-                let (found, term) = (raft.tail().term_at(slot), raft.term());
+                let (found, term) = (raft.log().term_at(slot), raft.term());
                 hold!(
                     PROPERTY,
                     found == Some(*of),

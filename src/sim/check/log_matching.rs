@@ -20,9 +20,9 @@ impl LogMatching {
     pub fn observe(&mut self, raft: &Raft, entry: &Entry) {
         let content = digest(entry);
         // Within a burst it may have been cut again: then its predecessor is not to be seen any more.
-        let tail = raft.tail();
-        let is_there = tail.term_at(entry.slot) == Some(entry.term);
-        let before = tail.term_at(entry.slot.prev()).filter(|_| is_there);
+        let log = raft.log();
+        let is_there = log.term_at(entry.slot) == Some(entry.term);
+        let before = log.term_at(entry.slot.prev()).filter(|_| is_there);
         let known = self.entries.entry((entry.slot, entry.term)).or_insert((content, before));
         let Entry { slot, term, .. } = entry;
         hold!(PROPERTY, known.0 == content, "two entries at slot {slot} of term {term}");

@@ -42,13 +42,13 @@ use quorate_core::base::{NodeSet, Slot};
 use quorate_core::crypto::ClusterId;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::protocol::paxos::Replica as PaxosReplica;
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::hop::Decided;
-use quorate_core::wire::members::{Amendment, Membership};
+use quorate_core::wire::members::{Membership, ReconfigRequest};
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, Entry, Record};
 use quorate_node::replica::Effects;
-use quorate_node::replica::group::Seat;
+use quorate_node::replica::group::GroupReplica;
 
 /// All checkers of a run.
 pub struct Checks {
@@ -99,53 +99,58 @@ impl Checks {
         self.pbft.expect_proofs(corrupted);
     }
     /// Against whom a correct node has proof.
-    pub fn convicted(&self) -> NodeSet {
-        self.pbft.convicted()
+    pub fn proven_faulty(&self) -> NodeSet {
+        self.pbft.proven_faulty()
     }
 
     /// The operator's request for a Raft configuration. The leader may append its target too.
     pub(crate) fn reconfiguration(&mut self, next: Membership) -> Batch {
         let [target, next] =
-            [next.target(), next].map(|it| Amendment::immediate(ClusterId::default(), it).batch(1));
+            [next.target(), next].map(|it| ReconfigRequest::immediate(ClusterId::default(), it).batch(1));
         [&target, &next].into_iter().for_each(|batch| self.validity.asked(batch.origin, batch.body.digest()));
         next
     }
 
     /// A burst of node `at` has ended with `effects`, none of which has left yet.
-    pub fn burst(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
+    pub fn check_turn(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
         let host = &hosts[at];
         bounded_queues::check_gate(host.id(), host.shard.held(), self.common.nodes * self.common.window());
-        self.burst_of(hosts, at, host.shard.seat(host.group).expect("the group is hosted"), effects);
+        self.check_group_turn(
+            hosts,
+            at,
+            host.shard.replica(host.group).expect("the group is hosted"),
+            effects,
+        );
     }
 
-    /// Like `burst`, for one group of a shard. `hosts` are the group's members, and `effects` are its own.
-    pub(crate) fn burst_of(
+    /// Like `check_turn`, for one group of a shard. `hosts` are the group's members, and `effects` are its own.
+    pub(crate) fn check_group_turn(
         &mut self,
         hosts: &[impl AsRef<Replica>],
         at: usize,
-        seat: &Seat<Engine>,
+        replica: &GroupReplica<Engine>,
         effects: &Effects,
     ) {
         let host = hosts[at].as_ref();
-        seat.check();
-        self.monotonic_commit.observe(host, seat.engine.commit());
-        bounded_queues::check_seat(host.id(), seat, &self.common);
-        match &seat.engine {
+        replica.check();
+        self.monotonic_commit.observe(host, replica.engine.commit());
+        bounded_queues::check_replica(host.id(), replica, &self.common);
+        match &replica.engine {
             Engine::Raft(core) => {
                 bounded_queues::check_raft(host, core, &self.common);
-                self.raft.burst(host, core, effects, &mut self.coverage);
+                self.raft.check_turn(host, core, effects, &mut self.coverage);
             }
-            Engine::Pbft(core) => self.pbft.burst(hosts, host, core, effects, &mut self.coverage),
+            Engine::Pbft(core) => self.pbft.check_turn(hosts, host, core, effects, &mut self.coverage),
             Engine::Eventual(_) => unreachable!("only level 2 runs it"),
-            Engine::Paxos(core) => self.paxos_burst(host, core.replica(), effects),
-            Engine::MultiPaxos(core) => self.paxos_burst(host, core.replica(), effects),
+            Engine::Paxos(core) => self.check_paxos_turn(host, core.replica(), effects),
+            Engine::MultiPaxos(core) => self.check_paxos_turn(host, core.replica(), effects),
             Engine::Hierarchical(_) => unreachable!("`regions` has its own checkers"),
             Engine::HoneyBadger(core) => {
-                self.pbft.convictions(host.id(), seat.engine.convicted(), &mut self.coverage);
-                self.honeybadger.burst(host.id(), core, effects);
+                self.pbft.check_proofs(host.id(), replica.engine.proven_faulty(), &mut self.coverage);
+                self.honeybadger.check_turn(host.id(), core, effects);
             }
         }
-        self.commits(hosts, &seat.engine, effects);
+        self.commits(hosts, &replica.engine, effects);
         let history = self.state_machine_safety.reference();
         if let Some((_, now)) = history.members.now() {
             for (_, record) in &effects.records {
@@ -159,9 +164,9 @@ impl Checks {
         }
     }
 
-    fn paxos_burst(&mut self, host: &Replica, core: &PaxosReplica, effects: &Effects) {
+    fn check_paxos_turn(&mut self, host: &Replica, core: &PaxosReplica, effects: &Effects) {
         bounded_queues::check_acceptor(host.id(), core.acceptor().size().0, &self.common);
-        self.paxos.burst(host, core, effects, &mut self.coverage);
+        self.paxos.check_turn(host, core, effects, &mut self.coverage);
     }
 
     /// The newest entry of a Raft group's history must be on a quorum of disks.

@@ -10,10 +10,10 @@ const PROPERTY: &str = "monotonic";
 
 #[derive(Default)]
 struct Seen {
-    boot: u64,
+    incarnation: u64,
     term: Term,
     leads: bool,
-    floor: Slot,
+    compacted: Slot,
     /// The followers of a leader, with their generations: a new holder of a position starts with an empty log.
     matched: Vec<((NodeId, u32), Slot)>,
 }
@@ -28,13 +28,13 @@ impl Monotonic {
     /// Compares a node with how it was seen last in the same life.
     pub fn observe(&mut self, host: &Replica, core: &Raft) {
         let (id, seen) = (host.id(), self.seen.entry(host.id()).or_default());
-        let (term, floor) = (core.term(), core.tail().floor().slot);
-        let is_same_life = seen.boot == host.boot;
-        if is_same_life {
+        let (term, compacted) = (core.term(), core.log().compacted().slot);
+        let is_same_incarnation = seen.incarnation == host.incarnation;
+        if is_same_incarnation {
             hold!(PROPERTY, seen.term <= term, "node {id} goes from term {} to {term}", seen.term);
-            hold!(PROPERTY, seen.floor <= floor, "node {id}: the log's floor falls to {floor}");
+            hold!(PROPERTY, seen.compacted <= compacted, "node {id}: the log's floor falls to {compacted}");
         }
-        let goes_on = is_same_life && seen.leads && core.is_leader() && seen.term == term;
+        let goes_on = is_same_incarnation && seen.leads && core.is_leader() && seen.term == term;
         if !goes_on {
             seen.matched.clear();
         }
@@ -47,6 +47,7 @@ impl Monotonic {
         }
         seen.matched.clear();
         seen.matched.extend(holdings());
-        (seen.boot, seen.term, seen.leads, seen.floor) = (host.boot, term, core.is_leader(), floor);
+        (seen.incarnation, seen.term, seen.leads, seen.compacted) =
+            (host.incarnation, term, core.is_leader(), compacted);
     }
 }

@@ -17,7 +17,7 @@ impl MonotonicCommit {
     pub(super) fn observe(&mut self, host: &Replica, commit: Slot) {
         let (id, applied) = (host.id(), host.machine.applied);
         let seen = self.seen.entry(id).or_default();
-        if seen.0 == host.boot {
+        if seen.0 == host.incarnation {
             hold!(
                 PROPERTY,
                 seen.1 <= commit,
@@ -26,6 +26,6 @@ impl MonotonicCommit {
             );
             hold!(PROPERTY, seen.2 <= applied, "node {id}: applied falls from {} to {applied}", seen.2);
         }
-        *seen = (host.boot, commit, applied);
+        *seen = (host.incarnation, commit, applied);
     }
 }

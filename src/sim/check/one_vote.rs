@@ -20,7 +20,7 @@ pub struct OneVote {
 impl OneVote {
     /// What a node holds its vote to be now. Within a life it does not change but to a newer term.
     pub fn holds(&mut self, host: &Replica, core: &Raft) {
-        let now = (host.boot, core.term(), core.vote());
+        let now = (host.incarnation, core.term(), core.vote());
         let before = self.held.insert(host.id(), now).unwrap_or(now);
         let is_same_term = (before.0, before.1) == (now.0, now.1);
         hold!(

@@ -51,7 +51,7 @@ pub(super) struct PaxosChecks {
 
 impl PaxosChecks {
     /// A burst of a replica has ended.
-    pub fn burst(
+    pub fn check_turn(
         &mut self,
         host: &Replica,
         core: &paxos::Replica,

@@ -10,7 +10,9 @@ use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
 use quorate_core::protocol::pbft::{Options, Pbft};
-use quorate_core::wire::pbft::{Ballot, Certificate, Change, Collected, Message, Phase, Vote, Words, digest};
+use quorate_core::wire::pbft::{
+    Certificate, Change, Collected, MacVotes, Message, Phase, SignedProposals, Vote, digest,
+};
 use quorate_core::wire::{Entry, EntryKind, Message as Any};
 use quorate_node::replica::Effects;
 
@@ -35,15 +37,15 @@ pub struct PbftChecks {
     begun: SortedMap<View, Slot>,
     /// The newest stable checkpoint of each that was looked at.
     stable: SortedMap<NodeId, Slot>,
-    liars: NodeSet,
-    convicted: NodeSet,
+    byzantine: NodeSet,
+    proven_faulty: NodeSet,
     /// The last slot before each epoch, who is in it, and how many must agree.
     epochs: SortedMap<u64, (Slot, NodeSet, Quorum)>,
 }
 
 impl PbftChecks {
     /// A burst of a correct node has ended.
-    pub fn burst(
+    pub fn check_turn(
         &mut self,
         hosts: &[impl AsRef<Replica>],
         host: &Replica,
@@ -58,7 +60,7 @@ impl PbftChecks {
                 self.said(hosts, host, message);
             }
         }
-        self.convictions(host.id(), core.proofs().map(|(node, kind, _)| (node, kind)), coverage);
+        self.check_proofs(host.id(), core.proofs().map(|(node, kind, _)| (node, kind)), coverage);
         self.begins(core);
         self.is_stable(host, core);
         is_bounded(host.id(), core.held(), core.options().window as usize, core.quorum().n());
@@ -68,30 +70,30 @@ impl PbftChecks {
     }
 
     /// These nodes lie: proofs against them are to be expected, and their words count for nothing.
-    pub fn expect_proofs(&mut self, liars: NodeSet) {
-        self.liars = liars;
+    pub fn expect_proofs(&mut self, byzantine: NodeSet) {
+        self.byzantine = byzantine;
     }
     /// Against whom there is proof.
-    pub fn convicted(&self) -> NodeSet {
-        self.convicted
+    pub fn proven_faulty(&self) -> NodeSet {
+        self.proven_faulty
     }
 
     /// The correct replica `id`, of any Byzantine-tolerant protocol, has proof against these.
-    pub(super) fn convictions(
+    pub(super) fn check_proofs(
         &mut self,
         id: NodeId,
-        convicted: impl IntoIterator<Item = (NodeId, &'static str)>,
+        proven_faulty: impl IntoIterator<Item = (NodeId, &'static str)>,
         coverage: &mut Coverage,
     ) {
-        for (node, kind) in convicted {
-            coverage.saw_times(Reached::Convicted, self.convicts(id, node, kind).into());
+        for (node, kind) in proven_faulty {
+            coverage.saw_times(Reached::ProvenFault, self.check_proof(id, node, kind).into());
         }
     }
 
     /// `id` has proof against `node`. True if this is new.
-    fn convicts(&mut self, id: NodeId, node: NodeId, kind: &str) -> bool {
-        hold!(ACCOUNTABLE, self.liars.contains(node), "node {id} convicts {node} by {kind}");
-        self.convicted.insert(node)
+    fn check_proof(&mut self, id: NodeId, node: NodeId, kind: &str) -> bool {
+        hold!(ACCOUNTABLE, self.byzantine.contains(node), "node {id} convicts {node} by {kind}");
+        self.proven_faulty.insert(node)
     }
 
     fn said(&mut self, hosts: &[impl AsRef<Replica>], host: &Replica, message: &Message) {
@@ -108,19 +110,19 @@ impl PbftChecks {
             }
             Message::Prepare { view, votes } => self.votes(hosts, host, Phase::Prepare, *view, votes),
             Message::Commit { view, votes } => self.votes(hosts, host, Phase::Commit, *view, votes),
-            Message::Ballot(Ballot { phase, view, votes, .. }) => {
+            Message::MacVotes(MacVotes { phase, view, votes, .. }) => {
                 self.votes(hosts, host, *phase, *view, votes);
             }
             Message::Collected(Collected { phase, view, certificates }) => {
                 // Prepares that it passes on stand for its own.
-                let has_own_tag = |one: &Certificate| one.macs.iter().any(|(voter, _)| *voter == id);
-                let is_own = |one: &&Certificate| *phase == Phase::Prepare || has_own_tag(one);
+                let has_own_mac = |one: &Certificate| one.macs.iter().any(|(voter, _)| *voter == id);
+                let is_own = |one: &&Certificate| *phase == Phase::Prepare || has_own_mac(one);
                 let votes: Vec<Vote> = certificates.iter().filter(is_own).map(|one| one.vote).collect();
                 self.votes(hosts, host, *phase, *view, &votes);
             }
-            Message::Shown { words } => self.signed(host, words),
+            Message::Shown { proposals } => self.signed(host, proposals),
             Message::Checkpoint { vote, .. } => self.has_state(id, *vote),
-            Message::Succession(word) => self.has_state(id, word.vote),
+            Message::EpochVote(statement) => self.has_state(id, statement.vote),
             Message::ViewChange(change) if change.node == id && host.disk.view() < change.view => {
                 fail(DURABLE, format_args!("node {id} asks for view {} before it is written", change.view));
             }
@@ -129,13 +131,13 @@ impl PbftChecks {
     }
 
     /// What a primary signs after it has assigned it is what it has assigned. Others pass its words on, or ask for them.
-    fn signed(&mut self, host: &Replica, words: &Body) {
-        let words = Words::decode(words.bytes()).expect("a correct replica's");
-        let (_, members, _) = self.epochs[&words.view.epoch()];
-        if primary(host, members, words.view) == Some(host.id()) {
-            for vote in words.votes {
-                self.accepts(host, words.view, vote);
-                once(&mut self.assigned, (words.view, vote.slot), vote.digest, host.id());
+    fn signed(&mut self, host: &Replica, proposals: &Body) {
+        let proposals = SignedProposals::decode(proposals.bytes()).expect("a correct replica's");
+        let (_, members, _) = self.epochs[&proposals.view.epoch()];
+        if primary(host, members, proposals.view) == Some(host.id()) {
+            for vote in proposals.votes {
+                self.accepts(host, proposals.view, vote);
+                once(&mut self.assigned, (proposals.view, vote.slot), vote.digest, host.id());
             }
         }
     }
@@ -186,7 +188,7 @@ impl PbftChecks {
         let entered = |other: &Replica| leads(other) && 0 < view.number() && view <= other.disk.view();
         let accepts = |other: &&Replica| other.disk.said(view, vote, false) || entered(other);
         let accepted = self.correct(hosts).filter(accepts).count();
-        let (id, slot, enough) = (host.id(), vote.slot, quorum.exact() <= accepted + self.liars.len());
+        let (id, slot, enough) = (host.id(), vote.slot, quorum.exact() <= accepted + self.byzantine.len());
         hold!(CERTIFICATES, enough, "node {id} says that slot {slot} prepared, which {accepted} accepted");
     }
 
@@ -214,7 +216,7 @@ impl PbftChecks {
         let said = self.states.range(stable.slot..).map(|(_, (_, who))| who.len()).max().unwrap_or(0);
         let is_begun = self.begun.values().any(|slot| stable.slot <= *slot);
         let quorum = self.quorum_at(stable.slot);
-        let enough = is_begun || quorum.exact() <= said + self.liars.len();
+        let enough = is_begun || quorum.exact() <= said + self.byzantine.len();
         hold!(CERTIFICATES, enough, "slot {} is stable at node {id}, and {said} have said so", stable.slot);
     }
 
@@ -223,14 +225,14 @@ impl PbftChecks {
     pub fn is_held(&self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
         let quorum = self.quorum_at(entry.slot);
         let most = |prepared: bool| {
-            let mut voices: SortedMap<(View, Digest), usize> = SortedMap::new();
+            let mut votes: SortedMap<(View, Digest), usize> = SortedMap::new();
             let of = |host: &Replica| host.disk.voted(entry.slot, prepared).collect::<Vec<_>>();
-            self.correct(hosts).flat_map(of).for_each(|value| *voices.entry(value).or_default() += 1);
-            voices.values().max().copied().unwrap_or(0)
+            self.correct(hosts).flat_map(of).for_each(|value| *votes.entry(value).or_default() += 1);
+            votes.values().max().copied().unwrap_or(0)
         };
         let (accepted, prepared) = (most(false), most(true));
-        let enough =
-            quorum.exact() <= prepared + self.liars.len() || quorum.n() <= accepted + self.liars.len();
+        let enough = quorum.exact() <= prepared + self.byzantine.len()
+            || quorum.n() <= accepted + self.byzantine.len();
         hold!(
             CERTIFICATES,
             enough,
@@ -251,8 +253,8 @@ impl PbftChecks {
     }
 
     fn correct<'a>(&self, hosts: &'a [impl AsRef<Replica>]) -> impl Iterator<Item = &'a Replica> {
-        let liars = self.liars;
-        hosts.iter().map(AsRef::as_ref).filter(move |host| !liars.contains(host.id()))
+        let byzantine = self.byzantine;
+        hosts.iter().map(AsRef::as_ref).filter(move |host| !byzantine.contains(host.id()))
     }
 }
 
@@ -287,12 +289,12 @@ fn durable(host: &Replica, view: View, vote: Vote, prepared: bool) {
 }
 
 /// Slots and batches in memory: a few windows of the one, a limit a node of the other.
-fn is_bounded(id: NodeId, (places, heard): (usize, usize), window: usize, nodes: usize) {
+fn is_bounded(id: NodeId, (places, pending): (usize, usize), window: usize, nodes: usize) {
     let places_max = PLACES_OF_WINDOW * window;
     hold!(BOUNDED, places <= places_max, "node {id} holds {places} slots of windows of {window}");
     // Those of its members, and of the operator.
-    let heard_max = HEARD_OF_NODE * (nodes + 1);
-    hold!(BOUNDED, heard <= heard_max, "node {id} waits for {heard} batches");
+    let pending_max = PENDING_PER_NODE * (nodes + 1);
+    hold!(BOUNDED, pending <= pending_max, "node {id} waits for {pending} batches");
 }
 
 /// Bytes of values in memory. What a view begins with is not counted: its primary needs all of it, however much that is.
@@ -308,7 +310,7 @@ fn is_short(id: NodeId, (past, open, longest): (usize, usize, usize), options: &
 /// So many windows of slots may be in memory: those executed and not stable, those under agreement, those that others call decided.
 const PLACES_OF_WINDOW: usize = 4;
 /// So many batches of one node may be waited for.
-const HEARD_OF_NODE: usize = 512;
+const PENDING_PER_NODE: usize = 512;
 
 #[cfg(test)]
 mod tests {
@@ -406,18 +408,18 @@ mod tests {
     fn proof_against_a_correct_replica_is_told() {
         let mut checks = PbftChecks::default();
         checks.expect_proofs(NodeSet::from_iter([NodeId(4)]));
-        assert!(checks.convicts(NodeId(1), NodeId(4), "equivocation"));
-        assert!(!checks.convicts(NodeId(2), NodeId(4), "equivocation"));
+        assert!(checks.check_proof(NodeId(1), NodeId(4), "equivocation"));
+        assert!(!checks.check_proof(NodeId(2), NodeId(4), "equivocation"));
         violates("pbft-no-correct-replica-is-convicted", || {
-            checks.convicts(NodeId(1), NodeId(2), "equivocation");
+            checks.check_proof(NodeId(1), NodeId(2), "equivocation");
         });
     }
 
     #[test]
     fn a_replica_that_keeps_more_than_its_limits_is_told() {
-        is_bounded(NodeId(1), (PLACES_OF_WINDOW * 8, HEARD_OF_NODE * 5), 8, 4);
+        is_bounded(NodeId(1), (PLACES_OF_WINDOW * 8, PENDING_PER_NODE * 5), 8, 4);
         violates("pbft-bounded-memory", || is_bounded(NodeId(1), (PLACES_OF_WINDOW * 8 + 1, 0), 8, 4));
-        violates("pbft-bounded-memory", || is_bounded(NodeId(1), (0, HEARD_OF_NODE * 5 + 1), 8, 4));
+        violates("pbft-bounded-memory", || is_bounded(NodeId(1), (0, PENDING_PER_NODE * 5 + 1), 8, 4));
         let (cache_bytes_max, open_bytes_max, message_bytes_max) = (100, 50, 10);
         let options = Options { cache_bytes_max, open_bytes_max, message_bytes_max, ..Options::default() };
         let open_max = 2 * 50 + 2 * 10 + (1 + VALUES_MAX) * 3;

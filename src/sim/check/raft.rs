@@ -27,7 +27,7 @@ pub struct RaftChecks {
 
 impl RaftChecks {
     /// A burst of a node has ended.
-    pub fn burst(&mut self, host: &Replica, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
+    pub fn check_turn(&mut self, host: &Replica, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
         self.monotonic.observe(host, core);
         self.one_vote.entry(host.generation).or_default().holds(host, core);
         if core.is_leader() && self.election_safety.leads(core.term(), host.id()) {
@@ -72,10 +72,10 @@ impl RaftChecks {
     /// An entry at or below the newest slot that the node had in this life cuts what stood there.
     fn cuts(&mut self, host: &Replica, entry: &Entry, coverage: &mut Coverage) {
         let newest = self.newest.entry(host.id()).or_default();
-        if newest.0 == host.boot && entry.slot <= newest.1 {
+        if newest.0 == host.incarnation && entry.slot <= newest.1 {
             coverage.saw(Reached::Cut);
         }
-        *newest = (host.boot, entry.slot);
+        *newest = (host.incarnation, entry.slot);
     }
 
     /// A node says that `entry` is committed, for the first time anywhere.

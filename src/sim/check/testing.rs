@@ -17,7 +17,16 @@ pub fn hosts(protocol: ProtocolName, nodes: usize) -> Vec<Host> {
 pub fn entry(term: u64, slot: u64, text: &'static [u8]) -> Entry {
     let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
     let (term, slot, body) = (Term(term), Slot(slot), Body::new(Bytes::from_static(text)));
-    Entry { term, slot, kind: EntryKind::Batch, origin, sequence: 1, floor: 1, body, ..Entry::default() }
+    Entry {
+        term,
+        slot,
+        kind: EntryKind::Batch,
+        origin,
+        sequence: 1,
+        min_pending: 1,
+        body,
+        ..Entry::default()
+    }
 }
 
 /// A replica of a group of one after these records.

@@ -38,7 +38,7 @@ struct Path {
 #[derive(Default)]
 struct Episode {
     until: u64,
-    level: f32,
+    intensity: f32,
 }
 
 pub(super) struct Conditions {
@@ -120,11 +120,11 @@ impl Conditions {
     pub fn advance(&mut self, now: u64) -> Vec<(usize, usize)> {
         if self.once_in(60.0) {
             let until = now + us(self.random.between(1000.0, 10_000.0));
-            self.burst = Episode { until, level: self.random.between(3.0, 10.0) };
+            self.burst = Episode { until, intensity: self.random.between(3.0, 10.0) };
         }
         if self.is_one_machine && self.once_in(600.0) {
             let until = now + us(self.random.between(5000.0, 20_000.0));
-            self.overload = Episode { until, level: self.random.between(5.0, 25.0) };
+            self.overload = Episode { until, intensity: self.random.between(5.0, 25.0) };
         }
         if self.injection.is_none() && self.once_in(600.0) {
             self.idle_until = now + us(self.random.between(5000.0, 60_000.0));
@@ -175,7 +175,7 @@ impl Conditions {
         now < self.idle_until
     }
     pub fn load(&self, now: u64) -> f32 {
-        if now < self.burst.until { self.burst.level } else { 1.0 }
+        if now < self.burst.until { self.burst.intensity } else { 1.0 }
     }
 
     /// When the node runs again; `now` if it is running, and `None` if it never will.
@@ -213,7 +213,7 @@ impl Conditions {
     /// How long something waits for a node's event loop.
     pub fn turn_us(&mut self, now: u64, node: usize) -> u64 {
         let starved = self.at(now, Fault::SlowNode, node).map_or(0.0, |slow| slow.within(50.0, 200.0));
-        let overload = if now < self.overload.until { self.overload.level } else { 0.0 };
+        let overload = if now < self.overload.until { self.overload.intensity } else { 0.0 };
         us(self.random.exponential(self.hosts[node].turn_ms * self.load(now) + overload + starved))
     }
 

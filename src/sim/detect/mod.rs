@@ -136,7 +136,7 @@ impl Plan {
             let cluster = Cluster::draw(self.seed_of(fault as u64, run), run + fault as u64, Some(fault));
             let injection = cluster.injection().expect("the run has a fault");
             for (outcomes, alarms) in outcomes.iter_mut().zip(cluster.run(injection.end_us())) {
-                outcomes.push(judge(&injection, &alarms));
+                outcomes.push(outcome_of(&injection, &alarms));
             }
         }
         outcomes.map(|outcomes| {
@@ -178,7 +178,7 @@ struct Outcome {
     false_alarms: u64,
 }
 
-fn judge(injection: &Injection, alarms: &[Alarm]) -> Outcome {
+fn outcome_of(injection: &Injection, alarms: &[Alarm]) -> Outcome {
     let (node, other) = (injection.node as u8, injection.other as u8);
     let culprit = match injection.fault.target() {
         Target::Node => Subject::Node(node),
@@ -225,12 +225,12 @@ mod tests {
         let alarm = |subject, at_us| Alarm { subject, cause: Cause::SlowResponse, at_us };
         let wrong = [alarm(Subject::Node(node), start - 1), alarm(Subject::Link([node, 9]), start + 1)];
         assert_eq!(
-            judge(&injection, &wrong),
+            outcome_of(&injection, &wrong),
             Outcome { delay_us: None, has_correct_cause: false, false_alarms: 2 }
         );
         let right = [alarm(Subject::Node(node), start + 7)];
         assert_eq!(
-            judge(&injection, &right),
+            outcome_of(&injection, &right),
             Outcome { delay_us: Some(7), has_correct_cause: false, false_alarms: 0 }
         );
     }

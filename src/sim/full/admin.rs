@@ -38,7 +38,7 @@ struct Command {
 }
 
 /// What the network does to one connection.
-struct Fate {
+struct ConnectionFault {
     /// Of the request, and of the response.
     delays: [Duration; 2],
     is_request_lost: bool,
@@ -92,12 +92,16 @@ impl World {
     /// Sends the nodes' requests, and plans a turn for each process that another has woken.
     pub(super) fn schedule_processes(&mut self) {
         for node in 0..self.nodes.len() {
-            let dials = self.nodes[node].life.as_ref().map(|life| life.keeper.process.take_dials());
+            let dials =
+                self.nodes[node].instance.as_ref().map(|instance| instance.admin_thread.process.take_dials());
             dials.into_iter().flatten().for_each(|dial| self.dial_admin(Some(node), dial));
         }
         let soon = self.now + 1000;
         for node in 0..self.nodes.len() {
-            let is_woken = self.nodes[node].life.as_ref().is_some_and(|life| life.keeper.process.is_woken());
+            let is_woken = self.nodes[node]
+                .instance
+                .as_ref()
+                .is_some_and(|instance| instance.admin_thread.process.is_woken());
             if is_woken && self.outside[node].paused_until <= self.now {
                 self.wake(node, soon);
             }
@@ -112,7 +116,7 @@ impl World {
 
     fn dial_admin(&mut self, from: Option<usize>, Dial { address, request, connected }: Dial) {
         let listens = |node: &Node| {
-            node.life.as_ref().is_some_and(|life| life.directory.config().admin.listen == address)
+            node.instance.as_ref().is_some_and(|instance| instance.directory.config().admin.listen == address)
         };
         let listener = self.nodes.iter().position(listens);
         let host = listener.or_else(|| (0..self.nodes.len()).find(|node| admin_address(*node) == address));
@@ -131,9 +135,9 @@ impl World {
         let (fate, (to_client, response), (to_network, written)) =
             (self.draw_fate(), env::channel(WINDOW), env::channel(1));
         connected.give(Ok(response));
-        let life = self.nodes[node].life.as_ref().expect("it listens");
-        let endpoint = life.services.endpoint.clone();
-        life.keeper.process.spawn(async move {
+        let instance = self.nodes[node].instance.as_ref().expect("it listens");
+        let endpoint = instance.services.endpoint.clone();
+        instance.admin_thread.process.spawn(async move {
             env::sleep(fate.delays[0]).await;
             if fate.is_request_lost {
                 return env::sleep(fate.silence).await;
@@ -143,7 +147,7 @@ impl World {
         });
     }
 
-    fn draw_fate(&mut self) -> Fate {
+    fn draw_fate(&mut self) -> ConnectionFault {
         let (prng, swarm) = (&mut self.prng, &self.swarm);
         let delays = [(); 2].map(|()| {
             let most = if prng.chance(swarm.late_per_mille, 1000) { 6_000_000 } else { swarm.delay_us };
@@ -151,11 +155,11 @@ impl World {
         });
         let [is_request_lost, is_cut] = [(); 2].map(|()| 0 < swarm.reset && prng.chance(1, LOST_ONE_IN));
         let delivered = if is_cut { prng.below(2) * prng.below(16) } else { u64::MAX };
-        Fate { delays, is_request_lost, delivered, silence: SILENCE * prng.below(2) as u32 }
+        ConnectionFault { delays, is_request_lost, delivered, silence: SILENCE * prng.below(2) as u32 }
     }
 }
 
-async fn relay(written: &Receiver<Vec<u8>>, to_client: &Sender<Vec<u8>>, fate: &Fate) {
+async fn relay(written: &Receiver<Vec<u8>>, to_client: &Sender<Vec<u8>>, fate: &ConnectionFault) {
     let mut count = 0;
     while let Some(bytes) = written.recv().await {
         if count == 0 {
@@ -176,10 +180,10 @@ mod tests {
     use super::super::Swarm;
     use super::super::node::admin_token;
     use super::*;
-    use quorate_runtime::http::client::{ClientError, PATIENCE};
+    use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 
     fn client(node: usize) -> env::Client {
-        env::Client::new(&admin_address(node), PATIENCE, Some(admin_token()))
+        env::Client::new(&admin_address(node), HTTP_TIMEOUT, Some(admin_token()))
     }
 
     fn command<T: 'static>(world: &mut World, main: impl Future<Output = T> + 'static) -> T {
@@ -205,7 +209,7 @@ mod tests {
         let key = command(&mut world, async {
             assert_eq!(client(1).status().await.unwrap().peers.iter().filter(|peer| peer.up).count(), 2);
             client(1).get("/readyz").await.unwrap();
-            let refused = env::Client::new(&admin_address(0), PATIENCE, None).post("/keys/next").await;
+            let refused = env::Client::new(&admin_address(0), HTTP_TIMEOUT, None).post("/keys/next").await;
             assert!(matches!(refused, Err(ClientError::Refused { status: 401, .. })), "{refused:?}");
             client(0).post("/keys/next").await.unwrap()
         });

@@ -105,7 +105,7 @@ impl World {
         let node = self.any_trusted();
         let Some(routes) = self.routes(node) else { return };
         let present = routes.router.class_of(class.prefix.as_bytes());
-        if self.is_liar(node) || !is_transactional(present) {
+        if self.is_byzantine(node) || !is_transactional(present) {
             return;
         }
         let open = |(group, at)| Account {

@@ -8,8 +8,8 @@
 //! - Every queue is bounded.
 //! - No correct node is accused, and against none is there proof (hazard A1).
 
-use super::node::{Life, Node};
-use super::seals::Seals;
+use super::era_stops::EraStops;
+use super::node::{Instance, Node};
 use crate::coverage::{Coverage, Reached};
 use crate::history::{History, Limits, Model, Verdict, check};
 use crate::violation::{fail, hold};
@@ -21,7 +21,7 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_node::events::Event;
 use quorate_node::groups::Group;
 use quorate_runtime::meter::Report;
-use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::snapshot::merge::uses_stubs;
 use quorate_store::snapshot::ranges::Indexing;
 
 /// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting, the
@@ -55,10 +55,10 @@ const BOUNDED: &[(&str, f64)] = &[
 
 /// The checkers of a whole-node run, with what they have observed so far.
 pub struct Checks {
-    liars: NodeSet,
+    byzantine: NodeSet,
     /// Who led in each term of each era.
     leaders: SortedMap<(GroupId, u32, u64), u64>,
-    pub(super) seals: Seals,
+    pub(super) era_stops: EraStops,
     /// The digest at each slot, and who made it first.
     digests: SortedMap<(GroupId, u64), (u64, usize)>,
     /// The newest slot of each group that any node has applied.
@@ -70,11 +70,11 @@ pub struct Checks {
 
 impl Checks {
     /// The checks skip the given Byzantine replicas.
-    pub fn new(liars: NodeSet) -> Checks {
+    pub fn new(byzantine: NodeSet) -> Checks {
         Checks {
-            liars,
+            byzantine,
             leaders: SortedMap::new(),
-            seals: Seals::new(liars.len()),
+            era_stops: EraStops::new(byzantine.len()),
 
             digests: SortedMap::new(),
             applied: SortedMap::new(),
@@ -89,27 +89,29 @@ impl Checks {
 
     /// Checks the properties after a turn of `node`.
     pub fn turn(&mut self, node: &mut Node, events: u64, coverage: &mut Coverage) {
-        let (index, is_liar) = (node.index, self.liars.contains(node.id()));
-        let life = node.life.as_mut().expect("it has just had a turn");
-        let (published, proven) =
-            (std::mem::take(&mut life.keeper.published), std::mem::take(&mut life.keeper.proven));
-        if is_liar {
+        let (index, is_byzantine) = (node.index, self.byzantine.contains(node.id()));
+        let instance = node.instance.as_mut().expect("it has just had a turn");
+        let (published, proven) = (
+            std::mem::take(&mut instance.admin_thread.published),
+            std::mem::take(&mut instance.admin_thread.proven),
+        );
+        if is_byzantine {
             return;
         }
         for accused in proven {
-            self.convicts(index, accused);
-            coverage.saw(Reached::Convicted);
+            self.check_proof(index, accused);
+            coverage.saw(Reached::ProvenFault);
         }
-        let groups = life.directory.latest();
+        let groups = instance.directory.latest();
         groups
             .all
             .values()
             .filter(|group| group.is_member && is_ordered(group))
             .for_each(|group| self.replica(group, index));
-        let operations = life.driver.outstanding();
+        let operations = instance.driver.outstanding();
         hold!(
             BOUNDED_MEMORY,
-            operations <= OPERATIONS_MAX * life.peers.len(),
+            operations <= OPERATIONS_MAX * instance.peers.len(),
             "{operations} operations on files"
         );
         for (id, bytes) in published {
@@ -119,8 +121,8 @@ impl Checks {
         }
         if self.looked + LOOK_EVERY <= events {
             self.looked = events;
-            let (liars, lenient) = (self.liars, self.lenient);
-            life.report(&mut Look { index, liars, lenient, coverage });
+            let (byzantine, lenient) = (self.byzantine, self.lenient);
+            instance.report(&mut Look { index, byzantine, lenient, coverage });
         }
     }
 
@@ -129,7 +131,7 @@ impl Checks {
         match event {
             Event::OfGroup { event, .. } => self.event(node, event),
             Event::StateDiverged { .. } | Event::StateDisputed { .. } => {
-                let is_excused = self.lenient || self.liars.contains(NodeId(node as u8 + 1));
+                let is_excused = self.lenient || self.byzantine.contains(NodeId(node as u8 + 1));
                 hold!(COMPARISON, is_excused, "node {} logs {event:?}", node + 1);
             }
             _ => {}
@@ -137,7 +139,7 @@ impl Checks {
     }
 
     fn replica(&mut self, group: &Group, node: usize) {
-        let Group { id, told, store, handover, .. } = group;
+        let Group { id, status, store, handover, .. } = group;
         let era = handover.core_era();
         let running = group
             .previous
@@ -145,12 +147,12 @@ impl Checks {
             .map(|previous| &previous.class)
             .chain([&group.class])
             .find(|class| class.era.number == era);
-        if told.leader.get() != 0
+        if status.leader.get() != 0
             && running.is_some_and(|class| !class.protocol.capabilities().is_byzantine())
         {
-            self.leads((*id, era), told.term.get(), told.leader.get());
+            self.leads((*id, era), status.term.get(), status.leader.get());
         }
-        self.seals.check(group, node, self.lenient);
+        self.era_stops.check(group, node, self.lenient);
         let applied = self.applied.entry(*id).or_default();
         *applied = store.applied.get().max(*applied);
         if store.digest_slot.get() != 0 {
@@ -165,8 +167,8 @@ impl Checks {
     }
 
     /// A correct node has proof against another.
-    fn convicts(&self, index: usize, accused: NodeId) {
-        let is_right = self.liars.contains(accused) || self.lenient;
+    fn check_proof(&self, index: usize, accused: NodeId) {
+        let is_right = self.byzantine.contains(accused) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} has proof against node {accused}", index + 1);
     }
     fn digest(&mut self, group: GroupId, slot: u64, digest: u64, node: usize) {
@@ -180,10 +182,11 @@ impl Checks {
         );
     }
     fn snapshot(&mut self, group: &Group, id: SnapshotId, bytes: &[u8], node: usize) {
-        if is_checkpoint(bytes) {
+        if uses_stubs(bytes) {
             let mut indexing = Indexing::begin();
             let index = indexing.feed(bytes).and_then(|()| indexing.finish());
-            let digest = index.expect("a checkpoint that a node made or checked is whole").outline().digest();
+            let digest =
+                index.expect("a checkpoint that a node made or checked is whole").manifest().digest();
             let digest = u64::from_be_bytes(digest.0[..8].try_into().expect("eight bytes"));
             return self.digest(id.group, id.slot.0, digest, node);
         }
@@ -207,15 +210,16 @@ impl Checks {
             let (applied, slot) = (group.store.applied.get(), group.store.digest_slot.get());
             applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
         };
-        let are_current = |node: usize, life: &Life| {
-            life.directory.latest().all.values().all(|group| {
+        let are_current = |node: usize, instance: &Instance| {
+            instance.directory.latest().all.values().all(|group| {
                 !(group.id == GROUP_ONE || group.is_settled_member())
                     || !is_ordered(group)
                     || is_current(group)
                     || is_cut_off(node, group.id)
             })
         };
-        live.iter().all(|node| nodes[*node].life.as_ref().is_some_and(|life| are_current(*node, life)))
+        live.iter()
+            .all(|node| nodes[*node].instance.as_ref().is_some_and(|instance| are_current(*node, instance)))
     }
 
     /// Holds what clients were told against the specification. Gives back how many keys are undecided.
@@ -249,13 +253,13 @@ impl Limits for Steps {
 }
 
 /// Counts what liars say, and what is checked before replicas see it.
-pub struct Lies<'a>(pub &'a mut Coverage);
+pub struct FaultyActions<'a>(pub &'a mut Coverage);
 
-impl Report for Lies<'_> {
+impl Report for FaultyActions<'_> {
     fn counter(&mut self, name: &'static str, _: &'static str, _: &[(&'static str, &str)], count: u64) {
         match name {
-            "quorate_lies_total" => self.0.saw_times(Reached::Lied, count),
-            "quorate_signatures_checked_ahead_total" => self.0.saw_times(Reached::Judged, count),
+            "quorate_lies_total" => self.0.saw_times(Reached::FaultyAction, count),
+            "quorate_signatures_checked_ahead_total" => self.0.saw_times(Reached::VerifiedAhead, count),
             _ => (),
         }
     }
@@ -267,7 +271,7 @@ impl Report for Lies<'_> {
 struct Look<'a> {
     index: usize,
     lenient: bool,
-    liars: NodeSet,
+    byzantine: NodeSet,
     coverage: &'a mut Coverage,
 }
 
@@ -276,9 +280,9 @@ impl Report for Look<'_> {
         if name != "quorate_faults_total" {
             return;
         }
-        let is_liar = |text: &str| text.parse().is_ok_and(|id| self.liars.contains(NodeId(id)));
+        let is_byzantine = |text: &str| text.parse().is_ok_and(|id| self.byzantine.contains(NodeId(id)));
         let accused = labels.iter().find(|(label, _)| *label == "peer").map(|(_, peer)| *peer);
-        let is_right = accused.is_some_and(is_liar) || self.lenient;
+        let is_right = accused.is_some_and(is_byzantine) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} accuses {labels:?}", self.index + 1);
         self.coverage.saw(Reached::Accused);
     }
@@ -294,13 +298,13 @@ mod tests {
     use super::*;
     use crate::violation::violates;
 
-    fn liars() -> NodeSet {
+    fn byzantine() -> NodeSet {
         [NodeId(4)].into_iter().collect()
     }
 
     #[test]
     fn a_second_leader_of_a_term_is_told_but_where_a_device_has_lied() {
-        let mut checks = Checks::new(liars());
+        let mut checks = Checks::new(byzantine());
         [(1, 1), (1, 1), (2, 3)]
             .into_iter()
             .for_each(|(term, leader)| checks.leads((GROUP_ONE, 0), term, leader));
@@ -311,7 +315,7 @@ mod tests {
 
     #[test]
     fn two_digests_at_a_slot_are_told() {
-        let mut checks = Checks::new(liars());
+        let mut checks = Checks::new(byzantine());
         checks.digest(GROUP_ONE, 1, 5, 0);
         checks.digest(GROUP_ONE, 1, 5, 1);
         checks.digest(GROUP_ONE, 2, 6, 1);
@@ -321,14 +325,14 @@ mod tests {
     #[test]
     fn a_reported_divergence_is_a_violation() {
         let event = Event::OfGroup { group: 2, event: Box::new(Event::StateDiverged { slot: 1 }) };
-        Checks::new(liars()).event(3, &event);
-        violates("equal replicas agree", || Checks::new(liars()).event(0, &event));
+        Checks::new(byzantine()).event(3, &event);
+        violates("equal replicas agree", || Checks::new(byzantine()).event(0, &event));
     }
 
     #[test]
     fn a_figure_beyond_its_limit_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
+        let mut look = Look { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
         look.gauge("quorate_client_connections", "", &[], 64.0);
         look.gauge("quorate_store_keys", "", &[], 1e9);
         violates("bounded memory", || look.gauge("quorate_client_connections", "", &[], 65.0));
@@ -337,12 +341,12 @@ mod tests {
     #[test]
     fn a_correct_node_that_is_accused_is_told() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, liars: liars(), coverage: &mut coverage };
+        let mut look = Look { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
         let mut accuse = |peer| look.counter("quorate_faults_total", "", &[("peer", peer)], 1);
         accuse("4");
         violates("no correct node is accused", || accuse("2"));
-        let checks = Checks::new(liars());
-        checks.convicts(1, NodeId(4));
-        violates("no correct node is accused", || checks.convicts(1, NodeId(2)));
+        let checks = Checks::new(byzantine());
+        checks.check_proof(1, NodeId(4));
+        violates("no correct node is accused", || checks.check_proof(1, NodeId(2)));
     }
 }

@@ -93,7 +93,7 @@ struct Asked {
 
 /// What became of a text that was appended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
+enum AppendResult {
     Acknowledged,
     Refused,
     Unknown,
@@ -156,7 +156,7 @@ pub struct Account {
     /// Bytes by which some values are longer than need be.
     ballast: u64,
     /// By key, what was appended to it.
-    appended: SortedMap<String, Vec<(String, Fate)>>,
+    appended: SortedMap<String, Vec<(String, AppendResult)>>,
     /// All keys that were ever used.
     used: Vec<String>,
     /// Keys to be read at the end.
@@ -290,32 +290,32 @@ impl Account {
         }
         self.value += 1;
         let value = self.value;
-        let (verb, words, argument) = if prng.chance(reads_of_ten, 10) {
+        let (verb, argv, argument) = if prng.chance(reads_of_ten, 10) {
             (Verb::Read, vec!["GET".to_string(), name.clone()], None)
         } else {
             match self.keys[slot].kind {
                 Kind::Register if prng.chance(1, 8) => (Verb::Delete, vec!["DEL".into(), name.clone()], None),
                 Kind::Register if 0 < self.ballast && prng.chance(1, 3) => {
                     let text = format!("{value}{}", "-".repeat(self.ballast as usize));
-                    let words = vec!["SET".into(), name.clone(), text.clone()];
-                    (Verb::Write, words, Some(Literal::Text(text.into())))
+                    let argv = vec!["SET".into(), name.clone(), text.clone()];
+                    (Verb::Write, argv, Some(Literal::Text(text.into())))
                 }
                 Kind::Register => {
-                    let words = vec!["SET".into(), name.clone(), value.to_string()];
-                    (Verb::Write, words, Some(Literal::Integer(value as i64)))
+                    let argv = vec!["SET".into(), name.clone(), value.to_string()];
+                    (Verb::Write, argv, Some(Literal::Integer(value as i64)))
                 }
                 Kind::Text => {
                     let text = format!("{value}.");
-                    let words = vec!["APPEND".into(), name.clone(), text.clone()];
-                    (Verb::Append, words, Some(Literal::Text(text.into())))
+                    let argv = vec!["APPEND".into(), name.clone(), text.clone()];
+                    (Verb::Append, argv, Some(Literal::Text(text.into())))
                 }
                 Kind::Counter => {
-                    let words = vec!["INCRBY".into(), name.clone(), value.to_string()];
-                    (Verb::Add, words, Some(Literal::Integer(value as i64)))
+                    let argv = vec!["INCRBY".into(), name.clone(), value.to_string()];
+                    (Verb::Add, argv, Some(Literal::Integer(value as i64)))
                 }
             }
         };
-        encode(&words, out);
+        encode(&argv, out);
         client.asked.push_back(Asked { key: name, slot, verb, argument, start: now });
     }
 
@@ -353,12 +353,12 @@ impl Account {
             }
             let asked = client.asked.pop_front();
             let asked = asked.unwrap_or_else(|| panic!("a reply without a command: {reply:?}"));
-            self.told(client.index, asked, reply, now);
+            self.on_reply(client.index, asked, reply, now);
         }
         self.acknowledged - before
     }
 
-    fn told(&mut self, client: usize, asked: Asked, reply: Reply, now: u64) {
+    fn on_reply(&mut self, client: usize, asked: Asked, reply: Reply, now: u64) {
         let verb = asked.verb;
         let (outcome, result) = match (verb, reply) {
             (_, Reply::Error(text)) if text.starts_with("INDETERMINATE") => (Outcome::Unknown, None),
@@ -403,18 +403,22 @@ impl Account {
             self.audit.push_back(key.clone());
         }
         let fate = match outcome {
-            Outcome::Ok => Fate::Acknowledged,
-            Outcome::Fail => Fate::Refused,
-            _ => Fate::Unknown,
+            Outcome::Ok => AppendResult::Acknowledged,
+            Outcome::Fail => AppendResult::Refused,
+            _ => AppendResult::Unknown,
         };
         let counter = match fate {
-            Fate::Acknowledged if is_read => &mut self.reads,
-            Fate::Acknowledged => &mut self.acknowledged,
-            Fate::Refused => &mut self.refused,
-            Fate::Unknown => &mut self.unknown,
+            AppendResult::Acknowledged if is_read => &mut self.reads,
+            AppendResult::Acknowledged => &mut self.acknowledged,
+            AppendResult::Refused => &mut self.refused,
+            AppendResult::Unknown => &mut self.unknown,
         };
         *counter += 1;
-        if fate == Fate::Unknown && !is_read && self.keys.get(slot).is_some() && self.name(slot) == key {
+        if fate == AppendResult::Unknown
+            && !is_read
+            && self.keys.get(slot).is_some()
+            && self.name(slot) == key
+        {
             self.keys[slot].unknown += 1;
             if KEY_UNKNOWN_MAX <= self.keys[slot].unknown {
                 self.renew(slot);
@@ -445,7 +449,7 @@ impl Account {
 }
 
 /// What was appended to each key.
-pub struct Appended(SortedMap<String, Vec<(String, Fate)>>);
+pub struct Appended(SortedMap<String, Vec<(String, AppendResult)>>);
 
 impl Appended {
     /// Exactly once: in the last value that was read of each key every acknowledged text stands once, every unknown one at most once,
@@ -470,7 +474,9 @@ impl Appended {
                 let before = left.len();
                 left.retain(|part| part != text);
                 match (fate, before - left.len()) {
-                    (Fate::Acknowledged, 1) | (Fate::Unknown, 0 | 1) | (Fate::Refused, 0) => (),
+                    (AppendResult::Acknowledged, 1)
+                    | (AppendResult::Unknown, 0 | 1)
+                    | (AppendResult::Refused, 0) => (),
                     (fate, times) => fail(
                         EXACTLY_ONCE,
                         format_args!("{text} stands {times} times in {key}, told was {fate:?}: {value}"),
@@ -482,10 +488,10 @@ impl Appended {
     }
 }
 
-fn encode(words: &[String], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+fn encode(argv: &[String], out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("*{}\r\n", argv.len()).as_bytes());
+    for arg in argv {
+        out.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
     }
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Call {
     mode: Option<ReadMode>,
     began: u64,
     /// The least value that it must see.
-    floor: Slot,
+    min_seen: Slot,
 }
 
 /// How one node has answered for one group.
@@ -71,12 +71,12 @@ impl Counters {
         });
         let counter = self.groups.entry(call.group).or_default();
         if call.mode.is_some_and(ReadMode::allows_stale) {
-            counter.staleness.read(call.floor, value);
+            counter.staleness.read(call.min_seen, value);
         }
         if call.mode.is_some() {
-            counter.order.read(call.floor, value);
+            counter.order.read(call.min_seen, value);
         } else {
-            counter.order.wrote(call.floor, value);
+            counter.order.wrote(call.min_seen, value);
             counter.write_times.push(Duration::from_nanos(now - call.began));
         }
         counter.staleness.show(Instant(now), value);
@@ -104,7 +104,7 @@ impl World {
         }
         let counter = self.counters.groups.entry(group).or_default();
         let owner = routes.router.group_of(counter.key.as_bytes());
-        let floor = match mode {
+        let min_seen = match mode {
             None | Some(ReadMode::Linearizable | ReadMode::Lease) => counter.order.invoked(),
             Some(ReadMode::Bounded(bound) | ReadMode::Degrade(bound)) => {
                 counter.staleness.invoked(Instant(self.now), bound)
@@ -112,9 +112,9 @@ impl World {
             Some(ReadMode::Local) => Slot::ZERO,
         };
         let command = format!("{} {}", if mode.is_some() { "GET" } else { "INCR" }, counter.key);
-        let call = Call { node, group, mode, began: self.now, floor };
+        let call = Call { node, group, mode, began: self.now, min_seen };
         // Nothing is promised to the clients of a Byzantine node.
-        let waiter = if self.is_liar(node) { Waiter::Nobody } else { Waiter::Counter(call) };
+        let waiter = if self.is_byzantine(node) { Waiter::Nobody } else { Waiter::Counter(call) };
         self.submit((node, owner), &[&command], mode, waiter);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Batch {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Harm {
+pub(super) enum DiskDamage {
     Flip,
     /// The device has lost the write.
     Zero,
@@ -42,8 +42,9 @@ pub(super) enum Harm {
     Unreadable,
 }
 
-impl Harm {
-    pub const ALL: [Harm; 4] = [Harm::Flip, Harm::Zero, Harm::Misdirect, Harm::Unreadable];
+impl DiskDamage {
+    pub const ALL: [DiskDamage; 4] =
+        [DiskDamage::Flip, DiskDamage::Zero, DiskDamage::Misdirect, DiskDamage::Unreadable];
 }
 
 fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
@@ -56,10 +57,10 @@ fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
         let (mut records, mut bodies, mut is_whole) =
             (Records::of(keys, header, bytes.get(range.clone())?), vec![], true);
         while let Some(Ok(found)) = records.read().inspect(|it| is_whole &= it.is_ok()) {
-            let (head, fits) = (found.head, found.head.fits(found.body));
-            let is_long = matches!(head.kind, RecordKind::Entry | RecordKind::Value)
-                && MIRRORED_BODY_BYTES_MAX < head.body as usize;
-            bodies.extend((is_long && fits).then_some((head.group, head.place, head.digest)));
+            let (record, fits) = (found.header, found.header.fits(found.body));
+            let is_long = matches!(record.kind, RecordKind::Entry | RecordKind::Value)
+                && MIRRORED_BODY_BYTES_MAX < record.body as usize;
+            bodies.extend((is_long && fits).then_some((record.group, record.place, record.digest)));
             is_whole &= fits;
         }
         Some(Batch {
@@ -95,7 +96,7 @@ impl World {
         let first = self.prng.below(self.nodes.len() as u64) as usize;
         let mut all = Vec::from_iter((0..self.nodes.len()).map(|node| self.batches(node)));
         for node in (first..all.len()).chain(0..first) {
-            let others = (0..all.len()).filter(|other| *other != node && !self.is_liar(*other));
+            let others = (0..all.len()).filter(|other| *other != node && !self.is_byzantine(*other));
             let held = others
                 .flat_map(|other| all[other].iter().flat_map(|it| &it.bodies).map(move |it| (other, it)));
             let copies: SortedSet<&Body> = held
@@ -111,7 +112,7 @@ impl World {
                 |batch: &Batch| batch.is_whole && !batch.is_open_end && batch.bodies.iter().all(may_lose);
             let fit = Vec::from_iter((0..all[node].len()).filter(|at| is_fit(&all[node][*at])));
             let Some(at) = fit.get(self.prng.below(fit.len().max(1) as u64) as usize) else { continue };
-            let (batch, harm) = (all[node].remove(*at), Harm::ALL[self.prng.below(4) as usize]);
+            let (batch, harm) = (all[node].remove(*at), DiskDamage::ALL[self.prng.below(4) as usize]);
             if self.is_mirrored(node, &batch) {
                 self.damage(node, &batch, harm);
             }
@@ -137,28 +138,28 @@ impl World {
     }
 
     fn is_mirrored(&self, node: usize, batch: &Batch) -> bool {
-        let (shelf, name) = (&self.nodes[node].shelf, batch.path.to_string_lossy());
+        let (data_disk, name) = (&self.nodes[node].data_disk, batch.path.to_string_lossy());
         let copy = PathBuf::from(name.replacen("wal", "headers", 1)).with_extension("headers");
-        shelf.readable_content(&copy).windows(BATCH_HEADER).any(|it| it == batch.header)
+        data_disk.readable_content(&copy).windows(BATCH_HEADER).any(|it| it == batch.header)
     }
 
-    pub(super) fn damage(&mut self, node: usize, batch: &Batch, harm: Harm) {
+    pub(super) fn damage(&mut self, node: usize, batch: &Batch, harm: DiskDamage) {
         let Batch { path, range, .. } = batch;
         let (seed, disk) = (self.prng.next_u64() as usize, self.nodes[node].disk());
         let (content, block) =
             (disk.readable_content(path), range.start + seed % range.len() / BLOCK * BLOCK);
         let mut bytes = content[block..][..BLOCK].to_vec();
         match harm {
-            Harm::Flip => {
+            DiskDamage::Flip => {
                 let used = 1 + bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
                 bytes[(seed >> 16) % used] ^= 1 << (seed >> 61);
             }
-            Harm::Zero | Harm::Unreadable => bytes.fill(0),
-            Harm::Misdirect => {
+            DiskDamage::Zero | DiskDamage::Unreadable => bytes.fill(0),
+            DiskDamage::Misdirect => {
                 bytes.copy_from_slice(&content[(seed >> 16) % block / BLOCK * BLOCK..][..BLOCK])
             }
         }
-        if disk.corrupt((path, block), &bytes, matches!(harm, Harm::Unreadable), RESTS_AFTER_MS / 10) {
+        if disk.corrupt((path, block), &bytes, matches!(harm, DiskDamage::Unreadable), RESTS_AFTER_MS / 10) {
             self.say_of(node, format_args!("{harm:?} at offset {block} of {}", path.display()));
         }
     }

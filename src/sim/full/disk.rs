@@ -54,7 +54,7 @@ struct File {
 
 /// What has gone wrong so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Harms {
+pub struct DiskFaultCounts {
     /// Writes that failed once.
     pub errors: u64,
     /// Writes that failed for lack of space.
@@ -72,13 +72,13 @@ pub struct Harms {
     /// Reads and writes of which the kernel did only a part at once.
     pub short: u64,
     /// Completed and synced writes that a loss of power undid: the device lied.
-    pub lies: u64,
+    pub lost_syncs: u64,
 }
 
-impl Harms {
+impl DiskFaultCounts {
     /// Whether something that was durable may not be there any more.
     pub fn has_lost(&self) -> bool {
-        0 < self.flipped + self.worn + self.misdirected + self.lies
+        0 < self.flipped + self.worn + self.misdirected + self.lost_syncs
     }
 }
 
@@ -98,11 +98,11 @@ pub struct Disk {
     /// When a write last did, in milliseconds of the world.
     pub strayed: Option<u64>,
     /// Syncs are acknowledged and not done.
-    pub lies: bool,
+    pub ignores_sync: bool,
     /// The world's time, for the age of blocks.
     pub now_ms: u64,
     /// Counts of the faults that have occurred so far.
-    pub harms: Harms,
+    pub harms: DiskFaultCounts,
 }
 
 impl Disk {
@@ -193,11 +193,11 @@ impl Disk {
         self.fallible(grows)?;
         let offset = self.landing(inode, offset, bytes.len());
         self.take(inode, offset, bytes);
-        if durable && !self.lies {
+        if durable && !self.ignores_sync {
             self.settle(inode, offset, bytes);
         } else {
             self.pending.push(Pending { inode, offset, bytes: bytes.to_vec() });
-            if self.lies && HELD_BACK_MAX < self.pending.len() {
+            if self.ignores_sync && HELD_BACK_MAX < self.pending.len() {
                 let oldest = self.pending.remove(0);
                 put(&mut self.files[oldest.inode.0].stable, oldest.offset, &oldest.bytes);
             }
@@ -289,7 +289,7 @@ impl Disk {
             offset: offset as usize,
             bytes: bytes.to_vec(),
         });
-        let lies = if self.lies { self.pending.len() as u64 } else { 0 };
+        let lost_syncs = if self.ignores_sync { self.pending.len() as u64 } else { 0 };
         let mut pending: Vec<Pending> = std::mem::take(&mut self.pending);
         pending.extend(under_way);
         // Of ten writes three are lost and three kept as a whole; two are torn anywhere, and of two the first sectors arrive.
@@ -304,7 +304,7 @@ impl Disk {
                 put(&mut self.files[write.inode.0].stable, write.offset + index * SECTOR, sector);
             }
         }
-        self.harms.lies += lies;
+        self.harms.lost_syncs += lost_syncs;
         self.lose_unsynced_names(prng);
         let files = &mut self.files;
         self.names.retain(|_, inode| files[inode.0].named);
@@ -455,7 +455,7 @@ mod tests {
     #[test]
     fn a_lying_device_forgets_what_it_acknowledged() {
         let (mut disk, inode) = disk();
-        disk.lies = true;
+        disk.ignores_sync = true;
         let mut prng = Prng::from_seed(0);
         let forgotten = |byte: &u8| {
             disk.write(inode, 0, &[*byte; SECTOR], true).unwrap();
@@ -464,7 +464,7 @@ mod tests {
         };
         let times = (1..=100).filter(forgotten).count();
         assert!((20..60).contains(&times), "{times} of 100 synced writes were forgotten");
-        assert!(0 < disk.harms.lies);
+        assert!(0 < disk.harms.lost_syncs);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! A node's driver in the simulated world: one a node, for all its agents.
 //!
-//! What an agent submits becomes a [`Wish`], which the world grants when it sees fit; what the world brings about becomes a completion,
+//! What an agent submits becomes a [`IoRequest`], which the world grants when it sees fit; what the world brings about becomes a completion,
 //! in any order. During a start, where code waits for its own operations, the driver carries them out by itself, and may die in the
 //! midst of them.
 
@@ -34,7 +34,7 @@ pub struct Connection {
 
 /// What a node wants from the world.
 #[derive(Debug)]
-pub enum Wish {
+pub enum IoRequest {
     /// Carry this operation out and say so (`SimDriver::finish`).
     File {
         /// The operation's id.
@@ -114,7 +114,7 @@ struct Listener {
 
 /// What the driver itself does wrong, and its limits.
 #[derive(Clone, Copy, Debug)]
-pub struct Manners {
+pub struct SimDriverOptions {
     /// The number of receive buffers.
     pub buffers: u16,
     /// Bytes of each.
@@ -151,8 +151,8 @@ pub struct SimDriver {
     /// What happened since the last turn.
     pub ready: Vec<Completion>,
     /// What is wanted since the last turn.
-    pub wishes: Vec<Wish>,
-    pub(super) manners: Manners,
+    pub io_requests: Vec<IoRequest>,
+    pub(super) driver_options: SimDriverOptions,
     prng: Prng,
     mode: Mode,
     files: Vec<Option<Inode>>,
@@ -178,7 +178,7 @@ impl SimDriver {
     /// A driver in the midst of a start. After `writes` more it dies, if there is such a number.
     pub fn starting(
         disk: Disk,
-        manners: Manners,
+        driver_options: SimDriverOptions,
         now: Instant,
         wall: Stamp,
         seed: u64,
@@ -189,8 +189,8 @@ impl SimDriver {
             wall,
             disk,
             ready: Vec::new(),
-            wishes: Vec::new(),
-            manners,
+            io_requests: Vec::new(),
+            driver_options,
             prng: Prng::from_seed(seed),
             mode: Mode::Starting(writes),
             files: Vec::new(),
@@ -203,8 +203,8 @@ impl SimDriver {
             sockets: SortedMap::new(),
             listeners: SortedMap::new(),
             last_fd: 0,
-            lent: vec![None; usize::from(manners.buffers)],
-            free: (0..manners.buffers).rev().collect(),
+            lent: vec![None; usize::from(driver_options.buffers)],
+            free: (0..driver_options.buffers).rev().collect(),
             spare: Vec::new(),
         }
     }
@@ -255,7 +255,7 @@ impl SimDriver {
             let writes = matches!(what, FileOperation::Write { .. });
             self.operations.insert(operation, what);
             if self.mode == Mode::Running {
-                self.wishes.push(Wish::File { operation, writes });
+                self.io_requests.push(IoRequest::File { operation, writes });
             }
             return;
         }
@@ -306,8 +306,8 @@ impl SimDriver {
     }
     /// Perhaps only the first of these bytes: of a direct file whole sectors.
     fn part(&mut self, left: Range<usize>) -> Range<usize> {
-        let unit = if self.manners.direct { SECTOR } else { 1 };
-        let short = self.manners.short_transfers;
+        let unit = if self.driver_options.direct { SECTOR } else { 1 };
+        let short = self.driver_options.short_transfers;
         if short == 0 || left.len() <= unit || !self.prng.chance(short, 1000) {
             return left;
         }
@@ -335,7 +335,7 @@ impl SimDriver {
         self.operations.insert(self.operation, operation);
         self.tokens.insert(self.operation, token);
         if self.mode == Mode::Running {
-            self.wishes.push(Wish::File { operation: self.operation, writes });
+            self.io_requests.push(IoRequest::File { operation: self.operation, writes });
         }
     }
     /// While the node starts: carries out everything that is under way, in any order.
@@ -396,7 +396,7 @@ impl SimDriver {
         loop {
             let Some(listening) = self.listeners.get_mut(&listener) else { return };
             let Some(token) = listening.accept.filter(|_| !listening.backlog.is_empty()) else { return };
-            if self.prng.chance(self.manners.accept_fails, 1000) {
+            if self.prng.chance(self.driver_options.accept_fails, 1000) {
                 listening.accept = None;
                 let error = io::Error::from_raw_os_error(EINVAL);
                 let outcome = Outcome::Failed { error, buffer: None };
@@ -450,8 +450,8 @@ impl SimDriver {
             let Some(buffer) = self.free.pop() else {
                 return socket.inbox.push_front(bytes);
             };
-            let mut len = bytes.len().min(self.manners.buffer_bytes);
-            if self.prng.chance(self.manners.short_receives, 1000) {
+            let mut len = bytes.len().min(self.driver_options.buffer_bytes);
+            if self.prng.chance(self.driver_options.short_receives, 1000) {
                 len = 1 + self.prng.below(len as u64) as usize;
             }
             let taken = bytes.split_to(len);
@@ -459,7 +459,7 @@ impl SimDriver {
                 socket.inbox.push_front(bytes);
             }
             self.lent[usize::from(buffer)] = Some(taken);
-            self.wishes.push(Wish::Took(socket.connection, len));
+            self.io_requests.push(IoRequest::Took(socket.connection, len));
             let outcome = Outcome::Received { buffer: BufferId(buffer), len };
             self.ready.push(Completion { token, outcome, last: false });
         }
@@ -472,14 +472,14 @@ impl SimDriver {
             self.ready.push(Completion { token, outcome, last: true });
         }
     }
-    /// Takes at most `room` bytes of what the socket has to send. The send is over when all is taken.
-    pub fn pull(&mut self, fd: Fd, room: usize, out: &mut Vec<Bytes>) -> usize {
+    /// Takes at most `space` bytes of what the socket has to send. The send is over when all is taken.
+    pub fn pull(&mut self, fd: Fd, space: usize, out: &mut Vec<Bytes>) -> usize {
         let Some(socket) = self.sockets.get_mut(&fd.0) else { return 0 };
         let Some(sending) = &mut socket.send else { return 0 };
         let mut taken = 0;
-        while taken < room && sending.next < sending.parts.len() {
+        while taken < space && sending.next < sending.parts.len() {
             let part = &mut sending.parts[sending.next];
-            let bytes = part.split_to(part.len().min(room - taken));
+            let bytes = part.split_to(part.len().min(space - taken));
             taken += bytes.len();
             sending.next += usize::from(part.is_empty());
             if !bytes.is_empty() {
@@ -501,7 +501,7 @@ impl SimDriver {
         assert!(socket.send.is_none(), "at most one outstanding send a socket");
         let bytes = parts.iter().map(Bytes::len).sum();
         socket.send = Some(Sending { token, parts, next: 0, bytes });
-        self.wishes.push(Wish::Send(socket.connection, fd));
+        self.io_requests.push(IoRequest::Send(socket.connection, fd));
     }
     fn close(&mut self, fd: Fd) {
         let mut cut = |token| {
@@ -510,11 +510,11 @@ impl SimDriver {
         };
         if let Some(Listener { accept, backlog, .. }) = self.listeners.remove(&fd.0) {
             accept.into_iter().for_each(&mut cut);
-            self.wishes.extend(backlog.into_iter().map(|(connection, _)| Wish::Close(connection)));
+            self.io_requests.extend(backlog.into_iter().map(|(connection, _)| IoRequest::Close(connection)));
         } else {
             let socket = self.sockets.remove(&fd.0).expect("a socket is closed once");
             socket.receive.into_iter().chain(socket.send.map(|s| s.token)).for_each(&mut cut);
-            self.wishes.push(Wish::Close(socket.connection));
+            self.io_requests.push(IoRequest::Close(socket.connection));
         }
     }
     fn receive(&mut self, fd: Fd, token: Token) {
@@ -575,7 +575,7 @@ impl Driver for SimDriver {
         Ok(FileId(place as u32))
     }
     fn is_direct(&self, _: FileId) -> bool {
-        self.manners.direct
+        self.driver_options.direct
     }
     fn file_len(&self, file: FileId) -> io::Result<u64> {
         Ok(self.disk.len(self.inode(file)))
@@ -617,9 +617,9 @@ impl Driver for SimDriver {
             }
             Op::Write { file, offset, buffer, durable } => {
                 let whole = offset.is_multiple_of(ALIGN as u64) && buffer.len.is_multiple_of(ALIGN);
-                assert!(whole || !self.manners.direct, "direct writes are whole blocks");
+                assert!(whole || !self.driver_options.direct, "direct writes are whole blocks");
                 let (inode, progress) =
-                    (self.inode(file), Progress::of_write(buffer.len, self.manners.direct));
+                    (self.inode(file), Progress::of_write(buffer.len, self.driver_options.direct));
                 self.submit_file(FileOperation::Write { inode, offset, buffer, durable, progress }, token);
             }
             Op::Read { file, offset, len, mut buffer } if self.segments.contains_key(&file) => {
@@ -630,7 +630,8 @@ impl Driver for SimDriver {
                 self.submit_file(FileOperation::Fetch { buffer, error }, token);
             }
             Op::Read { file, offset, len, buffer } => {
-                let (inode, progress) = (self.inode(file), Progress::of_read(len, self.manners.direct));
+                let (inode, progress) =
+                    (self.inode(file), Progress::of_read(len, self.driver_options.direct));
                 self.submit_file(FileOperation::Read { inode, offset, buffer, progress }, token);
             }
             Op::SyncDirectory { path } => self.submit_file(FileOperation::SyncDirectory { path }, token),
@@ -642,7 +643,7 @@ impl Driver for SimDriver {
                 assert!(listening.accept.replace(token).is_none(), "at most one accept a listener");
                 self.accept(listener.0);
             }
-            Op::Connect { address } => self.wishes.push(Wish::Connect { token, address }),
+            Op::Connect { address } => self.io_requests.push(IoRequest::Connect { token, address }),
             Op::Receive { fd } => self.receive(fd, token),
             Op::StopReceive { fd } => self.stop_receive(fd),
             Op::Send { fd, parts } => self.send(fd, parts, token),

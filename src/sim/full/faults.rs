@@ -23,8 +23,9 @@ impl World {
 
     /// A node whose disk is at work, if there is one: that is when a loss of power tears something.
     fn any_busy_node(&mut self) -> usize {
-        let is_busy =
-            |node: &usize| self.nodes[*node].life.as_ref().is_some_and(|life| 0 < life.driver.outstanding());
+        let is_busy = |node: &usize| {
+            self.nodes[*node].instance.as_ref().is_some_and(|instance| 0 < instance.driver.outstanding())
+        };
         let busy: Vec<usize> = (0..self.nodes.len()).filter(is_busy).collect();
         match busy.len() as u64 {
             0 => self.any_node(),
@@ -97,7 +98,7 @@ impl World {
         self.outside[node].paused_until = until;
         self.coverage.saw(Reached::Paused);
         self.say_of(node, format_args!("pause"));
-        self.plan(until, Event::GoOn { node, life: self.nodes[node].lives });
+        self.plan(until, Event::GoOn { node, run_id: self.nodes[node].starts });
     }
 
     /// A node crashes, and stays down until [`World::end_outages`].
@@ -125,8 +126,8 @@ impl World {
         if let Some(shard) = self.shard(node, group) {
             shard.transfer(now, group, to.map(id));
             // Any input makes the agent end the burst.
-            let life = self.nodes[node].life.as_ref().expect("it has a shard");
-            life.probe.question(self.shard_of(group) as u8, Question::Members(Box::new(drop)));
+            let instance = self.nodes[node].instance.as_ref().expect("it has a shard");
+            instance.probe.question(self.shard_of(group) as u8, Question::Members(Box::new(drop)));
             self.nudge(node);
         }
     }
@@ -143,14 +144,14 @@ impl World {
             let node = self.any_node();
             let of_log = self.prng.chance(1, 2);
             let node = &mut self.nodes[node];
-            if of_log { node.disk().errors_due = 1 } else { node.shelf.errors_due = 1 }
+            if of_log { node.disk().errors_due = 1 } else { node.data_disk.errors_due = 1 }
         }
         if one_in(&mut self.prng, full) {
             let node = self.any_node();
-            let room = self.prng.below(64 << 10) as usize;
+            let space = self.prng.below(64 << 10) as usize;
             let disk = self.nodes[node].disk();
-            disk.capacity = Some(disk.held() + room);
-            self.nodes[node].shelf.capacity = Some(self.nodes[node].shelf.held() + room);
+            disk.capacity = Some(disk.held() + space);
+            self.nodes[node].data_disk.capacity = Some(self.nodes[node].data_disk.held() + space);
             self.plan_within(5_000_000, Event::DiskWell { node });
         }
         if one_in(&mut self.prng, slow) {
@@ -192,18 +193,18 @@ impl World {
     }
     /// It holds until the node starts again.
     pub(super) fn assume_free_bytes(&mut self, node: usize, free: u64) {
-        let Some(life) = &self.nodes[node].life else { return };
-        life.directory.storage().assume_space([free, 1 << 30]);
+        let Some(instance) = &self.nodes[node].instance else { return };
+        instance.directory.storage().assume_space([free, 1 << 30]);
         self.say_of(node, format_args!("its disk has {free} free bytes"));
         self.nudge(node);
     }
     fn rot(&mut self, node: usize, flips: bool) {
-        if self.nodes[node].life.is_none() {
+        if self.nodes[node].instance.is_none() {
             return;
         }
         let of_log = self.prng.chance(3, 4);
         let (node, prng) = (&mut self.nodes[node], &mut self.prng);
-        let disk = if of_log { node.disk() } else { &mut node.shelf };
+        let disk = if of_log { node.disk() } else { &mut node.data_disk };
         if flips {
             disk.flip(RESTS_AFTER_MS, prng);
         } else {
@@ -234,14 +235,14 @@ impl World {
 
     /// A node is told to go down in order, and is gone when it is done or a little later.
     pub(super) fn drain(&mut self, node: usize) {
-        let Some(life) = &self.nodes[node].life else { return };
-        life.ending.drain.set(1);
+        let Some(instance) = &self.nodes[node].instance else { return };
+        instance.ending.drain.set(1);
         self.coverage.saw(Reached::Drained);
         self.say_of(node, format_args!("is to go down in order"));
         self.outside[node].draining = true;
-        let life = self.nodes[node].lives;
-        self.plan_within(1_000, Event::GoOn { node, life });
+        let run_id = self.nodes[node].starts;
+        self.plan_within(1_000, Event::GoOn { node, run_id });
         let at = self.now + 2_000 * MS;
-        self.plan(at, Event::Gone { node, life });
+        self.plan(at, Event::Gone { node, run_id });
     }
 }

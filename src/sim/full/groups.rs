@@ -5,7 +5,7 @@
 //! - At rest, each log is within its bound, and no snapshot of a dropped group is left.
 
 use super::inspect::id;
-use super::node::Life;
+use super::node::Instance;
 use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::{fail, hold};
@@ -254,13 +254,13 @@ impl World {
         self.groups.as_ref()?;
         live.iter().find_map(|index| {
             let node = &self.nodes[*index];
-            let life = node.life.as_ref()?;
+            let instance = node.instance.as_ref()?;
             let files = super::snapshots::snapshots_on(
-                &node.shelf,
+                &node.data_disk,
                 &quorate_node::startup::recovery::snapshots(&super::node::data()),
             );
-            let excess = excess_snapshot(files.into_iter(), &life.directory.latest().catalog)
-                .or_else(|| excess_log(life))?;
+            let excess = excess_snapshot(files.into_iter(), &instance.directory.latest().catalog)
+                .or_else(|| excess_log(instance))?;
             Some((*index, excess))
         })
     }
@@ -299,12 +299,12 @@ fn excess_snapshot(mut files: impl Iterator<Item = (GroupId, usize)>, catalog: &
     Some(Excess::Snapshots(format!("group {group} has {count} files")))
 }
 
-fn excess_log(life: &Life) -> Option<Excess> {
-    let (config, groups) = (life.directory.config(), life.directory.latest());
+fn excess_log(instance: &Instance) -> Option<Excess> {
+    let (config, groups) = (instance.directory.config(), instance.directory.latest());
     // The log of a lone group is bounded by that group's snapshots.
     (0..config.cluster.shards).filter(|shard| groups.hosted(*shard).nth(1).is_some()).find_map(|shard| {
         let mut sizes = LogSizes::default();
-        life.report_shard(shard, &mut sizes);
+        instance.report_shard(shard, &mut sizes);
         sizes.excess(config.log.segment_bytes as u32)
     })
 }
@@ -390,12 +390,12 @@ pub(super) mod tests {
         for reached in [Reached::GroupCreated, Reached::GroupDropped, Reached::BesideStalled] {
             assert_ne!(outcome.coverage.count(reached), 0, "{}", reached.name());
         }
-        assert_eq!((outcome.failures, outcome.waiting, outcome.lives), (0, 0, 3));
+        assert_eq!((outcome.failures, outcome.waiting, outcome.starts), (0, 0, 3));
         assert_eq!(outcome, World::run_swarm(1, calm(3), 20_000), "a run is a function of its seed");
     }
 
     #[test]
-    fn clients_that_relax_the_order_violate_it() {
+    fn full_tier_clients_that_relax_the_order_violate_it() {
         let mut swarm = calm(3);
         (swarm.clients, swarm.think_us, swarm.write_us) = (10, 1_000, 5_000);
         swarm.groups.as_mut().expect("it has groups").relaxed = true;

@@ -53,10 +53,10 @@ pub(super) fn index(node: NodeId) -> usize {
 pub(super) fn encode(commands: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
     for command in commands {
-        let mut words = command.split(' ');
-        let name = words.next().unwrap_or_default();
+        let mut argv = command.split(' ');
+        let name = argv.next().unwrap_or_default();
         let op = Op::ALL.iter().find(|op| op.name() == name).unwrap_or_else(|| panic!("no command {name}"));
-        batch::write(&mut body, *op, 0, words.map(str::as_bytes));
+        batch::write(&mut body, *op, 0, argv.map(str::as_bytes));
     }
     body
 }
@@ -78,7 +78,7 @@ pub(super) fn read(store: &mut Store, command: &str) -> String {
 impl World {
     /// A node's agents of one type, by shard.
     pub(super) fn agents<A: 'static>(&mut self, node: usize) -> impl Iterator<Item = &mut A> {
-        let agents = self.nodes[node].life.iter_mut().flat_map(|life| &mut life.agents);
+        let agents = self.nodes[node].instance.iter_mut().flat_map(|instance| &mut instance.agents);
         agents.filter_map(|agent| agent.as_any().downcast_mut())
     }
     pub(super) fn shard_of(&self, group: GroupId) -> usize {
@@ -89,7 +89,7 @@ impl World {
         self.agents(node).nth(shard).map(ReplicaAgent::shard_mut)
     }
     pub(super) fn core(&mut self, node: usize, group: GroupId) -> Option<&Engine> {
-        Some(&self.shard(node, group)?.seat(group)?.engine)
+        Some(&self.shard(node, group)?.replica(group)?.engine)
     }
     /// Whether a replica has a timer running.
     pub(super) fn is_awake(&mut self, node: usize, group: GroupId) -> bool {
@@ -99,12 +99,12 @@ impl World {
         self.agents::<StoreAgent>(node).find_map(|agent| agent.state_mut(group))
     }
     pub(super) fn group(&self, node: usize, group: GroupId) -> Option<Arc<Group>> {
-        self.nodes[node].life.as_ref()?.directory.latest().all.get(&group).cloned()
+        self.nodes[node].instance.as_ref()?.directory.latest().all.get(&group).cloned()
     }
 
     /// The routes of a node that is up.
     pub(super) fn routes(&self, node: usize) -> Option<Arc<quorate_front::shared::routes::Routes>> {
-        Some(self.nodes[node].life.as_ref()?.directory.routes().latest())
+        Some(self.nodes[node].instance.as_ref()?.directory.routes().latest())
     }
 
     /// Gives a batch to a node, unless that is down. Without a mode it is a write.
@@ -126,12 +126,12 @@ impl World {
         mode: Option<ReadMode>,
         waiter: Waiter,
     ) {
-        let Some(life) = &self.nodes[node].life else { return };
+        let Some(instance) = &self.nodes[node].instance else { return };
         let (batch, answered) = (batch.into(), self.calls.answered.0.clone());
         let answer = move |result| drop(answered.send((waiter, result)));
         match mode {
-            Some(mode) => life.caller.read(group, batch, mode, answer),
-            None => life.caller.call(group, batch, true, answer),
+            Some(mode) => instance.caller.read(group, batch, mode, answer),
+            None => instance.caller.call(group, batch, true, answer),
         }
         self.turn(node);
     }
@@ -144,9 +144,9 @@ impl World {
         batch: Vec<u8>,
         waiter: Waiter,
     ) {
-        let Some(life) = &self.nodes[node].life else { return };
+        let Some(instance) = &self.nodes[node].instance else { return };
         let answered = self.calls.answered.0.clone();
-        life.caller.coordinate(group, coordination, batch.into(), move |result| {
+        instance.caller.coordinate(group, coordination, batch.into(), move |result| {
             drop(answered.send((waiter, result)))
         });
         self.turn(node);

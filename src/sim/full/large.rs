@@ -18,7 +18,7 @@ const VALUES_MAX: usize = 28;
 const VALUE_BYTES: usize = CHUNK_BYTES + 999;
 const QUOTA_BYTES: u64 = 1 << 20;
 /// Longer than any run.
-const LIFE_SECONDS: &[u8] = b"86400";
+const TTL_SECONDS: &[u8] = b"86400";
 
 /// The values of a run.
 #[derive(Default)]
@@ -40,7 +40,7 @@ fn value(number: usize) -> Vec<u8> {
 fn upload(key: &str, number: usize) -> Vec<Vec<u8>> {
     let (value, id) = (value(number), [number as u8; 24]);
     let parts = (0..).zip(value.chunks(CHUNK_BYTES)).map(|(chunk, bytes)| Part { chunk, len: bytes.len() });
-    let command = batch::encode(Op::Set, &[key.as_bytes(), &Reference::encode(parts), b"EX", LIFE_SECONDS]);
+    let command = batch::encode(Op::Set, &[key.as_bytes(), &Reference::encode(parts), b"EX", TTL_SECONDS]);
     let chunks = (0u32..).zip(value.chunks(CHUNK_BYTES).chain([&command[..]]));
     let mut batches =
         Vec::from_iter(chunks.map(|(at, bytes)| batch::encode(Op::Stage, &[&id, &at.to_le_bytes(), bytes])));
@@ -107,9 +107,10 @@ impl World {
             let key = self.large_key(number).expect("it was sent");
             for &node in live {
                 // Values may be cold.
-                let (mut shelf, life) = (self.nodes[node].shelf.clone(), self.nodes[node].life.as_ref());
-                let _entered =
-                    life.map(|it| it.keeper.process.enter(it.driver.now, it.driver.wall, &mut shelf));
+                let (mut data_disk, instance) =
+                    (self.nodes[node].data_disk.clone(), self.nodes[node].instance.as_ref());
+                let _entered = instance
+                    .map(|it| it.admin_thread.process.enter(it.driver.now, it.driver.wall, &mut data_disk));
                 let group: Option<GroupId> = self.routes(node).map(|it| it.router.group_of(key.as_bytes()));
                 let group = group.filter(|id| self.group(node, *id).is_some_and(|it| it.is_settled_member()));
                 let Some(store) = group.and_then(|id| self.store(node, id)).filter(|it| !it.is_empty())

@@ -96,19 +96,20 @@ impl Members {
 impl World {
     /// After a turn of `node`.
     pub(super) fn follow_members(&mut self, node: usize) {
-        let Some(life) = self.nodes[node].life.as_ref().filter(|_| self.swarm.members.is_some()) else {
+        let Some(instance) = self.nodes[node].instance.as_ref().filter(|_| self.swarm.members.is_some())
+        else {
             return;
         };
-        let (members, catalog) = (&mut self.members, &life.directory.latest().catalog);
-        if members.follow(node, &life.directory.roster().latest().membership, self.checks.lenient) {
-            self.coverage.saw(Reached::Amended);
+        let (members, catalog) = (&mut self.members, &instance.directory.latest().catalog);
+        if members.follow(node, &instance.directory.membership().latest().membership, self.checks.lenient) {
+            self.coverage.saw(Reached::Reconfigured);
         }
         if members.catalog.version < catalog.version {
             let by_healing = catalog.sections().operations.iter().filter(|operation| operation.by_healing);
             members.evicted.extend(by_healing.filter_map(|it| Some(it.change.leaver()?.position())));
             members.catalog = catalog.clone();
         }
-        let (applied, me) = (life.store.applied.get(), id(node));
+        let (applied, me) = (instance.store.applied.get(), id(node));
         hold!(
             WITNESS_IS_EMPTY,
             !members.witnesses.contains(me) || applied == 0,
@@ -147,7 +148,7 @@ impl World {
         let rest = now.nodes().iter().filter(|other| *other != node).collect();
         self.lost().is_empty()
             && !self.has_damaged_all
-            && self.liars.is_empty()
+            && self.byzantine.is_empty()
             && self.operators.len() == 1
             && catalog.unfinished().is_empty()
             && now.witnesses.is_empty()
@@ -161,11 +162,12 @@ impl World {
     }
     /// Stops each Byzantine node that ignores a change of members while it hosts a class that tolerates only crashes. As that class's
     /// leader it would keep a new member out, and such a class promises nothing against it.
-    pub(super) fn stop_outdated_liars(&mut self) {
+    pub(super) fn stop_outdated_attackers(&mut self) {
         let (catalog, epoch) = (self.catalog(), self.members.newest().epoch);
-        for node in self.liars.and(self.members.newest().nodes()).iter() {
-            let life = self.nodes[index(node)].life.as_ref();
-            let is_outdated = life.is_some_and(|it| it.directory.roster().latest().membership.epoch < epoch);
+        for node in self.byzantine.and(self.members.newest().nodes()).iter() {
+            let instance = self.nodes[index(node)].instance.as_ref();
+            let is_outdated =
+                instance.is_some_and(|it| it.directory.membership().latest().membership.epoch < epoch);
             let mut hosted = catalog.active().filter(|class| class.members.contains(node));
             if is_outdated && hosted.any(|class| !class.protocol.capabilities().is_byzantine()) {
                 self.destroy(node);
@@ -186,23 +188,23 @@ impl World {
             self.members.witnesses.extend(is_witness.then_some(node));
         }
         if members::has_learners(&self.common.config) {
-            let (charter, catalog) =
+            let (certificate, catalog) =
                 (EpochCertificate::unsigned(Vote::default(), self.members.newest().clone()), self.catalog());
             // The configuration has the members of epoch 0.
-            let charters = Vec::from_iter((0 < charter.membership.epoch).then_some(charter));
-            self.start_joiner(node, &charters, Some(&*catalog).filter(|it| it.signature.is_some()));
+            let certificates = Vec::from_iter((0 < certificate.membership.epoch).then_some(certificate));
+            self.start_joiner(node, &certificates, Some(&*catalog).filter(|it| it.signature.is_some()));
         }
     }
     pub(super) fn start_joiner(
         &mut self,
         node: NodeId,
-        charters: &[EpochCertificate],
+        certificates: &[EpochCertificate],
         catalog: Option<&Catalog>,
     ) {
         if self.is_unused(node) {
             let (node, path) = (index(node), &self.common.config.node.charter_file);
             self.nodes[node]
-                .with_files(|| members::write_with(charters, catalog, path))
+                .with_files(|| members::write_with(certificates, catalog, path))
                 .expect("no write fails");
             self.nodes[node].down = Some(Down::Crashed);
             self.plan_within(100_000, Event::Start { node });
@@ -214,13 +216,13 @@ impl World {
     pub(super) fn tend_nodes(&mut self) {
         let (now, is_idle) = (self.members.newest().clone(), !self.is_operating());
         for node in (0..self.nodes.len()).map(id) {
-            let Some(life) = &self.nodes[index(node)].life else { continue };
-            let roll = life.directory.roster().latest();
+            let Some(instance) = &self.nodes[index(node)].instance else { continue };
+            let current = instance.directory.membership().latest();
             let knows_member =
-                now.nodes().without(self.lost()).iter().any(|it| it != node && roll.is_linked(it));
+                now.nodes().without(self.lost()).iter().any(|it| it != node && current.is_linked(it));
             let has_left = plan::has_left(member_id(node), &now);
             let can_ask =
-                roll.membership.nodes().and(now.nodes()).without(self.lost()).iter().any(|it| it != node);
+                current.membership.nodes().and(now.nodes()).without(self.lost()).iter().any(|it| it != node);
             if has_left && can_ask && self.is_handing_over(index(node)) {
                 continue;
             } else if is_idle && has_left {
@@ -228,7 +230,7 @@ impl World {
                 self.take_out(node, "it was removed");
             } else if is_idle && !now.nodes().or(self.members.used).contains(node) {
                 self.take_out(node, UNUSED);
-            } else if self.is_healing && roll.membership.epoch < now.epoch && !knows_member {
+            } else if self.is_healing && current.membership.epoch < now.epoch && !knows_member {
                 self.members.stranded.extend(has_left.then_some(node));
                 self.crash(index(node), false);
                 self.nodes[index(node)].store_members(&now);
@@ -241,7 +243,7 @@ impl World {
 mod tests {
     use super::super::Swarm;
     use super::*;
-    use crate::options::{Level, Options};
+    use crate::options::{Options, SimLevel};
     use crate::violation::{catch, violates};
 
     #[test]
@@ -259,7 +261,7 @@ mod tests {
     fn members_change_under_random_faults() {
         let setting =
             |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
-        let options = Options { level: Level::Two, members: true, ..Options::of(0) };
+        let options = Options { level: SimLevel::Two, members: true, ..Options::of(0) };
         let (mut joined, mut found) = (0, Vec::new());
         for seed in (setting("QUORATE_FULL_SEED", 1)..).take(setting("QUORATE_FULL_SEEDS", 4) as usize) {
             match catch(|| World::run_swarm(seed, Swarm::of(seed, &options), 10_000)) {

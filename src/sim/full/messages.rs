@@ -115,7 +115,7 @@ impl World {
     pub(super) fn take_output(&mut self, node: usize) {
         let Some(carried) = self.swarm.carried else { return };
         let output = std::mem::take(&mut lock(&self.messages.ports[&node]).output);
-        if !self.is_liar(node) && self.prng.chance(1, CHECK_EVERY) {
+        if !self.is_byzantine(node) && self.prng.chance(1, CHECK_EVERY) {
             self.agents::<ReplicaAgent<Engine>>(node).for_each(|replica| replica.shard_mut().check());
         }
         self.take_replies(node);
@@ -135,9 +135,9 @@ impl World {
         // On a real link, the handshake first tells which incarnation the position belongs to.
         if let Message::Forward(forward::Message::Report { position, .. }) = &mut outgoing.message
             && self.nodes[from]
-                .life
+                .instance
                 .as_ref()
-                .is_none_or(|life| self.nodes[to].seen(self.nodes[from].id()).0 < life.incarnation)
+                .is_none_or(|instance| self.nodes[to].seen(self.nodes[from].id()).0 < instance.incarnation)
         {
             *position = 0;
         }
@@ -171,8 +171,9 @@ impl World {
     }
 
     fn can_carry(&self, from: usize, to: usize) -> bool {
-        let Some(life) = &self.nodes[to].life else { return false };
-        let is_connected = || life.peers[0].get(&self.nodes[from].id()).is_some_and(|it| it.level.get() != 0);
+        let Some(instance) = &self.nodes[to].instance else { return false };
+        let is_connected =
+            || instance.peers[0].get(&self.nodes[from].id()).is_some_and(|it| it.level.get() != 0);
         self.network.is_up(from, to) && (self.swarm.carried == Some(Carried::All) || is_connected())
     }
 
@@ -209,11 +210,12 @@ impl World {
 
     /// The sender learns of a loss once the link works again. After a restart, the new connection tells it.
     pub(super) fn report_loss(&mut self, from: usize, to: usize) {
-        if let (Some(life), Some(_)) = (&self.nodes[from].life, &self.nodes[to].life) {
+        if let (Some(instance), Some(_)) = (&self.nodes[from].instance, &self.nodes[to].instance) {
             if !self.can_carry(from, to) {
                 return self.plan(self.now + 200 * MS, Event::Lost { from, to });
             }
-            life.peers
+            instance
+                .peers
                 .iter()
                 .filter_map(|peers| peers.get(&self.nodes[to].id()))
                 .for_each(|peer| _ = peer.lost.add(1));

@@ -66,9 +66,9 @@ impl GroupMix {
     /// A class of any protocol, on all nodes or on some of the correct ones.
     pub(super) fn draw_class(&self, prng: &mut Prng, nodes: usize, prefix: &str) -> Definition {
         let is_byzantine = self.pbft.is_some() && BYZANTINE_MEMBERS_MIN <= nodes && prng.chance(1, 2);
-        let liars = self.pbft.as_ref().map(|pbft| pbft.liars).unwrap_or_default();
+        let byzantine = self.pbft.as_ref().map(|pbft| pbft.byzantine).unwrap_or_default();
         let mut members: Vec<NodeId> =
-            (1..=nodes as u8).map(NodeId).filter(|id| !liars.contains(*id)).collect();
+            (1..=nodes as u8).map(NodeId).filter(|id| !byzantine.contains(*id)).collect();
         let count_min = if is_byzantine { BYZANTINE_MEMBERS_MIN } else { 1 };
         let is_subset = count_min <= members.len() && prng.chance(2, 3);
         while is_subset && count_min < members.len() && (members.len() == nodes || prng.chance(1, 2)) {

@@ -1,23 +1,23 @@
 //! A node of the simulated world: all agents that `node::wiring` makes, around one simulated driver, in one thread.
 
-use super::disk::{Disk, Harms};
-use super::driver::{Manners, Silent, SimDriver};
+use super::disk::{Disk, DiskFaultCounts};
+use super::driver::{Silent, SimDriver, SimDriverOptions};
 use super::pbft::{self, Pbft};
 use super::process::Process;
-use super::snapshots::{self, SimKeeper};
+use super::snapshots::{self, SimAdminThread};
 use super::swarm::Swarm;
-use quorate_core::base::{Instant, NodeId, Number, Prng, SortedMap, Stamp, place};
+use quorate_core::base::{Instant, NodeId, Prng, SharedCounter, SortedMap, Stamp, place};
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
-use quorate_core::wire::hop::PeerNumbers;
+use quorate_core::wire::hop::PeerCounters;
 use quorate_core::wire::members::Membership;
 use quorate_front::shared::caller::Caller;
 use quorate_node::agent::NodeAgent;
-use quorate_node::byzantine::Gang;
+use quorate_node::byzantine::Coalition;
 use quorate_node::control::backup::continuous;
 use quorate_node::error::RunError;
 use quorate_node::events::EventSink;
 use quorate_node::groups::Directory;
-use quorate_node::groups::status::{StoreStatus, Told};
+use quorate_node::groups::status::{ReplicaStatus, StoreStatus};
 use quorate_node::identity::keys::Secrets;
 use quorate_node::identity::members;
 use quorate_node::probe::Probe;
@@ -25,7 +25,7 @@ use quorate_node::sizes::Sizes;
 use quorate_node::startup::placement::Placement;
 use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
 use quorate_node::startup::simulated::Services;
-use quorate_node::startup::wiring::{Ending, Surroundings, Wired, begin, wire_shard};
+use quorate_node::startup::wiring::{AgentEnv, Ending, Wired, begin, wire_shard};
 use quorate_node::sync::env;
 use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
@@ -70,28 +70,28 @@ pub(super) fn admin_token() -> Token {
 }
 
 /// What a running node consists of.
-pub struct Life {
+pub struct Instance {
     /// Its driver, with the disk of the log.
     pub driver: SimDriver,
     /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
     pub(super) agents: Vec<Box<dyn NodeAgent>>,
     /// The admin thread.
-    pub keeper: SimKeeper,
+    pub admin_thread: SimAdminThread,
     pub(super) services: Services,
     pub(super) directory: Directory,
     pub(super) caller: Caller,
     pub(super) probe: Arc<dyn Probe>,
     /// The state that the replica publishes.
-    pub told: Told,
+    pub status: ReplicaStatus,
     /// The state that the store publishes.
     pub store: StoreStatus,
     /// The numbers of an orderly end.
     pub ending: Ending,
     pub(super) incarnation: u64,
     /// The newest durable batch of the log.
-    pub(super) position: Number,
+    pub(super) position: SharedCounter,
     /// Of each shard.
-    pub(super) peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
+    pub(super) peers: Vec<BTreeMap<NodeId, PeerCounters>>,
     /// The agents whose thread is busy with a long command.
     pub(super) stalled: &'static [&'static str],
     completions: Vec<Completion>,
@@ -104,9 +104,9 @@ struct Parts {
     directory: Directory,
     services: Services,
     agents: Vec<Box<dyn NodeAgent>>,
-    peers: Vec<BTreeMap<NodeId, PeerNumbers>>,
-    /// What `Life` keeps of shard 0.
-    first: (Told, Number, StoreStatus, Ending, Caller),
+    peers: Vec<BTreeMap<NodeId, PeerCounters>>,
+    /// What `Instance` keeps of shard 0.
+    first: (ReplicaStatus, SharedCounter, StoreStatus, Ending, Caller),
     incarnation: u64,
 }
 
@@ -135,16 +135,16 @@ pub struct Common {
     /// Of the first node; others differ in id and addresses.
     pub(super) config: Resolved,
     pub(super) sizes: Sizes,
-    pub(super) manners: Manners,
+    pub(super) driver_options: SimDriverOptions,
     /// The PBFT settings; `None` if all groups run Raft.
     pub(super) pbft: Option<Pbft>,
     /// What makes some of its nodes lie, and hear what the others say.
-    gangs: Vec<Gang>,
+    coalitions: Vec<Coalition>,
     pub(super) secrets: Vec<SecretKey>,
     /// The nodes after the initial members.
     spares: Vec<Member>,
     regions: Vec<Option<String>>,
-    pub(super) keeper_delay: Duration,
+    pub(super) file_delay: Duration,
     repairs: bool,
     has_continuous_backup: bool,
 }
@@ -193,17 +193,17 @@ impl Common {
         let mut catalog = config.catalog();
         catalog.deal(&dealing_seed).expect("the signing keys are valid");
         config.cluster.dealings = catalog.classes.into_iter().filter_map(|class| class.dealing).collect();
-        let gangs = |pbft| pbft::gangs(pbft, &config, &swarm.sizes, &secrets, seed);
+        let coalitions = |pbft| pbft::coalitions(pbft, &config, &swarm.sizes, &secrets, seed);
         Common {
-            gangs: swarm.pbft.as_ref().map(gangs).unwrap_or_default(),
+            coalitions: swarm.pbft.as_ref().map(coalitions).unwrap_or_default(),
             config,
             sizes: swarm.sizes,
-            manners: swarm.manners,
+            driver_options: swarm.driver_options,
             pbft: pbft.cloned(),
             secrets,
             spares,
             regions: (0..swarm.nodes).map(|node| swarm.region_name(node)).collect(),
-            keeper_delay: swarm.keeper_delay,
+            file_delay: swarm.file_delay,
             repairs: swarm.repairs,
             has_continuous_backup: swarm.has_continuous_backup,
         }
@@ -241,19 +241,19 @@ pub struct Node {
     /// The node's index, from 0.
     pub index: usize,
     /// Counts its lives, in vain begun ones included.
-    pub lives: u64,
-    /// Why it is down; it has a `life` otherwise.
+    pub starts: u64,
+    /// Why it is down; it has a `instance` otherwise.
     pub down: Option<Down>,
     /// The running process; `None` while the node is down.
-    pub life: Option<Life>,
+    pub instance: Option<Instance>,
     /// The disk of log and superblock, while no driver has it.
     disk: Option<Disk>,
     /// The disk of all other files: snapshots, keys and members.
-    pub shelf: Disk,
+    pub data_disk: Disk,
     /// The snapshot manager's counters from the node's earlier runs.
     pub kept: snapshots::Counts,
     /// How it lies if it does, or else which of the liars overhear it.
-    pub turn: Number,
+    pub turn: SharedCounter,
     /// Local time is `offset + now * rate / 1000`.
     pub rate: u64,
     /// The local monotonic time at world time 0, in nanoseconds.
@@ -271,18 +271,18 @@ impl Node {
         let mut disk = Disk::default();
         let fresh = Superblock::fresh(identity);
         disk.put_whole(&superblock::path(&data()), &fresh).expect("an empty disk has room");
-        let (mut shelf, kept) = (Disk::default(), snapshots::Counts::default());
+        let (mut data_disk, kept) = (Disk::default(), snapshots::Counts::default());
         let key = common.secrets[index].to_hex();
-        shelf.put_whole(&common.config.node.key_file, key.as_bytes()).expect("an empty disk has room");
-        let (down, life) = (Some(Down::Crashed), None);
+        data_disk.put_whole(&common.config.node.key_file, key.as_bytes()).expect("an empty disk has room");
+        let (down, instance) = (Some(Down::Crashed), None);
         let (disk, turn) = (Some(disk), pbft::loud());
         Node {
             index,
-            lives: 0,
+            starts: 0,
             down,
-            life,
+            instance,
             disk,
-            shelf,
+            data_disk,
             kept,
             turn,
             rate,
@@ -293,8 +293,8 @@ impl Node {
     }
     /// The last incarnation and log position that its shard 0 saw of `peer`.
     pub(super) fn seen(&self, peer: NodeId) -> (u64, u64) {
-        match &self.life {
-            Some(life) => life.peers[0].get(&peer).map_or((0, 0), |it| it.seen()),
+        match &self.instance {
+            Some(instance) => instance.peers[0].get(&peer).map_or((0, 0), |it| it.seen()),
             None => self.seen.get(&(0, peer)).copied().unwrap_or_default(),
         }
     }
@@ -320,14 +320,14 @@ impl Node {
     }
     /// The disk of log and superblock.
     pub fn disk(&mut self) -> &mut Disk {
-        match &mut self.life {
-            Some(life) => &mut life.driver.disk,
+        match &mut self.instance {
+            Some(instance) => &mut instance.driver.disk,
             None => self.disk.as_mut().expect("a disk is with its node or its driver"),
         }
     }
     /// Runs `work` with the shelf as its file system, without faults.
     pub(super) fn with_files<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        self.shelf.with_files(work)
+        self.data_disk.with_files(work)
     }
     pub(super) fn knows_its_removal(&mut self, common: &Common) -> bool {
         let config = common.of(self.index);
@@ -338,8 +338,8 @@ impl Node {
         self.with_files(|| members::stored::write(&data(), membership)).expect("no write fails");
     }
     /// What went wrong on its disks so far.
-    pub fn harms(&mut self) -> [Harms; 2] {
-        [self.disk().harms, self.shelf.harms]
+    pub fn harms(&mut self) -> [DiskFaultCounts; 2] {
+        [self.disk().harms, self.data_disk.harms]
     }
 
     /// Begins a life. With `writes` the node dies when it has written so often, if it has not started by then. Gives back how long it
@@ -352,25 +352,26 @@ impl Node {
         writes: Option<u32>,
         power: bool,
     ) -> Option<Duration> {
-        assert!(self.life.is_none());
-        self.lives += 1;
+        assert!(self.instance.is_none());
+        self.starts += 1;
         let config = common.of(self.index);
         let (begun, wall) = (self.local(now), self.clock(now));
         let disk = self.disk.take().expect("a node that is down has its disk");
-        let mut driver = SimDriver::starting(disk, common.manners, begun, wall, seed, writes);
+        let mut driver = SimDriver::starting(disk, common.driver_options, begun, wall, seed, writes);
         let mut entropy = Seeded(Prng::from_seed(seed));
-        let keeper = SimKeeper::on(
-            Process::new(seed ^ 1, common.keeper_delay, common.manners.short_transfers)
+        let admin_thread = SimAdminThread::on(
+            Process::new(seed ^ 1, common.file_delay, common.driver_options.short_transfers)
                 .with_sizes(common.sizes),
         );
         // A start that fails to write is covered by the disk of the log.
-        let (errors_due, mut shelf) =
-            (std::mem::take(&mut self.shelf.errors_due), std::mem::take(&mut self.shelf));
-        let entered = keeper.process.enter(begun, wall, &mut shelf);
-        driver.mounted = common.repairs.then(|| keeper.process.files.clone());
+        let (errors_due, mut data_disk) =
+            (std::mem::take(&mut self.data_disk.errors_due), std::mem::take(&mut self.data_disk));
+        let entered = admin_thread.process.enter(begun, wall, &mut data_disk);
+        driver.mounted = common.repairs.then(|| admin_thread.process.files.clone());
         let booted = identify_with(&config, &mut driver, seed).and_then(|mut known| {
-            let fronts = Placement::of_node(&config).threads_of(Role::Take).count();
-            let directory = Directory::with_fronts(&config, &common.sizes, known.charter(), fronts);
+            let front_ends = Placement::of_node(&config).threads_of(Role::Take).count();
+            let directory =
+                Directory::with_front_ends(&config, &common.sizes, known.certificate(), front_ends);
             known.set_repairs(common.repairs);
             directory.storage().set_scrub_interval(if common.repairs { SCRUB_INTERVAL_MS } else { 0 });
             let (secrets, files) = (Secrets::read(&config)?, &mut SnapshotFiles::of(&data()));
@@ -378,13 +379,13 @@ impl Node {
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
             let shards = (0..config.cluster.shards).map(boot).collect::<Result<Vec<_>, _>>()?;
             // Replicas must agree whatever they have in memory.
-            let cache_bytes = [0, 1 << 10, u64::MAX][(self.index + self.lives as usize) % 3];
+            let cache_bytes = [0, 1 << 10, u64::MAX][(self.index + self.starts as usize) % 3];
             directory.storage().set_limits(cache_bytes, u64::MAX);
-            self.wire(common, directory, &secrets, shards, entropy, &keeper.events)
+            self.wire(common, directory, &secrets, shards, entropy, &admin_thread.events)
         });
         drop(entered);
-        self.shelf = shelf;
-        self.shelf.errors_due = errors_due;
+        self.data_disk = data_disk;
+        self.data_disk.errors_due = errors_due;
         match booted {
             _ if driver.has_died() => {
                 self.disk = Some(driver.die(power));
@@ -402,7 +403,7 @@ impl Node {
             Ok(parts) => {
                 let took = driver.now.since(begun);
                 driver.run();
-                self.live(parts, driver, keeper);
+                self.live(parts, driver, admin_thread);
                 Some(took)
             }
         }
@@ -422,21 +423,22 @@ impl Node {
         let mut begun = begin(&directory, origin, &placement, &|_, _| Arc::new(Silent)).into_iter();
         let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
         let services = Services::start(&directory, shards, admin_token(), events, |_, booted, bell| {
-            let around = Surroundings {
+            let around = AgentEnv {
                 doorbells: &|_| Arc::new(Silent),
-                keeper: Arc::new(bell),
+                manager_bell: Arc::new(bell),
                 entropy: Box::new(Seeded(Prng::from_seed(entropy.seed()))),
-                liars: (!common.gangs.is_empty()).then(|| (common.gangs.clone(), self.turn.clone())),
-                judges: common.pbft.as_ref().is_some_and(|pbft| pbft.judges),
+                attackers: (!common.coalitions.is_empty())
+                    .then(|| (common.coalitions.clone(), self.turn.clone())),
+                verifies_ahead: common.pbft.as_ref().is_some_and(|pbft| pbft.verifies_ahead),
             };
             let mut wired =
                 wire_shard(begun.next().expect("one for each shard"), secrets.clone(), booted, around);
             agents.extend(wired.agents.drain(..).map(|(_, agent)| agent));
             agents.extend(wired.helpers.drain(..).map(|helper| helper.agent));
             peers.push(wired.peers.clone());
-            let Wired { sight, store, ending, caller, .. } = &wired;
-            let (told, position) = (sight.told.clone(), sight.log.position.clone());
-            first.get_or_insert((told, position, store.clone(), ending.clone(), caller.clone()));
+            let Wired { reporter, store, ending, caller, .. } = &wired;
+            let (status, position) = (reporter.status.clone(), reporter.log.position.clone());
+            first.get_or_insert((status, position, store.clone(), ending.clone(), caller.clone()));
             wired
         })?;
         let first = first.expect("a node has a shard");
@@ -446,29 +448,29 @@ impl Node {
         Ok(Parts { directory, services, agents, peers, first, incarnation: origin.boot })
     }
 
-    fn live(&mut self, parts: Parts, mut driver: SimDriver, keeper: SimKeeper) {
+    fn live(&mut self, parts: Parts, mut driver: SimDriver, admin_thread: SimAdminThread) {
         let Parts { directory, services, mut agents, peers, first, incarnation } = parts;
-        let ((told, position, store, ending, caller), probe) = (first, services.probe.clone());
+        let ((status, position, store, ending, caller), probe) = (first, services.probe.clone());
         for ((shard, id), (incarnation, position)) in &self.seen {
             peers[*shard][id].incarnation.set(*incarnation);
             peers[*shard][id].position.set(*position);
         }
-        let _entered = keeper.process.enter(driver.now, driver.wall, &mut self.shelf);
+        let _entered = admin_thread.process.enter(driver.now, driver.wall, &mut self.data_disk);
         for (slot, agent) in agents.iter_mut().enumerate() {
             place::enter_agent(agent.name());
             agent.start(slot as u8, &mut driver).expect("a simulated driver listens and opens");
         }
         self.down = None;
-        self.life = Some(Life {
+        self.instance = Some(Instance {
             driver,
             restless: vec![0; agents.len() + 1],
             agents,
-            keeper,
+            admin_thread,
             services,
             directory,
             caller,
             probe,
-            told,
+            status,
             store,
             ending,
             incarnation,
@@ -481,15 +483,15 @@ impl Node {
 
     /// Ends a life: the process is killed, or power is lost.
     pub fn crash(&mut self, power: bool, seed: u64) {
-        let Some(life) = self.life.take() else { return };
-        self.kept.add(life.keeper.counts);
-        let Life { driver, peers, .. } = life;
+        let Some(instance) = self.instance.take() else { return };
+        self.kept.add(instance.admin_thread.counts);
+        let Instance { driver, peers, .. } = instance;
         for (shard, peers) in peers.iter().enumerate() {
             self.seen.extend(peers.iter().map(|(id, peer)| ((shard, *id), peer.seen())));
         }
         self.disk = Some(driver.die(power));
         if power {
-            self.shelf.lose_power([].into_iter(), &mut Prng::from_seed(seed));
+            self.data_disk.lose_power([].into_iter(), &mut Prng::from_seed(seed));
         }
         self.down = Some(Down::Crashed);
     }
@@ -497,13 +499,13 @@ impl Node {
     /// One turn of a running node.
     pub fn turn(&mut self, now: u64, prng: &mut Prng, skip_per_mille: u64) -> Turn {
         let (local, clock) = (self.local(now), self.clock(now));
-        let shelf = &mut self.shelf;
-        shelf.now_ms = now / 1_000_000;
-        let life = self.life.as_mut().expect("a node that runs");
-        (life.driver.now, life.driver.wall) = (life.driver.now.max(local), clock);
-        life.driver.disk.now_ms = now / 1_000_000;
-        let _entered = life.keeper.process.enter(life.driver.now, clock, shelf);
-        life.turn(prng, skip_per_mille)
+        let data_disk = &mut self.data_disk;
+        data_disk.now_ms = now / 1_000_000;
+        let instance = self.instance.as_mut().expect("a node that runs");
+        (instance.driver.now, instance.driver.wall) = (instance.driver.now.max(local), clock);
+        instance.driver.disk.now_ms = now / 1_000_000;
+        let _entered = instance.admin_thread.process.enter(instance.driver.now, clock, data_disk);
+        instance.turn(prng, skip_per_mille)
     }
 }
 
@@ -517,7 +519,7 @@ fn is_passing(error: &RunError) -> bool {
     )
 }
 
-impl Life {
+impl Instance {
     pub(super) fn report_shard(&self, shard: u8, to: &mut dyn quorate_runtime::meter::Report) {
         let of_shard = self.agents.chunks(self.agents.len() / self.peers.len()).nth(shard.into());
         of_shard.into_iter().flatten().for_each(|agent| agent.report(to));
@@ -577,8 +579,8 @@ impl Life {
         }
         self.services.publish(&self.driver);
         let kept = match &self.driver.mounted {
-            Some(files) => files.with_log(&mut self.driver.disk, || self.keeper.run()),
-            None => self.keeper.run(),
+            Some(files) => files.with_log(&mut self.driver.disk, || self.admin_thread.run()),
+            None => self.admin_thread.run(),
         };
         self.restless[self.agents.len()] += u64::from(0 < kept);
         done += kept;
@@ -587,13 +589,19 @@ impl Life {
 
     /// How it stands, for people.
     pub fn standing(&self) -> String {
-        let followers = self.told.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let followers = self.status.followers.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = self.directory.latest();
         let other = |group: &Arc<quorate_node::groups::Group>| {
-            let (told, store, class) = (&group.told, &group.store, &group.class);
-            let numbers =
-                [&told.leader, &told.term, &told.commit, &told.last, &store.applied, &store.digest_slot];
-            let [leader, term, commit, last, applied, digested] = numbers.map(Number::get);
+            let (status, store, class) = (&group.status, &group.store, &group.class);
+            let counters = [
+                &status.leader,
+                &status.term,
+                &status.commit,
+                &status.last,
+                &store.applied,
+                &store.digest_slot,
+            ];
+            let [leader, term, commit, last, applied, digested] = counters.map(SharedCounter::get);
             format!(
                 "\n  group {} ({} {:?} on {:?}, catalog {}): leader {leader} term {term} commit {commit} last {last} applied {applied} \
                  digest of {digested}",
@@ -607,26 +615,26 @@ impl Life {
         format!(
             "leader {} term {} commit {} last {} applied {} digest of {} {:x}; followers {followers:?}; \
              agents without end {:?}, impatient {:?}; operations {}; keeper: {}{}",
-            self.told.leader.get(),
-            self.told.term.get(),
-            self.told.commit.get(),
-            self.told.last.get(),
+            self.status.leader.get(),
+            self.status.term.get(),
+            self.status.commit.get(),
+            self.status.last.get(),
             self.store.applied.get(),
             self.store.digest_slot.get(),
             self.store.digest.get(),
             self.restless(),
-            self.impatient(),
+            self.due_agents(),
             self.driver.outstanding(),
-            self.keeper.standing(),
+            self.admin_thread.standing(),
             groups.all.values().skip(1).map(other).collect::<String>(),
         )
     }
     /// Who wants to be called at once.
-    pub fn impatient(&self) -> Vec<&'static str> {
+    pub fn due_agents(&self) -> Vec<&'static str> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= self.driver.now);
         let agents = self.agents.iter().filter(|agent| is_due(agent.deadline())).map(|agent| agent.name());
-        let keeper = is_due(self.keeper.deadline()).then_some("keeper");
-        agents.chain(keeper).collect()
+        let admin_thread = is_due(self.admin_thread.deadline()).then_some("keeper");
+        agents.chain(admin_thread).collect()
     }
     /// When it is to be called although nothing has happened.
     pub fn deadline(&self) -> Option<Instant> {
@@ -634,7 +642,7 @@ impl Life {
             .agents
             .iter()
             .filter(|agent| self.stalled.is_empty() || !self.stalled.contains(&agent.name()));
-        running.filter_map(|agent| agent.deadline()).chain(self.keeper.deadline()).min()
+        running.filter_map(|agent| agent.deadline()).chain(self.admin_thread.deadline()).min()
     }
     /// Reports the metrics of all agents.
     pub fn report(&self, to: &mut dyn quorate_runtime::meter::Report) {

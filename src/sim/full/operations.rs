@@ -122,7 +122,7 @@ impl Swarm {
         let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
         let mut swarm = Swarm {
             crash: when(Fault::Crash, &[5, 20, 60]),
-            outage: when(Fault::Crash, &[0, 10, 30]).min(when(Fault::Partition, &[30])),
+            outage: when(Fault::Crash, &[0, 10, 30]).min(when(Fault::Split, &[30])),
             unreliable_per_mille: when(Fault::Delay, &[0, 0, 5, 30]),
             blackout: drawn.blackout / 5,
             split: drawn.split / 2,
@@ -137,7 +137,7 @@ impl Swarm {
             write_us: drawn.write_us.min(5000),
             segment_bytes: calm.segment_bytes,
             window_bytes: calm.window_bytes,
-            manners: calm.manners,
+            driver_options: calm.driver_options,
             // The catalog is one batch, with the keys of every class.
             sizes: Sizes { body_max: 48 << 10, ..calm.sizes },
             ..drawn
@@ -145,7 +145,7 @@ impl Swarm {
         (swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (0, 0, 0, 0);
         swarm.raft.snapshot_threshold = swarm.raft.snapshot_threshold.max(10);
         // An eventual replica logs four pieces as one entry.
-        swarm.raft.piece_bytes = swarm.raft.piece_bytes.min(swarm.sizes.body_max / 8);
+        swarm.raft.chunk_bytes = swarm.raft.chunk_bytes.min(swarm.sizes.body_max / 8);
         swarm.within(options)
     }
 

@@ -3,12 +3,12 @@
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
 use crate::options::{Fault, Options};
-use quorate_core::base::{Arrange, NodeId, NodeSet, Number, Prng};
+use quorate_core::base::{Arrange, NodeId, NodeSet, Prng, SharedCounter};
 use quorate_core::crypto::SecretKey;
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::pbft::Sizes as PbftSizes;
 use quorate_core::protocol::pbft::attacks::Attack;
-use quorate_node::byzantine::Gang;
+use quorate_node::byzantine::Coalition;
 use quorate_node::sizes::Sizes;
 use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
@@ -27,20 +27,20 @@ pub struct Pbft {
     /// What all have accepted is decided without commits.
     pub fast_path: bool,
     /// Signatures are checked before the replica sees them.
-    pub judges: bool,
+    pub verifies_ahead: bool,
     /// After which wait a primary is suspected.
     pub request_timeout: Duration,
     /// Windows, and what passes at a time.
     pub sizes: PbftSizes,
     /// Nodes that lie.
-    pub liars: NodeSet,
+    pub byzantine: NodeSet,
     /// What each of them does.
     pub attacks: Vec<Attack>,
 }
 
 /// When a Byzantine node attacks (`node::byzantine::watch`): as the seed has it, and when everything else is healed.
-const LIES: u64 = 1;
-const LIES_CALMLY: u64 = 2;
+const ATTACKING: u64 = 1;
+const ATTACKING_CALMLY: u64 = 2;
 
 impl Pbft {
     /// Of a group of so many nodes, as far as the options allow.
@@ -63,26 +63,26 @@ impl Pbft {
         };
         let (verify, sign_pre_prepares) = (often(&[0, 0, 1]) == 1, often(&[0, 1, 1]) == 1);
         let request_timeout = Duration::from_millis(often(&[200, 400, 1000]));
-        let (liars, attacks) = (NodeSet::default(), Vec::new());
-        let (judges, collect_from, fast_path) = (false, usize::MAX, false);
+        let (byzantine, attacks) = (NodeSet::default(), Vec::new());
+        let (verifies_ahead, collect_from, fast_path) = (false, usize::MAX, false);
         let mut pbft = Pbft {
             faulty,
             verify,
             sign_pre_prepares,
             collect_from,
             fast_path,
-            judges,
+            verifies_ahead,
             request_timeout,
             sizes,
-            liars,
+            byzantine,
             attacks,
         };
         pbft.corrupt(prng, nodes, options);
         // Drawn last: the seeds of earlier findings mean what they meant.
-        pbft.judges = prng.chance(1, 2);
+        pbft.verifies_ahead = prng.chance(1, 2);
         pbft.collect_from = if prng.chance(1, 2) { 1 } else { usize::MAX };
         pbft.fast_path = prng.chance(2, 3);
-        if pbft.verify && !pbft.liars.is_empty() && prng.chance(1, 2) {
+        if pbft.verify && !pbft.byzantine.is_empty() && prng.chance(1, 2) {
             pbft.attacks.push(Attack::FalseReplies);
         }
         if prng.chance(1, 2) {
@@ -93,13 +93,13 @@ impl Pbft {
 
     /// Draws who lies, and how.
     pub(super) fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
-        let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Liars);
+        let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Byzantine);
         if !is_drawn || self.faulty == 0 {
             return;
         }
         let count = if prng.chance(2, 3) { self.faulty } else { 1 + prng.below(self.faulty as u64) as usize };
-        while self.liars.len() < count {
-            self.liars.insert(NodeId(1 + prng.below(nodes as u64) as u8));
+        while self.byzantine.len() < count {
+            self.byzantine.insert(NodeId(1 + prng.below(nodes as u64) as u8));
         }
         let all: Vec<Attack> = quorate_core::protocol::attacks::attacks_on(options.protocol.kind())
             .filter(|attack| !attack.is_of_a_store())
@@ -140,23 +140,29 @@ impl Pbft {
 }
 
 /// Those that lie in a group: loud, and calm.
-pub fn gangs(pbft: &Pbft, config: &Resolved, sizes: &Sizes, secrets: &[SecretKey], seed: u64) -> Vec<Gang> {
-    if pbft.liars.is_empty() {
+pub fn coalitions(
+    pbft: &Pbft,
+    config: &Resolved,
+    sizes: &Sizes,
+    secrets: &[SecretKey],
+    seed: u64,
+) -> Vec<Coalition> {
+    if pbft.byzantine.is_empty() {
         return Vec::new();
     }
     let theirs = |id: NodeId| (id, &secrets[usize::from(id.0) - 1]);
-    let theirs: Vec<_> = pbft.liars.iter().map(theirs).collect();
-    let gang = || Gang::playing(config, sizes, &theirs, seed, &pbft.attacks);
-    let calm = gang();
+    let theirs: Vec<_> = pbft.byzantine.iter().map(theirs).collect();
+    let coalition = || Coalition::playing(config, sizes, &theirs, seed, &pbft.attacks);
+    let calm = coalition();
     calm.calm();
-    vec![gang(), calm]
+    vec![coalition(), calm]
 }
 
 /// A turn in which a node lies with all its might.
-pub fn loud() -> Number {
-    Number::new(LIES)
+pub fn loud() -> SharedCounter {
+    SharedCounter::new(ATTACKING)
 }
 /// From now on it lies, and makes nobody work without end.
-pub fn calm(turn: &Number) {
-    turn.set(LIES_CALMLY);
+pub fn calm(turn: &SharedCounter) {
+    turn.set(ATTACKING_CALMLY);
 }

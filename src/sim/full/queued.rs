@@ -6,7 +6,7 @@ use super::world::World;
 use crate::violation::hold;
 use quorate_core::base::{ReadMode, SortedMap};
 use quorate_core::catalog::Class;
-use quorate_front::shared::partition::Write;
+use quorate_front::shared::network_split::Write;
 use quorate_node::identity::members::plan::has_left;
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +35,7 @@ pub(super) struct QueuedWrites {
 impl World {
     /// Queues an `APPEND`, or an `MSET` whose keys a resize may separate.
     pub(super) fn queue_write(&mut self, node: usize, class: &Class) {
-        let Some(routes) = self.routes(node).filter(|routes| !routes.fronts.is_removed()) else { return };
+        let Some(routes) = self.routes(node).filter(|routes| !routes.front_ends.is_removed()) else { return };
         let (number, prefix) = (self.queued.count, &class.prefix);
         let group_of = |key: &String| routes.router.group_of(key.as_bytes());
         let pair = [0, 1].map(|half| format!("{prefix}pair{number}.{half}"));
@@ -48,7 +48,8 @@ impl World {
             };
         self.say_of(node, format_args!("< queue: {command}"));
         let (group, user, command) = (group_of(&keys[0]), b"default".to_vec(), encode(&[&command]).into());
-        let reply = routes.fronts.queue_write(Write { group, user, credentials: 0, version: None, command });
+        let reply =
+            routes.front_ends.queue_write(Write { group, user, credentials: 0, version: None, command });
         for key in keys {
             self.queued.by_key.entry(key).or_default().push(Queued { node, number, reply: reply.clone() });
         }
@@ -58,12 +59,12 @@ impl World {
 
     /// Whether a node may have writes that no member has, and is to pass them on.
     pub(super) fn is_handing_over(&self, node: usize) -> bool {
-        let Some(life) = &self.nodes[node].life else { return !self.is_out(id(node)) };
+        let Some(instance) = &self.nodes[node].instance else { return !self.is_out(id(node)) };
         let has_left = has_left(member_id(id(node)), self.members.newest());
-        let queued = life.directory.routes().latest().fronts.partition().queued();
+        let queued = instance.directory.routes().latest().front_ends.split_state().queued();
         let is_waiting =
-            has_left && life.directory.has_local_writes() || life.directory.latest().is_withholding();
-        (0 < queued || is_waiting) && !self.is_liar(node)
+            has_left && instance.directory.has_local_writes() || instance.directory.latest().is_withholding();
+        (0 < queued || is_waiting) && !self.is_byzantine(node)
     }
 
     /// Call it after the faults.
@@ -90,7 +91,8 @@ impl World {
             hold!(QUEUED_WRITES, found.is_sorted_by(|a, b| a < b), "{key} is {value}");
             for Queued { node, number, reply } in writes.iter().filter(|it| !lost.contains(id(it.node))) {
                 let has_receipt = reply.get().is_some_and(|reply| reply.starts_with(b"+DEFERRED"));
-                let is_excused = !has_receipt || self.is_liar(*node) || self.outside[*node].is_rolled_back;
+                let is_excused =
+                    !has_receipt || self.is_byzantine(*node) || self.outside[*node].is_rolled_back;
                 hold!(
                     QUEUED_WRITES,
                     found.contains(number) || is_excused,

@@ -29,10 +29,16 @@ impl World {
     /// Copies the disks of one of the nodes that the group can lose, unless there is a copy.
     pub(super) fn take_backup(&mut self) {
         let node = self.rotting[self.prng.below(self.rotting.len() as u64) as usize];
-        let Some(life) = self.nodes[node].life.as_ref().filter(|_| self.backup.is_none()) else { return };
-        let disks = (life.driver.disk.clone(), self.nodes[node].shelf.clone());
-        self.backup =
-            Some(Backup { node, disks, incarnation: life.incarnation, position: life.position.get() });
+        let Some(instance) = self.nodes[node].instance.as_ref().filter(|_| self.backup.is_none()) else {
+            return;
+        };
+        let disks = (instance.driver.disk.clone(), self.nodes[node].data_disk.clone());
+        self.backup = Some(Backup {
+            node,
+            disks,
+            incarnation: instance.incarnation,
+            position: instance.position.get(),
+        });
         self.say_of(node, format_args!("its disks are copied"));
     }
 
@@ -40,7 +46,7 @@ impl World {
     pub(super) fn restore_backup(&mut self) {
         let Some(backup) = &self.backup else { return };
         let (node, id) = (backup.node, self.nodes[backup.node].id());
-        let mut others = (0..self.nodes.len()).filter(|other| *other != node && !self.is_liar(*other));
+        let mut others = (0..self.nodes.len()).filter(|other| *other != node && !self.is_byzantine(*other));
         let can_tell = |other: usize| {
             let (incarnation, position) = self.nodes[other].seen(id);
             backup.incarnation < incarnation || backup.position + IN_FLIGHT_MAX < position
@@ -51,7 +57,7 @@ impl World {
         let Some(Backup { disks: (log, snapshots), .. }) = self.backup.take() else { return };
         self.crash(node, false);
         self.nodes[node].disk().go_back_to(log);
-        self.nodes[node].shelf.go_back_to(snapshots);
+        self.nodes[node].data_disk.go_back_to(snapshots);
         self.outside[node].is_rolled_back = true;
 
         self.coverage.saw(Reached::RolledBack);
@@ -60,14 +66,15 @@ impl World {
 
     /// After a turn of `node`.
     pub(super) fn check_rolled_back(&self, node: usize) {
-        let Some(life) = self.nodes[node].life.as_ref().filter(|_| self.outside[node].is_rolled_back) else {
+        let Some(instance) = self.nodes[node].instance.as_ref().filter(|_| self.outside[node].is_rolled_back)
+        else {
             return;
         };
-        let linked = life
+        let linked = instance
             .peers
             .iter()
             .flatten()
-            .find(|(id, peer)| peer.level.get() != 0 && !self.liars.contains(**id));
+            .find(|(id, peer)| peer.level.get() != 0 && !self.byzantine.contains(**id));
         hold!(
             NO_VOTE,
             linked.is_none(),
@@ -82,7 +89,7 @@ impl World {
         if !incarnation::is_refusal(&why) {
             return;
         }
-        let has_lost = self.nodes[node].harms().iter().any(super::disk::Harms::has_lost);
+        let has_lost = self.nodes[node].harms().iter().any(super::disk::DiskFaultCounts::has_lost);
         let may_stop = self.outside[node].is_rolled_back || has_lost || self.checks.lenient;
         hold!(SOUND_RUN, may_stop, "node {} lost nothing and stops: {why}", node + 1);
         self.nodes[node].down = Some(Down::Refused(why));

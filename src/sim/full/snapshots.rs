@@ -9,15 +9,15 @@ use quorate_core::base::Slot;
 use quorate_core::base::Stamp;
 use quorate_core::base::{GroupId, Instant, NodeId};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_node::events::{Event, EventSink, Stamped};
+use quorate_node::events::{Event, EventSink, TimedEvent};
 use quorate_node::snapshot_files::format::Reader;
 use quorate_node::snapshot_files::{self, Found};
-#[cfg(test)]
-use quorate_node::snapshots::Keeper;
 #[cfg(test)]
 use quorate_node::snapshots::Options;
 #[cfg(test)]
 use quorate_node::snapshots::Ports;
+#[cfg(test)]
+use quorate_node::snapshots::SnapshotManager;
 #[cfg(test)]
 use quorate_node::startup::simulated::check_of;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use quorate_node::status::Facts;
 #[cfg(test)]
 use quorate_node::status::Status;
 #[cfg(test)]
-use quorate_node::status::snapshot_requests::KeeperBell;
+use quorate_node::status::snapshot_requests::ManagerBell;
 #[cfg(test)]
 use quorate_runtime::fs;
 #[cfg(test)]
@@ -66,16 +66,16 @@ impl Counts {
 }
 
 /// A simulated node's admin thread, which runs the snapshot managers of all shards.
-pub struct SimKeeper {
+pub struct SimAdminThread {
     pub(super) process: Process,
     pub(super) events: EventSink,
-    next_event: Box<dyn Fn() -> Option<Stamped>>,
+    next_event: Box<dyn Fn() -> Option<TimedEvent>>,
     /// The events since the world looked last.
     pub(super) logged: Vec<Event>,
     recent: VecDeque<Event>,
     /// Of a manager without a node, whose data plane rings no bell.
     #[cfg(test)]
-    bell: KeeperBell,
+    bell: ManagerBell,
     /// Snapshots that have got their name since the world looked last.
     pub published: Vec<(SnapshotId, Vec<u8>)>,
     /// Of whom proof has come since then.
@@ -84,7 +84,7 @@ pub struct SimKeeper {
     pub counts: Counts,
 }
 
-impl SimKeeper {
+impl SimAdminThread {
     /// A manager for the one group of `options`, whose snapshots take about `delay` each.
     #[cfg(test)]
     pub fn new(
@@ -94,8 +94,8 @@ impl SimKeeper {
         newest: Option<SnapshotId>,
         delay: Duration,
         keeps_previous: bool,
-    ) -> SimKeeper {
-        let thread = SimKeeper::on(Process::new(0, delay, 0));
+    ) -> SimAdminThread {
+        let thread = SimAdminThread::on(Process::new(0, delay, 0));
         let newest =
             Vec::from_iter(newest.map(|id| (id, snapshot_files::path_of(&directory, id.group, id.slot))));
         let settings = Options {
@@ -111,23 +111,25 @@ impl SimKeeper {
             // The manager reports a failure when it uses them.
             let _ = [&settings.directory, &settings.evidence].map(|path| fs::create_directory(path));
             let status = Arc::new(Status::new(0, Duration::MAX, Facts::default()));
-            Keeper::new(settings, ports, bell, newest, check_of(options), status, events).run().await;
+            SnapshotManager::new(settings, ports, bell, newest, check_of(options), status, events)
+                .run()
+                .await;
         });
         thread
     }
 
-    pub(super) fn on(process: Process) -> SimKeeper {
+    pub(super) fn on(process: Process) -> SimAdminThread {
         let (events, receiver) = EventSink::new();
         let next_event = Box::new(move || receiver.try_recv().ok());
         let (logged, recent, published, proven, counts) = Default::default();
-        SimKeeper {
+        SimAdminThread {
             process,
             events,
             next_event,
             logged,
             recent,
             #[cfg(test)]
-            bell: KeeperBell::default(),
+            bell: ManagerBell::default(),
             published,
             proven,
             counts,
@@ -164,7 +166,7 @@ impl SimKeeper {
                 self.process.pause();
             }
         });
-        while let Some(Stamped { event, .. }) = (self.next_event)() {
+        while let Some(TimedEvent { event, .. }) = (self.next_event)() {
             self.count(&event);
             self.recent.truncate(RECENT_MAX - 1);
             self.recent.push_front(event.clone());
@@ -179,7 +181,7 @@ impl SimKeeper {
             Event::Snapshotted { .. } => self.counts.made += 1,
             Event::SnapshotInstalled { .. } => self.counts.installed += 1,
             Event::SnapshotFailed { .. } => self.counts.failed += 1,
-            Event::Convicted { peer, .. } => self.proven.push(NodeId(*peer)),
+            Event::ProvenFault { peer, .. } => self.proven.push(NodeId(*peer)),
             _ => {}
         }
     }
@@ -232,7 +234,7 @@ mod tests {
     fn a_snapshot_whose_directory_failed_to_sync_is_removed_with_the_next_one() {
         let options =
             store::Options { group: GROUP_ONE, key: store::HashKey::derive(&[7; 16]), bucket_bits: 3 };
-        let ((mut to_keeper, from_store), (to_replica, _kept)) = (ring(64), ring(64));
+        let ((mut to_manager, from_store), (to_replica, _kept)) = (ring(64), ring(64));
         let ports = Ports {
             from_store,
             from_replica: ring(8).1,
@@ -242,8 +244,8 @@ mod tests {
         };
         let (directory, mut disk, mut store) =
             (PathBuf::from("snapshots"), Disk::default(), store::Store::new(options));
-        let mut keeper =
-            SimKeeper::new(ports, directory.clone(), options, None, Duration::from_secs(1), false);
+        let mut admin_thread =
+            SimAdminThread::new(ports, directory.clone(), options, None, Duration::from_secs(1), false);
         let mut now = Instant::ZERO;
         for slot in (1..=40).map(Slot) {
             store.apply(&Entry { term: Term(1), slot, ..Entry::default() }, None);
@@ -255,17 +257,17 @@ mod tests {
                     .into_iter()
                     .chain(chunks)
                     .chain([Keep::End])
-                    .all(|keep| to_keeper.push(keep).is_ok())
+                    .all(|keep| to_manager.push(keep).is_ok())
             );
             store.end_snapshot();
-            while 0 < keeper.work(now, &mut disk) || keeper.deadline().is_some() {
-                now = keeper.deadline().unwrap_or(now);
+            while 0 < admin_thread.work(now, &mut disk) || admin_thread.deadline().is_some() {
+                now = admin_thread.deadline().unwrap_or(now);
                 // After the rename, the next operation is the sync of the directory.
-                disk.errors_due = u32::from(keeper.published.pop().is_some() && slot < Slot(40));
+                disk.errors_due = u32::from(admin_thread.published.pop().is_some() && slot < Slot(40));
             }
             disk.errors_due = 0;
         }
-        assert_ne!(keeper.counts.failed, 0);
+        assert_ne!(admin_thread.counts.failed, 0);
         let found = disk.with_files(|| snapshot_files::survey_all(&directory)).unwrap();
         assert_eq!(Vec::from_iter(found[&GROUP_ONE].iter().map(|found| found.slot)), [Slot(40)]);
     }

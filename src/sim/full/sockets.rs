@@ -18,7 +18,7 @@ pub enum Party {
         /// The node's index.
         index: usize,
         /// The run of the node that owns the socket.
-        life: u64,
+        run_id: u64,
     },
     /// The client with this index.
     Client(usize),

@@ -1,6 +1,6 @@
 //! Which faults and limits a seed stands for, as at level 1: drawn, not fixed, and tiny limits often.
 
-use super::driver::Manners;
+use super::driver::SimDriverOptions;
 use super::inspect::id;
 use super::members::MemberMix;
 use super::messages::Carried;
@@ -28,7 +28,7 @@ pub struct Swarm {
     /// How long a client thinks.
     pub think_us: u64,
     /// How long a client waits for an answer.
-    pub patience_us: u64,
+    pub client_timeout_us: u64,
     /// Keys that clients use at a time.
     pub keys: u64,
     /// Of 10 commands, so many are reads.
@@ -38,9 +38,9 @@ pub struct Swarm {
     /// Internal sizes that operators cannot configure.
     pub sizes: Sizes,
     /// The faults and limits of the simulated drivers.
-    pub manners: Manners,
+    pub driver_options: SimDriverOptions,
     /// What a job of the keeper takes.
-    pub keeper_delay: Duration,
+    pub file_delay: Duration,
     /// Chance of an agent to be left out of a pass, per 1,000: its core is busy.
     pub skip_per_mille: u64,
 
@@ -96,7 +96,7 @@ pub struct Swarm {
     /// A node's disks are copied, and later go back to the copy.
     pub rollback: u64,
     /// Devices of this many nodes acknowledge syncs and do not do them.
-    pub lying_disks: usize,
+    pub volatile_disks: usize,
     /// The protocol of group 1.
     pub(super) protocol: ProtocolName,
     /// The settings of group 1, if it is Byzantine-tolerant.
@@ -149,7 +149,7 @@ pub(super) struct Raft {
     pub snapshot_threshold: u64,
     snapshot_bytes: u64,
     pub snapshot_keep: u64,
-    pub piece_bytes: usize,
+    pub chunk_bytes: usize,
     encrypt: bool,
 }
 
@@ -163,14 +163,14 @@ impl Raft {
         snapshot_threshold: 100,
         snapshot_bytes: 1 << 20,
         snapshot_keep: 20,
-        piece_bytes: 16 << 10,
+        chunk_bytes: 16 << 10,
         encrypt: false,
     };
 }
 
 const CALM_SIZES: Sizes = Sizes {
     ring_values: 256,
-    errands_max: 64,
+    disk_requests_max: 64,
     few: 64,
     body_max: 12 << 10,
     log_batch_bytes: 32 << 10,
@@ -313,7 +313,7 @@ impl Swarm {
         swarm.window_bytes = often(&[512, 4096, 65_536]) as usize;
         swarm.write_us = often(&[100, 2_000, 20_000]);
         swarm.read_us = often(&[100, 2_000]);
-        swarm.keeper_delay = Duration::from_micros(often(&[500, 20_000, 200_000]));
+        swarm.file_delay = Duration::from_micros(often(&[500, 20_000, 200_000]));
         swarm.draw_limits(prng);
         // Drawn last: the seeds of earlier findings mean what they meant.
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
@@ -321,15 +321,15 @@ impl Swarm {
         swarm.tamper = often(&[0, 0, 0, 60]);
         swarm.replay = often(&[0, 0, 0, 60]);
         swarm.ballast = often(&[0, 0, 600, 1000]);
-        swarm.manners.short_transfers = often(&[0, 0, 50, 300]);
+        swarm.driver_options.short_transfers = often(&[0, 0, 50, 300]);
         swarm.rollback = often(&[0, 0, 0, 100]);
         swarm
     }
 
     /// Nodes that lie.
-    pub(crate) fn liars(&self) -> NodeSet {
+    pub(crate) fn byzantine(&self) -> NodeSet {
         let of_region = (0..self.nodes).filter(|node| Some(self.region_of(*node)) == self.byzantine_region);
-        self.pbft.as_ref().map_or_else(|| of_region.map(id).collect(), |pbft| pbft.liars)
+        self.pbft.as_ref().map_or_else(|| of_region.map(id).collect(), |pbft| pbft.byzantine)
     }
     /// Without regions, each node counts as one.
     pub(super) fn region_of(&self, node: usize) -> usize {
@@ -356,9 +356,9 @@ impl Swarm {
     pub(crate) fn rotting(&self) -> Vec<usize> {
         let few = match &self.pbft {
             None => (self.initial() - 1) / 2,
-            Some(pbft) => pbft.faulty - pbft.liars.len(),
+            Some(pbft) => pbft.faulty - pbft.byzantine.len(),
         };
-        let is_correct = |node: &usize| !self.liars().contains(NodeId(*node as u8 + 1));
+        let is_correct = |node: &usize| !self.byzantine().contains(NodeId(*node as u8 + 1));
         (0..self.nodes).filter(is_correct).take(few).collect()
     }
 
@@ -377,7 +377,7 @@ impl Swarm {
         zero(Fault::Storm, &mut self.cut_of_ten);
         zero(Fault::Blackout, &mut self.blackout);
         zero(Fault::Pause, &mut self.pause);
-        zero(Fault::Partition, &mut self.split);
+        zero(Fault::Split, &mut self.split);
         zero(Fault::Relink, &mut self.reset);
         zero(Fault::Drain, &mut self.drain);
         zero(Fault::Jump, &mut self.step);
@@ -390,13 +390,13 @@ impl Swarm {
         zero(Fault::Rollback, &mut self.rollback);
         zero(Fault::Tamper, &mut self.tamper);
         zero(Fault::Replay, &mut self.replay);
-        zero(Fault::ShortTransfer, &mut self.manners.short_transfers);
+        zero(Fault::ShortTransfer, &mut self.driver_options.short_transfers);
         self
     }
 
     fn draw_limits(&mut self, prng: &mut Prng) {
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
-        self.manners = Manners {
+        self.driver_options = SimDriverOptions {
             buffers: often(&[2, 8, 64]) as u16,
             buffer_bytes: often(&[64, 1024, 16_384]) as usize,
             accept_fails: often(&[0, 0, 100]),
@@ -405,13 +405,13 @@ impl Swarm {
             direct: often(&[0, 1, 1, 1]) == 1,
         };
         let ring_values = often(&[8, 32, 256]) as usize;
-        let errands_max = often(&[2, 8, 64]) as usize;
+        let disk_requests_max = often(&[2, 8, 64]) as usize;
         let few = often(&[8, 64]) as usize;
         self.segment = often(&[6, 7, 8, 16, 64]) << 12;
         let log_batch_bytes = (often(&[2, 3, 16]) as usize) << 12;
         self.sizes = Sizes {
             ring_values,
-            errands_max,
+            disk_requests_max,
             few,
             log_batch_bytes: log_batch_bytes.min(self.segment as usize - 4096),
             ..self.sizes
@@ -425,7 +425,7 @@ impl Swarm {
             snapshot_bytes: often(&[500, 8 << 10, 1 << 20]),
             snapshot_keep: often(&[1, 5, 50]),
             // Smaller ones than a quarter of what a node allows would let the log outrun every snapshot.
-            piece_bytes: often(&[1024, 4096, 16 << 10]) as usize,
+            chunk_bytes: often(&[1024, 4096, 16 << 10]) as usize,
             encrypt: often(&[0, 0, 1]) == 1,
         };
     }
@@ -437,12 +437,12 @@ impl Swarm {
             clients: 4,
             pipeline: 3,
             think_us: 5_000,
-            patience_us: 3_000_000,
+            client_timeout_us: 3_000_000,
             keys: 6,
             reads_of_ten: 5,
             ballast: 0,
             sizes: CALM_SIZES,
-            manners: Manners {
+            driver_options: SimDriverOptions {
                 buffers: 64,
                 buffer_bytes: 16 << 10,
                 accept_fails: 0,
@@ -450,7 +450,7 @@ impl Swarm {
                 short_transfers: 0,
                 direct: true,
             },
-            keeper_delay: Duration::from_millis(2),
+            file_delay: Duration::from_millis(2),
             skip_per_mille: 0,
             delay_us: 500,
             segment_bytes: 65_536,
@@ -477,7 +477,7 @@ impl Swarm {
             tamper: 0,
             replay: 0,
             rollback: 0,
-            lying_disks: 0,
+            volatile_disks: 0,
             protocol: ProtocolName::Raft,
             pbft: None,
             groups: None,
@@ -541,7 +541,7 @@ impl Swarm {
     pub(crate) fn config(&self, cluster: Cluster) -> Resolved {
         let mut config = base_config(cluster);
         let Raft { entries_per_append, append_bytes, window_appends, tail_bytes, .. } = self.raft;
-        let Raft { snapshot_threshold, snapshot_bytes, snapshot_keep, piece_bytes, encrypt, .. } = self.raft;
+        let Raft { snapshot_threshold, snapshot_bytes, snapshot_keep, chunk_bytes, encrypt, .. } = self.raft;
         config.raft.max_log_entries_per_append = entries_per_append;
         config.raft.append_bytes_max = append_bytes;
         config.raft.window_appends = window_appends;
@@ -549,7 +549,7 @@ impl Swarm {
         config.raft.snapshot_threshold = snapshot_threshold;
         config.raft.snapshot_threshold_bytes = snapshot_bytes;
         config.raft.snapshot_keep = snapshot_keep;
-        config.raft.snapshot_piece_bytes = piece_bytes;
+        config.raft.snapshot_piece_bytes = chunk_bytes;
         config.peer.encrypt = encrypt;
         config.log.segment_bytes = self.segment;
         if let Some(pbft) = &self.pbft {

@@ -66,8 +66,7 @@ impl World {
 
     /// Connections between nodes that go on although somebody has changed what they carry.
     pub(super) fn tampered_links(&self) -> usize {
-        let is_alive =
-            |party: &Party| matches!(party, Party::Node { index, life } if self.lives(*index, *life));
+        let is_alive = |party: &Party| matches!(party, Party::Node { index, run_id } if self.is_running_as(*index, *run_id));
         let goes_on = |stream: &&super::sockets::Stream| {
             stream.pipes.iter().any(|pipe| pipe.tampered)
                 && stream.pipes.iter().all(|pipe| !pipe.closed)
@@ -121,7 +120,7 @@ mod tests {
     use super::*;
     use quorate_core::base::{GroupId, NodeId, Term};
     use quorate_core::crypto::DirectionKeys;
-    use quorate_core::wire::frame::Lane;
+    use quorate_core::wire::frame::Priority;
     use quorate_core::wire::raft;
     use quorate_core::wire::sealer::Sealer;
 
@@ -129,8 +128,8 @@ mod tests {
     fn a_frame_is_found_however_it_is_cut() {
         let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], false));
         let message = raft::Message::TimeoutNow { term: Term(5) }.into();
-        sealer.push(Lane::Urgent, GroupId(1), &message).expect("it fits");
-        let frame = sealer.seal(Lane::Urgent).parts.concat();
+        sealer.push(Priority::Urgent, GroupId(1), &message).expect("it fits");
+        let frame = sealer.seal(Priority::Urgent).parts.concat();
         let stream = [b"the end of something", &frame[..], b"and more"].concat();
         for step in [1, 7, 64, stream.len()] {
             let flight = stream.chunks(step).map(|bytes| Segment::Data(Bytes::copy_from_slice(bytes)));

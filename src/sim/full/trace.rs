@@ -45,10 +45,10 @@ impl Trace {
                 lines.push(format!("{strange} bytes that are no frame"));
                 buffer.drain(..strange);
             }
-            let Some(head) = buffer.first_chunk::<HEADER_BYTES>().filter(|_| start.is_some()) else {
+            let Some(header_bytes) = buffer.first_chunk::<HEADER_BYTES>().filter(|_| start.is_some()) else {
                 return lines;
             };
-            let Ok(header) = Header::parse(head) else {
+            let Ok(header) = Header::parse(header_bytes) else {
                 buffer.drain(..magic.len());
                 continue;
             };
@@ -114,11 +114,12 @@ impl World {
     /// What has become of a node since it was looked at last.
     pub(super) fn say_standing(&mut self, node: usize) {
         let Some(trace) = &mut self.trace else { return };
-        let Some(life) = &self.nodes[node].life else { return };
+        let Some(instance) = &self.nodes[node].instance else { return };
         trace.stood.resize(self.nodes.len(), Default::default());
         let before = trace.stood[node];
-        let (leader, term) = (life.told.leader.get(), life.told.term.get());
-        let now = (term, leader == node as u64 + 1, life.told.commit.get(), life.store.applied.get());
+        let (leader, term) = (instance.status.leader.get(), instance.status.term.get());
+        let now =
+            (term, leader == node as u64 + 1, instance.status.commit.get(), instance.store.applied.get());
         if now == before {
             return;
         }
@@ -161,9 +162,9 @@ mod tests {
     #[test]
     fn who_looks_on_changes_nothing_and_sees_commands_messages_and_writes() {
         let lines: Rc<RefCell<Vec<String>>> = Rc::default();
-        let told = lines.clone();
+        let sink = lines.clone();
         let traced =
-            World::run_traced(2, Swarm::calm(3), 2_000, move |line| told.borrow_mut().push(line.into()));
+            World::run_traced(2, Swarm::calm(3), 2_000, move |line| sink.borrow_mut().push(line.into()));
         assert_eq!(traced, World::run_swarm(2, Swarm::calm(3), 2_000));
         for part in ["< client ", "> client ", "Append term", "> write ", " leads term", "> commits up to"] {
             assert!(lines.borrow().iter().any(|line| line.contains(part)), "no line says {part:?}");

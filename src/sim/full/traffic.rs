@@ -1,7 +1,7 @@
 //! What travels between nodes and clients: the world's side of every connection.
 
 use super::client::Client;
-use super::driver::{Connection, Wish};
+use super::driver::{Connection, IoRequest};
 use super::sockets::{Party, Segment};
 use super::world::{Event, MS, Phase, World};
 use crate::coverage::Reached;
@@ -26,26 +26,29 @@ impl World {
     /// Grants what a node wants.
     pub(super) fn grant(&mut self, node: usize) {
         loop {
-            let life = self.nodes[node].lives;
-            let Some(running) = &mut self.nodes[node].life else { return };
-            if running.driver.wishes.is_empty() {
+            let run_id = self.nodes[node].starts;
+            let Some(running) = &mut self.nodes[node].instance else { return };
+            if running.driver.io_requests.is_empty() {
                 return;
             }
-            let wishes = std::mem::take(&mut running.driver.wishes);
-            for wish in wishes {
+            let io_requests = std::mem::take(&mut running.driver.io_requests);
+            for wish in io_requests {
                 match wish {
-                    Wish::File { operation, writes } => {
+                    IoRequest::File { operation, writes } => {
                         self.say_of_file(node, ">", operation);
                         let us = if writes { self.swarm.write_us } else { self.swarm.read_us };
                         let us = if self.outside[node].slow { us * 50 } else { us };
-                        self.plan_within(us, Event::File { node, life, operation });
+                        self.plan_within(us, Event::File { node, run_id, operation });
                     }
-                    Wish::Connect { token, address } => {
-                        self.plan_within(self.swarm.delay_us, Event::Connect { node, life, token, address });
+                    IoRequest::Connect { token, address } => {
+                        self.plan_within(
+                            self.swarm.delay_us,
+                            Event::Connect { node, run_id, token, address },
+                        );
                     }
-                    Wish::Send(connection, fd) => self.pump(node, connection, fd),
-                    Wish::Took(connection, bytes) => self.took(connection, bytes),
-                    Wish::Close(connection) => self.say(connection, Segment::End),
+                    IoRequest::Send(connection, fd) => self.pump(node, connection, fd),
+                    IoRequest::Took(connection, bytes) => self.took(connection, bytes),
+                    IoRequest::Close(connection) => self.say(connection, Segment::End),
                 }
             }
         }
@@ -86,11 +89,11 @@ impl World {
         let mut parts = Vec::new();
         let Some(stream) = self.streams.get(connection.id) else { return };
         let pipe = &mut stream.pipes[connection.side];
-        let room = window.saturating_sub(pipe.outstanding);
-        let Some(life) = &mut self.nodes[node].life else { return };
-        let pulled = if 0 < room { life.driver.pull(fd, room, &mut parts) } else { 0 };
+        let space = window.saturating_sub(pipe.outstanding);
+        let Some(instance) = &mut self.nodes[node].instance else { return };
+        let pulled = if 0 < space { instance.driver.pull(fd, space, &mut parts) } else { 0 };
         pipe.outstanding += pulled;
-        pipe.waiting = (room == pulled).then_some(fd);
+        pipe.waiting = (space == pulled).then_some(fd);
         if pulled == 0 {
             return;
         }
@@ -119,12 +122,12 @@ impl World {
             return;
         }
         let (party, waiting) = (stream.parties[from], pipe.waiting.take());
-        if let (Party::Node { index, life }, Some(fd)) = (party, waiting)
-            && self.lives(index, life)
+        if let (Party::Node { index, run_id }, Some(fd)) = (party, waiting)
+            && self.is_running_as(index, run_id)
         {
             self.pump(index, Connection { id: connection.id, side: from }, fd);
             // Perhaps its send is over.
-            self.plan_within(10, Event::GoOn { node: index, life });
+            self.plan_within(10, Event::GoOn { node: index, run_id });
         }
     }
 
@@ -165,17 +168,19 @@ impl World {
         let stream = self.streams.get(id).expect("looked at by the caller");
         match stream.parties[side] {
             Party::Client(index) => self.deliver_to_client(index, connection, segment),
-            Party::Node { index, life } => {
-                if !self.lives(index, life) {
+            Party::Node { index, run_id } => {
+                if !self.is_running_as(index, run_id) {
                     return self.answer_for_nobody(connection, &segment);
                 }
-                let is_taken =
-                    self.nodes[index].life.as_ref().is_some_and(|l| l.driver.socket_of(connection).is_some());
+                let is_taken = self.nodes[index]
+                    .instance
+                    .as_ref()
+                    .is_some_and(|l| l.driver.socket_of(connection).is_some());
                 match &segment {
                     Segment::Data(bytes) if is_taken => self.say_bytes(connection, true, bytes),
                     end => self.say_end(connection, end),
                 }
-                let driver = &mut self.nodes[index].life.as_mut().expect("it lives").driver;
+                let driver = &mut self.nodes[index].instance.as_mut().expect("it lives").driver;
                 let Some(fd) = driver.socket_of(connection) else {
                     if driver.is_waiting(connection) {
                         // Not accepted yet: the kernel keeps it.
@@ -239,8 +244,8 @@ impl World {
     // ---- connections come ---------------------------------------------------------------------------------------
 
     /// A node's attempt to connect arrives, or does not.
-    pub(super) fn connect(&mut self, node: usize, life: u64, token: Token, address: &str) {
-        if !self.lives(node, life) {
+    pub(super) fn connect(&mut self, node: usize, run_id: u64, token: Token, address: &str) {
+        if !self.is_running_as(node, run_id) {
             return;
         }
         let target = (0..self.nodes.len()).find(|n| super::node::peer_address(*n) == address);
@@ -248,20 +253,20 @@ impl World {
         let both = self.network.is_up(node, target) && self.network.is_up(target, node);
         if !both || self.is_twin(node) || self.outside[target].dark {
             let made = Err(ErrorKind::TimedOut);
-            return self.plan_within(CONNECT_MAX_US, Event::Connected { node, life, token, made });
+            return self.plan_within(CONNECT_MAX_US, Event::Connected { node, run_id, token, made });
         }
-        let made = self.knock(Party::Node { index: node, life }, target, address);
+        let made = self.knock(Party::Node { index: node, run_id }, target, address);
         let made = made.ok_or(ErrorKind::ConnectionRefused);
-        self.plan_within(self.swarm.delay_us, Event::Connected { node, life, token, made });
+        self.plan_within(self.swarm.delay_us, Event::Connected { node, run_id, token, made });
     }
     /// Makes a connection to a node that listens there.
     fn knock(&mut self, dialler: Party, target: usize, address: &str) -> Option<u64> {
-        let life = self.nodes[target].lives;
-        let driver = &mut self.nodes[target].life.as_mut()?.driver;
+        let run_id = self.nodes[target].starts;
+        let driver = &mut self.nodes[target].instance.as_mut()?.driver;
         let listeners: Vec<Fd> = driver.listeners(address).collect();
         let drawn = if 1 < listeners.len() { self.prng.below(listeners.len() as u64) } else { 0 };
         let listener = *listeners.get(drawn as usize)?;
-        let acceptor = Party::Node { index: target, life };
+        let acceptor = Party::Node { index: target, run_id };
         let [_, accepted] = self.streams.connect(dialler, acceptor);
         let name = match dialler {
             Party::Node { index, .. } => format!("node{}:9", index + 1),
@@ -272,9 +277,9 @@ impl World {
         Some(accepted.id)
     }
     /// The answer to a node's attempt arrives.
-    pub(super) fn connected(&mut self, node: usize, life: u64, token: Token, made: Result<u64, ErrorKind>) {
+    pub(super) fn connected(&mut self, node: usize, run_id: u64, token: Token, made: Result<u64, ErrorKind>) {
         let dialler = |id| Connection { id, side: 0 };
-        if !self.lives(node, life) {
+        if !self.is_running_as(node, run_id) {
             if let Ok(id) = made {
                 self.say(dialler(id), Segment::Reset);
             }
@@ -282,7 +287,7 @@ impl World {
         }
         // What came of it meanwhile is void too.
         let made = made.and_then(|id| self.streams.get(id).map(|_| id).ok_or(ErrorKind::ConnectionReset));
-        let driver = &mut self.nodes[node].life.as_mut().expect("it lives").driver;
+        let driver = &mut self.nodes[node].instance.as_mut().expect("it lives").driver;
         driver.connected(token, made.map(|id| (dialler(id), "peer:1".to_string())));
         self.turn(node);
     }
@@ -338,7 +343,7 @@ impl World {
     pub(super) fn any_trusted(&mut self) -> usize {
         loop {
             let node = self.prng.below(self.nodes.len() as u64) as usize;
-            if !self.is_liar(node) && self.serves(node) {
+            if !self.is_byzantine(node) && self.serves(node) {
                 return node;
             }
         }
@@ -384,11 +389,11 @@ impl World {
         if out.is_empty() {
             return self.set_timer(index, 50 * MS);
         }
-        client.deadline = Some(self.now + 1000 * self.swarm.patience_us);
+        client.deadline = Some(self.now + 1000 * self.swarm.client_timeout_us);
         if let Some(stream) = self.streams.get(connection.id) {
             stream.pipes[connection.side].outstanding += out.len();
             self.cut(connection, out.into());
         }
-        self.set_timer(index, 1000 * self.swarm.patience_us);
+        self.set_timer(index, 1000 * self.swarm.client_timeout_us);
     }
 }

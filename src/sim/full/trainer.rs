@@ -92,19 +92,19 @@ impl Trainer {
 
     fn batch(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut add = |op, words: String, vector: Option<&[f32]>| {
-            batch::write(&mut out, op, 0, words.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)));
+        let mut add = |op, argv: String, vector: Option<&[f32]>| {
+            batch::write(&mut out, op, 0, argv.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)));
         };
         let Trainer { method, workers, round, .. } = self;
         match self.step {
             Step::Create => {
                 let (dimension, rule) = (self.parameters.len(), method.rule.name());
-                let mut words =
+                let mut argv =
                     format!("model DIM {dimension} WORKERS {workers} FAULTY 1 RULE {rule} LR {RATE}");
-                words.extend(method.nnm.then_some(" NNM"));
-                words.extend(method.clip.map(|radius| format!(" CLIP {radius}")));
-                words.extend(self.deadline_ms.map(|ms| format!(" DEADLINE {ms}")));
-                add(Op::ModelCreate, words, None);
+                argv.extend(method.nnm.then_some(" NNM"));
+                argv.extend(method.clip.map(|radius| format!(" CLIP {radius}")));
+                argv.extend(self.deadline_ms.map(|ms| format!(" DEADLINE {ms}")));
+                add(Op::ModelCreate, argv, None);
             }
             Step::Push(first) => {
                 for worker in self.pushers(first) {
@@ -180,13 +180,13 @@ impl World {
         }
         if !(self.is_healing && trainer.is_idle()) {
             let node = self.any_trusted();
-            if let (None, Some(running)) = (&trainer.call, &self.nodes[node].life) {
+            if let (None, Some(running)) = (&trainer.call, &self.nodes[node].instance) {
                 let ((sender, receiver), is_write) = (channel(), trainer.step != Step::Read);
                 running.caller.call(GROUP_ONE, trainer.batch().into(), is_write, move |result| {
                     drop(sender.send(result))
                 });
                 trainer.call = Some(receiver);
-                self.plan_within(100, Event::GoOn { node, life: self.nodes[node].lives });
+                self.plan_within(100, Event::GoOn { node, run_id: self.nodes[node].starts });
             }
             self.plan_within(PAUSE_US, Event::Trainer);
         }
@@ -198,13 +198,13 @@ impl World {
 mod tests {
     use super::super::Swarm;
     use super::*;
-    use crate::options::{Level, Options, ProtocolName};
+    use crate::options::{Options, ProtocolName, SimLevel};
     use crate::violation::violates;
 
     #[test]
     fn rounds_complete_under_faults() {
         for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
-            let options = Options { protocol, level: Level::Two, ..Options::of(0) };
+            let options = Options { protocol, level: SimLevel::Two, ..Options::of(0) };
             let rounds = |seed| {
                 let mut world = World::new(seed, Swarm::of(seed, &options));
                 while world.trainer.as_ref().expect("the seed has one").round < 3 && world.now < 5_000_000_000

@@ -3,10 +3,10 @@
 //! One thread, one queue of what is going to happen, virtual time that jumps from one event to the next.
 
 use super::bank::Bank;
-use super::checks::{Checks, Lies};
+use super::checks::{Checks, FaultyActions};
 use super::client::{Account, Client};
 use super::counters::Counters;
-use super::disk::Harms;
+use super::disk::DiskFaultCounts;
 use super::eventual::Eventual;
 use super::faults::RESTS_AFTER_MS;
 use super::groups::GroupRun;
@@ -59,21 +59,21 @@ const VAIN_STARTS_MAX: u32 = 3;
 #[derive(Debug)]
 pub(super) enum Event {
     /// A node was to be called at this time.
-    Wake { node: usize, life: u64 },
+    Wake { node: usize, run_id: u64 },
     /// A node has been left in the midst of its work.
-    GoOn { node: usize, life: u64 },
+    GoOn { node: usize, run_id: u64 },
     /// A node is started.
     Start { node: usize },
     /// A node has started, as far as its disk is concerned.
-    Up { node: usize, life: u64 },
+    Up { node: usize, run_id: u64 },
     /// An operation on a disk is over.
-    File { node: usize, life: u64, operation: u64 },
+    File { node: usize, run_id: u64, operation: u64 },
     /// A segment of a stream arrives.
     Arrive { stream: u64, from: usize },
     /// A node's attempt to connect arrives.
-    Connect { node: usize, life: u64, token: Token, address: String },
+    Connect { node: usize, run_id: u64, token: Token, address: String },
     /// The result of a connection attempt reaches the node.
-    Connected { node: usize, life: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
+    Connected { node: usize, run_id: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
     /// Carried messages arrive.
     Deliver { node: usize },
     /// A node may learn that a carried message was lost.
@@ -81,7 +81,7 @@ pub(super) enum Event {
     /// A client wants something, or looks at its watch.
     Client { index: usize, timer: u64 },
     /// A node that goes down in order is gone.
-    Gone { node: usize, life: u64 },
+    Gone { node: usize, run_id: u64 },
     /// A command on the operator's machine is due.
     Process { id: u64 },
     /// Stopped nodes start, and the network heals.
@@ -123,7 +123,7 @@ impl Ord for Planned {
 
 /// What the world keeps of a node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outside {
+pub(super) struct NodeRecord {
     pub(super) paused_until: u64,
     pub(super) wake_at: Option<u64>,
     /// The machine has no power: its kernel does not answer.
@@ -142,7 +142,7 @@ pub(super) struct Outside {
     /// Times in a row that an agent asked to be called at once and had nothing to do.
     vain_wakes: u32,
     /// Bytes may have been lost that it had acknowledged.
-    pub(super) has_lied: bool,
+    pub(super) has_lost_durability: bool,
     /// It has finished a start, so it has a log.
     pub(super) has_started: bool,
     /// It stays down until the outages end.
@@ -188,7 +188,7 @@ pub struct Outcome {
     /// A leader's snapshots made durable and loaded.
     pub installed: u64,
     /// The number of starts of all nodes.
-    pub lives: u64,
+    pub starts: u64,
     /// Lives that ended by an error of the node's own.
     pub failures: u64,
     /// Nodes that would not start with what they found.
@@ -208,7 +208,7 @@ pub struct Outcome {
     /// 1 when too few nodes were left for any progress: they were right to wait.
     pub waiting: u64,
     /// 1 when a device lied about a sync: safety was not to be had.
-    pub lied: u64,
+    pub lost_durability: u64,
     /// Keys whose history the search left undecided.
     pub undecided: u64,
     /// Groups that switched their protocol.
@@ -226,10 +226,10 @@ pub struct World {
     pub(super) swarm: Swarm,
     pub(super) common: Common,
     pub(super) nodes: Vec<Node>,
-    pub(super) outside: Vec<Outside>,
+    pub(super) outside: Vec<NodeRecord>,
     pub(super) network: Network,
     /// Nodes of which nothing is demanded.
-    pub(super) liars: NodeSet,
+    pub(super) byzantine: NodeSet,
     /// Nodes whose disks may rot.
     pub(super) rotting: Vec<usize>,
     pub(super) backup: Option<Backup>,
@@ -334,9 +334,9 @@ impl World {
         });
         let mut world = World {
             now: 0,
-            outside: vec![Outside::default(); nodes.len()],
+            outside: vec![NodeRecord::default(); nodes.len()],
             network: Network::new(nodes.len()),
-            liars: swarm.liars(),
+            byzantine: swarm.byzantine(),
             rotting: swarm.rotting(),
             backup: None,
             is_healing: false,
@@ -368,7 +368,7 @@ impl World {
             wanted: None,
             queue: BinaryHeap::new(),
             serial: 0,
-            checks: Checks::new(swarm.liars()),
+            checks: Checks::new(swarm.byzantine()),
             events: 0,
             transcript: seed,
             failures: 0,
@@ -387,8 +387,8 @@ impl World {
     fn begin(&mut self) {
         let is_hierarchical = |class: &&Class| class.protocol.capabilities().needs_regions();
         self.regions.group = self.catalog().active().find(is_hierarchical).map(|class| class.first_group);
-        for node in 0..self.swarm.lying_disks.min(self.nodes.len()) {
-            self.nodes[node].disk().lies = true;
+        for node in 0..self.swarm.volatile_disks.min(self.nodes.len()) {
+            self.nodes[node].disk().ignores_sync = true;
         }
         for node in 0..self.swarm.initial() {
             self.plan_within(10_000, Event::Start { node });
@@ -429,13 +429,13 @@ impl World {
         self.plan(self.now + after, event);
     }
     /// Whether the node runs, in this life.
-    pub(super) fn lives(&self, node: usize, life: u64) -> bool {
-        self.nodes[node].life.is_some() && self.nodes[node].lives == life
+    pub(super) fn is_running_as(&self, node: usize, run_id: u64) -> bool {
+        self.nodes[node].instance.is_some() && self.nodes[node].starts == run_id
     }
 
     /// Gives a node a turn soon.
     pub(super) fn nudge(&mut self, node: usize) {
-        self.plan(self.now, Event::GoOn { node, life: self.nodes[node].lives });
+        self.plan(self.now, Event::GoOn { node, run_id: self.nodes[node].starts });
     }
     /// The newest catalog that any node has accepted.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
@@ -487,31 +487,31 @@ impl World {
 
     fn happen(&mut self, event: Event) {
         match event {
-            Event::Wake { node, life } => {
+            Event::Wake { node, run_id } => {
                 if self.outside[node].wake_at == Some(self.now) {
                     self.outside[node].wake_at = None;
-                    if self.lives(node, life) {
+                    if self.is_running_as(node, run_id) {
                         self.turn(node);
                     }
                 }
             }
-            Event::GoOn { node, life } => {
-                if self.lives(node, life) {
+            Event::GoOn { node, run_id } => {
+                if self.is_running_as(node, run_id) {
                     self.turn(node);
                 }
             }
             Event::Process { id } => self.run_process(id),
             Event::Start { node } => self.start(node),
-            Event::Up { node, life } => {
-                if self.lives(node, life) {
+            Event::Up { node, run_id } => {
+                if self.is_running_as(node, run_id) {
                     self.outside[node].dark = false;
                     self.turn(node);
                 }
             }
-            Event::File { node, life, operation } => {
-                if self.lives(node, life) {
+            Event::File { node, run_id, operation } => {
+                if self.is_running_as(node, run_id) {
                     self.say_of_file(node, "<", operation);
-                    let driver = &mut self.nodes[node].life.as_mut().expect("it lives").driver;
+                    let driver = &mut self.nodes[node].instance.as_mut().expect("it lives").driver;
                     driver.finish(operation);
                     self.turn(node);
                 }
@@ -519,15 +519,15 @@ impl World {
             Event::Deliver { node } => self.deliver_messages(node),
             Event::Lost { from, to } => self.report_loss(from, to),
             Event::Arrive { stream, from } => self.arrive(stream, from),
-            Event::Connect { node, life, token, address } => self.connect(node, life, token, &address),
-            Event::Connected { node, life, token, made } => self.connected(node, life, token, made),
+            Event::Connect { node, run_id, token, address } => self.connect(node, run_id, token, &address),
+            Event::Connected { node, run_id, token, made } => self.connected(node, run_id, token, made),
             Event::Client { index, timer } => {
                 if self.timers[index] == timer {
                     self.client(index);
                 }
             }
-            Event::Gone { node, life } => {
-                if self.lives(node, life) {
+            Event::Gone { node, run_id } => {
+                if self.is_running_as(node, run_id) {
                     self.crash(node, false);
                 }
             }
@@ -542,7 +542,7 @@ impl World {
             Event::DiskWell { node } => {
                 self.outside[node].slow = false;
                 self.nodes[node].disk().capacity = None;
-                self.nodes[node].shelf.capacity = None;
+                self.nodes[node].data_disk.capacity = None;
             }
         }
     }
@@ -550,7 +550,7 @@ impl World {
     /// Starts a node that is down.
     pub(super) fn start(&mut self, node: usize) {
         if self.outside[node].is_stopped
-            || self.nodes[node].life.is_some()
+            || self.nodes[node].instance.is_some()
             || matches!(self.nodes[node].down, Some(Down::Refused(_)))
         {
             return;
@@ -564,12 +564,12 @@ impl World {
         let started = self.nodes[node].start(&self.common, self.now, seed, writes, power);
         let outside = &mut self.outside[node];
         (outside.wake_at, outside.draining) = (None, false);
-        let life = self.nodes[node].lives;
+        let run_id = self.nodes[node].starts;
         match started {
             Some(took) => {
                 (outside.vain_starts, outside.has_started) = (0, true);
                 let at = self.now + took.as_nanos() as u64 + MS;
-                self.plan(at, Event::Up { node, life });
+                self.plan(at, Event::Up { node, run_id });
                 self.attach_taps(node);
             }
             None if self.nodes[node].down == Some(Down::Crashed) => {
@@ -597,8 +597,8 @@ impl World {
         self.members.stranded.insert(super::inspect::id(node));
         // What `damage_all` leaves can always be repaired.
         let may_refuse = !self.has_damaged_all;
-        let has_lost = may_refuse && self.nodes[node].harms().iter().any(Harms::has_lost);
-        let has_lied = self.nodes[node].disk().lies;
+        let has_lost = may_refuse && self.nodes[node].harms().iter().any(DiskFaultCounts::has_lost);
+        let has_lost_durability = self.nodes[node].disk().ignores_sync;
         let Some(Down::Refused(why)) = &self.nodes[node].down else {
             unreachable!("who does not start is down")
         };
@@ -606,7 +606,7 @@ impl World {
         self.say_of(node, format_args!("refuses to start: {why}"));
         hold!(
             SOUND_STARTS,
-            has_lost || has_lied,
+            has_lost || has_lost_durability,
             "node {} lost nothing and refuses to start: {why}",
             node + 1
         );
@@ -615,7 +615,7 @@ impl World {
     pub(super) fn say_of_file(&mut self, node: usize, arrow: &str, operation: u64) {
         if self.trace.is_some()
             && let Some(what) =
-                self.nodes[node].life.as_ref().and_then(|life| life.driver.describe(operation))
+                self.nodes[node].instance.as_ref().and_then(|instance| instance.driver.describe(operation))
         {
             self.say_of(node, format_args!("{arrow} {what}"));
         }
@@ -627,13 +627,16 @@ impl World {
             return;
         }
         let turn = self.nodes[node].turn(self.now, &mut self.prng, self.swarm.skip_per_mille);
-        let logged = self.nodes[node].life.as_mut().map(|life| std::mem::take(&mut life.keeper.logged));
+        let logged = self.nodes[node]
+            .instance
+            .as_mut()
+            .map(|instance| std::mem::take(&mut instance.admin_thread.logged));
         for event in logged.iter().flatten() {
             self.say_of(node, format_args!("logs {event:?}"));
             self.checks.event(node, event);
         }
-        if let (Some(groups), Some(life)) = (&mut self.groups, &self.nodes[node].life) {
-            groups.follows(node, &life.directory.latest().catalog, self.checks.lenient);
+        if let (Some(groups), Some(instance)) = (&mut self.groups, &self.nodes[node].instance) {
+            groups.follows(node, &instance.directory.latest().catalog, self.checks.lenient);
         }
         if let Some(why) = turn.failure {
             self.failures += 1;
@@ -641,12 +644,16 @@ impl World {
             self.crash(node, false);
             return self.keep_down_if_rolled_back(node, why);
         }
-        if self.nodes[node].life.as_ref().is_some_and(|life| life.directory.storage().repair_state()[1]) {
+        if self.nodes[node]
+            .instance
+            .as_ref()
+            .is_some_and(|instance| instance.directory.storage().repair_state()[1])
+        {
             self.say_of(node, format_args!("its files are repaired"));
             return self.crash(node, false);
         }
         self.follow_members(node);
-        if self.nodes[node].life.as_ref().is_some_and(|life| life.services.is_removed()) {
+        if self.nodes[node].instance.as_ref().is_some_and(|instance| instance.services.is_removed()) {
             return self.retire(node);
         }
         self.check_rolled_back(node);
@@ -654,44 +661,44 @@ impl World {
         self.take_output(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
-        let life = self.nodes[node].lives;
-        let running = self.nodes[node].life.as_ref().expect("it has just had a turn");
+        let run_id = self.nodes[node].starts;
+        let running = self.nodes[node].instance.as_ref().expect("it has just had a turn");
         if turn.unfinished || !running.driver.ready.is_empty() {
-            return self.plan_within(100, Event::GoOn { node, life });
+            return self.plan_within(100, Event::GoOn { node, run_id });
         }
         let Some(due) = running.deadline() else { return };
         let in_vain = turn.was_idle && due <= running.driver.now;
         let outside = &mut self.outside[node];
         outside.vain_wakes = if in_vain { outside.vain_wakes + 1 } else { 0 };
-        must_rest(outside.vain_wakes, node, || running.impatient());
+        must_rest(outside.vain_wakes, node, || running.due_agents());
         self.wake(node, self.nodes[node].world_time(due).max(self.now + 1000));
     }
 
     /// Gives a node a turn no later than `at`.
     pub(super) fn wake(&mut self, node: usize, at: u64) {
-        let life = self.nodes[node].lives;
+        let run_id = self.nodes[node].starts;
         if self.outside[node].wake_at.is_none_or(|planned| at < planned) {
             self.outside[node].wake_at = Some(at);
-            self.plan(at, Event::Wake { node, life });
+            self.plan(at, Event::Wake { node, run_id });
         }
     }
 
     /// Adds where a node stands to the transcript.
     fn note(&mut self, node: usize) {
         self.say_standing(node);
-        let mut what = [self.now, node as u64, self.nodes[node].lives, 0, 0, 0];
-        if let Some(life) = &self.nodes[node].life {
+        let mut what = [self.now, node as u64, self.nodes[node].starts, 0, 0, 0];
+        if let Some(instance) = &self.nodes[node].instance {
             (what[3], what[4], what[5]) =
-                (life.told.term.get(), life.told.commit.get(), life.store.applied.get());
-            let leads = if life.told.leader.get() == node as u64 + 1 { what[3] } else { 0 };
+                (instance.status.term.get(), instance.status.commit.get(), instance.store.applied.get());
+            let leads = if instance.status.leader.get() == node as u64 + 1 { what[3] } else { 0 };
             if self.outside[node].led < leads {
                 self.outside[node].led = leads;
                 self.coverage.saw(Reached::Elected);
             }
         }
         self.transcript = what.into_iter().fold(self.transcript, mix);
-        if let Some(life) = &self.nodes[node].life {
-            let others = life.directory.latest();
+        if let Some(instance) = &self.nodes[node].instance {
+            let others = instance.directory.latest();
             self.transcript =
                 others.all.values().skip(1).map(|group| group.store.applied.get()).fold(self.transcript, mix);
         }
@@ -699,8 +706,8 @@ impl World {
 
     /// A node's life ends; it comes back a little later.
     pub(super) fn crash(&mut self, node: usize, power: bool) {
-        let Some(life) = &self.nodes[node].life else { return };
-        let connections: Vec<_> = life.driver.connections().collect();
+        let Some(instance) = &self.nodes[node].instance else { return };
+        let connections: Vec<_> = instance.driver.connections().collect();
         if !power {
             connections.into_iter().for_each(|connection| self.hang_up(connection));
         }
@@ -708,8 +715,9 @@ impl World {
         let strayed = self.nodes[node].disk().strayed.map(|at| at * MS + RESTS_AFTER_MS * MS);
         // A write that is not where it was said to be, and of which the log has not said yet that it is durable, looks torn.
         let has_strayed = strayed.is_some_and(|rests| self.now < rests);
-        self.outside[node].has_lied |= has_strayed || power && self.nodes[node].disk().lies;
-        self.checks.lenient |= self.outside[node].has_lied;
+        self.outside[node].has_lost_durability |=
+            has_strayed || power && self.nodes[node].disk().ignores_sync;
+        self.checks.lenient |= self.outside[node].has_lost_durability;
         self.say_of(node, format_args!("crash{}", if power { ": no power" } else { "" }));
         self.nodes[node].crash(power, seed);
         self.outside[node].dark = power;
@@ -723,7 +731,8 @@ impl World {
     /// Correct nodes that start.
     fn live(&self) -> Vec<usize> {
         let is_up = |node: &usize| !matches!(self.nodes[*node].down, Some(Down::Refused(_)));
-        let live = |node: &usize| is_up(node) && !self.is_liar(*node) && !self.outside[*node].is_rolled_back;
+        let live =
+            |node: &usize| is_up(node) && !self.is_byzantine(*node) && !self.outside[*node].is_rolled_back;
         (0..self.nodes.len()).filter(live).filter(|node| self.serves(*node)).collect()
     }
 
@@ -733,8 +742,8 @@ impl World {
     }
 
     /// Whether nothing is demanded of a node.
-    pub(super) fn is_liar(&self, node: usize) -> bool {
-        self.liars.contains(self.nodes[node].id())
+    pub(super) fn is_byzantine(&self, node: usize) -> bool {
+        self.byzantine.contains(self.nodes[node].id())
     }
 
     /// Everything works again: a cluster with a live quorum must make progress at every live node, answer everything, and become
@@ -780,7 +789,7 @@ impl World {
                 _ => (),
             }
             if HEALING_MAX / 2 < passed {
-                self.stop_outdated_liars();
+                self.stop_outdated_attackers();
             }
             if HEALING_MAX < passed {
                 self.stuck(behind.copied());
@@ -790,7 +799,10 @@ impl World {
 
     fn is_at_rest(&self, live: &[usize]) -> bool {
         let is_current = |node: &usize| {
-            let version = self.nodes[*node].life.as_ref().map(|life| life.directory.latest().catalog.version);
+            let version = self.nodes[*node]
+                .instance
+                .as_ref()
+                .map(|instance| instance.directory.latest().catalog.version);
             self.groups.as_ref().is_none_or(|groups| version == Some(groups.catalog.version))
         };
         let is_cut_off =
@@ -803,8 +815,8 @@ impl World {
 
     pub(super) fn calm(&mut self) {
         self.swarm.heal();
-        self.common.manners.accept_fails = 0;
-        self.common.keeper_delay = self.common.keeper_delay.min(HEALED_FILE_DELAY);
+        self.common.driver_options.accept_fails = 0;
+        self.common.file_delay = self.common.file_delay.min(HEALED_FILE_DELAY);
         self.end_outages();
         self.is_healing = true;
         if self.swarm.has_operations() {
@@ -815,11 +827,11 @@ impl World {
             self.outside[node].vain_starts = 0;
             self.happen(Event::DiskWell { node });
             self.nodes[node].disk().errors_due = 0;
-            self.nodes[node].shelf.errors_due = 0;
+            self.nodes[node].data_disk.errors_due = 0;
             self.nodes[node].disk().misdirect = None;
-            if let Some(life) = &mut self.nodes[node].life {
-                life.driver.manners.accept_fails = 0;
-                life.keeper.process.limit_file_delay(HEALED_FILE_DELAY);
+            if let Some(instance) = &mut self.nodes[node].instance {
+                instance.driver.driver_options.accept_fails = 0;
+                instance.admin_thread.process.limit_file_delay(HEALED_FILE_DELAY);
             }
             pbft::calm(&self.nodes[node].turn);
             if self.outside[node].draining {
@@ -832,9 +844,9 @@ impl World {
 
     /// A line on each node and group, for a violation's message.
     pub(super) fn standing(&self) -> String {
-        let standing = |node: &Node| match &node.life {
+        let standing = |node: &Node| match &node.instance {
             None => format!("node {}: down, {:?}", node.index + 1, node.down),
-            Some(life) => format!("node {}: {}", node.index + 1, life.standing()),
+            Some(instance) => format!("node {}: {}", node.index + 1, instance.standing()),
         };
         self.nodes.iter().map(standing).collect::<Vec<_>>().join("\n")
     }
@@ -864,15 +876,15 @@ impl World {
         for index in 0..self.clients.len() {
             self.account.lose(&mut self.clients[index], self.now);
         }
-        let lied = self.checks.lenient;
+        let lost_durability = self.checks.lenient;
         let Account { acknowledged, reads, refused, unknown, .. } = self.account;
         let account = std::mem::replace(&mut self.account, Account::new(0, 0));
         let pairs = account.pairs().to_vec();
         let (history, appended) = account.close();
-        if !lied {
+        if !lost_durability {
             super::order::check(&history, &pairs);
         }
-        let undecided = if lied { 0 } else { self.checks.clients(&history) };
+        let undecided = if lost_durability { 0 } else { self.checks.clients(&history) };
         if !waiting {
             appended.check(&history);
         }
@@ -881,8 +893,8 @@ impl World {
             events: self.events,
             simulated: self.now,
             committed: self.checks.applied(),
-            switches: self.checks.seals.begun.len() as u64,
-            left_behind: self.checks.seals.left_behind.len() as u64,
+            switches: self.checks.era_stops.begun.len() as u64,
+            left_behind: self.checks.era_stops.left_behind.len() as u64,
             acknowledged,
             reads,
             refused,
@@ -890,17 +902,18 @@ impl World {
             failures: self.failures,
             refusals: self.refusals,
             resets: self.resets,
-            waiting: u64::from(waiting && !lied),
-            lied: u64::from(lied),
+            waiting: u64::from(waiting && !lost_durability),
+            lost_durability: u64::from(lost_durability),
             undecided,
             ..Outcome::default()
         };
         for node in &mut self.nodes {
-            if let Some(life) = node.life.as_ref().filter(|_| self.liars.contains(node.id())) {
-                life.report(&mut Lies(&mut self.coverage));
+            if let Some(instance) = node.instance.as_ref().filter(|_| self.byzantine.contains(node.id())) {
+                instance.report(&mut FaultyActions(&mut self.coverage));
             }
-            outcome.lives += node.lives;
-            let running = node.life.as_ref().map(|life| life.keeper.counts).unwrap_or_default();
+            outcome.starts += node.starts;
+            let running =
+                node.instance.as_ref().map(|instance| instance.admin_thread.counts).unwrap_or_default();
             outcome.snapshots += node.kept.made + running.made;
             outcome.installed += node.kept.installed + running.installed;
             for harms in node.harms() {
@@ -917,7 +930,7 @@ impl World {
 
     /// What was met with, of what is counted elsewhere too.
     fn reached(&mut self, came_to: &Outcome) -> Coverage {
-        let harms: Vec<Harms> = self.nodes.iter_mut().flat_map(Node::harms).collect();
+        let harms: Vec<DiskFaultCounts> = self.nodes.iter_mut().flat_map(Node::harms).collect();
         let misdirected = harms.iter().map(|harms| harms.misdirected).sum();
         let short = harms.iter().map(|harms| harms.short).sum();
         for (what, times) in [
@@ -947,15 +960,15 @@ impl World {
 }
 
 /// Who is woken again and again and has nothing to do would take a whole core.
-fn must_rest(vain_wakes: u32, node: usize, impatient: impl FnOnce() -> Vec<&'static str>) {
+fn must_rest(vain_wakes: u32, node: usize, due_agents: impl FnOnce() -> Vec<&'static str>) {
     let rests = vain_wakes < VAIN_WAKES_MAX;
-    hold!(BUSY, rests, "node {}: {:?} with nothing to do", node + 1, impatient());
+    hold!(BUSY, rests, "node {}: {:?} with nothing to do", node + 1, due_agents());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::{Faults, Level, Options, ProtocolName};
+    use crate::options::{Faults, Options, ProtocolName, SimLevel};
     use crate::violation::violates;
     use quorate_core::base::NodeId;
     use quorate_core::protocol::pbft::attacks::Attack;
@@ -964,23 +977,23 @@ mod tests {
     fn a_calm_cluster_elects_a_leader_and_answers() {
         let outcome = World::run_swarm(1, Swarm::calm(3), 20_000);
         assert!(100 < outcome.acknowledged && 100 < outcome.reads, "{outcome:?}");
-        assert_eq!((outcome.failures, outcome.refusals, outcome.waiting, outcome.lives), (0, 0, 0, 3));
+        assert_eq!((outcome.failures, outcome.refusals, outcome.waiting, outcome.starts), (0, 0, 0, 3));
     }
 
     /// Only what it has heard of makes it call slots decided: its own replica is never asked for any.
     #[test]
     fn a_liar_that_nothing_reaches_knows_what_correct_nodes_say_to_each_other() {
-        let (protocol, level, nodes) = (ProtocolName::Pbft, Level::Two, Some(4));
+        let (protocol, level, nodes) = (ProtocolName::Pbft, SimLevel::Two, Some(4));
         let options = Options { protocol, level, nodes, faults: Faults::NONE, ..Options::of(0) };
         let mut swarm = Swarm::of(1, &options);
         let pbft = swarm.pbft.as_mut().expect("it is asked for");
-        (pbft.liars, pbft.attacks) = ([NodeId(4)].into_iter().collect(), vec![Attack::FalseDecisions]);
+        (pbft.byzantine, pbft.attacks) = ([NodeId(4)].into_iter().collect(), vec![Attack::FalseDecisions]);
         let mut world = World::new(1, swarm);
         world.network.split(1 << 3);
         (0..20_000).for_each(|_| world.tick());
-        let liar = world.nodes[3].life.as_ref().expect("it runs");
-        liar.report(&mut Lies(&mut world.coverage));
-        assert_ne!(world.coverage.count(Reached::Lied), 0);
+        let attacker = world.nodes[3].instance.as_ref().expect("it runs");
+        attacker.report(&mut FaultyActions(&mut world.coverage));
+        assert_ne!(world.coverage.count(Reached::FaultyAction), 0);
     }
 
     #[test]

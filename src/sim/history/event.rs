@@ -200,7 +200,7 @@ impl History {
 
 /// What is wrong with an event.
 #[derive(thiserror::Error, PartialEq, Eq, Debug)]
-pub enum Misfit {
+pub enum InvalidEvent {
     /// A client is a sequence of operations.
     #[error(
         "client {client} starts an operation while its operation of line {line} is pending; use another client number"
@@ -280,11 +280,11 @@ impl Builder {
     }
 
     /// A client asks.
-    pub fn invoke(&mut self, invocation: Invocation<'_>) -> Result<(), Misfit> {
+    pub fn invoke(&mut self, invocation: Invocation<'_>) -> Result<(), InvalidEvent> {
         let client = invocation.client;
         if let Some(place) = self.pending.get(&client) {
             let line = self.history.operations[*place as usize].line;
-            return Err(Misfit::Busy { client, line });
+            return Err(InvalidEvent::Busy { client, line });
         }
         let place = self.open(invocation)?;
         self.pending.insert(client, place);
@@ -298,9 +298,9 @@ impl Builder {
         outcome: Outcome,
         result: Option<Literal>,
         time: Option<u64>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), InvalidEvent> {
         let end = self.clock(time)?;
-        let place = self.pending.remove(&client).ok_or(Misfit::Idle { client })?;
+        let place = self.pending.remove(&client).ok_or(InvalidEvent::Idle { client })?;
         self.close(place, outcome, result, end)
     }
 
@@ -316,7 +316,7 @@ impl Builder {
         outcome: Outcome,
         result: Option<Literal>,
         end: u64,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), InvalidEvent> {
         let place = self.open(invocation)?;
         self.close(place, outcome, result, end)
     }
@@ -334,13 +334,13 @@ impl Builder {
         self.history
     }
 
-    fn open(&mut self, invocation: Invocation<'_>) -> Result<u32, Misfit> {
+    fn open(&mut self, invocation: Invocation<'_>) -> Result<u32, InvalidEvent> {
         let Invocation { client, key, verb, args, time, line } = invocation;
         if args.len() != verb.arity() {
-            return Err(Misfit::Arity { verb, takes: verb.arity(), has: args.len() });
+            return Err(InvalidEvent::Arity { verb, takes: verb.arity(), has: args.len() });
         }
         if self.history.operations.len() >= OPERATIONS_MAX {
-            return Err(Misfit::TooMany);
+            return Err(InvalidEvent::TooMany);
         }
         let start = self.clock(time)?;
         let key = self.key(key);
@@ -364,13 +364,13 @@ impl Builder {
         outcome: Outcome,
         result: Option<Literal>,
         end: u64,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), InvalidEvent> {
         let operation = &mut self.history.operations[place as usize];
         match outcome {
             Outcome::Fail => self.dropped.push(place),
             Outcome::Unknown => {}
             Outcome::Ok if end < operation.start => {
-                return Err(Misfit::Backwards { start: operation.start, end });
+                return Err(InvalidEvent::Backwards { start: operation.start, end });
             }
             Outcome::Ok => {
                 operation.end = Some(end);
@@ -382,9 +382,9 @@ impl Builder {
     }
 
     /// The time of the next event: its own, or its place.
-    fn clock(&mut self, time: Option<u64>) -> Result<u64, Misfit> {
+    fn clock(&mut self, time: Option<u64>) -> Result<u64, InvalidEvent> {
         if *self.timed.get_or_insert(time.is_some()) != time.is_some() {
-            return Err(Misfit::MixedTimes);
+            return Err(InvalidEvent::MixedTimes);
         }
         self.events += 1;
         Ok(time.unwrap_or(self.events))
@@ -436,11 +436,11 @@ mod tests {
         builder.invoke(ask(1)).unwrap();
         builder.invoke(ask(2)).unwrap();
         builder.invoke(ask(3)).unwrap();
-        assert_eq!(builder.invoke(ask(1)), Err(Misfit::Busy { client: 1, line: 1 }));
-        assert_eq!(builder.complete(9, Outcome::Ok, None, None), Err(Misfit::Idle { client: 9 }));
+        assert_eq!(builder.invoke(ask(1)), Err(InvalidEvent::Busy { client: 1, line: 1 }));
+        assert_eq!(builder.complete(9, Outcome::Ok, None, None), Err(InvalidEvent::Idle { client: 9 }));
         builder.complete(1, Outcome::Fail, None, None).unwrap();
         builder.complete(2, Outcome::Ok, Some(Literal::Nil), None).unwrap();
-        assert_eq!(builder.complete(3, Outcome::Ok, None, Some(1)), Err(Misfit::MixedTimes));
+        assert_eq!(builder.complete(3, Outcome::Ok, None, Some(1)), Err(InvalidEvent::MixedTimes));
         let history = builder.finish();
         assert_eq!((history.refused, history.operations.len(), history.unknown()), (1, 2, 1));
         assert_eq!(history.operations[0].client, 2);

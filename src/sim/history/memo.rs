@@ -95,7 +95,7 @@ pub struct Memo {
 }
 
 /// Words of a record before its bit sets.
-const HEAD: usize = 3;
+const HEADER: usize = 3;
 
 impl Memo {
     /// An empty one that takes at most so much memory.
@@ -111,27 +111,27 @@ impl Memo {
     pub fn visit(&mut self, taken: &Taken, state: State) -> bool {
         let hash = taken.hash ^ mix(u64::from(state.number()) | 1 << 40);
         let (window, open) = (taken.window(), &taken.open);
-        let head = [hash, u64::from(state.number()) << 32 | window.len() as u64, taken.low as u64];
+        let header = [hash, u64::from(state.number()) << 32 | window.len() as u64, taken.low as u64];
         let words = &self.words;
         let same = |at: &usize| {
             let record = &words[*at..];
-            record[..HEAD] == head
-                && record[HEAD..HEAD + window.len()] == *window
-                && record[HEAD + window.len()..][..open.len()] == open[..]
+            record[..HEADER] == header
+                && record[HEADER..HEADER + window.len()] == *window
+                && record[HEADER + window.len()..][..open.len()] == open[..]
         };
         if self.places.find(hash, same).is_some() {
             return false;
         }
-        self.make_room(HEAD + window.len() + open.len());
+        self.make_space(HEADER + window.len() + open.len());
         let at = self.words.len();
-        self.words.extend(head.iter().chain(window).chain(open));
+        self.words.extend(header.iter().chain(window).chain(open));
         let words = &self.words;
         self.places.insert_unique(hash, at, |at| words[*at]);
         true
     }
 
     /// Growing doubles, so that half of the limit is when to forget.
-    fn make_room(&mut self, words: usize) {
+    fn make_space(&mut self, words: usize) {
         let bytes = (self.words.len() + words) * 8 + self.places.len() * 2 * size_of::<usize>();
         if bytes * 2 > self.bytes_max && !self.places.is_empty() {
             self.forgotten += self.places.len() as u64;

@@ -24,10 +24,10 @@ pub mod timeline;
 
 pub use event::{History, Literal, Operation, Outcome, Verb};
 pub use formats::{Format, FormatError};
-pub use models::{Model, Nonsense};
-pub use recorder::{Pen, Record, Recorder, Told};
+pub use models::{InvalidOperation, Model};
+pub use recorder::{HistoryWriter, Record, Recorder, WireValue};
 pub use search::Limits;
-pub use shrink::Offence;
+pub use shrink::Counterexample;
 pub use verdict::{Report, Verdict, check};
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ impl Model {
 
 /// Why an operation cannot be held against the specification.
 #[derive(thiserror::Error, PartialEq, Eq, Debug)]
-pub enum Nonsense {
+pub enum InvalidOperation {
     /// The model has no such verb.
     #[error("line {line}: the model {model} has no {verb} operation; choose another --model, or omit the option", model = model.name(), verb = verb.name())]
     Verb {
@@ -155,7 +155,7 @@ impl Machine {
     }
 
     /// The operation as a step; none if it says nothing (a read whose answer nobody knows).
-    pub(crate) fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, Nonsense> {
+    pub(crate) fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, InvalidOperation> {
         let arg = |place: usize| &operation.args[place];
         // The answer of an operation without an end was never given, whatever the file says.
         let result = operation.result.as_ref().filter(|_| operation.end.is_some());
@@ -199,7 +199,7 @@ impl Machine {
         }))
     }
 
-    fn field(&mut self, operation: &Operation) -> Result<Field, Nonsense> {
+    fn field(&mut self, operation: &Operation) -> Result<Field, InvalidOperation> {
         let name = text(operation, &operation.args[0])?;
         Ok(self.states.field(&name))
     }
@@ -211,32 +211,32 @@ impl Machine {
             Step::Write(value) => Some(*value),
             Step::CompareAndSet { from, to, done } => {
                 let fits = self.reads_as(state, *from);
-                let told = done.is_none_or(|done| done == fits);
-                told.then_some(if fits { *to } else { state })
+                let is_consistent = done.is_none_or(|done| done == fits);
+                is_consistent.then_some(if fits { *to } else { state })
             }
             Step::Append(piece, length) => {
                 // Before the state is made: most wrong orders fail here.
                 let grown = self.states.length(state)? + piece.len() as u64;
-                let told = length.is_none_or(|length| length == grown);
-                if told { self.states.append(state, piece) } else { None }
+                let is_consistent = length.is_none_or(|length| length == grown);
+                if is_consistent { self.states.append(state, piece) } else { None }
             }
             Step::Add(by, sum) => self.add(state, *by, *sum),
             Step::Delete(existed) => {
-                let told = existed.is_none_or(|existed| existed == (state != State::ABSENT));
-                told.then_some(State::ABSENT)
+                let is_consistent = existed.is_none_or(|existed| existed == (state != State::ABSENT));
+                is_consistent.then_some(State::ABSENT)
             }
             Step::FieldRead(field, value) => {
                 (self.states.field_of(state, *field)? == *value).then_some(state)
             }
             Step::FieldWrite(field, value, new) => {
                 let is_new = self.states.field_of(state, *field)? == State::ABSENT;
-                let told = new.is_none_or(|new| new == is_new);
-                if told { self.states.with_field(state, *field, *value) } else { None }
+                let is_consistent = new.is_none_or(|new| new == is_new);
+                if is_consistent { self.states.with_field(state, *field, *value) } else { None }
             }
             Step::FieldDelete(field, existed) => {
                 let there = self.states.field_of(state, *field)? != State::ABSENT;
-                let told = existed.is_none_or(|existed| existed == there);
-                if told { self.states.with_field(state, *field, State::ABSENT) } else { None }
+                let is_consistent = existed.is_none_or(|existed| existed == there);
+                if is_consistent { self.states.with_field(state, *field, State::ABSENT) } else { None }
             }
             Step::FieldAdd(field, by, sum) => {
                 let before = self.states.field_of(state, *field)?;
@@ -249,8 +249,8 @@ impl Machine {
 
     fn add(&mut self, state: State, by: i64, sum: Option<i64>) -> Option<State> {
         let after = self.states.as_integer(state)?.checked_add(by)?;
-        let told = sum.is_none_or(|sum| sum == after);
-        told.then(|| self.states.integer(after))
+        let is_consistent = sum.is_none_or(|sum| sum == after);
+        is_consistent.then(|| self.states.integer(after))
     }
 
     fn reads_as(&self, state: State, value: State) -> bool {
@@ -259,18 +259,23 @@ impl Machine {
     }
 }
 
-fn mistyped(operation: &Operation, what: &'static str, must: &'static str, has: &Literal) -> Nonsense {
-    Nonsense::Type { line: operation.line, what, verb: operation.verb, must, has: has.to_string() }
+fn mistyped(
+    operation: &Operation,
+    what: &'static str,
+    must: &'static str,
+    has: &Literal,
+) -> InvalidOperation {
+    InvalidOperation::Type { line: operation.line, what, verb: operation.verb, must, has: has.to_string() }
 }
 
-fn integer(operation: &Operation, what: &'static str, literal: &Literal) -> Result<i64, Nonsense> {
+fn integer(operation: &Operation, what: &'static str, literal: &Literal) -> Result<i64, InvalidOperation> {
     match literal {
         Literal::Integer(number) => Ok(*number),
         other => Err(mistyped(operation, what, "an integer", other)),
     }
 }
 
-fn flag(operation: &Operation, literal: &Literal) -> Result<bool, Nonsense> {
+fn flag(operation: &Operation, literal: &Literal) -> Result<bool, InvalidOperation> {
     match literal {
         Literal::Integer(0) => Ok(false),
         Literal::Integer(1) => Ok(true),
@@ -278,7 +283,7 @@ fn flag(operation: &Operation, literal: &Literal) -> Result<bool, Nonsense> {
     }
 }
 
-fn text(operation: &Operation, literal: &Literal) -> Result<Arc<str>, Nonsense> {
+fn text(operation: &Operation, literal: &Literal) -> Result<Arc<str>, InvalidOperation> {
     match literal {
         Literal::Text(text) => Ok(Arc::from(&**text)),
         Literal::Integer(number) => Ok(Arc::from(number.to_string())),
@@ -313,7 +318,7 @@ mod tests {
     fn each_verb_answers_as_redis_does() {
         let number = |n| Some(Literal::Integer(n));
         let fields = [("a".into(), Literal::Integer(7))];
-        let story = [
+        let history = [
             operation(Verb::Read, &[], Some(Literal::Nil)),
             operation(Verb::Add, &["5"], number(5)),
             operation(Verb::Append, &["0x"], number(3)),
@@ -331,17 +336,17 @@ mod tests {
             operation(Verb::FieldDelete, &["a"], number(1)),
             operation(Verb::Write, &["z"], None),
         ];
-        assert_eq!(disagrees_at(Model::Any, &story), None);
+        assert_eq!(disagrees_at(Model::Any, &history), None);
         // Each answer counts: falsified, the specification says so at that very operation.
-        for place in 0..story.len() - 1 {
-            let mut lie = story.to_vec();
-            lie[place].result = match &lie[place].result {
+        for place in 0..history.len() - 1 {
+            let mut forged = history.to_vec();
+            forged[place].result = match &forged[place].result {
                 Some(Literal::Integer(flag @ (0 | 1))) => Some(Literal::Integer(1 - flag)),
                 Some(Literal::Integer(n)) => Some(Literal::Integer(n + 1)),
                 Some(Literal::Fields(_)) => Some(Literal::Nil),
                 _ => Some(Literal::text("never written")),
             };
-            assert_eq!(disagrees_at(Model::Any, &lie), Some(place));
+            assert_eq!(disagrees_at(Model::Any, &forged), Some(place));
         }
     }
 

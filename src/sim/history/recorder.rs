@@ -1,4 +1,4 @@
-//! Writes a history while a load generator runs: [`Recorder`] holds the file, each thread has a [`Pen`] with a buffer of its own.
+//! Writes a history while a load generator runs: [`Recorder`] holds the file, each thread has a [`HistoryWriter`] with a buffer of its own.
 //!
 //! A record is a line appended to the pen's buffer, without allocation; the file's lock is taken once in [`BUFFER_BYTES`]. Lines of
 //! different pens come in any order, for each carries its times, which the caller takes from one monotonic clock for all threads:
@@ -16,7 +16,7 @@ pub const BUFFER_BYTES: usize = 64 << 10;
 
 /// A value as it went over the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Told<'a> {
+pub enum WireValue<'a> {
     /// A null value.
     Nil,
     /// An integer.
@@ -37,11 +37,11 @@ pub struct Record<'a> {
     /// The kind of operation.
     pub verb: Verb,
     /// With what: as many as the verb takes.
-    pub args: &'a [Told<'a>],
+    pub args: &'a [WireValue<'a>],
     /// Answered, certainly without effect, or unknown (a time-out, a lost connection, `-INDETERMINATE`).
     pub outcome: Outcome,
     /// The answer, where there is one and it says something.
-    pub result: Option<Told<'a>>,
+    pub result: Option<WireValue<'a>>,
     /// Nanoseconds of the caller's clock.
     pub start: u64,
     /// Not before `start`; of an unknown outcome, when it was given up.
@@ -76,9 +76,13 @@ impl Recorder {
         Ok(Recorder { shared: Arc::new(Mutex::new(sink)) })
     }
     /// A pen, for one thread.
-    pub fn pen(&self) -> Pen {
+    pub fn writer(&self) -> HistoryWriter {
         // Room for a full buffer and one more line of usual length.
-        Pen { buffer: Vec::with_capacity(BUFFER_BYTES * 2), records: 0, shared: self.shared.clone() }
+        HistoryWriter {
+            buffer: Vec::with_capacity(BUFFER_BYTES * 2),
+            records: 0,
+            shared: self.shared.clone(),
+        }
     }
     /// Ends the history, once all pens are dropped; says how many operations it has.
     pub fn finish(self) -> io::Result<u64> {
@@ -93,13 +97,13 @@ impl Recorder {
 
 /// A thread's way to the file.
 #[derive(Debug)]
-pub struct Pen {
+pub struct HistoryWriter {
     buffer: Vec<u8>,
     records: u64,
     shared: Arc<Mutex<Sink>>,
 }
 
-impl Pen {
+impl HistoryWriter {
     /// Writes an operation down. Errors of the file are told by [`Recorder::finish`].
     pub fn record(&mut self, record: &Record<'_>) {
         assert_eq!(record.args.len(), record.verb.arity(), "{:?}", record.verb);
@@ -115,14 +119,14 @@ impl Pen {
         put(buffer, format_args!(",\"op\":\"{}\"", record.verb.name()));
         for (place, arg) in record.args.iter().enumerate() {
             buffer.extend_from_slice(if place == 0 { b",\"args\":[" } else { b"," });
-            put_told(buffer, *arg);
+            put_value(buffer, *arg);
         }
         if !record.args.is_empty() {
             buffer.push(b']');
         }
         if let Some(result) = record.result {
             buffer.extend_from_slice(b",\"result\":");
-            put_told(buffer, result);
+            put_value(buffer, result);
         }
         let Record { start, end, .. } = record;
         put(buffer, format_args!(",\"outcome\":\"{outcome}\",\"start\":{start},\"end\":{end}}}\n"));
@@ -145,18 +149,18 @@ impl Pen {
     }
 }
 
-impl Drop for Pen {
+impl Drop for HistoryWriter {
     fn drop(&mut self) {
         self.flush();
     }
 }
 
-fn put_told(buffer: &mut Vec<u8>, told: Told<'_>) {
-    match told {
-        Told::Nil => buffer.extend_from_slice(b"null"),
-        Told::Integer(number) => put(buffer, format_args!("{number}")),
-        Told::Text(text) => put_text(buffer, text),
-        Told::Fields(fields) => {
+fn put_value(buffer: &mut Vec<u8>, wire_value: WireValue<'_>) {
+    match wire_value {
+        WireValue::Nil => buffer.extend_from_slice(b"null"),
+        WireValue::Integer(number) => put(buffer, format_args!("{number}")),
+        WireValue::Text(text) => put_text(buffer, text),
+        WireValue::Fields(fields) => {
             buffer.push(b'{');
             for (place, (name, value)) in fields.iter().enumerate() {
                 if place > 0 {
@@ -201,8 +205,8 @@ mod tests {
 
     /// A file that the test keeps hold of.
     #[derive(Clone, Default)]
-    struct Shelf(Arc<Mutex<Vec<u8>>>);
-    impl Write for Shelf {
+    struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
+    impl Write for SharedBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -210,36 +214,36 @@ mod tests {
             Ok(())
         }
     }
-    impl Shelf {
+    impl SharedBuffer {
         fn text(&self) -> String {
             String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
         }
     }
 
-    fn read(key: &'static [u8], result: Told<'static>) -> Record<'static> {
+    fn read(key: &'static [u8], result: WireValue<'static>) -> Record<'static> {
         let (verb, outcome) = (Verb::Read, Outcome::Ok);
         Record { client: 1, key, verb, args: &[], outcome, result: Some(result), start: 5, end: 9 }
     }
 
     #[test]
     fn what_is_recorded_is_read_again() {
-        let shelf = Shelf::default();
-        let recorder = Recorder::new(shelf.clone(), Some(Model::Any)).unwrap();
-        let mut pen = recorder.pen();
-        let cas = [Told::Nil, Told::Text(b"a\"\\\n\xff\xc3\xa9")];
-        pen.record(&Record {
+        let buffer = SharedBuffer::default();
+        let recorder = Recorder::new(buffer.clone(), Some(Model::Any)).unwrap();
+        let mut writer = recorder.writer();
+        let cas = [WireValue::Nil, WireValue::Text(b"a\"\\\n\xff\xc3\xa9")];
+        writer.record(&Record {
             verb: Verb::CompareAndSet,
             args: &cas,
-            result: Some(Told::Integer(1)),
-            ..read(b"k\x01", Told::Nil)
+            result: Some(WireValue::Integer(1)),
+            ..read(b"k\x01", WireValue::Nil)
         });
-        pen.record(&read(b"k\x01", Told::Text(b"a\"\\\n\xff\xc3\xa9")));
-        pen.record(&read(b"h", Told::Fields(&[(b"f", b"1"), (b"g", b"x")])));
-        pen.record(&Record { outcome: Outcome::Unknown, result: None, ..read(b"k\x01", Told::Nil) });
-        pen.record(&Record { outcome: Outcome::Fail, result: None, ..read(b"k\x01", Told::Nil) });
-        drop(pen);
+        writer.record(&read(b"k\x01", WireValue::Text(b"a\"\\\n\xff\xc3\xa9")));
+        writer.record(&read(b"h", WireValue::Fields(&[(b"f", b"1"), (b"g", b"x")])));
+        writer.record(&Record { outcome: Outcome::Unknown, result: None, ..read(b"k\x01", WireValue::Nil) });
+        writer.record(&Record { outcome: Outcome::Fail, result: None, ..read(b"k\x01", WireValue::Nil) });
+        drop(writer);
         assert_eq!(recorder.finish().unwrap(), 5);
-        let (history, _) = from_text(&shelf.text()).unwrap();
+        let (history, _) = from_text(&buffer.text()).unwrap();
         assert_eq!((history.model, history.refused, history.unknown()), (Some(Model::Any), 1, 1));
         assert_eq!(&*history.keys[0], "k\u{1}");
         let value = Literal::text("a\"\\\n\u{f7ff}\u{e9}");
@@ -252,11 +256,11 @@ mod tests {
 
     #[test]
     fn threads_write_side_by_side_and_no_line_is_torn() {
-        let shelf = Shelf::default();
-        let recorder = Recorder::new(shelf.clone(), None).unwrap();
+        let buffer = SharedBuffer::default();
+        let recorder = Recorder::new(buffer.clone(), None).unwrap();
         std::thread::scope(|scope| {
             for client in 0..4 {
-                let mut pen = recorder.pen();
+                let mut writer = recorder.writer();
                 scope.spawn(move || {
                     for n in 0..5_000 {
                         let time = n * 4 + client;
@@ -266,15 +270,15 @@ mod tests {
                             key: key.as_bytes(),
                             start: time,
                             end: time,
-                            ..read(b"", Told::Nil)
+                            ..read(b"", WireValue::Nil)
                         };
-                        pen.record(&record);
+                        writer.record(&record);
                     }
                 });
             }
         });
         assert_eq!(recorder.finish().unwrap(), 20_000);
-        let (history, _) = from_text(&shelf.text()).unwrap();
+        let (history, _) = from_text(&buffer.text()).unwrap();
         assert_eq!((history.operations.len(), history.keys.len()), (20_000, 4));
         assert_eq!(check(&history, None, &mut Unlimited).unwrap().verdict, Verdict::Linearizable);
     }
@@ -292,15 +296,15 @@ mod tests {
             }
         }
         let recorder = Recorder::new(Full(3), None).unwrap();
-        let mut pen = recorder.pen();
+        let mut writer = recorder.writer();
         for _ in 0..10_000 {
-            pen.record(&read(b"k", Told::Nil));
+            writer.record(&read(b"k", WireValue::Nil));
         }
-        drop(pen);
+        drop(writer);
         assert_eq!(recorder.finish().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let recorder = Recorder::new(Full(9), None).unwrap();
-        let pen = recorder.pen();
+        let writer = recorder.writer();
         assert!(recorder.finish().unwrap_err().to_string().contains("a Pen is still in use"));
-        drop(pen);
+        drop(writer);
     }
 }

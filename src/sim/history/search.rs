@@ -50,7 +50,7 @@ pub trait Limits {
     /// Memory that one search may take for what it visited.
     fn memory(&self) -> usize;
     /// A key with so many operations is judged.
-    fn judged(&mut self, operations: usize) {
+    fn key_checked(&mut self, operations: usize) {
         let _ = operations;
     }
 }

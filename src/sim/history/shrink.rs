@@ -30,7 +30,7 @@ const SHOWN_BYTES_MAX: usize = 120;
 
 /// Why a key has no order, as small as it gets.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Offence {
+pub struct Counterexample {
     /// The key, as an index into the history's keys.
     pub key: u32,
     /// What it can have held before the core.
@@ -75,7 +75,7 @@ pub fn shrink(
     items: &[Item],
     blocked: u32,
     limits: &mut dyn Limits,
-) -> Offence {
+) -> Counterexample {
     let mut shrink = Shrink {
         machine,
         limits,
@@ -90,7 +90,7 @@ pub fn shrink(
     shrink.free_changes(&mut rest);
     let mut core: Vec<_> = rest.iter().filter(|r| !r.is_freed).collect();
     core.arrange_by_key(|r| (r.item.start, r.place));
-    Offence {
+    Counterexample {
         key,
         core: core.iter().map(|r| r.place).collect(),
         freed: rest.iter().filter(|r| r.is_freed).map(|r| r.place).collect(),

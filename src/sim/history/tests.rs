@@ -4,7 +4,7 @@ use super::event::{Builder, Invocation};
 use super::models::Machine;
 use super::search::{Found, Item, Unlimited, find_order};
 use super::states::State;
-use super::{History, Literal, Model, Offence, Operation, Outcome, Verb, Verdict, check, verdict};
+use super::{Counterexample, History, Literal, Model, Operation, Outcome, Verb, Verdict, check, verdict};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
@@ -107,10 +107,10 @@ fn has_order_by_force(value: &Plain, left: &[&Operation]) -> bool {
             return false;
         }
         let Some((after, answer)) = apply(value, operation) else { return false };
-        let told = operation.end.is_none()
+        let is_consistent = operation.end.is_none()
             || operation.verb == Verb::Write
             || operation.result.as_ref().is_none_or(|result| plain(result) == answer);
-        told && has_order_by_force(&after, &others)
+        is_consistent && has_order_by_force(&after, &others)
     })
 }
 
@@ -124,19 +124,19 @@ struct Draft {
     /// The operation takes effect so long after its start.
     effect: u64,
     fate: u8,
-    lie: u8,
+    corruption: u8,
 }
 
 fn draft() -> impl Strategy<Value = Draft> {
     let what = (any::<usize>(), (0..3u8, 0..3u8), 0..12u64, 0..9u64, 0..9u64, 0..10u8, 0..6u8);
-    what.prop_map(|(verb, args, start, length, effect, fate, lie)| Draft {
+    what.prop_map(|(verb, args, start, length, effect, fate, corruption)| Draft {
         verb,
         args,
         start,
         length,
         effect: effect % (length + 1),
         fate,
-        lie,
+        corruption,
     })
 }
 
@@ -195,7 +195,7 @@ fn history(drafts: &[Draft], family: &[Verb]) -> History {
             value = after;
             operation.result = Some(literal(&answer));
         }
-        if draft.lie == 0 {
+        if draft.corruption == 0 {
             operation.result = operation.result.map(|_| match verb {
                 Verb::FieldsRead => Literal::fields([("a".into(), Literal::Integer(1))]),
                 _ => Literal::Integer(i64::from(draft.args.1)),
@@ -261,7 +261,7 @@ fn a_core_fails_and_nothing_more_can_be_left_out() {
     assert!(cores > 500 && smaller * 3 > cores, "{smaller} of {cores} cores are at most half");
 }
 
-fn core_has_order(history: &History, offence: &Offence, without: Option<u32>) -> bool {
+fn core_has_order(history: &History, offence: &Counterexample, without: Option<u32>) -> bool {
     let mut machine = Machine::new(Model::Any);
     let mut items = Vec::new();
     for place in offence.core.iter().chain(&offence.freed) {
@@ -333,8 +333,8 @@ fn a_long_history_is_checked_on_a_small_stack() {
 
 #[test]
 fn the_time_limit_leaves_it_undecided() {
-    struct Impatient;
-    impl super::Limits for Impatient {
+    struct Expired;
+    impl super::Limits for Expired {
         fn go_on(&mut self, _: u64, _: f64) -> bool {
             false
         }
@@ -352,6 +352,6 @@ fn the_time_limit_leaves_it_undecided() {
     let invocation =
         Invocation { client: 99, key: "", verb: Verb::Read, args: vec![], time: Some(200), line: 99 };
     builder.whole(invocation, Outcome::Ok, Some(Literal::Integer(-1)), 201).unwrap();
-    let report = check(&builder.finish(), None, &mut Impatient).unwrap();
+    let report = check(&builder.finish(), None, &mut Expired).unwrap();
     assert_eq!((report.verdict, &*report.undecided), (Verdict::Undecided, &[0][..]));
 }

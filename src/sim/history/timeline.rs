@@ -3,7 +3,7 @@
 //! Events are drawn at equal distances in their order, for order is what linearizability is about; the times stand in the bars' titles.
 
 use super::event::{History, Operation};
-use super::shrink::Offence;
+use super::shrink::Counterexample;
 use super::verdict::Report;
 use quick_xml::escape::escape;
 use quorate_core::base::{Arrange, SortedMap};
@@ -16,7 +16,7 @@ const LABEL_MAX: usize = 40;
 const TITLE_MAX: usize = 2_000;
 /// Pixels: between two events, of a lane, and left of all.
 const EVENT_WIDTH: usize = 56;
-const LANE_HEIGHT: usize = 34;
+const ROW_HEIGHT: usize = 34;
 const MARGIN: usize = 96;
 
 const STYLE: &str = "
@@ -52,7 +52,7 @@ pub fn page(name: &str, history: &History, report: &Report) -> String {
     html + "</body></html>\n"
 }
 
-fn section(html: &mut String, history: &History, offence: &Offence) {
+fn section(html: &mut String, history: &History, offence: &Counterexample) {
     let key = &history.keys[offence.key as usize];
     let named =
         if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(&**key)) };
@@ -89,7 +89,7 @@ fn section(html: &mut String, history: &History, offence: &Offence) {
 }
 
 /// The core and what was under way around it, by start.
-fn drawn(history: &History, offence: &Offence) -> Vec<u32> {
+fn drawn(history: &History, offence: &Counterexample) -> Vec<u32> {
     let core = || offence.core.iter().map(|place| &history.operations[*place as usize]);
     let from = core().map(|o| o.start).min().unwrap_or(0);
     let until = core().map(|o| o.end.unwrap_or(o.start)).max().unwrap_or(u64::MAX);
@@ -108,7 +108,7 @@ fn drawn(history: &History, offence: &Offence) -> Vec<u32> {
     all
 }
 
-fn draw(html: &mut String, history: &History, offence: &Offence) {
+fn draw(html: &mut String, history: &History, offence: &Counterexample) {
     let places = drawn(history, offence);
     let operations: Vec<&Operation> =
         places.iter().map(|place| &history.operations[*place as usize]).collect();
@@ -118,24 +118,24 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
         *place = MARGIN + column * EVENT_WIDTH;
     }
     let width = MARGIN + columns.len() * EVENT_WIDTH + EVENT_WIDTH;
-    let lanes = lanes(&operations);
-    let height = lanes.iter().max().map_or(1, |lane| lane + 1) * LANE_HEIGHT;
+    let rows = rows(&operations);
+    let height = rows.iter().max().map_or(1, |row| row + 1) * ROW_HEIGHT;
     put(html, format_args!("<svg width=\"{width}\" height=\"{height}\" role=\"img\">"));
     if let Some(begins) = offence.begins {
         let x = columns.range(..=(begins, true)).next_back().map_or(MARGIN, |(_, x)| *x) + EVENT_WIDTH / 2;
         put(html, format_args!("<line class=\"window\" x1=\"{x}\" x2=\"{x}\" y1=\"0\" y2=\"{height}\"/>"));
     }
-    for ((operation, lane), place) in operations.iter().zip(&lanes).zip(&places) {
+    for ((operation, row), place) in operations.iter().zip(&rows).zip(&places) {
         let left = columns[&(operation.start, false)];
         let right = operation.end.map_or(width - 4, |end| columns[&(end, true)]);
-        let y = lane * LANE_HEIGHT;
+        let y = row * ROW_HEIGHT;
         let mut class = String::from(if offence.core.contains(place) { "bad" } else { "calm" });
         class += if operation.end.is_none() { " open" } else { "" };
         let end = operation.end.map_or("never answered".into(), |end| end.to_string());
         let text = operation.to_string();
         let title =
             format!("line {}: {} from {} to {end}", operation.line, cut(&text, TITLE_MAX), operation.start);
-        let room = ((right - left) / 7).min(LABEL_MAX);
+        let space = ((right - left) / 7).min(LABEL_MAX);
         put(
             html,
             format_args!(
@@ -143,13 +143,13 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
                  <g><title>{title}</title><rect class=\"{class}\" x=\"{left}\" y=\"{2}\" width=\"{3}\" height=\"22\" rx=\"4\"/>\
                  <text x=\"{4}\" y=\"{0}\">{label}</text></g>",
                 y + 20,
-                y + LANE_HEIGHT - 1,
+                y + ROW_HEIGHT - 1,
                 y + 5,
                 right - left,
                 left + 5,
                 client = operation.client,
                 title = escape(&title),
-                label = escape(cut(&text, room)),
+                label = escape(cut(&text, space)),
             ),
         );
     }
@@ -157,19 +157,19 @@ fn draw(html: &mut String, history: &History, offence: &Offence) {
 }
 
 /// A lane for each client, and more where its operations overlap (a pipeline, or an operation never answered).
-fn lanes(operations: &[&Operation]) -> Vec<usize> {
+fn rows(operations: &[&Operation]) -> Vec<usize> {
     let mut of_client: SortedMap<u64, Vec<u64>> = SortedMap::new();
     let mut within = Vec::new();
     for operation in operations {
         let ends = of_client.entry(operation.client).or_default();
         let end = operation.end.unwrap_or(u64::MAX);
         let free = ends.iter().position(|last| *last < operation.start);
-        let lane = free.unwrap_or(ends.len());
+        let row = free.unwrap_or(ends.len());
         match free {
-            Some(lane) => ends[lane] = end,
+            Some(row) => ends[row] = end,
             None => ends.push(end),
         }
-        within.push(lane);
+        within.push(row);
     }
     let mut first = SortedMap::new();
     let mut sum = 0;
@@ -177,7 +177,7 @@ fn lanes(operations: &[&Operation]) -> Vec<usize> {
         first.insert(*client, sum);
         sum += ends.len();
     }
-    operations.iter().zip(within).map(|(operation, lane)| first[&operation.client] + lane).collect()
+    operations.iter().zip(within).map(|(operation, row)| first[&operation.client] + row).collect()
 }
 
 /// The beginning and the end of a text that is too long: values that grow differ at their ends.
@@ -224,6 +224,6 @@ mod tests {
             {"client":7,"op":"read","start":4,"end":5}
             {"client":1,"op":"read","start":4,"end":5}"#;
         let (history, _) = formats::from_text(text).unwrap();
-        assert_eq!(lanes(&history.operations.iter().collect::<Vec<_>>()), [1, 2, 2, 0]);
+        assert_eq!(rows(&history.operations.iter().collect::<Vec<_>>()), [1, 2, 2, 0]);
     }
 }

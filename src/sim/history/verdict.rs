@@ -1,16 +1,16 @@
 //! The verdict on a whole history: key by key, small ones first, hard ones last.
 
 use super::event::{History, Operation};
-use super::models::{Machine, Model, Nonsense};
+use super::models::{InvalidOperation, Machine, Model};
 use super::search::{Found, Item, Limits, find_order};
-use super::shrink::{Offence, shrink};
+use super::shrink::{Counterexample, shrink};
 use super::states::State;
 use quorate_core::base::Arrange;
 
 /// Steps that every key gets before any gets more, so that one hard key does not keep the others from being judged.
 const FIRST_STEPS: u64 = 1 << 20;
 /// Offending keys that are shrunk and shown; more of them say nothing new.
-const OFFENCES_MAX: usize = 5;
+const COUNTEREXAMPLES_MAX: usize = 5;
 
 /// What is known about linearizability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,14 +46,18 @@ pub struct Report {
     /// Keys about which nothing is known.
     pub undecided: Vec<u32>,
     /// The core of the first few failed keys.
-    pub offences: Vec<Offence>,
+    pub offences: Vec<Counterexample>,
     /// Steps of all searches.
     pub steps: u64,
 }
 
 /// Checks a history against the model: the one given, the one that the file names, or the narrowest that has all its verbs.
 /// Stops at the first violation, which decides the verdict; the remaining keys are reported as undecided.
-pub fn check(history: &History, model: Option<Model>, limits: &mut dyn Limits) -> Result<Report, Nonsense> {
+pub fn check(
+    history: &History,
+    model: Option<Model>,
+    limits: &mut dyn Limits,
+) -> Result<Report, InvalidOperation> {
     check_keys(history, model, limits, false)
 }
 
@@ -63,11 +67,11 @@ pub fn check_keys(
     model: Option<Model>,
     limits: &mut dyn Limits,
     all_keys: bool,
-) -> Result<Report, Nonsense> {
+) -> Result<Report, InvalidOperation> {
     let model = model.or(history.model).unwrap_or_else(|| Model::guess(&history.operations));
     let refused = history.operations.iter().find(|o| !model.has(o.verb));
     if let Some(Operation { line, verb, .. }) = refused {
-        return Err(Nonsense::Verb { line: *line, model, verb: *verb });
+        return Err(InvalidOperation::Verb { line: *line, model, verb: *verb });
     }
     let parts = history.by_key();
     let mut order: Vec<u32> = (0..parts.len() as u32).collect();
@@ -81,7 +85,7 @@ pub fn check_keys(
                 continue;
             }
             let mut budget = Budget { outer: limits, left: steps_max, used: 0, is_over: false };
-            let found = judge(history, key, &parts[key as usize], &mut report, &mut budget)?;
+            let found = check_key(history, key, &parts[key as usize], &mut report, &mut budget)?;
             let (used, is_over) = (budget.used, budget.is_over);
             report.steps += used;
             match found {
@@ -91,7 +95,7 @@ pub fn check_keys(
                 Found::Order => {}
             }
             if found != Found::Stopped {
-                limits.judged(parts[key as usize].len());
+                limits.key_checked(parts[key as usize].len());
             }
         }
     }
@@ -104,17 +108,17 @@ pub fn check_keys(
 }
 
 /// Judges one key, and shrinks it to its core if it fails.
-fn judge(
+fn check_key(
     history: &History,
     key: u32,
     part: &[u32],
     report: &mut Report,
     budget: &mut Budget<'_>,
-) -> Result<Found, Nonsense> {
+) -> Result<Found, InvalidOperation> {
     let mut machine = Machine::new(report.model);
     let (places, items) = compile(history, part, &mut machine)?;
     let found = find_order(&mut machine, &items, State::ABSENT, budget);
-    if let (Found::NoOrder { blocked }, true) = (&found, report.offences.len() < OFFENCES_MAX) {
+    if let (Found::NoOrder { blocked }, true) = (&found, report.offences.len() < COUNTEREXAMPLES_MAX) {
         budget.left = u64::MAX;
         report.offences.push(shrink(&mut machine, key, &places, &items, *blocked, budget));
     }
@@ -126,7 +130,7 @@ pub(super) fn compile(
     history: &History,
     part: &[u32],
     machine: &mut Machine,
-) -> Result<(Vec<u32>, Vec<Item>), Nonsense> {
+) -> Result<(Vec<u32>, Vec<Item>), InvalidOperation> {
     let (mut places, mut items) = (Vec::with_capacity(part.len()), Vec::with_capacity(part.len()));
     for place in part {
         let operation = &history.operations[*place as usize];

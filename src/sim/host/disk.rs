@@ -47,9 +47,9 @@ fn kind_and_place(record: &Record) -> (RecordKind, Slot) {
 }
 
 /// The slot of a floor or a marker, and whether it voids the log.
-fn floor_of(record: &Record) -> Option<(Slot, bool)> {
+fn compaction_of(record: &Record) -> Option<(Slot, bool)> {
     match record {
-        Record::Floor { slot, reset, .. } | Record::Marker { slot, reset, .. } => Some((*slot, *reset)),
+        Record::Compaction { slot, reset, .. } | Record::Marker { slot, reset, .. } => Some((*slot, *reset)),
         _ => None,
     }
 }
@@ -103,7 +103,7 @@ impl Disk {
                     self.seen.split_off(&entry.slot);
                     self.seen.insert(entry.slot, entry.clone());
                 }
-                Record::Floor { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
+                Record::Compaction { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
                     raise(&mut self.seen, *slot, *reset)
                 }
                 _ => see_value(&mut self.seen, record),
@@ -135,8 +135,8 @@ impl Disk {
 
     /// The number of slots above the floor that have a durable record. A log cannot free these.
     pub(crate) fn live_slots(&self) -> usize {
-        let floor = self.stored.iter().rev().find_map(floor_of).map(|(slot, _)| slot);
-        self.held.len() + self.values.range(floor.unwrap_or_default().next()..).count()
+        let compacted = self.stored.iter().rev().find_map(compaction_of).map(|(slot, _)| slot);
+        self.held.len() + self.values.range(compacted.unwrap_or_default().next()..).count()
     }
 
     /// Finishes everything that is under way.
@@ -158,7 +158,7 @@ impl Disk {
         for record in &self.stored {
             match record {
                 Record::Entry { entry, .. } if self.held.get(&entry.slot) != Some(&entry.term) => (),
-                Record::Floor { slot, reset, .. } => raise(&mut seen, *slot, *reset),
+                Record::Compaction { slot, reset, .. } => raise(&mut seen, *slot, *reset),
                 _ => see_value(&mut seen, record),
             }
         }
@@ -172,16 +172,18 @@ impl Disk {
 
     /// Drops what the newest floor and vote have made superfluous.
     pub fn compact(&mut self) {
-        let floor = self.stored.iter().rposition(|r| floor_of(r).is_some());
-        let Some((floor, (slot, _))) = floor.and_then(|at| Some((at, floor_of(&self.stored[at])?))) else {
+        let compaction = self.stored.iter().rposition(|r| compaction_of(r).is_some());
+        let Some((compaction, (slot, _))) =
+            compaction.and_then(|at| Some((at, compaction_of(&self.stored[at])?)))
+        else {
             return;
         };
-        let reset = self.stored.iter().rposition(|r| floor_of(r).is_some_and(|(_, reset)| reset));
+        let reset = self.stored.iter().rposition(|r| compaction_of(r).is_some_and(|(_, reset)| reset));
         let placed: Vec<_> = self.stored.iter().map(kind_and_place).collect();
         let vote = placed.iter().rposition(|(kind, _)| matches!(kind, RecordKind::Vote | RecordKind::View));
         let mut is_live = placed.iter().enumerate().map(|(at, (kind, place))| match kind {
             RecordKind::Vote | RecordKind::View => Some(at) == vote,
-            RecordKind::Floor | RecordKind::Reset => at == floor,
+            RecordKind::Floor | RecordKind::Reset => at == compaction,
             _ => slot < *place && reset.is_none_or(|reset| reset < at),
         });
         self.stored.retain(|_| is_live.next().expect("one for each record"));
@@ -233,7 +235,7 @@ impl Disk {
     }
 
     /// A piece of the newest snapshot, or of the one asked for.
-    pub fn piece(&mut self, slot: Option<Slot>, offset: u64, bytes: usize) -> Fetched {
+    pub fn chunk(&mut self, slot: Option<Slot>, offset: u64, bytes: usize) -> Fetched {
         let wanted = self.snapshots.iter().rev().find(|s| slot.is_none_or(|slot| s.id.slot == slot));
         let Some(Snapshot { id, bytes: whole }) = wanted.filter(|s| offset < s.bytes.len() as u64) else {
             return Fetched::Gone;
@@ -242,11 +244,11 @@ impl Disk {
         let start = offset as usize;
         let body = quorate_core::base::Body::new(whole.slice(start..whole.len().min(start + bytes)));
         let total = whole.len() as u64;
-        Fetched::Piece { slot: id.slot, term: id.term, stamp: id.stamp, offset, total, body }
+        Fetched::Chunk { slot: id.slot, term: id.term, stamp: id.stamp, offset, total, body }
     }
 
     /// A piece of the answer to a question for ranges of a snapshot, or for its outline.
-    pub fn range_piece(&mut self, slot: Slot, ranges: &[u8], offset: u64, bytes: usize) -> Fetched {
+    pub fn range_chunk(&mut self, slot: Slot, ranges: &[u8], offset: u64, bytes: usize) -> Fetched {
         let wanted = self.snapshots.iter().find(|s| s.id.slot == slot);
         let answer = wanted.and_then(|s| Some((s.id, ranges::answer(&s.bytes, ranges)?)));
         let Some((id, whole)) = answer.filter(|(_, whole)| offset < whole.len() as u64) else {
@@ -256,7 +258,7 @@ impl Disk {
         let (start, total) = (offset as usize, whole.len() as u64);
         let body = whole[start..whole.len().min(start + bytes)].to_vec();
         let SnapshotId { slot, term, stamp, .. } = id;
-        Fetched::Piece { slot, term, stamp, offset, total, body: Body::new(body.into()) }
+        Fetched::Chunk { slot, term, stamp, offset, total, body: Body::new(body.into()) }
     }
 
     /// Consecutive entries from `from` on.
@@ -323,7 +325,7 @@ impl Disk {
                 self.held.split_off(&entry.slot);
                 self.held.insert(entry.slot, entry.term);
             }
-            Record::Floor { slot, reset, .. } => raise(&mut self.held, *slot, *reset),
+            Record::Compaction { slot, reset, .. } => raise(&mut self.held, *slot, *reset),
             Record::Marker { slot, reset, .. } => {
                 self.marker = *slot;
                 raise(&mut self.held, *slot, *reset);

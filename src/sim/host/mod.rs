@@ -16,7 +16,7 @@ use quorate_core::protocol::pbft::{self};
 use quorate_core::protocol::raft::{Options, Raft};
 use quorate_core::protocol::{Engine, FaultModel, registry};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Amendment, Member, Membership};
+use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
 use quorate_core::wire::pbft::signed_batch;
 use quorate_node::replica::{Shard, group, reads, route, shard};
 use quorate_runtime::config::NativeClient;
@@ -88,10 +88,10 @@ impl Common {
             is_durable: true,
             memory_mib_max: pbft.memory_mib_max,
             clock_skew_max: Duration::from_millis(pbft.clock_skew_max_ms),
-            snapshot_chunk_bytes: if is_byzantine { pbft.piece_bytes_max } else { self.raft.piece_bytes_max },
+            snapshot_chunk_bytes: if is_byzantine { pbft.chunk_bytes_max } else { self.raft.chunk_bytes_max },
             verify: false,
             fast_reads: false,
-            client_macs: pbft.client_tags,
+            client_macs: pbft.client_macs,
             regions: Vec::new(),
             paxos_alpha: Some(self.alpha()),
             leader_offset,
@@ -200,8 +200,8 @@ impl Host {
 
     /// Begins a life with what the disk holds.
     pub fn start(&mut self, common: &Common, now: Instant, seed: u64) {
-        self.boot += 1;
-        self.shard = empty_shard(self.index, 0, self.boot, common);
+        self.incarnation += 1;
+        self.shard = empty_shard(self.index, 0, self.incarnation, common);
         self.shard.add(GROUP_ONE, self.replica.recover(common, now, seed));
     }
 
@@ -211,7 +211,7 @@ impl Host {
     }
     /// The protocol core.
     pub fn engine(&self) -> &Engine {
-        &self.shard.seat(GROUP_ONE).expect("the group is hosted").engine
+        &self.shard.replica(GROUP_ONE).expect("the group is hosted").engine
     }
     /// The protocol core, where it is known to be Raft.
     pub fn raft(&self) -> &Raft {
@@ -232,10 +232,10 @@ pub fn keys(node: NodeId, nodes: usize) -> Keyring {
 
 /// An operator's batch by which these are to be the members, signed with its first key; of two, the one with the higher number is the
 /// later.
-pub fn amendment(options: &pbft::Options, membership: Membership, number: u64) -> Batch {
+pub fn reconfig(options: &pbft::Options, membership: Membership, number: u64) -> Batch {
     let (cluster, window, checkpoint_every) =
         (ClusterId::default(), options.window, options.checkpoint_every);
-    let batch = Amendment { cluster, window, checkpoint_every, membership }.batch(number);
+    let batch = ReconfigRequest { cluster, window, checkpoint_every, membership }.batch(number);
     signed_by(modelled_key(OPERATOR, 0), batch)
 }
 
@@ -264,7 +264,7 @@ pub(crate) fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup 
         group: GROUP_ONE,
         me,
         members,
-        anchor: pbft::Anchor::default(),
+        start_epoch: pbft::StartEpoch::default(),
         state: Default::default(),
         boot,
         options: common.pbft.clone(),

@@ -15,17 +15,17 @@ const ASKED_MAX: usize = 4;
 fn ranges(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(RANGE)
 }
-fn outline(bytes: &[u8]) -> Vec<u8> {
+fn manifest(bytes: &[u8]) -> Vec<u8> {
     ranges(bytes).flat_map(|range| Digest::of(range).0).collect()
 }
 /// The digest by which a state is certified.
 pub fn digest(bytes: &[u8]) -> Digest {
-    Digest::of(&outline(bytes))
+    Digest::of(&manifest(bytes))
 }
 /// The whole answer to a question for ranges, or for the outline. `None` when there is no such range.
 pub fn answer(bytes: &[u8], wanted: &[u8]) -> Option<Vec<u8>> {
     if wanted.is_empty() {
-        return Some(outline(bytes));
+        return Some(manifest(bytes));
     }
     let (numbers, _) = wanted.as_chunks::<4>();
     let mut whole = Vec::new();
@@ -38,7 +38,7 @@ pub fn answer(bytes: &[u8], wanted: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// What a piece has brought.
-pub(crate) enum Brought {
+pub(crate) enum ChunkResult {
     /// More is on its way, or it was late.
     Nothing,
     /// These ranges are wanted next.
@@ -57,7 +57,7 @@ pub struct Gathered {
     coming: Vec<u8>,
     question: Body,
     /// Digests, once they are certified, and the ranges that have come.
-    outline: Option<Vec<Digest>>,
+    manifest: Option<Vec<Digest>>,
     come: SortedMap<u32, Bytes>,
 }
 
@@ -69,11 +69,11 @@ impl Gathered {
         (offset, total, body): (u64, u64, &[u8]),
         certified: &Certified,
         own: &[u8],
-    ) -> Brought {
+    ) -> ChunkResult {
         if self.of != Some((id, certified.digest)) {
             *self = Gathered { of: Some((id, certified.digest)), ..Gathered::default() };
         }
-        if offset == 0 && certified.ranges.is_empty() && self.outline.is_some() {
+        if offset == 0 && certified.ranges.is_empty() && self.manifest.is_some() {
             // Another source: it goes on where it stood.
             return self.next();
         }
@@ -82,21 +82,21 @@ impl Gathered {
             self.question = certified.ranges.clone();
         }
         if self.question != certified.ranges || self.coming.len() as u64 != offset {
-            return Brought::Nothing;
+            return ChunkResult::Nothing;
         }
         self.coming.extend_from_slice(body);
         if (self.coming.len() as u64) < total {
-            return Brought::Nothing;
+            return ChunkResult::Nothing;
         }
         let whole = std::mem::take(&mut self.coming);
         let fits = match certified.ranges.is_empty() {
-            true => self.outlined(&whole, certified.digest, own),
+            true => self.take_manifest(&whole, certified.digest, own),
             false => self.ranged(&whole),
         };
-        if fits { self.next() } else { Brought::Poisoned }
+        if fits { self.next() } else { ChunkResult::Poisoned }
     }
 
-    fn outlined(&mut self, whole: &[u8], digest: Digest, own: &[u8]) -> bool {
+    fn take_manifest(&mut self, whole: &[u8], digest: Digest, own: &[u8]) -> bool {
         let (digests, left) = whole.as_chunks::<32>();
         if Digest::of(whole) != digest || !left.is_empty() {
             return false;
@@ -107,12 +107,12 @@ impl Gathered {
                 self.come.insert(number as u32, Bytes::copy_from_slice(range));
             }
         }
-        self.outline = Some(digests);
+        self.manifest = Some(digests);
         true
     }
 
     fn ranged(&mut self, whole: &[u8]) -> bool {
-        let Some(outline) = &self.outline else { return false };
+        let Some(manifest) = &self.manifest else { return false };
         let (numbers, _) = self.question.bytes().as_chunks::<4>();
         let mut rest = whole;
         for number in numbers.iter().map(|number| u32::from_le_bytes(*number)) {
@@ -120,7 +120,7 @@ impl Gathered {
             let Some((range, behind)) = behind.split_at_checked(u32::from_le_bytes(*length) as usize) else {
                 return false;
             };
-            if outline.get(number as usize) != Some(&Digest::of(range)) {
+            if manifest.get(number as usize) != Some(&Digest::of(range)) {
                 return false;
             }
             self.come.insert(number, Bytes::copy_from_slice(range));
@@ -129,20 +129,20 @@ impl Gathered {
         rest.is_empty()
     }
 
-    fn next(&mut self) -> Brought {
-        let Some(outline) = &self.outline else { return Brought::Nothing };
-        let missing = (0..outline.len() as u32).filter(|number| !self.come.contains_key(number));
+    fn next(&mut self) -> ChunkResult {
+        let Some(manifest) = &self.manifest else { return ChunkResult::Nothing };
+        let missing = (0..manifest.len() as u32).filter(|number| !self.come.contains_key(number));
         let wanted: Vec<u8> = missing.take(ASKED_MAX).flat_map(u32::to_le_bytes).collect();
         if !wanted.is_empty() {
-            return Brought::Wanted(Body::new(wanted.into()));
+            return ChunkResult::Wanted(Body::new(wanted.into()));
         }
         let bytes: Vec<u8> = self.come.values().flatten().copied().collect();
-        let Some((id, _)) = self.of.take() else { return Brought::Nothing };
+        let Some((id, _)) = self.of.take() else { return ChunkResult::Nothing };
         *self = Gathered::default();
         // What a piece says beside its bytes nobody has certified. The real one compares it with the state's header.
         if Machine::load(&bytes).id(id.group) != id {
-            return Brought::Poisoned;
+            return ChunkResult::Poisoned;
         }
-        Brought::Whole(Snapshot { id, bytes: bytes.into() })
+        ChunkResult::Whole(Snapshot { id, bytes: bytes.into() })
     }
 }

@@ -1,7 +1,7 @@
 //! [`Replica`]: what a simulated node keeps for one group outside its shard: a disk, a state machine, and the queues between them.
 
 use super::disk::{Disk, Snapshot};
-use super::ranges::{self, Brought, Gathered};
+use super::ranges::{self, ChunkResult, Gathered};
 use super::{CLIENT, Common, Effect, pbft_setup};
 use crate::machine::Machine;
 use crate::options::ProtocolName;
@@ -12,7 +12,7 @@ use quorate_core::crypto::{ClusterId, Keyring};
 use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::protocol::pbft::{self, Pbft};
 use quorate_core::protocol::registry::Recovery;
-use quorate_core::protocol::{Engine, Hole, Lead, Startup};
+use quorate_core::protocol::{Engine, ProtocolExt, RecoveryError, Startup};
 use quorate_core::wire::hop::{Certified, Decided, SnapshotId};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::Vote;
@@ -24,7 +24,7 @@ pub(crate) struct Replica {
     /// The node's index, from 0.
     pub index: usize,
     /// The node's incarnation, which increases with each start.
-    pub boot: u64,
+    pub incarnation: u64,
     /// Whether the node runs and hosts the group.
     pub is_up: bool,
     /// The state that survives a crash.
@@ -64,7 +64,7 @@ impl Replica {
     pub(crate) fn new(index: usize, group: GroupId, shard: u8, members: NodeSet) -> Replica {
         Replica {
             index,
-            boot: 0,
+            incarnation: 0,
             is_up: false,
             disk: Disk::default(),
             machine: Machine::default(),
@@ -97,7 +97,7 @@ impl Replica {
         engine
     }
 
-    fn recover_registered(&self, common: &Common, now: Instant, seed: u64) -> Result<Engine, Hole> {
+    fn recover_registered(&self, common: &Common, now: Instant, seed: u64) -> Result<Engine, RecoveryError> {
         let mut settings = common.settings(self.leader_offset);
         settings.paxos_alpha.take_if(|_| self.has_node_limits);
         let mut recovery = Recovery::new(common.protocol.kind(), settings);
@@ -110,24 +110,28 @@ impl Replica {
             me: self.id(),
             generation: self.generation,
             members: self.members,
-            boot: self.boot,
+            boot: self.incarnation,
             now,
             snapshot: self.machine.id(self.group),
             snapshot_members: self.machine.members.clone(),
-            snapshot_sessions: self.machine.head().settled,
+            snapshot_sessions: self.machine.snapshot_meta().settled,
             certificates: vec![EpochCertificate::unsigned(vote, membership)],
             keys: self.keys(),
             seed: &mut || seed,
         })
     }
 
-    fn recover_pbft(&self, common: &Common, now: Instant) -> Result<Engine, Hole> {
+    fn recover_pbft(&self, common: &Common, now: Instant) -> Result<Engine, RecoveryError> {
         let setup = self.pbft_setup(common);
         let mut replay = pbft::Replay::new(&setup.options).with_leader_offset(self.leader_offset);
         self.disk.records().into_iter().try_for_each(|record| replay.record(record))?;
         let mark = self.disk.mark();
         let mut pbft = Pbft::recover(setup, now, (mark.slot, mark.stamp), replay)?;
-        self.machine.head().settled.into_iter().for_each(|(origin, last)| pbft.recall_settled(origin, last));
+        self.machine
+            .snapshot_meta()
+            .settled
+            .into_iter()
+            .for_each(|(origin, last)| pbft.recall_settled(origin, last));
         Ok(Engine::Pbft(Box::new(pbft)))
     }
 
@@ -137,9 +141,10 @@ impl Replica {
 
     fn pbft_setup(&self, common: &Common) -> pbft::Setup {
         let (group, members, keys) = (self.group, self.members, self.keys());
-        let mut setup = pbft::Setup { group, members, keys, ..pbft_setup(self.id(), self.boot, common) };
+        let mut setup =
+            pbft::Setup { group, members, keys, ..pbft_setup(self.id(), self.incarnation, common) };
         if let Some((base, membership)) = &self.joined {
-            setup.anchor = pbft::Anchor { epoch: membership.epoch, base: *base };
+            setup.start_epoch = pbft::StartEpoch { epoch: membership.epoch, base: *base };
             setup.keys = setup.keys.renewed(setup.me, membership.signing_keys());
             setup.options.faulty_max = Some(membership.faulty.into());
             setup.members = membership.nodes();
@@ -164,7 +169,7 @@ impl Replica {
     }
     /// Names its front in this life.
     pub fn origin(&self) -> Origin {
-        Origin { node: self.id(), lane: self.shard, boot: self.boot }
+        Origin { node: self.id(), lane: self.shard, boot: self.incarnation }
     }
     /// Where it stands, for people.
     pub(crate) fn describe_with(&self, engine: &Engine) -> String {
@@ -241,9 +246,9 @@ impl Replica {
     }
 
     /// A piece of a certified state.
-    pub fn gather(&mut self, id: SnapshotId, piece: (u64, u64, &[u8]), certified: &Certified) -> Brought {
+    pub fn gather(&mut self, id: SnapshotId, chunk: (u64, u64, &[u8]), certified: &Certified) -> ChunkResult {
         let own = self.disk.snapshot().map_or_else(Bytes::new, |snapshot| snapshot.bytes.clone());
-        self.gathered.take(id, piece, certified, &own)
+        self.gathered.take(id, chunk, certified, &own)
     }
 
     /// A leader's snapshot is durable: it becomes the state if it is newer.

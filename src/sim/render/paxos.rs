@@ -23,7 +23,7 @@ pub(super) fn message_text(message: &Message) -> String {
         }
         Kind::Accept { entries } => format!("Accept [{}]", entries_text(entries)),
         Kind::Decided { ends, entries } => format!("Decided [{}] ends {ends}", entries_text(entries)),
-        Kind::Piece { ends, slot, offset, total, .. } => {
+        Kind::Chunk { ends, slot, offset, total, .. } => {
             format!("Piece of {slot}: {offset}.. of {total} ends {ends}")
         }
         kind => format!("{kind:?}"),

@@ -2,8 +2,8 @@
 
 use super::group::{FIRST, Place};
 use super::node::{id_of, index_of};
-use super::{Event, Siege, World};
-use crate::adversary::{Adversary, Fate, Word};
+use super::{AttackOutcome, Event, World};
+use crate::adversary::{Adversary, MessageFate, Outbound};
 use crate::asynchronous::scheduler::Strategy;
 use crate::coverage::Reached;
 use crate::options::{Faults, Options, ProtocolName};
@@ -36,8 +36,8 @@ impl World {
 
     /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
     pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
-        let is_liar = self.groups[place.group].corrupted.contains(*peer);
-        hold!(ACCUSATION, is_liar, "node {} accuses {peer} of {kind:?}", place.node + 1);
+        let is_byzantine = self.groups[place.group].corrupted.contains(*peer);
+        hold!(ACCUSATION, is_byzantine, "node {} accuses {peer} of {kind:?}", place.node + 1);
         self.accused.insert(*peer);
         self.saw(Reached::Accused);
     }
@@ -49,50 +49,56 @@ impl World {
         let Some(mut adversary) = self.groups[place.group].adversary.take() else {
             return self.transmit(place, to, message, None);
         };
-        let mut words = Vec::new();
+        let mut sends = Vec::new();
         if corrupted.contains(from) {
-            let wanted = Word { from, to, message, after: Duration::ZERO };
-            adversary.instead(self.now, wanted.clone(), &mut words);
-            let is_lie = !is_as_wanted(&wanted, &words, self.swarm.common.nodes);
-            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, is_lie.into());
+            let wanted = Outbound { from, to, message, after: Duration::ZERO };
+            adversary.instead(self.now, wanted.clone(), &mut sends);
+            let is_faulty = !is_as_wanted(&wanted, &sends, self.swarm.common.nodes);
+            self.groups[place.group].checks.coverage.saw_times(Reached::FaultyAction, is_faulty.into());
         } else {
             let mut fate = match corrupted.contains(to) {
                 true => adversary.hears(self.now, from, to, &message),
-                false => Fate::Pass,
+                false => MessageFate::Pass,
             };
-            self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (fate != Fate::Pass).into());
-            if fate == Fate::Pass {
+            self.groups[place.group]
+                .checks
+                .coverage
+                .saw_times(Reached::FaultyAction, (fate != MessageFate::Pass).into());
+            if fate == MessageFate::Pass {
                 fate = adversary.fate(self.now, from, to, &message);
             }
             match fate {
-                Fate::Lose if corrupted.contains(to) => (),
-                Fate::Lose => self.drop_message(place, to),
-                Fate::Pass if adversary.keeps(self.now, from, to, &message) => self.saw(Reached::Held),
-                Fate::Pass => self.transmit(place, to, message, None),
-                Fate::Hold(time) => {
+                MessageFate::Lose if corrupted.contains(to) => (),
+                MessageFate::Lose => self.drop_message(place, to),
+                MessageFate::Pass if adversary.keeps(self.now, from, to, &message) => self.saw(Reached::Held),
+                MessageFate::Pass => self.transmit(place, to, message, None),
+                MessageFate::Hold(time) => {
                     self.saw(Reached::Held);
                     self.transmit(place, to, message, Some(time));
                 }
             }
         }
-        let answers = words.len();
-        adversary.unasked(self.now, &mut words);
-        self.groups[place.group].checks.coverage.saw_times(Reached::Lied, (words.len() - answers) as u64);
-        words.retain(|word| !adversary.keeps(self.now, word.from, word.to, &word.message));
+        let answers = sends.len();
+        adversary.unasked(self.now, &mut sends);
+        self.groups[place.group]
+            .checks
+            .coverage
+            .saw_times(Reached::FaultyAction, (sends.len() - answers) as u64);
+        sends.retain(|send| !adversary.keeps(self.now, send.from, send.to, &send.message));
         self.groups[place.group].adversary = Some(adversary);
-        words.into_iter().for_each(|word| self.say(place.group, word));
+        sends.into_iter().for_each(|send| self.say(place.group, send));
         self.release();
     }
 
     /// Sends the messages that the adversary no longer keeps.
     pub(super) fn release(&mut self) {
         let Some(adversary) = &mut self.groups[FIRST].adversary else { return };
-        let mut words = Vec::new();
-        if let Some(at) = adversary.release(self.now, &mut words).filter(|_| self.release_at <= self.now) {
+        let mut sends = Vec::new();
+        if let Some(at) = adversary.release(self.now, &mut sends).filter(|_| self.release_at <= self.now) {
             self.release_at = at;
             self.plan(at, 0, Event::Release);
         }
-        for Word { from, to, message, .. } in words {
+        for Outbound { from, to, message, .. } in sends {
             if let Some(place) = self.place(FIRST, index_of(from)) {
                 self.transmit(place, to, message, None);
             }
@@ -100,7 +106,7 @@ impl World {
     }
 
     /// A corrupted node says something. Among themselves they need no network.
-    fn say(&mut self, group: usize, Word { from, to, message, after }: Word) {
+    fn say(&mut self, group: usize, Outbound { from, to, message, after }: Outbound) {
         assert!(
             self.groups[group].corrupted.contains(from),
             "links are authentic: nobody speaks as node {from}"
@@ -122,24 +128,24 @@ fn name_awaited(message: &mut Message) {
 
 /// Whether a corrupted node says what its replica wanted to say. Votes that a collector would pass on it tells each of the others itself,
 /// which is no lie.
-fn is_as_wanted(wanted: &Word, words: &[Word], nodes: usize) -> bool {
-    let Message::Pbft(pbft::Message::Ballot(ballot)) = &wanted.message else {
-        return words == std::slice::from_ref(wanted);
+fn is_as_wanted(wanted: &Outbound, sends: &[Outbound], nodes: usize) -> bool {
+    let Message::Pbft(pbft::Message::MacVotes(mac_votes)) = &wanted.message else {
+        return sends == std::slice::from_ref(wanted);
     };
-    let says = |word: &Word| match &word.message {
+    let says = |send: &Outbound| match &send.message {
         Message::Pbft(pbft::Message::Prepare { view, votes }) => {
-            (ballot.phase, ballot.view, &ballot.votes) == (pbft::Phase::Prepare, *view, votes)
+            (mac_votes.phase, mac_votes.view, &mac_votes.votes) == (pbft::Phase::Prepare, *view, votes)
         }
         Message::Pbft(pbft::Message::Commit { view, votes }) => {
-            (ballot.phase, ballot.view, &ballot.votes) == (pbft::Phase::Commit, *view, votes)
+            (mac_votes.phase, mac_votes.view, &mac_votes.votes) == (pbft::Phase::Commit, *view, votes)
         }
         _ => false,
     };
-    words.len() == nodes - 1 && words.iter().all(|word| word.after == wanted.after && says(word))
+    sends.len() == nodes - 1 && sends.iter().all(|send| send.after == wanted.after && says(send))
 }
 
 /// A run of four replicas without other faults, in which node 4 plays `attacks` and the scheduler follows `strategy`.
-pub fn run_directed(seed: u64, attacks: &[Attack], strategy: Strategy) -> Siege {
+pub fn run_directed(seed: u64, attacks: &[Attack], strategy: Strategy) -> AttackOutcome {
     let options = Options {
         protocol: ProtocolName::Honeybadger,
         nodes: Some(4),

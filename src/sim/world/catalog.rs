@@ -5,7 +5,7 @@
 use super::group::{FIRST, Group, Place};
 use super::node::id_of;
 use super::{Event, World};
-use crate::adversary::Hunter;
+use crate::adversary::LeaderDelayer;
 use crate::check::Checks;
 use crate::coverage::Reached;
 use crate::host::Common;
@@ -111,16 +111,16 @@ impl World {
         let Common { route, reads, guards, .. } = self.swarm.common;
         let mut common = Common { route, reads, guards, ..drawn.common };
         // Native clients talk to group 1 only.
-        common.pbft.client_tags = false;
+        common.pbft.client_macs = false;
         let shard = shard_of(id, *shards as u8).into();
         let mut group = Group::new(id, shard, members, common, drawn.snapshot_every);
         adapt(&mut group);
         (group.created, group.is_busy) = (*catalog, prng.chance(2, 3));
-        let hunter = Hunter::new(Prng::from_seed(prng.next_u64()), nodes);
+        let leader_delayer = LeaderDelayer::new(Prng::from_seed(prng.next_u64()), nodes);
         if self.swarm.hunt {
-            group.adversary = Some(Box::new(hunter));
+            group.adversary = Some(Box::new(leader_delayer));
         }
-        self.nodes.iter().enumerate().for_each(|(index, node)| group.reboot(index, node.boot));
+        self.nodes.iter().enumerate().for_each(|(index, node)| group.reboot(index, node.incarnation));
         self.groups.push(group);
     }
 

@@ -9,7 +9,7 @@ use crate::host::Effect;
 use crate::host::disk::Snapshot;
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, Instant, NodeId, Slot};
-use quorate_core::protocol::{Lead, StateTransfer};
+use quorate_core::protocol::{ProtocolExt, StateTransfer};
 use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const VALUE_BYTES: u64 = 16;
 
 /// What a node's front keeps of one life.
 #[derive(Default)]
-pub struct Front {
+pub struct FrontEnd {
     sequence: u64,
     read: u64,
     /// What clients wait for, and what had been shown when they asked.
@@ -31,7 +31,7 @@ pub struct Front {
     pub answered: u64,
 }
 
-impl Front {
+impl FrontEnd {
     /// A leader's snapshot brought what batches up to `last` did, without their replies.
     pub fn superseded(&mut self, last: u64) {
         self.writes = self.writes.split_off(&(last + 1));
@@ -46,13 +46,13 @@ impl World {
     /// Iterates over the nodes that have acknowledged a client's write to group 1 since their last start.
     pub(super) fn served(&self) -> impl Iterator<Item = NodeId> {
         let all = self.places(FIRST, u64::MAX);
-        all.filter(|place| 0 < self.store(*place).front.written).map(|place| id_of(place.node))
+        all.filter(|place| 0 < self.store(*place).front_end.written).map(|place| id_of(place.node))
     }
 
     /// Perhaps a client wants something now.
     pub(super) fn want(&mut self) {
         let dice = &mut self.dice.clients;
-        if !dice.chance(self.swarm.demand_per_mille, 1000) {
+        if !dice.chance(self.swarm.request_per_mille, 1000) {
             return;
         }
         let group = match &self.layout {
@@ -64,42 +64,42 @@ impl World {
         let at = dice.below(replicas.len() as u64) as usize;
         let is_read = dice.chance(self.swarm.reads_of_ten, 10);
         let place = Place { group, node: replicas[at].index, shard: *shard, at };
-        let is_quiescent = self.engine(place).is_some_and(Lead::is_quiescent);
-        if *is_busy && self.demand(place, is_read) && is_quiescent {
+        let is_quiescent = self.engine(place).is_some_and(ProtocolExt::is_quiescent);
+        if *is_busy && self.send_request(place, is_read) && is_quiescent {
             self.saw(Reached::Woken);
         }
     }
 
     /// A client of a node asks, if the node takes demands now. True if it does.
-    pub(super) fn demand(&mut self, place: Place, is_read: bool) -> bool {
+    pub(super) fn send_request(&mut self, place: Place, is_read: bool) -> bool {
         let (node, group) = (&self.nodes[place.node], &self.groups[place.group]);
         let (hosted, id) = (&node.shards[place.shard], group.id);
         // A front end may route to a group that its shard has dropped.
-        let has_room = hosted.shard.has_room(id) || group.is_dropped_in(hosted.catalog);
-        if !node.is_up || node.is_paused || !has_room || self.is_full(place.node, place.shard) {
+        let has_space = hosted.shard.has_space(id) || group.is_dropped_in(hosted.catalog);
+        if !node.is_up || node.is_paused || !has_space || self.is_full(place.node, place.shard) {
             return false;
         }
         let read = is_read.then(|| self.draw_read(place));
         let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];
-        let (front, invoked) = (&mut stores[place.at].front, checks.linearizability.invoked());
-        let demand = if let Some((mode, invoked)) = read {
-            front.read += 1;
-            front.reads.insert(front.read, invoked);
-            Demand::read(front.read, Bytes::new(), mode)
+        let (front_end, invoked) = (&mut stores[place.at].front_end, checks.linearizability.invoked());
+        let request = if let Some((mode, invoked)) = read {
+            front_end.read += 1;
+            front_end.reads.insert(front_end.read, invoked);
+            Demand::read(front_end.read, Bytes::new(), mode)
         } else {
-            front.sequence += 1;
-            front.writes.insert(front.sequence, invoked);
+            front_end.sequence += 1;
+            front_end.writes.insert(front_end.sequence, invoked);
             let dice = &mut self.dice.clients;
             let (key, value) = (dice.below(8) as u8, dice.next_u64());
             let body = Body::new([[key; 8], value.to_le_bytes()].concat().into());
             checks.validity.asked(replicas[place.at].origin(), body.digest());
-            Demand::Write { sequence: front.sequence, body, growth: 1, left: self.now }
+            Demand::Write { sequence: front_end.sequence, body, growth: 1, left: self.now }
         };
         if let Some(trace) = self.tracing_at(place) {
-            trace.demands(&demand);
+            trace.request(&request);
         }
         let now = self.local(place.node);
-        self.shard_mut(place).demand(now, id, demand);
+        self.shard_mut(place).submit(now, id, request);
         self.touch(place.node, place.shard);
         true
     }
@@ -114,19 +114,19 @@ impl World {
         let is_correct = !self.is_corrupted(place);
         for effect in effects {
             let Group { replicas, stores, checks, .. } = &mut self.groups[place.group];
-            let (host, front) = (&replicas[place.at], &mut stores[place.at].front);
+            let (host, front_end) = (&replicas[place.at], &mut stores[place.at].front_end);
             match effect {
                 Effect::Applied(slot) if is_correct && slot == host.machine.applied => {
                     checks.applied(host, slot);
                 }
                 Effect::Applied(_) => (),
                 // What a liar tells its own clients is nobody's promise.
-                Effect::Written { sequence, .. } if !is_correct => drop(front.writes.remove(&sequence)),
-                Effect::Read { id } if !is_correct => drop(front.reads.remove(&id)),
+                Effect::Written { sequence, .. } if !is_correct => drop(front_end.writes.remove(&sequence)),
+                Effect::Read { id } if !is_correct => drop(front_end.reads.remove(&id)),
                 Effect::Written { sequence, slot } => {
                     checks.exactly_once.acknowledged(host.origin(), sequence, slot);
-                    front.written += 1;
-                    if let Some(invoked) = front.writes.remove(&sequence) {
+                    front_end.written += 1;
+                    if let Some(invoked) = front_end.writes.remove(&sequence) {
                         checks.linearizability.wrote(invoked, slot);
                     }
                     self.saw(Reached::Written);
@@ -136,8 +136,8 @@ impl World {
                 }
                 Effect::Digested { slot, digest, keep } => digests.push((slot, digest, keep)),
                 Effect::Read { id } => {
-                    let invoked = front.reads.remove(&id).expect("a read is answered once");
-                    front.answered += 1;
+                    let invoked = front_end.reads.remove(&id).expect("a read is answered once");
+                    front_end.answered += 1;
                     let slot = host.machine.applied;
                     checks.linearizability.read(invoked, slot);
                     self.saw(if is_follower { Reached::FollowerRead } else { Reached::Read });
@@ -211,7 +211,7 @@ impl World {
     pub(super) fn answer(&mut self, place: Place, answer: &Answer) {
         let (is_corrupted, origin) = (self.is_corrupted(place), self.replica(place).origin());
         let Group { id: group, stores, checks, .. } = &mut self.groups[place.group];
-        let front = &mut stores[place.at].front;
+        let front_end = &mut stores[place.at].front_end;
         let (number, asked, why) = match *answer {
             Answer::WriteFailed { sequence, why } => {
                 if why == Failure::Indeterminate || is_corrupted {
@@ -220,11 +220,11 @@ impl World {
                     checks.exactly_once.refused(origin, sequence);
                     checks.coverage.saw(Reached::WriteRefused);
                 }
-                (sequence, front.writes.remove(&sequence), why)
+                (sequence, front_end.writes.remove(&sequence), why)
             }
             Answer::ReadFailed { id, why } => {
                 checks.coverage.saw(Reached::ReadRefused);
-                (id, front.reads.remove(&id), why)
+                (id, front_end.reads.remove(&id), why)
             }
             Answer::Group(_) => unreachable!("selectors were removed"),
             Answer::Vouched { .. } => unreachable!("these stores vouch for nothing"),

@@ -19,7 +19,7 @@ impl Clock {
         Instant(self.offset + world.0 / 1000 * self.rate)
     }
     /// Converts a world instant to the node's wall clock.
-    pub fn stamp(&self, world: Instant) -> Stamp {
+    pub fn timestamp(&self, world: Instant) -> Stamp {
         Stamp(self.wall_ms + world.0 / 1_000_000)
     }
     /// When the monotonic clock will have reached `local`, as the world sees it.
@@ -42,6 +42,6 @@ mod tests {
             }
         }
         let clock = Clock { rate: 1000, offset: 0, wall_ms: 5 };
-        assert_eq!(clock.stamp(Instant(3_000_000)), Stamp(8));
+        assert_eq!(clock.timestamp(Instant(3_000_000)), Stamp(8));
     }
 }

@@ -5,17 +5,17 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// Plans by time. The heap holds numbers only, for plans are large and a heap moves what it holds.
-pub struct Agenda<T> {
+pub struct EventQueue<T> {
     heap: BinaryHeap<Reverse<(Instant, u64, u32)>>,
     plans: Vec<Option<T>>,
     free: Vec<u32>,
     serial: u64,
 }
 
-impl<T> Agenda<T> {
+impl<T> EventQueue<T> {
     /// Nothing is planned.
-    pub fn new() -> Agenda<T> {
-        Agenda { heap: BinaryHeap::new(), plans: Vec::new(), free: Vec::new(), serial: 0 }
+    pub fn new() -> EventQueue<T> {
+        EventQueue { heap: BinaryHeap::new(), plans: Vec::new(), free: Vec::new(), serial: 0 }
     }
 
     /// Schedules `what` for the instant `at`.
@@ -44,15 +44,15 @@ mod tests {
 
     #[test]
     fn plans_come_by_time_and_then_by_order() {
-        let mut agenda = Agenda::new();
+        let mut event_queue = EventQueue::new();
         for (at, name) in [(5, 'c'), (1, 'a'), (5, 'd'), (2, 'b')] {
-            agenda.plan(Instant(at), name);
+            event_queue.plan(Instant(at), name);
         }
         let mut names = Vec::new();
-        while let Some((_, name)) = agenda.next() {
+        while let Some((_, name)) = event_queue.next() {
             names.push(name);
             if name == 'a' {
-                agenda.plan(Instant(5), 'e');
+                event_queue.plan(Instant(5), 'e');
             }
         }
         assert_eq!(names, ['a', 'b', 'c', 'd', 'e']);

@@ -18,8 +18,9 @@ const JUMP_MS_MAX: u64 = 60_000;
 impl World {
     /// Perhaps something goes wrong now: at most one thing an event.
     pub(super) fn harm(&mut self) {
-        let Swarm { crash, blackout, pause, split, relink, drain, compact, jump, amend, big_mac, .. } =
-            self.swarm;
+        let Swarm {
+            crash, blackout, pause, split, relink, drain, compact, jump, reconfigure, big_mac, ..
+        } = self.swarm;
         let mut drawn = self.dice.harm.below(100_000);
         let mut falls_on = |chance: u64| {
             let is_drawn = drawn < chance;
@@ -51,8 +52,8 @@ impl World {
             self.drain();
         } else if falls_on(jump) {
             self.jump();
-        } else if falls_on(amend) {
-            if self.swarm.changes_members { self.change_members() } else { self.amend() }
+        } else if falls_on(reconfigure) {
+            if self.swarm.changes_members { self.change_members() } else { self.reconfigure() }
         } else if falls_on(big_mac) {
             self.say_big_mac();
         }

@@ -1,7 +1,7 @@
 //! [`Group`]: one group across all nodes, with its replicas, its checkers and its adversary.
 
 use super::World;
-use super::clients::Front;
+use super::clients::FrontEnd;
 use super::node::{id_of, index_of};
 use crate::adversary::Adversary;
 use crate::check::Checks;
@@ -49,7 +49,7 @@ pub struct Store {
     pub leads: bool,
     /// The core's term, commit index and last slot after the last burst.
     pub standing: [u64; 3],
-    pub front: Front,
+    pub front_end: FrontEnd,
 }
 
 /// The indexes of one replica.
@@ -100,9 +100,9 @@ impl Group {
         self.dropped.is_some_and(|dropped| dropped <= catalog)
     }
     /// A node begins an incarnation.
-    pub fn reboot(&mut self, node: usize, boot: u64) {
+    pub fn reboot(&mut self, node: usize, incarnation: u64) {
         if let Some(at) = self.position(node) {
-            (self.replicas[at].boot, self.stores[at]) = (boot, Store::default());
+            (self.replicas[at].incarnation, self.stores[at]) = (incarnation, Store::default());
         }
     }
 }
@@ -146,8 +146,8 @@ impl World {
     }
     /// The core, if the shard hosts the group or did when the node crashed.
     pub(super) fn engine(&self, place: Place) -> Option<&Engine> {
-        let seat = self.nodes[place.node].shards[place.shard].shard.seat(self.groups[place.group].id);
-        seat.map(|seat| &seat.engine)
+        let replica = self.nodes[place.node].shards[place.shard].shard.replica(self.groups[place.group].id);
+        replica.map(|replica| &replica.engine)
     }
     /// A line for each running replica of a group.
     pub(super) fn describe(&self, group: usize) -> impl Iterator<Item = String> {

@@ -10,7 +10,7 @@ use super::World;
 use super::group::Place;
 use crate::check::progress::{self, Right};
 use crate::coverage::Reached;
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use std::time::Duration;
 
 /// A node that applies nothing more for so long, and has not what is awaited, is stuck.
@@ -105,7 +105,7 @@ impl World {
         let part = self.with_data(group, part);
         self.until(group, part, "what clients asked for does not end", |world| {
             let mut places = world.places(group, part);
-            places.all(|place| world.nodes[place.node].is_up && world.store(place).front.is_quiet())
+            places.all(|place| world.nodes[place.node].is_up && world.store(place).front_end.is_quiet())
         });
     }
 
@@ -126,14 +126,14 @@ impl World {
 
     /// A write of one node takes effect.
     pub(super) fn until_writes(&mut self, place: Place, part: u64) {
-        let before = (self.replica(place).boot, self.store(place).front.written);
+        let before = (self.replica(place).incarnation, self.store(place).front_end.written);
         self.until(place.group, part, "a node's writes take no effect", |world| {
-            let front = &world.store(place).front;
-            if (world.replica(place).boot, front.written) != before && 0 < front.written {
+            let front_end = &world.store(place).front_end;
+            if (world.replica(place).incarnation, front_end.written) != before && 0 < front_end.written {
                 return true;
             }
-            if front.writes.is_empty() {
-                world.demand(place, false);
+            if front_end.writes.is_empty() {
+                world.send_request(place, false);
             }
             false
         });

@@ -10,8 +10,8 @@ use crate::host;
 use crate::host::disk::Disk;
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet};
 use quorate_core::crypto::ClusterId;
-use quorate_core::protocol::{Engine, Lead, Unfit};
-use quorate_core::wire::members::{Amendment, Member, MemberId, Membership};
+use quorate_core::protocol::{Engine, ProtocolExt, ReconfigError};
+use quorate_core::wire::members::{Member, MemberId, Membership, ReconfigRequest};
 use std::time::Duration;
 
 /// Nodes that are not members at first.
@@ -82,12 +82,12 @@ impl World {
         }
         let removes_leader = !target.voters().contains(id_of(place.node));
         let batch = self.groups[FIRST].checks.reconfiguration(now.change_to(target));
-        let is_fit = self.engine(place).expect("it leads").judge(&batch).is_ok();
+        let is_fit = self.engine(place).expect("it leads").validate_reconfig(&batch).is_ok();
         let coverage = &mut self.groups[FIRST].checks.coverage;
         coverage.saw_times(Reached::ChangeRefused, (!is_fit).into());
         coverage.saw_times(Reached::LeaderRemoved, (is_fit && removes_leader).into());
-        let (local, clock) = (self.local(place.node), self.nodes[place.node].clock.stamp(self.now));
-        self.shard_mut(place).amend(local, clock, GROUP_ONE, batch);
+        let (local, clock) = (self.local(place.node), self.nodes[place.node].clock.timestamp(self.now));
+        self.shard_mut(place).reconfigure(local, clock, GROUP_ONE, batch);
         self.touch(place.node, place.shard);
     }
 
@@ -176,8 +176,10 @@ impl World {
         let Some(place) = self.places(FIRST, members).find(is_open) else { return true };
         // Without a leader, the acceptor's own proposer decides the slot.
         let needs_write = !self.swarm.common.protocol.capabilities().is_leaderless();
-        if needs_write && self.places(FIRST, members).all(|place| self.store(place).front.writes.is_empty()) {
-            self.demand(place, false);
+        if needs_write
+            && self.places(FIRST, members).all(|place| self.store(place).front_end.writes.is_empty())
+        {
+            self.send_request(place, false);
         }
         false
     }
@@ -185,9 +187,11 @@ impl World {
     /// Whether a core has taken a request that it may still propose. It would change the quorums after the final partition.
     fn has_pending_change(&self) -> bool {
         let now = self.configuration();
-        let probe = Amendment::immediate(ClusterId::default(), now.change_to(now.target())).batch(1);
+        let probe = ReconfigRequest::immediate(ClusterId::default(), now.change_to(now.target())).batch(1);
         let mut members = self.running().filter(|(place, _)| now.nodes().contains(id_of(place.node)));
-        members.any(|(_, engine)| matches!(engine.judge(&probe), Err(Unfit::UnderWay { .. })))
+        members.any(|(_, engine)| {
+            matches!(engine.validate_reconfig(&probe), Err(ReconfigError::UnderWay { .. }))
+        })
     }
 
     /// The last change ends: a leader has committed its whole log, and all members know the final configuration.

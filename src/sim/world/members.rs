@@ -10,9 +10,9 @@ use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::ClusterId;
 use quorate_core::crypto::sign::{OPERATOR, modelled_key};
 use quorate_core::protocol::bft::{CheckpointSchedule, Vote};
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Amendment, Membership};
+use quorate_core::wire::members::{Membership, ReconfigRequest};
 
 /// Nodes that may come to a group beside those that it began with.
 pub(super) const NEWCOMERS_MAX: usize = 3;
@@ -36,13 +36,13 @@ struct Epoch {
     is_member: bool,
     has_state: bool,
     /// A change of members is under way.
-    is_amended: bool,
+    is_reconfiguring: bool,
 }
 
 impl World {
     /// Whether members may change in this run.
-    pub(super) fn is_amended(&self) -> bool {
-        self.swarm.amends
+    pub(super) fn reconfigures(&self) -> bool {
+        self.swarm.reconfigures
     }
 
     /// Who is in a group after everything that was ever decided.
@@ -58,15 +58,15 @@ impl World {
         if self.is_joint_group(group) {
             return self.configuration().nodes().0 >> 1;
         }
-        if self.is_amended() { self.membership(FIRST).nodes().0 >> 1 & all } else { all }
+        if self.reconfigures() { self.membership(FIRST).nodes().0 >> 1 & all } else { all }
     }
 
     /// The epoch of a running replica.
     fn epoch_at(&self, place: Place) -> Option<Epoch> {
         let engine = self.engine(place).filter(|_| self.replica(place).is_up)?;
         let (number, boundary) = engine.epoch();
-        let (base, is_amended) = match engine {
-            Engine::Pbft(pbft) => (pbft.epoch_base(), pbft.is_amended()),
+        let (base, is_reconfiguring) = match engine {
+            Engine::Pbft(pbft) => (pbft.epoch_base(), pbft.is_reconfiguring()),
             _ => {
                 let joined = self.replica(place).joined.as_ref().map(|(base, _)| *base);
                 let base = engine.membership().map(|(_, base)| base).or(joined).unwrap_or_default();
@@ -76,7 +76,7 @@ impl World {
             }
         };
         let is_member = engine.members().is_some_and(|members| members.contains(id_of(place.node)));
-        Some(Epoch { number, base, is_member, has_state: base.slot <= engine.commit(), is_amended })
+        Some(Epoch { number, base, is_member, has_state: base.slot <= engine.commit(), is_reconfiguring })
     }
 
     /// The view of a correct replica that is in this epoch, and one of its members.
@@ -93,13 +93,13 @@ impl World {
         let is_in = |id: NodeId| {
             let core = self.place(FIRST, index_of(id)).and_then(|place| self.epoch_at(place));
             self.groups[FIRST].corrupted.contains(id)
-                || core.is_some_and(|core| core.number == epoch && core.has_state && !core.is_amended)
+                || core.is_some_and(|core| core.number == epoch && core.has_state && !core.is_reconfiguring)
         };
         reference.members.next().is_none() && members.nodes().iter().all(is_in)
     }
 
     /// The operator asks for other members, unless an amendment is under way.
-    pub(super) fn amend(&mut self) {
+    pub(super) fn reconfigure(&mut self) {
         let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let is_free = reference.members.next().is_none() && self.one_in(reference.members.epoch()).is_some();
         let Some(membership) = self.draw_membership().filter(|_| is_free) else { return };
@@ -108,27 +108,28 @@ impl World {
         let schedule = common.protocol.kind().checkpoints(&common.settings(None));
         let CheckpointSchedule { window, checkpoint_every, .. } = schedule.expect("its states are certified");
         let (cluster, membership) = (ClusterId::default(), common.dealt(membership));
-        let batch = Amendment { cluster, window, checkpoint_every, membership }.batch(self.operator.number);
+        let batch =
+            ReconfigRequest { cluster, window, checkpoint_every, membership }.batch(self.operator.number);
         let batch = host::signed_by(self.membership(FIRST).operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
         self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());
         // To some of the nodes; whoever hears of it watches that it is ordered.
-        let told = 1 + self.dice.harm.below(self.nodes.len() as u64) as usize;
+        let recipients = 1 + self.dice.harm.below(self.nodes.len() as u64) as usize;
         let (first, count) = (self.any_node(), self.nodes.len());
-        (0..told).map(|at| (first + at) % count).for_each(|node| self.hand_in(node, &batch));
+        (0..recipients).map(|at| (first + at) % count).for_each(|node| self.hand_in(node, &batch));
     }
 
     fn hand_in(&mut self, node: usize, batch: &Batch) {
         if self.nodes[node].is_up && !self.nodes[node].is_paused {
-            let (now, clock) = (self.local(node), self.nodes[node].clock.stamp(self.now));
-            self.nodes[node].shards[0].shard.amend(now, clock, GROUP_ONE, batch.clone());
+            let (now, clock) = (self.local(node), self.nodes[node].clock.timestamp(self.now));
+            self.nodes[node].shards[0].shard.reconfigure(now, clock, GROUP_ONE, batch.clone());
             self.touch(node, 0);
         }
     }
 
     /// What was asked for and not ordered is asked for again, of everybody: else a message that is late, or a liar that alone was told,
     /// would bring other members at any time later, when it has been decided of whom what is demanded.
-    fn amend_again(&mut self) {
+    fn resubmit_reconfig(&mut self) {
         let members = &self.groups[FIRST].checks.state_machine_safety.reference().members;
         let next = members.next().is_none().then(|| members.epoch() + 1);
         if let Some((_, batch)) = self.operator.newest.clone().filter(|(epoch, _)| Some(*epoch) == next) {
@@ -159,23 +160,23 @@ impl World {
         if generation.is_multiple_of(2) {
             next.operator = modelled_key(OPERATOR, next.operator.0[1].wrapping_add(generation));
         }
-        let room = self.swarm.common.nodes + NEWCOMERS_MAX;
-        let liars = next.nodes().iter().filter(|id| self.groups[FIRST].corrupted.contains(*id)).count();
+        let nodes_max = self.swarm.common.nodes + NEWCOMERS_MAX;
+        let byzantine = next.nodes().iter().filter(|id| self.groups[FIRST].corrupted.contains(*id)).count();
         next.faulty = (next.members.len().max(1) as u8 - 1) / 3;
         let known = next.nodes().iter().filter(|id| usize::from(id.0) <= self.nodes.len()).count();
-        let is_possible = usize::from(next.faulty) < known && liars <= next.faulty.into();
-        (is_possible && (!comes || self.nodes.len() < room)).then_some(next)
+        let is_possible = usize::from(next.faulty) < known && byzantine <= next.faulty.into();
+        (is_possible && (!comes || self.nodes.len() < nodes_max)).then_some(next)
     }
 
     /// Whoever has become a member is started, with the word of a replica that is in that epoch.
     pub(super) fn welcome(&mut self) {
         let epoch = self.groups[FIRST].checks.state_machine_safety.reference().members.epoch();
-        if !self.is_amended() || self.operator.seen == epoch {
+        if !self.reconfigures() || self.operator.seen == epoch {
             return;
         }
         let Some(base) = self.one_in(epoch).map(|epoch| epoch.base) else { return };
         self.operator.seen = epoch;
-        self.saw(Reached::Amended);
+        self.saw(Reached::Reconfigured);
         let membership = self.membership(FIRST);
         let newcomers = membership.nodes().iter().filter(|id| self.nodes.len() < usize::from(id.0)).count();
         for _ in 0..newcomers {
@@ -197,10 +198,10 @@ impl World {
     pub(super) fn until_settled(&mut self) {
         if self.swarm.changes_members {
             self.until_configured();
-        } else if self.is_amended() {
+        } else if self.reconfigures() {
             self.until(FIRST, self.correct_members(FIRST), "members do not come to one epoch", |world| {
                 if world.is_settled() {
-                    world.amend_again();
+                    world.resubmit_reconfig();
                 }
                 world.is_settled()
             });

@@ -3,7 +3,7 @@
 //!
 //! - This file: the events that reach a node.
 //! - `node`, `wal`, `group`: the state of nodes, of their shards' logs, and of groups. One group on one shard is the special case.
-//! - `burst`: the effects of a shard's output.
+//! - `turn`: the effects of a shard's output.
 //! - `catalog`, `links`: what only a run with several groups has.
 //! - `members`: the operator, who changes members and keys.
 //! - `joint`: the same for a Raft group.
@@ -14,7 +14,6 @@
 //! - `healing`, `quiescence`: what must hold once the faults stop.
 
 mod big_mac;
-mod burst;
 pub mod byzantine;
 mod catalog;
 mod clients;
@@ -30,9 +29,10 @@ mod node;
 mod quiescence;
 mod read_modes;
 mod trace;
+mod turn;
 mod wal;
 
-use super::adversary::{Adversary, Hunter};
+use super::adversary::{Adversary, LeaderDelayer};
 use super::asynchronous::{self, Asynchronous, Strategy};
 use super::check::Checks;
 use super::coverage::{Coverage, Reached};
@@ -45,11 +45,11 @@ use crate::byzantine::Attack;
 use crate::host::disk::Snapshot;
 use catalog::Layout;
 use clock::Clock;
-use event_queue::Agenda;
+use event_queue::EventQueue;
 use group::{FIRST, Group, Place};
 use node::Node;
 use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Ticket};
-use quorate_core::protocol::{Fetched, Lead};
+use quorate_core::protocol::{Fetched, ProtocolExt};
 use quorate_core::wire::hop::{Opened, SnapshotId};
 use quorate_node::replica::Effects;
 use std::ops::Range;
@@ -128,7 +128,7 @@ struct Planned {
     shard: usize,
     /// The group, if the event is for one replica.
     group: Option<usize>,
-    boot: u64,
+    incarnation: u64,
     event: Event,
 }
 
@@ -152,11 +152,11 @@ pub struct Outcome {
     /// Liars that a correct node has accused of something.
     pub accused: NodeSet,
     /// Liars that a correct node has proof against.
-    pub convicted: NodeSet,
+    pub proven_faulty: NodeSet,
     /// The highest term or view that a correct node has come to.
     pub term: u64,
     /// Lives of all nodes.
-    pub lives: u64,
+    pub starts: u64,
     /// What happened along the way.
     pub coverage: Coverage,
 }
@@ -164,7 +164,7 @@ pub struct Outcome {
 /// What a run against an adversary came to: healing demands progress and parts the network once more, so what an attack did is told before
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Siege {
+pub struct AttackOutcome {
     /// The outcome at the moment when healing began.
     pub besieged: Outcome,
     /// The outcome at the end of the run.
@@ -192,7 +192,7 @@ pub struct World {
     groups: Vec<Group>,
     /// By shard. Each shard has its own links, and a partition cuts them alike.
     networks: Vec<Network>,
-    agenda: Agenda<Planned>,
+    event_queue: EventQueue<Planned>,
     effects: Effects,
     events: u64,
     transcript: u64,
@@ -221,19 +221,19 @@ impl World {
     }
 
     /// A run in which someone else decides what becomes of messages.
-    pub fn run_against(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> Siege {
+    pub fn run_against(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> AttackOutcome {
         let mut world = World::new(seed, options);
         world.face(adversary);
         world.play(options)
     }
 
     /// A run in which these nodes lie, and no others.
-    pub fn run_among(seed: u64, options: &Options, corrupted: NodeSet, attacks: &[Attack]) -> Siege {
-        let honest = Options { faults: options.faults.without(Fault::Liars), ..*options };
+    pub fn run_among(seed: u64, options: &Options, corrupted: NodeSet, attacks: &[Attack]) -> AttackOutcome {
+        let honest = Options { faults: options.faults.without(Fault::Byzantine), ..*options };
         let mut world = World::new(seed, &honest);
-        let liars =
+        let attackers =
             crate::byzantine::among(Prng::from_seed(seed ^ 7), &world.swarm.common, corrupted, attacks);
-        world.face(Box::new(liars));
+        world.face(Box::new(attackers));
         world.play(options)
     }
 
@@ -243,14 +243,14 @@ impl World {
         options: &Options,
         (corrupted, attacks): (NodeSet, &[Attack]),
         (strategy, delay_max): (Strategy, Duration),
-    ) -> Siege {
+    ) -> AttackOutcome {
         let mut world = World::new(seed, options);
         let adversary = Asynchronous::new(seed, &world.swarm.common, corrupted, attacks);
         world.face(Box::new(adversary.scheduling(strategy, delay_max)));
         world.play(options)
     }
 
-    fn play(mut self, options: &Options) -> Siege {
+    fn play(mut self, options: &Options) -> AttackOutcome {
         (0..self.nodes.len()).for_each(|node| self.settle_node(node));
         while self.events < options.events {
             self.tick();
@@ -260,7 +260,7 @@ impl World {
         }
         let besieged = self.outcome();
         self.heal();
-        Siege { besieged, healed: self.outcome() }
+        AttackOutcome { besieged, healed: self.outcome() }
     }
 
     /// The cluster of a seed, which has not yet done anything.
@@ -286,10 +286,11 @@ impl World {
         }
         let first =
             Group::new(GROUP_ONE, 0, host::members(count), swarm.common.clone(), swarm.snapshot_every);
-        let network = Network::new(count + if swarm.amends { members::NEWCOMERS_MAX } else { 0 });
-        let hunter = Hunter::new(stream(6), count);
-        let hunter: Option<Box<dyn Adversary>> = if swarm.hunt { Some(Box::new(hunter)) } else { None };
-        let liars = crate::byzantine::draw(stream(7), &swarm.common, options);
+        let network = Network::new(count + if swarm.reconfigures { members::NEWCOMERS_MAX } else { 0 });
+        let leader_delayer = LeaderDelayer::new(stream(6), count);
+        let leader_delayer: Option<Box<dyn Adversary>> =
+            if swarm.hunt { Some(Box::new(leader_delayer)) } else { None };
+        let attackers = crate::byzantine::draw(stream(7), &swarm.common, options);
         let mut world = World {
             now: Instant::ZERO,
             dice,
@@ -298,7 +299,7 @@ impl World {
             nodes,
             groups: vec![first],
             networks: vec![network; shards],
-            agenda: Agenda::new(),
+            event_queue: EventQueue::new(),
             effects: Effects::default(),
             events: 0,
             transcript: seed,
@@ -315,7 +316,9 @@ impl World {
         world.draw_groups();
         (0..count).for_each(|node| world.boot(node, prng.next_u64()));
         let asynchronous = asynchronous::draw(stream(7), &world.swarm.common, options);
-        if let Some(adversary) = liars.map(|liars| Box::new(liars) as _).or(asynchronous).or(hunter) {
+        if let Some(adversary) =
+            attackers.map(|attackers| Box::new(attackers) as _).or(asynchronous).or(leader_delayer)
+        {
             world.face(adversary);
         }
         if options.groups {
@@ -338,9 +341,9 @@ impl World {
             served: self.served().collect(),
             reads: sum(|checks| checks.linearizability.reads),
             accused: self.accused,
-            convicted: self.groups[FIRST].checks.convicted(),
+            proven_faulty: self.groups[FIRST].checks.proven_faulty(),
             term: terms.max().unwrap_or(0),
-            lives: self.nodes.iter().map(|node| node.boot).sum(),
+            starts: self.nodes.iter().map(|node| node.incarnation).sum(),
             coverage,
         }
     }
@@ -351,11 +354,15 @@ impl World {
     }
     /// Plans an event for one shard.
     fn plan_on(&mut self, at: Instant, node: usize, shard: usize, event: Event) {
-        self.agenda.plan(at, Planned { node, shard, group: None, boot: self.nodes[node].boot, event });
+        self.event_queue
+            .plan(at, Planned { node, shard, group: None, incarnation: self.nodes[node].incarnation, event });
     }
     /// Plans an event for one replica.
     fn plan_at(&mut self, at: Instant, Place { group, node, shard, .. }: Place, event: Event) {
-        self.agenda.plan(at, Planned { node, shard, group: Some(group), boot: self.nodes[node].boot, event });
+        self.event_queue.plan(
+            at,
+            Planned { node, shard, group: Some(group), incarnation: self.nodes[node].incarnation, event },
+        );
     }
     fn after_us(&mut self, max: u64) -> Instant {
         self.now.after(Duration::from_micros(1 + self.dice.times.below(max)))
@@ -372,7 +379,7 @@ impl World {
 
     /// The next thing happens.
     fn tick(&mut self) {
-        let Some((at, planned)) = self.agenda.next() else {
+        let Some((at, planned)) = self.event_queue.next() else {
             // An idle HoneyBadger group has no timer.
             (self.now, self.events) = (self.after_us(TICK_US_MAX), self.events + 1);
             return violation::at(self.events);
@@ -396,11 +403,11 @@ impl World {
             && group
                 .and_then(|group| self.place(group, node))
                 .is_some_and(|place| self.waits_for_snapshot(place));
-        let needs_room = !(is_outside || is_awaited || matches!(event, Event::Apply | Event::Turn));
+        let needs_space = !(is_outside || is_awaited || matches!(event, Event::Apply | Event::Turn));
         let is_held = self.nodes[node].is_paused && !is_outside;
         if is_held {
             self.nodes[node].shards[shard].inbox.push_back(planned);
-        } else if needs_room && self.is_full(node, shard) {
+        } else if needs_space && self.is_full(node, shard) {
             self.saw(Reached::Stalled);
             self.nodes[node].shards[shard].inbox.push_back(planned);
         } else {
@@ -421,7 +428,7 @@ impl World {
         }
     }
 
-    fn happen(&mut self, Planned { node, shard, group, boot, event }: Planned) {
+    fn happen(&mut self, Planned { node, shard, group, incarnation, event }: Planned) {
         if let Event::Deliver { from, .. } = event {
             self.networks[shard].arrive(from, node);
         }
@@ -430,7 +437,7 @@ impl World {
             Event::Restart => !host.is_up && !host.stays_down && host.down_until <= self.now,
             Event::Deliver { .. } => host.is_up,
             Event::Flap { .. } | Event::Tick | Event::Release => true,
-            _ => host.is_up && host.boot == boot,
+            _ => host.is_up && host.incarnation == incarnation,
         };
         if !is_meant {
             return;
@@ -491,11 +498,11 @@ impl World {
 
     /// A fact for one group of a shard.
     fn tell_replica(&mut self, place: Place, event: Event) {
-        let (now, stamp) = (self.local(place.node), self.nodes[place.node].clock.stamp(self.now));
+        let (now, timestamp) = (self.local(place.node), self.nodes[place.node].clock.timestamp(self.now));
         let shard = &mut self.nodes[place.node].shards[place.shard].shard;
         let group = &mut self.groups[place.group];
         match event {
-            Event::Deliver { opened, .. } => shard.receive(now, stamp, opened),
+            Event::Deliver { opened, .. } => shard.receive(now, timestamp, opened),
             Event::Fetched { job, found } => {
                 if matches!(found, Fetched::Entries(_)) {
                     group.checks.coverage.saw(Reached::Fetched);
@@ -521,10 +528,10 @@ impl World {
         let replica = self.replica_mut(place);
         replica.install(snapshot);
         let last = replica.machine.last_of(replica.origin());
-        let head = Machine::load(&snapshot.bytes).head();
-        self.shard_mut(place).installed(now, snapshot.id, snapshot.bytes.len() as u64, head, last);
+        let meta = Machine::load(&snapshot.bytes).snapshot_meta();
+        self.shard_mut(place).installed(now, snapshot.id, snapshot.bytes.len() as u64, meta, last);
         // Their effects came without replies.
-        self.store_mut(place).front.superseded(last);
+        self.store_mut(place).front_end.superseded(last);
         if !self.is_corrupted(place) {
             let Group { checks, replicas, .. } = &mut self.groups[place.group];
             checks.applied(&replicas[place.at], replicas[place.at].machine.applied);
@@ -536,7 +543,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::adversary::{Fate, Word};
+    use crate::adversary::{MessageFate, Outbound};
     use crate::options::Faults;
     use quorate_core::wire::Message;
 
@@ -564,7 +571,7 @@ mod tests {
     fn a_world_without_faults_has_one_life_a_node() {
         let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(3000) };
         let outcome = World::run(1, &options);
-        assert_eq!(outcome.lives, 3);
+        assert_eq!(outcome.starts, 3);
         assert!(0 < outcome.acknowledged + outcome.reads, "{outcome:?}");
     }
 
@@ -574,10 +581,10 @@ mod tests {
         fn corrupted(&self) -> NodeSet {
             [self.0].into_iter().collect()
         }
-        fn instead(&mut self, _: Instant, _: Word, _: &mut Vec<Word>) {}
-        fn fate(&mut self, _: Instant, from: NodeId, _: NodeId, _: &Message) -> Fate {
+        fn instead(&mut self, _: Instant, _: Outbound, _: &mut Vec<Outbound>) {}
+        fn fate(&mut self, _: Instant, from: NodeId, _: NodeId, _: &Message) -> MessageFate {
             assert_ne!(from, self.0, "what a corrupted node sends is not the network's to judge");
-            Fate::Pass
+            MessageFate::Pass
         }
     }
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 pub struct Node {
     pub clock: Clock,
     /// Its incarnation, which increases with each start.
-    pub boot: u64,
+    pub incarnation: u64,
     pub is_up: bool,
     pub is_paused: bool,
     /// It does not restart after a crash.
@@ -72,7 +72,7 @@ impl Node {
         let shards = (0..shards).map(shard).collect();
         Node {
             clock,
-            boot: 0,
+            incarnation: 0,
             is_up: false,
             is_paused: false,
             stays_down: false,
@@ -99,12 +99,12 @@ impl World {
         let nodes = if self.swarm.changes_members { self.nodes.len() } else { self.swarm.common.nodes };
         let (node, common) = (&mut self.nodes[index], Common { nodes, ..self.swarm.common.clone() });
         assert!(!node.is_up);
-        (node.boot, node.is_up, node.is_paused) = (node.boot + 1, true, false);
+        (node.incarnation, node.is_up, node.is_paused) = (node.incarnation + 1, true, false);
         for (number, hosted) in node.shards.iter_mut().enumerate() {
-            let shard = empty_shard(index, number as u8, node.boot, &common);
+            let shard = empty_shard(index, number as u8, node.incarnation, &common);
             *hosted = NodeShard::new(shard, std::mem::take(&mut hosted.wal));
         }
-        self.groups.iter_mut().for_each(|group| group.reboot(index, node.boot));
+        self.groups.iter_mut().for_each(|group| group.reboot(index, node.incarnation));
         let catalog = node.shards.iter().map(|hosted| hosted.catalog).max().unwrap_or(0);
         self.allow_leases(index);
         for shard in self.shards() {

@@ -10,7 +10,7 @@ use super::node::{id_of, index_of};
 use super::{Event, World};
 use crate::check::{bounded_wal, idle, leader_spread};
 use crate::coverage::Reached;
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use std::time::Duration;
 
 /// A group is silent when no replica has a timer and it has sent nothing for this long, which outlasts every message in flight.
@@ -57,8 +57,8 @@ impl World {
     /// Each of these members of a group gets a write and a read.
     fn ask(&mut self, group: usize, part: u64) {
         for place in self.places(group, part) {
-            self.demand(place, false);
-            self.demand(place, true);
+            self.send_request(place, false);
+            self.send_request(place, true);
         }
     }
 
@@ -197,12 +197,12 @@ impl World {
         let part = self.with_data(group, part);
         let chosen = self.dice.harm.below(part.count_ones().into()) as usize;
         let place = self.places(group, part).nth(chosen).expect("they are members");
-        let before = self.store(place).front.answered;
+        let before = self.store(place).front_end.answered;
         self.until(group, part, "a node's reads are not answered", |world| {
-            let front = &world.store(place).front;
-            let is_answered = before < front.answered;
-            if !is_answered && front.reads.is_empty() {
-                world.demand(place, true);
+            let front_end = &world.store(place).front_end;
+            let is_answered = before < front_end.answered;
+            if !is_answered && front_end.reads.is_empty() {
+                world.send_request(place, true);
             }
             is_answered
         });

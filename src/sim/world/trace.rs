@@ -56,8 +56,8 @@ impl Trace {
     }
 
     /// A client of a node asks for something.
-    pub fn demands(&mut self, demand: &Demand) {
-        match demand {
+    pub fn request(&mut self, request: &Demand) {
+        match request {
             Demand::Group(_) => unreachable!("a request is not a selector"),
             Demand::Write { sequence, .. } => self.say(format_args!("< write {sequence}")),
             Demand::Read { id, .. } | Demand::ReadAs { id, .. } => self.say(format_args!("< read {id}")),
@@ -75,7 +75,7 @@ impl Trace {
                 Fetched::Entries(entries) => {
                     self.say(format_args!("< fetched {} entries", entries.len()));
                 }
-                Fetched::Piece { slot, offset, .. } => {
+                Fetched::Chunk { slot, offset, .. } => {
                     self.say(format_args!("< fetched piece of {slot}: {offset}.."));
                 }
                 Fetched::Gone => self.say(format_args!("< fetched nothing")),

@@ -41,10 +41,10 @@ pub(super) const STAGED: u8 = 2;
 /// The flag of a frame that changes the key instead of replacing it.
 pub(super) const SPLICE: u8 = 1;
 
-pub(super) fn head(form: u8, tree: usize, key: Key<'_>) -> [u8; 10] {
-    let mut head = [form, tree as u8, 0, 0, 0, 0, 0, 0, 0, 0];
-    head[2..].copy_from_slice(&key.order.to_le_bytes());
-    head
+pub(super) fn header(form: u8, tree: usize, key: Key<'_>) -> [u8; 10] {
+    let mut header = [form, tree as u8, 0, 0, 0, 0, 0, 0, 0, 0];
+    header[2..].copy_from_slice(&key.order.to_le_bytes());
+    header
 }
 
 pub(super) fn kind_and_meta(record: &Record) -> (u8, &[u8]) {
@@ -88,9 +88,10 @@ pub(crate) fn export<'a>(
             left = left
                 .checked_sub(32 + key.name.len() + value.len())
                 .ok_or_else(|| CommandError::limit(too_much_carried()))?;
-            let head = head(if matches!(value, Value::Inline(_)) { 0 } else { LARGE }, tree, key).to_vec();
+            let header =
+                header(if matches!(value, Value::Inline(_)) { 0 } else { LARGE }, tree, key).to_vec();
             args.extend([
-                head.into(),
+                header.into(),
                 key.name.into(),
                 value.chunks(&state.table).collect::<Vec<_>>().concat().into(),
             ]);

@@ -70,7 +70,7 @@ pub(crate) fn encode(
         View::Collection(collection) => {
             let paged = Paged { table, record, collection, now };
             let part = paged.part(0, usize::MAX, &load);
-            let mut out = paged.head(part.nodes);
+            let mut out = paged.header(part.nodes);
             out.append(part.value);
             out
         }
@@ -118,13 +118,13 @@ impl<'a> Paged<'a> {
     }
 
     /// What precedes the parts. `nodes` is the sum of theirs.
-    pub fn head(self, nodes: u64) -> write::Value {
+    pub fn header(self, nodes: u64) -> write::Value {
         let kind = match self.collection.kind() {
             Type::List => Collection::List,
             Type::Set => Collection::Set,
             Type::SortedSet => Collection::SortedSet,
             Type::Hash => Collection::Hash,
-            Type::Stream => return write::Value::stream_head(nodes, false),
+            Type::Stream => return write::Value::stream_header(nodes, false),
         };
         match self.expiring() {
             Some((hash, Some(earliest))) => write::Value::expiring_hash(earliest.0, hash.len()),

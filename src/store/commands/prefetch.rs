@@ -93,8 +93,8 @@ impl<'t> Plan<'t> {
     pub fn add_piece(&mut self, piece: &[u8]) {
         (self.is_write, self.is_simple) = (true, false);
         let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
-        let Some((head, operations)) = args.next().zip(args.next()) else { return };
-        self.add_chunks(joined_parts(self.table, head, operations).into_iter().flatten());
+        let Some((header, operations)) = args.next().zip(args.next()) else { return };
+        self.add_chunks(joined_parts(self.table, header, operations).into_iter().flatten());
         for (key, [tree, rank, removed]) in Frames::new(operations).filter_map(|it| carry::splice_of(&it)) {
             let place = self.table.place(key);
             let Some(record) = self.table.peek(place, key) else { continue };

@@ -12,7 +12,7 @@ use quorate_resp::reply::{Version, Writer};
 pub(crate) struct Reply<'a> {
     writer: Option<Writer<'a>>,
     /// Bytes that may still be written.
-    room: usize,
+    space: usize,
     /// What making it takes: bytes written, and what was looked at for them.
     pub spent: usize,
     /// Without the batch's other replies there would be more.
@@ -127,10 +127,10 @@ impl<'a> Reply<'a> {
     pub fn to(out: &'a mut Vec<u8>, spent: usize, limit: usize, version: Version) -> Reply<'a> {
         let left = BATCH_REPLIES_MAX.saturating_sub(spent).max(SMALL_BYTES);
         let limit = limit.max(SMALL_BYTES);
-        let (room, crowded) = (left.min(limit), left < limit);
+        let (space, crowded) = (left.min(limit), left < limit);
         Reply {
             writer: Some(Writer::new(out, version)),
-            room,
+            space,
             spent: 0,
             crowded,
             too_long: false,
@@ -142,7 +142,7 @@ impl<'a> Reply<'a> {
     pub fn nowhere() -> Reply<'a> {
         Reply {
             writer: None,
-            room: REPLY_BYTES_MAX,
+            space: REPLY_BYTES_MAX,
             spent: 0,
             crowded: false,
             too_long: false,
@@ -168,7 +168,7 @@ impl<'a> Reply<'a> {
     /// The reply would pass its limit, so it is not made.
     pub fn overflow(&mut self) {
         if self.is_wanted() {
-            self.spent += std::mem::take(&mut self.room);
+            self.spent += std::mem::take(&mut self.space);
             self.too_long = true;
         }
     }
@@ -283,13 +283,13 @@ impl<'a> Reply<'a> {
 
     fn write(&mut self, bytes_max: usize, write: impl FnOnce(&mut Writer<'a>)) {
         let Some(writer) = &mut self.writer else { return };
-        match self.room.checked_sub(bytes_max) {
-            Some(room) => {
-                self.room = room;
+        match self.space.checked_sub(bytes_max) {
+            Some(space) => {
+                self.space = space;
                 self.spent += bytes_max;
                 write(writer);
             }
-            None => (self.room, self.too_long) = (0, true),
+            None => (self.space, self.too_long) = (0, true),
         }
     }
 }

@@ -92,7 +92,7 @@ fn parse_cursor(text: &[u8]) -> Result<usize, CommandError> {
     digits.and_then(|d| d.parse::<u64>().ok()).map(|c| c as usize).ok_or(CommandError::Cursor)
 }
 
-fn head(reply: &mut Reply<'_>, cursor: usize, len: usize) {
+fn header(reply: &mut Reply<'_>, cursor: usize, len: usize) {
     reply.array(2);
     reply.bulk(decimal(cursor as i64, &mut [0; DIGITS_MAX]));
     reply.array(len);
@@ -129,7 +129,7 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
         records.iter().filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
     // Most of a small store's buckets are empty, and take less time.
     options.charge(records.len() + end.saturating_sub(start) / 32, reply)?;
-    head(reply, if end < count { usize::from(part) << PART_SHIFT | end } else { 0 }, found.len());
+    header(reply, if end < count { usize::from(part) << PART_SHIFT | end } else { 0 }, found.len());
     found.iter().for_each(|record| reply.bulk(database::name(record.key())));
     Ok(())
 }
@@ -155,7 +155,7 @@ pub(crate) fn hscan(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
     let Some(hash) = hashes::read(state, key)? else {
-        head(reply, 0, 0);
+        header(reply, 0, 0);
         return Ok(());
     };
     let options = Options::parse(args, false, state.level)?;
@@ -171,7 +171,7 @@ pub(crate) fn hscan(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     };
     let found: Vec<&Field> = items[low..high].iter().filter(|f| options.matches(Field::name(f))).collect();
     options.charge(high - low, reply)?;
-    head(reply, low, (1 + usize::from(options.values)) * found.len());
+    header(reply, low, (1 + usize::from(options.values)) * found.len());
     for field in found {
         reply.bulk(field.name());
         if options.values {
@@ -186,7 +186,7 @@ pub(crate) fn members(state: &mut State, kind: Type, mut args: Args<'_>, reply: 
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
     if super::types::collection::read(state, key, kind)?.is_none() {
-        head(reply, 0, 0);
+        header(reply, 0, 0);
         return Ok(());
     }
     let options = Options::parse(args, false, state.level)?;
@@ -223,7 +223,7 @@ fn entries(
         true
     });
     options.charge(visited, reply)?;
-    head(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());
+    header(reply, cursor as usize, (1 + usize::from(options.values)) * found.len());
     let steps = found.iter().next().unwrap_or(0)..found.iter().next_back().map_or(0, |last| last + 1);
     let mut is_found = steps.clone().map(|step| found.contains(step));
     pass::scan(state, subject, Span::forward(0, start + steps.start..start + steps.end), |_, entry| {

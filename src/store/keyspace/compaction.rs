@@ -1,6 +1,6 @@
 //! Removes what deleted and overwritten data has left in a state, and tells when the next snapshot will hold none of it.
 //!
-//! A purge is an entry, so all replicas remove the same. Each replica follows that with [`Remains`] of its own.
+//! A purge is an entry, so all replicas remove the same. Each replica follows that with [`CompactionBlockers`] of its own.
 
 use super::Keyspace;
 use crate::commands::channels::waiters;
@@ -30,7 +30,7 @@ pub(super) struct Passes {
 }
 
 /// What a compaction waits for in a replica's state.
-pub struct Remains {
+pub struct CompactionBlockers {
     stage: Stage,
     /// Tombstones are collected only while all members are up.
     has_all_members: bool,
@@ -78,7 +78,7 @@ impl Keyspace {
     }
 
     /// The stage after this one, or what this one waits for. The last stage has no successor.
-    fn next_stage(&self, remains: &Remains) -> Result<Option<Stage>, &'static str> {
+    fn next_stage(&self, remains: &CompactionBlockers) -> Result<Option<Stage>, &'static str> {
         let (state, table) = (&self.state, &self.state.table);
         let replica = state.crdt.as_ref().filter(|_| remains.has_all_members);
         let tombstones = |is_last| replica.map(|it| Stage::Tombstones { writes: it.writes(), is_last });
@@ -124,8 +124,11 @@ impl Keyspace {
 
 impl Keyspace {
     /// Begins to track the deleted data that this replica still holds.
-    pub fn remains(&self, has_all_members: bool) -> Remains {
-        Remains { stage: Stage::Expiry(self.state.now, self.parts.ids().copied().collect()), has_all_members }
+    pub fn remains(&self, has_all_members: bool) -> CompactionBlockers {
+        CompactionBlockers {
+            stage: Stage::Expiry(self.state.now, self.parts.ids().copied().collect()),
+            has_all_members,
+        }
     }
 
     /// Asks for the cold values that a purge will read, like `prefetch`.
@@ -137,11 +140,11 @@ impl Keyspace {
 
     /// Call it right after a purge. Once `remains` have gone, the next checkpoint is full. Until then, the error completes "waits for the
     /// group".
-    pub fn finish_purge(&mut self, remains: &mut Remains) -> Result<(), &'static str> {
+    pub fn finish_purge(&mut self, remains: &mut CompactionBlockers) -> Result<(), &'static str> {
         while let Some(next) = self.next_stage(remains)? {
             remains.stage = next;
         }
-        self.state.table.forget_checkpoint();
+        self.state.table.clear_delta_base();
         Ok(())
     }
 
@@ -152,11 +155,11 @@ impl Keyspace {
 
     /// Makes the next checkpoint full without a purge.
     pub fn skip_purge(&mut self) {
-        self.state.table.forget_checkpoint();
+        self.state.table.clear_delta_base();
     }
 
     /// Whether only further purges are needed, so that they may follow each other quickly.
-    pub fn needs_purges(&self, remains: &Remains) -> bool {
+    pub fn needs_purges(&self, remains: &CompactionBlockers) -> bool {
         matches!(remains.stage, Stage::Parts(pass, _) if self.passes.ended < pass)
     }
 

@@ -29,7 +29,7 @@ use crate::commands::types::hashes::deadlines as fields;
 use crate::commands::types::{crdt, model};
 use crate::error::Damage;
 use crate::options::Options;
-use crate::snapshot::digest::{head_digest, state_digest};
+use crate::snapshot::digest::{preamble_digest, state_digest};
 use crate::snapshot::load::Loader;
 use crate::table::collection::pages;
 use crate::table::extents::Extent;
@@ -62,7 +62,7 @@ pub struct Keyspace {
     pub(super) state: State,
     authority: Option<Authority>,
     /// The digest of the sessions, watches and routing, for the digest in progress.
-    head_digest: Digest,
+    preamble_digest: Digest,
     /// The operator's key that is in force for the running entry, if the group's members name one.
     operator: Option<VerifyingKey>,
     parts: Parts,
@@ -85,7 +85,7 @@ impl Keyspace {
             options,
             state,
             authority: None,
-            head_digest: Digest::default(),
+            preamble_digest: Digest::default(),
             operator: None,
             parts: Parts::default(),
             log_time: Stamp::ZERO,
@@ -274,12 +274,12 @@ impl Keyspace {
 /// The list of all fields of the users after a `SETACL` with these arguments, for the operator of a zero-trust cluster to sign.
 pub fn edit_users(
     fields: &[u8],
-    words: &[Vec<u8>],
+    argv: &[Vec<u8>],
     now: Stamp,
     salt: [u8; 32],
 ) -> Result<Vec<u8>, CommandError> {
     let options = Options { group: GROUP_ONE, key: HashKey::derive(&salt), bucket_bits: 4 };
-    acl::approved::edited(&mut Keyspace::new(options).state, fields, words, now, salt)
+    acl::approved::edited(&mut Keyspace::new(options).state, fields, argv, now, salt)
 }
 
 impl StateMachine for Keyspace {
@@ -328,15 +328,15 @@ impl StateMachine for Keyspace {
         self.report_statistics();
     }
     #[inline]
-    fn entry_time(&mut self, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+    fn entry_time(&mut self, previous: Stamp, timestamp: Stamp, level: u64) -> Stamp {
         self.state.level = level;
         let storage = &self.state.table.storage;
         if !storage.is_separated && storage.disk.is_some() && level::CAPACITY <= level {
             self.state.table.separate();
         }
         match self.state.crdt {
-            Some(_) => crdt::entry_time(&mut self.state, previous, stamp, level),
-            None => previous.max(stamp),
+            Some(_) => crdt::entry_time(&mut self.state, previous, timestamp, level),
+            None => previous.max(timestamp),
         }
     }
     fn advance(&mut self, now: Stamp, entry_bytes: usize) {
@@ -449,12 +449,12 @@ impl StateMachine for Keyspace {
 
 impl Digestible for Keyspace {
     fn begin_digest(&mut self, sessions: Digest) {
-        self.head_digest = head_digest(sessions, self.state.table.watches(), &self.state.routing);
+        self.preamble_digest = preamble_digest(sessions, self.state.table.watches(), &self.state.routing);
         self.state.table.begin_digest();
     }
     fn digest_step(&mut self, budget: usize) -> Option<Digest> {
         let records = self.state.table.digest_step(budget)?;
-        Some(state_digest(self.head_digest, records))
+        Some(state_digest(self.preamble_digest, records))
     }
     fn digest_remaining(&self) -> usize {
         self.state.table.digest_lacking()

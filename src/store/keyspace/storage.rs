@@ -21,7 +21,7 @@ pub enum SnapshotPurpose {
     #[default]
     Export,
     /// It is kept, and may be a delta on the last.
-    Checkpoint,
+    Incremental,
 }
 
 impl Keyspace {
@@ -90,7 +90,7 @@ impl Keyspace {
     }
 
     /// About the bytes of a full checkpoint. `None` if the state is not separated.
-    pub fn checkpoint_bytes(&self) -> Option<u64> {
+    pub fn bytes_with_stubs(&self) -> Option<u64> {
         let table = &self.state.table;
         table.storage.is_separated.then(|| table.memory() - table.storage.long_bytes())
     }
@@ -158,25 +158,25 @@ impl Keyspace {
         let content = match purpose {
             _ if !table.storage.is_separated => Content::Whole,
             SnapshotPurpose::Export => Content::Stubs,
-            SnapshotPurpose::Checkpoint => {
-                let base = table.storage.values().begin_checkpoint(id.group);
-                table.begin_checkpoint(id.slot, base)
+            SnapshotPurpose::Incremental => {
+                let base = table.storage.values().begin_incremental(id.group);
+                table.begin_incremental(id.slot, base)
             }
         };
-        let mut head = match &content {
-            Content::Checkpoint(Some(delta)) => {
+        let mut preamble = match &content {
+            Content::Incremental(Some(delta)) => {
                 [*format::MAGIC_OF_DELTA, delta.base.0.to_le_bytes()].concat()
             }
             _ => Vec::new(),
         };
         let has_stubs = table.storage.is_separated;
-        head.extend(format::head(
+        preamble.extend(format::preamble(
             &header(table, id, sessions),
             sessions,
             table.watches(),
             &self.state.routing,
             has_stubs,
         ));
-        table.begin_saving(Saving::new(&head, table, content));
+        table.begin_saving(Saving::new(&preamble, table, content));
     }
 }

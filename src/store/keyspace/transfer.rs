@@ -1,15 +1,15 @@
-//! State transfer for the keyspace: its ranges are the buckets, and its manifest is an [`Outline`].
+//! State transfer for the keyspace: its ranges are the buckets, and its manifest is an [`Manifest`].
 
 use super::Keyspace;
 use crate::error::Damage;
-use crate::snapshot::ranges::{Assembly, BUCKET_BYTES, Index, Outline};
+use crate::snapshot::ranges::{Assembly, BUCKET_BYTES, Index, Manifest};
 use crate::table::watches;
 use crate::{Options, routing};
 use quorate_core::base::Digest;
 use quorate_core::machine::Ranged;
 use quorate_core::machine::sessions::SECTIONS_BYTES_MAX;
 use quorate_core::machine::transfer::Transfer;
-pub use quorate_core::machine::transfer::{Next, Then, Took};
+pub use quorate_core::machine::transfer::{ChunkOutcome, Next, ResponseState};
 use quorate_core::wire::hop::SnapshotId;
 
 /// The transfer of a certified keyspace from other replicas.
@@ -21,8 +21,8 @@ impl Ranged for Keyspace {
     type Assembly = Assembly;
 
     fn manifest_bytes_max(options: &Options) -> u64 {
-        let head = SECTIONS_BYTES_MAX + watches::ENCODED_BYTES_MAX + routing::ENCODED_BYTES_MAX + 1024;
-        (1u64 << options.bucket_bits) * BUCKET_BYTES as u64 + head as u64
+        let preamble = SECTIONS_BYTES_MAX + watches::ENCODED_BYTES_MAX + routing::ENCODED_BYTES_MAX + 1024;
+        (1u64 << options.bucket_bits) * BUCKET_BYTES as u64 + preamble as u64
     }
     fn begin_assembly(
         manifest: &[u8],
@@ -30,18 +30,18 @@ impl Ranged for Keyspace {
         options: &Options,
         digest: Digest,
     ) -> Result<(Assembly, Vec<u8>), Damage> {
-        let outline = Outline::decode(manifest)?;
-        outline.check(id, options, digest)?;
-        Assembly::begin(outline)
+        let decoded = Manifest::decode(manifest)?;
+        decoded.check(id, options, digest)?;
+        Assembly::begin(decoded)
     }
     fn ranges(assembly: &Assembly) -> Vec<u32> {
-        assembly.outline().numbers().collect()
+        assembly.manifest().numbers().collect()
     }
     fn range_bytes(assembly: &Assembly, range: u32) -> usize {
-        assembly.outline().bytes_of(range)
+        assembly.manifest().bytes_of(range)
     }
     fn has_range(assembly: &Assembly, local: &Index, range: u32) -> bool {
-        local.outline().bucket(range) == assembly.outline().bucket(range)
+        local.manifest().bucket(range) == assembly.manifest().bucket(range)
     }
     fn add_range(assembly: &mut Assembly, range: u32, bytes: &[u8]) -> bool {
         assembly.fits(range, bytes) && assembly.bucket(bytes).is_ok()

@@ -5,7 +5,7 @@ use crate::table::watches::Watches;
 use quorate_core::base::Digest;
 
 /// The digest of everything but the records. Without watches and routing it is the digest of the sessions, as in release 0.1.0.
-pub(crate) fn head_digest(sessions: Digest, watches: &Watches, routing: &Routing) -> Digest {
+pub(crate) fn preamble_digest(sessions: Digest, watches: &Watches, routing: &Routing) -> Digest {
     let rest = watches_digest(sessions, watches);
     if routing.is_empty() {
         return rest;
@@ -24,9 +24,9 @@ fn watches_digest(sessions: Digest, watches: &Watches) -> Digest {
 }
 
 /// The digest of a state, from those of its head and its records.
-pub(crate) fn state_digest(head: Digest, records: Digest) -> Digest {
+pub(crate) fn state_digest(preamble: Digest, records: Digest) -> Digest {
     let mut bytes = b"quorate state".to_vec();
-    bytes.extend_from_slice(&head.0);
+    bytes.extend_from_slice(&preamble.0);
     bytes.extend_from_slice(&records.0);
     Digest::of(&bytes)
 }

@@ -28,8 +28,8 @@ pub(crate) fn header(table: &Table, id: SnapshotId, sessions: &Sessions) -> Head
 }
 
 pub(crate) fn begin(table: &mut Table, id: SnapshotId, sessions: &Sessions, routing: &Routing) {
-    let head = format::head(&header(table, id, sessions), sessions, table.watches(), routing, false);
-    table.replace_export(Some(Saving::new(&head, table, Content::Whole)));
+    let preamble = format::preamble(&header(table, id, sessions), sessions, table.watches(), routing, false);
+    table.replace_export(Some(Saving::new(&preamble, table, Content::Whole)));
 }
 
 pub(crate) fn step(table: &mut Table, budget: usize) -> ExportStep {
@@ -78,6 +78,6 @@ mod tests {
             }
         }
         assert_eq!(keyspace(&mut store).export_step(1), ExportStep::Done);
-        assert_eq!(indexing.finish().unwrap().outline().digest(), digest);
+        assert_eq!(indexing.finish().unwrap().manifest().digest(), digest);
     }
 }

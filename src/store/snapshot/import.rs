@@ -3,7 +3,7 @@
 //! A key's bucket depends on the cluster's id, so every record is placed anew. Sessions, cached replies, the membership, level votes,
 //! watches, locks, fences and the catalog belong to the old cluster and are left out. Other hidden records are keys, and stay.
 
-use super::digest::{head_digest, state_digest};
+use super::digest::{preamble_digest, state_digest};
 use super::export::{self, ExportStep};
 use super::inspect::Counter;
 use super::load::{Parser, Sink};
@@ -165,7 +165,7 @@ impl Imported {
                 while let Some(part) = self.next_part((bucket, at), &mut rank) {
                     nodes += part.nodes;
                 }
-                put(RedisPart::Key((key, kind, self.paged((bucket, at)).map(|paged| paged.head(nodes)))))?;
+                put(RedisPart::Key((key, kind, self.paged((bucket, at)).map(|paged| paged.header(nodes)))))?;
                 let mut rank = Some(0);
                 while let Some(part) = self.next_part((bucket, at), &mut rank) {
                     put(RedisPart::More(part.value))?;
@@ -215,8 +215,9 @@ impl Imported {
     pub fn digest(&mut self) -> Digest {
         self.table.begin_digest();
         let records = self.table.digest_step(usize::MAX).expect("the budget is unlimited");
-        let head = head_digest(Sessions::default().digest(self.stamp), self.table.watches(), &self.routing);
-        state_digest(head, records)
+        let preamble =
+            preamble_digest(Sessions::default().digest(self.stamp), self.table.watches(), &self.routing);
+        state_digest(preamble, records)
     }
     /// The state as a snapshot at `slot`, in chunks. It keeps the log's time, so expired keys stay expired.
     pub fn snapshot(&mut self, slot: Slot, term: Term) -> (SnapshotId, impl Iterator<Item = Bytes>) {
@@ -224,8 +225,8 @@ impl Imported {
         let (table, sessions, has_stubs) =
             (&self.table, Sessions::default(), self.table.storage.is_separated);
         let header = export::header(table, id, &sessions);
-        let head = format::head(&header, &sessions, table.watches(), &self.routing, has_stubs);
-        let saving = Saving::new(&head, table, if has_stubs { Content::Stubs } else { Content::Whole });
+        let preamble = format::preamble(&header, &sessions, table.watches(), &self.routing, has_stubs);
+        let saving = Saving::new(&preamble, table, if has_stubs { Content::Stubs } else { Content::Whole });
         self.table.replace_export(Some(saving));
         let next = || loop {
             match export::step(&mut self.table, STEP_BYTES) {

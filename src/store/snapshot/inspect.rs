@@ -12,7 +12,7 @@ use crate::table::record::{Kind, RECORD_OVERHEAD, Record, View};
 use crate::values::ValueDigest;
 use quorate_core::base::{Body, Stamp};
 use quorate_core::machine::Sessions;
-use quorate_core::wire::hop::{SnapshotId, StateHead};
+use quorate_core::wire::hop::{SnapshotId, SnapshotMeta};
 use std::collections::BTreeSet;
 
 /// What a snapshot holds.
@@ -99,8 +99,8 @@ impl Inspection {
         self.counter.summary.header
     }
     /// What a core must know of it, once its header is known.
-    pub fn state_head(&self) -> StateHead {
-        self.counter.head.clone()
+    pub fn snapshot_meta(&self) -> SnapshotMeta {
+        self.counter.meta.clone()
     }
     /// Ends the input and returns the summary, or the damage found.
     pub fn finish(self) -> Result<Summary, Damage> {
@@ -132,7 +132,7 @@ struct Wanted {
 pub(crate) struct Counter {
     wanted: Option<Wanted>,
     summary: Summary,
-    head: StateHead,
+    meta: SnapshotMeta,
     bucket_records: u64,
     names: BTreeSet<Vec<u8>>,
     /// The digest and the length of each stub's value, if they are wanted.
@@ -178,10 +178,10 @@ impl Counter {
         }
     }
     fn key(&mut self, key: &[u8], deadline: Stamp) {
-        let stamp = self.summary.header.map_or(Stamp::ZERO, |h| h.id.stamp);
+        let timestamp = self.summary.header.map_or(Stamp::ZERO, |h| h.id.stamp);
         self.summary.hidden += u64::from(is_hidden(key));
         self.summary.deadlines += u64::from(deadline != Stamp::ZERO);
-        self.summary.expired += u64::from(deadline != Stamp::ZERO && deadline <= stamp);
+        self.summary.expired += u64::from(deadline != Stamp::ZERO && deadline <= timestamp);
         self.summary.memory += key.len() as u64 + RECORD_OVERHEAD;
         self.bucket_records += 1;
         self.summary.bucket_records_max = self.summary.bucket_records_max.max(self.bucket_records);
@@ -194,7 +194,7 @@ impl Counter {
 
 impl Sink for Counter {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
-        self.head = StateHead {
+        self.meta = SnapshotMeta {
             members: Body::new(sessions.members().bytes().into()),
             settled: sessions.lanes().collect(),
         };

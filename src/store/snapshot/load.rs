@@ -361,7 +361,7 @@ impl Loader {
         self.builder.table.blobs_mut().take_recent();
         self.builder.table.pages_mut().take_created();
         if self.builder.table.storage.is_separated {
-            self.builder.table.follow_checkpoint(self.builder.wanted.slot);
+            self.builder.table.set_delta_base(self.builder.wanted.slot);
         }
         Ok(std::mem::take(&mut self.builder.sessions))
     }

@@ -18,7 +18,7 @@ const WINDOW_BYTES: usize = 256 << 10;
 pub type Source<'a> = &'a mut dyn FnMut(usize, u64, usize) -> io::Result<Vec<u8>>;
 
 /// Whether a snapshot that begins so is a full checkpoint.
-pub fn is_checkpoint(beginning: &[u8]) -> bool {
+pub fn uses_stubs(beginning: &[u8]) -> bool {
     beginning.starts_with(MAGIC_OF_STUBS)
 }
 
@@ -171,16 +171,16 @@ impl Merge {
     fn seek(&mut self, index: usize, source: Source<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         for (layer, cursor) in self.cursors.iter_mut().enumerate() {
             *cursor = Cursor { offset: self.windows[index].1[layer], ..Cursor::default() };
-            let head = |bytes: &[u8]| {
+            let preamble = |bytes: &[u8]| {
                 let start = if base_of(bytes).is_some() { DELTA_BYTES } else { 0 };
-                let end = start + format::head_bytes(&bytes[start..])?;
+                let end = start + format::preamble_bytes(&bytes[start..])?;
                 (end <= bytes.len()).then_some(start..end)
             };
-            let head = if index == 0 { cursor.fill(layer, source, head)? } else { 0..0 };
+            let preamble = if index == 0 { cursor.fill(layer, source, preamble)? } else { 0..0 };
             if layer == 0 {
-                out.extend_from_slice(&cursor.bytes()[head.clone()]);
+                out.extend_from_slice(&cursor.bytes()[preamble.clone()]);
             }
-            cursor.advance(head.end, layer, source)?;
+            cursor.advance(preamble.end, layer, source)?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ const PIECE_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Copy, Default)]
 enum Expect {
     #[default]
-    Head,
+    Preamble,
     Section,
     Record {
         bucket: u32,
@@ -103,9 +103,9 @@ fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)>
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let opaque = Some((bytes.len(), None, Expect::Opaque));
     let (length, bucket, records, fields) = match expect {
-        Expect::Head if bytes.len() < HEADER_BYTES => return None,
-        Expect::Head if format::id_of(bytes).is_ok() => {
-            return Some((format::head_bytes(bytes)?, None, Expect::Section));
+        Expect::Preamble if bytes.len() < HEADER_BYTES => return None,
+        Expect::Preamble if format::id_of(bytes).is_ok() => {
+            return Some((format::preamble_bytes(bytes)?, None, Expect::Section));
         }
         Expect::Section if bytes[0] == BUCKET => (BUCKET_HEADER_BYTES, number(1)?, number(5)?, 0),
         Expect::Record { bucket, records } => {
@@ -123,7 +123,7 @@ fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)>
             (8 + number(0)? as usize + number(4)? as usize, bucket, records, fields - 1)
         }
         Expect::Rest { bucket, records, fields, bytes } => (bytes, bucket, records, fields),
-        Expect::Head | Expect::Section | Expect::Opaque => return opaque,
+        Expect::Preamble | Expect::Section | Expect::Opaque => return opaque,
     };
     let next = match (records, fields) {
         _ if PIECE_BYTES_MAX < length => {

@@ -1,11 +1,11 @@
 //! A snapshot in ranges: which buckets it has and by which digests, so that whoever has most of it already fetches only what differs,
 //! and checks each bucket alone.
 //!
-//! An [`Outline`] is a snapshot's head and the digests of its buckets. It hashes to the digest of the state, so one that is certified
+//! An [`Manifest`] is a snapshot's head and the digests of its buckets. It hashes to the digest of the state, so one that is certified
 //! vouches for every bucket in it; no bucket need be believed, and no whole state made to compare its digest. An [`Index`] says where
 //! each bucket lies in a snapshot's file. An [`Assembly`] makes such a file of an outline and buckets from anywhere.
 
-use super::digest::{head_digest, state_digest};
+use super::digest::{preamble_digest, state_digest};
 use super::inspect::Counter;
 use super::load::{Parser, Sink};
 use crate::Options;
@@ -28,15 +28,15 @@ use quorate_core::wire::hop::SnapshotId;
 /// header and sessions as in a snapshot · (bucket number u32 · digest 32)...     (strictly rising, no empty buckets)
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Outline {
-    head: Head,
+pub struct Manifest {
+    preamble: Preamble,
     /// Invariant: strictly rising; all below the number of buckets.
     buckets: Vec<(u32, Digest)>,
 }
 
 /// How a snapshot begins, and the same as bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Head {
+struct Preamble {
     header: Header,
     bytes: Vec<u8>,
     sessions: Sessions,
@@ -47,14 +47,14 @@ struct Head {
 /// Bytes of a bucket in an outline.
 pub(crate) const BUCKET_BYTES: usize = 36;
 
-impl Outline {
+impl Manifest {
     /// Which snapshot it is of.
     pub fn id(&self) -> SnapshotId {
-        self.head.header.id
+        self.preamble.header.id
     }
     /// Checks that it is of the snapshot `id`, of a store with these options, whose state has `digest`.
     pub(crate) fn check(&self, id: &SnapshotId, options: &Options, digest: Digest) -> Result<(), Damage> {
-        let header = &self.head.header;
+        let header = &self.preamble.header;
         header.check(id, options.bucket_bits, key_check(&options.key.hasher()))?;
         let computed = self.digest();
         if computed == digest || canary::on(Canary::UncertifiedState) {
@@ -67,12 +67,12 @@ impl Outline {
     pub fn digest(&self) -> Digest {
         let digests: SortedMap<usize, Digest> =
             self.buckets.iter().map(|(number, digest)| (*number as usize, *digest)).collect();
-        let mut tree = Tree::new(1 << self.head.header.bits);
+        let mut tree = Tree::new(1 << self.preamble.header.bits);
         digests.keys().for_each(|at| tree.mark(*at));
         tree.begin();
         let records = tree.step(usize::MAX, |at| (digests[&at], 1)).expect("the budget is without limit");
-        let sessions = self.head.sessions.digest(self.head.header.id.stamp);
-        state_digest(head_digest(sessions, &self.head.watches, &self.head.routing), records)
+        let sessions = self.preamble.sessions.digest(self.preamble.header.id.stamp);
+        state_digest(preamble_digest(sessions, &self.preamble.watches, &self.preamble.routing), records)
     }
     /// The digest of a bucket, if it has one.
     pub(crate) fn bucket(&self, number: u32) -> Option<Digest> {
@@ -95,7 +95,7 @@ impl Outline {
     }
     /// Encodes the header, followed by each bucket's number and digest.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = self.head.bytes.clone();
+        let mut out = self.preamble.bytes.clone();
         for (number, digest) in &self.buckets {
             out.put_u32_le(*number);
             out.put_slice(&digest.0);
@@ -103,13 +103,13 @@ impl Outline {
         out
     }
     /// Reads it back.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Outline, Damage> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest, Damage> {
         let truncated = || Damage::Truncated { at: bytes.len() as u64 };
-        let length = format::head_bytes(bytes).ok_or_else(truncated)?;
-        let (head, rest) = bytes.split_at_checked(length).ok_or_else(truncated)?;
+        let length = format::preamble_bytes(bytes).ok_or_else(truncated)?;
+        let (preamble, rest) = bytes.split_at_checked(length).ok_or_else(truncated)?;
         let mut reader = Reader::default();
-        Parser::new().feed(head, &mut reader)?;
-        let (header, sessions) = reader.head.ok_or_else(truncated)?;
+        Parser::new().feed(preamble, &mut reader)?;
+        let (header, sessions) = reader.preamble.ok_or_else(truncated)?;
         let (buckets, left) = rest.as_chunks::<BUCKET_BYTES>();
         let one = |bytes: &[u8; BUCKET_BYTES]| {
             let (number, digest) = bytes.split_at(4);
@@ -125,10 +125,10 @@ impl Outline {
                 what: "the list of bucket digests is invalid",
             });
         }
-        Ok(Outline {
-            head: Head {
+        Ok(Manifest {
+            preamble: Preamble {
                 header,
-                bytes: head.to_vec(),
+                bytes: preamble.to_vec(),
                 sessions,
                 watches: reader.watches,
                 routing: reader.routing,
@@ -141,14 +141,14 @@ impl Outline {
 /// Takes a snapshot's head in and nothing else.
 #[derive(Default)]
 struct Reader {
-    head: Option<(Header, Sessions)>,
+    preamble: Option<(Header, Sessions)>,
     watches: Watches,
     routing: Routing,
 }
 
 impl Sink for Reader {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
-        self.head = Some((*header, sessions));
+        self.preamble = Some((*header, sessions));
         Ok(())
     }
     fn watches(&mut self, watches: Watches) {
@@ -178,15 +178,15 @@ impl Sink for Reader {
 /// Where the buckets of a snapshot lie in its file.
 #[derive(Clone, Debug)]
 pub struct Index {
-    outline: Outline,
+    manifest: Manifest,
     /// By number: where it begins, and its length.
     places: SortedMap<u32, (u64, u64)>,
 }
 
 impl Index {
     /// Returns the outline (the Merkle leaves) of the indexed snapshot.
-    pub fn outline(&self) -> &Outline {
-        &self.outline
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
     }
     /// Where a bucket begins, and its length.
     pub fn place(&self, number: u32) -> Option<(u64, u64)> {
@@ -214,7 +214,7 @@ impl Index {
     pub fn answer(&self, ranges: &[u8], offset: u64, most: usize) -> Option<(u64, Vec<Segment>)> {
         let mut whole = Vec::new();
         if ranges.is_empty() {
-            whole.push(Segment::Bytes(self.outline.encode()));
+            whole.push(Segment::Bytes(self.manifest.encode()));
         }
         for number in ranges.as_chunks::<4>().0 {
             let (at, length) = self.place(u32::from_le_bytes(*number))?;
@@ -261,10 +261,10 @@ pub struct Indexing {
 #[derive(Default)]
 struct Scan {
     counter: Counter,
-    head: Option<(Header, Sessions)>,
+    preamble: Option<(Header, Sessions)>,
     watches: Watches,
     routing: Routing,
-    head_bytes: Vec<u8>,
+    preamble_bytes: Vec<u8>,
     at: u64,
     /// The bucket that is being read: number, where it begins, and its hash.
     bucket: Option<(u32, u64, blake3::Hasher)>,
@@ -288,15 +288,15 @@ impl Indexing {
     /// What has been read of a snapshot that ends too early, or is damaged there.
     pub fn finish_part(mut self) -> Result<Index, Damage> {
         self.scan.end_bucket();
-        let Scan { head, watches, routing, head_bytes, at, buckets, .. } = self.scan;
-        let (header, sessions) = head.ok_or(Damage::Truncated { at })?;
+        let Scan { preamble, watches, routing, preamble_bytes, at, buckets, .. } = self.scan;
+        let (header, sessions) = preamble.ok_or(Damage::Truncated { at })?;
         let digests = buckets.iter().map(|(number, (.., digest))| (*number, *digest)).collect();
         let places = buckets.into_iter().map(|(number, (at, length, _))| (number, (at, length))).collect();
-        let outline = Outline {
-            head: Head { header, bytes: head_bytes, sessions, watches, routing },
+        let manifest = Manifest {
+            preamble: Preamble { header, bytes: preamble_bytes, sessions, watches, routing },
             buckets: digests,
         };
-        Ok(Index { outline, places })
+        Ok(Index { manifest, places })
     }
 }
 
@@ -313,7 +313,7 @@ impl Scan {
 impl Sink for Scan {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage> {
         self.counter.header(header, sessions.clone())?;
-        self.head = Some((*header, sessions));
+        self.preamble = Some((*header, sessions));
         Ok(())
     }
     fn watches(&mut self, watches: Watches) {
@@ -347,7 +347,7 @@ impl Sink for Scan {
     }
     fn bytes(&mut self, bytes: &[u8]) {
         if self.at == 0 {
-            self.head_bytes = bytes.to_vec();
+            self.preamble_bytes = bytes.to_vec();
         }
         if let Some((_, _, hasher)) = &mut self.bucket {
             hasher.update(bytes);
@@ -358,7 +358,7 @@ impl Sink for Scan {
 
 /// A snapshot's file in the making, of a certified outline and of buckets from anywhere, in any order.
 pub struct Assembly {
-    outline: Outline,
+    manifest: Manifest,
     parser: Parser,
     counter: Counter,
     hasher: blake3::Hasher,
@@ -366,20 +366,20 @@ pub struct Assembly {
 
 impl Assembly {
     /// Begins; gives back the first bytes of the file.
-    pub fn begin(outline: Outline) -> Result<(Assembly, Vec<u8>), Damage> {
-        let head = outline.head.bytes.clone();
+    pub fn begin(manifest: Manifest) -> Result<(Assembly, Vec<u8>), Damage> {
+        let preamble = manifest.preamble.bytes.clone();
         let (parser, counter) = (Parser::new(), Counter::default());
-        let mut assembly = Assembly { outline, parser, counter, hasher: blake3::Hasher::new() };
-        assembly.feed(&head)?;
-        Ok((assembly, head))
+        let mut assembly = Assembly { manifest, parser, counter, hasher: blake3::Hasher::new() };
+        assembly.feed(&preamble)?;
+        Ok((assembly, preamble))
     }
     /// What is being assembled.
-    pub fn outline(&self) -> &Outline {
-        &self.outline
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
     }
     /// Whether these are the bytes of that bucket.
     pub fn fits(&self, number: u32, bytes: &[u8]) -> bool {
-        self.outline.bucket(number) == Some(leaf_digest(blake3::hash(bytes), bytes.len()))
+        self.manifest.bucket(number) == Some(leaf_digest(blake3::hash(bytes), bytes.len()))
     }
     /// Takes a bucket that fits; its bytes are the next of the file. Each must come once.
     pub fn bucket(&mut self, bytes: &[u8]) -> Result<(), Damage> {

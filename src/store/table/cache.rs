@@ -90,9 +90,9 @@ impl Table {
     }
 
     /// Begins to track changes after the checkpoint of `slot`. Returns its content: a delta if the table has the changes since `base`.
-    pub fn begin_checkpoint(&mut self, slot: Slot, base: Option<Slot>) -> Content {
+    pub fn begin_incremental(&mut self, slot: Slot, base: Option<Slot>) -> Content {
         let last = self.delta.replace(Box::new(Delta::new(slot, self.bucket_count())));
-        Content::Checkpoint(last.filter(|delta| Some(delta.base) == base && delta.base < slot).map(|it| *it))
+        Content::Incremental(last.filter(|delta| Some(delta.base) == base && delta.base < slot).map(|it| *it))
     }
 
     /// Puts the values that commands have loaded into the cache.
@@ -206,16 +206,16 @@ impl Table {
         is_frozen
             || self.export.is_some()
             || self.digesting.reads_values() && self.storage.is_separated
-            || self.graveyard.has_references()
+            || self.drop_queue.has_references()
     }
 
     /// Makes the next checkpoint full.
-    pub fn forget_checkpoint(&mut self) {
+    pub fn clear_delta_base(&mut self) {
         self.delta = None;
     }
 
     /// The state equals the checkpoint of `slot`, from which it was loaded.
-    pub fn follow_checkpoint(&mut self, slot: Slot) {
+    pub fn set_delta_base(&mut self, slot: Slot) {
         self.delta = Some(Box::new(Delta::new(slot, self.bucket_count())));
     }
 }

@@ -37,7 +37,7 @@ use crate::routing::Routing;
 use bytes::BufMut;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Slot, Stamp, Term};
-use quorate_core::machine::sessions::{LANE_BYTES, Sessions};
+use quorate_core::machine::sessions::{SESSION_BYTES, Sessions};
 use quorate_core::wire::hop::SnapshotId;
 
 /// Names the format and its version.
@@ -120,7 +120,7 @@ pub fn bucket_bits_of(beginning: &[u8]) -> Option<u32> {
 }
 
 /// How long a header is and how much follows it before the first bucket, as far as its bytes have come.
-pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
+pub(crate) fn preamble_bytes(bytes: &[u8]) -> Option<usize> {
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let (lanes, replies) = (number(HEADER_BYTES - 8)?, number(HEADER_BYTES - 4)?);
     let more = match bytes.first_chunk()? {
@@ -131,11 +131,11 @@ pub(crate) fn head_bytes(bytes: &[u8]) -> Option<usize> {
         }
         _ => 0,
     };
-    Some((HEADER_BYTES + replies + more).saturating_add(lanes.saturating_mul(LANE_BYTES)))
+    Some((HEADER_BYTES + replies + more).saturating_add(lanes.saturating_mul(SESSION_BYTES)))
 }
 
 /// Everything before the first bucket, in the oldest format that can hold it.
-pub(crate) fn head(
+pub(crate) fn preamble(
     header: &Header,
     sessions: &Sessions,
     watches: &Watches,

@@ -17,8 +17,9 @@ pub(crate) const OWNER_FIELD: &[u8] = b"owner";
 /// Whether the key is reserved, for these records or for those of large values.
 #[inline]
 pub(crate) fn is_hidden(key: &[u8]) -> bool {
-    key.first_chunk()
-        .is_some_and(|head| head == PREFIX || head == super::audit::PREFIX || head == super::chunks::PREFIX)
+    key.first_chunk().is_some_and(|prefix| {
+        prefix == PREFIX || prefix == super::audit::PREFIX || prefix == super::chunks::PREFIX
+    })
 }
 
 #[inline]

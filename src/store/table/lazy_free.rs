@@ -13,14 +13,14 @@ const FIELDS_AT_ONCE: usize = 64;
 
 /// Things to be dropped.
 #[derive(Default)]
-pub(crate) struct Graveyard {
+pub(crate) struct DropQueue {
     fields: Vec<Fields>,
     /// With each list, whether its records hold references to their values. Copies do not.
     records: Vec<(Vec<Record>, bool)>,
     deadlines: Vec<Deadlines>,
 }
 
-impl Graveyard {
+impl DropQueue {
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty() && self.records.is_empty() && self.deadlines.is_empty()
     }
@@ -52,7 +52,7 @@ impl Graveyard {
         }
     }
     /// Takes over what another holds.
-    pub fn join(&mut self, other: Graveyard) {
+    pub fn join(&mut self, other: DropQueue) {
         self.fields.extend(other.fields);
         self.records.extend(other.records);
         self.deadlines.extend(other.deadlines);

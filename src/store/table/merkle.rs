@@ -32,7 +32,7 @@ pub(crate) fn leaf_bytes(digest: Digest) -> usize {
 /// A tree of digests over a fixed number of leaves.
 pub(crate) struct Tree {
     /// Leaves first, the root last. All zero stands for nothing below. A level is allocated when it gets another digest.
-    levels: Vec<Vec<Digest>>,
+    layers: Vec<Vec<Digest>>,
     /// Leaves that have changed since the newest digest was begun.
     changed: Bits,
     /// Leaves whose digest the one in the making still lacks.
@@ -48,8 +48,8 @@ impl Tree {
         let above = |nodes: &usize| (1 < *nodes).then(|| nodes.div_ceil(FAN_OUT));
         let mut dirty: Vec<Bits> = std::iter::successors(above(&leaves), above).map(Bits::new).collect();
         dirty.shrink_to_fit();
-        let levels = vec![Vec::new(); 1 + dirty.len()];
-        Tree { levels, changed: Bits::new(leaves), pending: Bits::new(leaves), dirty }
+        let layers = vec![Vec::new(); 1 + dirty.len()];
+        Tree { layers, changed: Bits::new(leaves), pending: Bits::new(leaves), dirty }
     }
     /// A leaf's content will differ.
     #[inline(always)]
@@ -62,7 +62,7 @@ impl Tree {
     }
     /// All leaves are going to be empty.
     pub fn clear(&mut self) {
-        for (at, digest) in self.levels[0].iter().enumerate() {
+        for (at, digest) in self.layers[0].iter().enumerate() {
             if *digest != Digest::default() {
                 self.changed.insert(at);
             }
@@ -91,7 +91,7 @@ impl Tree {
     }
     /// Starts loading a leaf's last digest, which `settle` compares with, into the cache.
     pub fn prefetch(&self, leaf: usize) {
-        self.levels[0].get(leaf).into_iter().for_each(|digest| Lines::of(digest).prefetch());
+        self.layers[0].get(leaf).into_iter().for_each(|digest| Lines::of(digest).prefetch());
     }
     /// The leaves that it lacks, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
@@ -124,53 +124,53 @@ impl Tree {
             budget = budget.saturating_sub(cost.max(1));
             self.settle(at, digest);
         }
-        for level in 1..self.levels.len() {
-            budget = self.hash_nodes(level, budget);
-            if 0 < self.dirty[level - 1].len() {
+        for height in 1..self.layers.len() {
+            budget = self.hash_nodes(height, budget);
+            if 0 < self.dirty[height - 1].len() {
                 return None;
             }
         }
-        Some(self.get(self.levels.len() - 1, 0))
+        Some(self.get(self.layers.len() - 1, 0))
     }
 
-    fn get(&self, level: usize, at: usize) -> Digest {
-        self.levels[level].get(at).copied().unwrap_or_default()
+    fn get(&self, height: usize, at: usize) -> Digest {
+        self.layers[height].get(at).copied().unwrap_or_default()
     }
 
-    fn set(&mut self, level: usize, at: usize, digest: Digest) {
-        if self.get(level, at) == digest {
+    fn set(&mut self, height: usize, at: usize, digest: Digest) {
+        if self.get(height, at) == digest {
             return;
         }
-        if self.levels[level].is_empty() {
-            let nodes = level.checked_sub(1).map_or(&self.changed, |below| &self.dirty[below]).bound();
-            self.levels[level] = vec![Digest::default(); nodes];
+        if self.layers[height].is_empty() {
+            let nodes = height.checked_sub(1).map_or(&self.changed, |below| &self.dirty[below]).bound();
+            self.layers[height] = vec![Digest::default(); nodes];
         }
-        self.levels[level][at] = digest;
-        if level + 1 < self.levels.len() {
-            self.dirty[level].insert(at / FAN_OUT);
+        self.layers[height][at] = digest;
+        if height + 1 < self.layers.len() {
+            self.dirty[height].insert(at / FAN_OUT);
         }
     }
 
     /// Hashes the dirty nodes of a level until the budget is spent, and returns the rest of it.
-    fn hash_nodes(&mut self, level: usize, mut budget: usize) -> usize {
+    fn hash_nodes(&mut self, height: usize, mut budget: usize) -> usize {
         let (mut hasher, mut bytes) = (LeafHasher::default(), [NODE; 1 + FAN_OUT * size_of::<Digest>()]);
         while 0 < budget
-            && let Some(at) = self.dirty[level - 1].first()
+            && let Some(at) = self.dirty[height - 1].first()
         {
-            self.dirty[level - 1].remove(at);
-            let below = &self.levels[level - 1];
+            self.dirty[height - 1].remove(at);
+            let below = &self.layers[height - 1];
             let children = &below[at * FAN_OUT..below.len().min((at + 1) * FAN_OUT)];
             if children.iter().all(|child| *child == Digest::default()) {
-                self.set(level, at, Digest::default());
+                self.set(height, at, Digest::default());
                 budget -= 1;
                 continue;
             }
             let len = size_of_val(children);
             bytes[1..].as_chunks_mut().0.iter_mut().zip(children).for_each(|(out, child)| *out = child.0);
-            hasher.add(at, &bytes[..=len], &mut |at, hash, _| self.set(level, at, Digest(hash.into())));
+            hasher.add(at, &bytes[..=len], &mut |at, hash, _| self.set(height, at, Digest(hash.into())));
             budget = budget.saturating_sub(len);
         }
-        hasher.finish(&mut |at, hash, _| self.set(level, at, Digest(hash.into())));
+        hasher.finish(&mut |at, hash, _| self.set(height, at, Digest(hash.into())));
         budget
     }
 }

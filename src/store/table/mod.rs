@@ -48,7 +48,7 @@ use deadlines::Deadlines;
 use digest::Digesting;
 use extents::{Extent, Extents};
 use hidden::Hidden;
-use lazy_free::Graveyard;
+use lazy_free::DropQueue;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, Stamp};
 use record::{CHANGED, NEW, Record, USED};
@@ -123,7 +123,7 @@ pub(super) struct Table {
     saving: Option<Box<Saving>>,
     /// A second snapshot in progress, for a backup.
     export: Option<Box<Saving>>,
-    graveyard: Graveyard,
+    drop_queue: DropQueue,
     /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
     used: Bits,
     /// Invariant: no key of a watch has changed since it was added.
@@ -180,7 +180,7 @@ impl Table {
             digesting: Digesting::new(1 << bits),
             saving: None,
             export: None,
-            graveyard: Graveyard::default(),
+            drop_queue: DropQueue::default(),
             used: Bits::new(1 << bits),
             watches: Watches::default(),
             changes: Changes::default(),
@@ -425,7 +425,7 @@ impl Table {
         if let Some(old) = old {
             self.blobs.remove_values(&old);
             self.pages.remove(&old);
-            self.graveyard.bury_record(old);
+            self.drop_queue.bury_record(old);
         }
         true
     }
@@ -633,7 +633,7 @@ impl Table {
         let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
         let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
         // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
-        let is_dear = (waits || self.graveyard.is_empty()) && CLEARED_EACH_BYTES < self.memory;
+        let is_dear = (waits || self.drop_queue.is_empty()) && CLEARED_EACH_BYTES < self.memory;
         let is_ordered =
             [&self.saving, &self.export].into_iter().flatten().any(|it| it.is_ordered && it.waits());
         if self.len < self.bucket_count() / 2 && !is_dear && !is_ordered {
@@ -641,8 +641,8 @@ impl Table {
         } else {
             self.clear_at_once();
         }
-        self.graveyard.bury_deadlines(std::mem::take(&mut self.deadlines));
-        self.graveyard.bury_deadlines(std::mem::take(&mut self.field_deadlines));
+        self.drop_queue.bury_deadlines(std::mem::take(&mut self.deadlines));
+        self.drop_queue.bury_deadlines(std::mem::take(&mut self.field_deadlines));
         self.extents.clear();
         self.watches.flushed();
         self.hidden = Hidden::default();
@@ -664,7 +664,7 @@ impl Table {
             if self.undo.is_active() && !record.is_vacant() {
                 self.discard(self.hash(record.key()), record);
             } else {
-                self.graveyard.bury_record(record);
+                self.drop_queue.bury_record(record);
             }
         }
     }
@@ -680,7 +680,11 @@ impl Table {
         }
         self.digesting.freeze(&buckets);
         self.export.iter_mut().for_each(|export| export.freeze(&buckets));
-        if self.undo.is_active() { self.undo.keep_all(buckets) } else { self.graveyard.bury_buckets(buckets) }
+        if self.undo.is_active() {
+            self.undo.keep_all(buckets)
+        } else {
+            self.drop_queue.bury_buckets(buckets)
+        }
     }
 
     /// Takes over what an abandoned table still has to drop, and its records.
@@ -689,15 +693,15 @@ impl Table {
         other.abandon_saving();
         other.clear();
         if let Some(buckets) = other.digesting.thaw() {
-            other.graveyard.bury_buckets(buckets);
+            other.drop_queue.bury_buckets(buckets);
         }
         self.storage.inherit(&mut other.storage);
-        self.graveyard.bury_originals(other.digesting.originals);
-        self.graveyard.join(other.graveyard);
+        self.drop_queue.bury_originals(other.digesting.originals);
+        self.drop_queue.join(other.drop_queue);
     }
     /// Drops about `count` things that are no longer part of the state; how many.
     pub fn drop_step(&mut self, count: usize) -> usize {
-        if self.graveyard.is_empty() { 0 } else { self.graveyard.step(count, &mut self.storage) }
+        if self.drop_queue.is_empty() { 0 } else { self.drop_queue.step(count, &mut self.storage) }
     }
 
     /// Makes the next digest read one of `shares` of the buckets, even if they were not written. Returns whether any is in use.
@@ -726,7 +730,7 @@ impl Table {
     pub fn digest_step(&mut self, budget: usize) -> Option<Digest> {
         let digest = self.digesting.step(&mut self.buckets, &mut self.storage, budget)?;
         if let Some(buckets) = self.digesting.thaw() {
-            self.graveyard.bury_buckets(buckets);
+            self.drop_queue.bury_buckets(buckets);
         }
         Some(digest)
     }
@@ -759,7 +763,7 @@ impl Table {
     /// Ends the snapshot in the making.
     pub fn abandon_saving(&mut self) {
         if let Some(saving) = self.saving.take() {
-            saving.abandon(&mut self.graveyard);
+            saving.abandon(&mut self.drop_queue);
         }
     }
 
@@ -773,7 +777,7 @@ impl Table {
     /// Ends the export in progress, and begins `next`.
     pub fn replace_export(&mut self, next: Option<Saving>) {
         if let Some(previous) = std::mem::replace(&mut self.export, next.map(Box::new)) {
-            previous.abandon(&mut self.graveyard);
+            previous.abandon(&mut self.drop_queue);
         }
     }
 
@@ -843,7 +847,7 @@ impl Table {
         } else {
             Some(record)
         };
-        unneeded.into_iter().for_each(|record| self.graveyard.bury_record(record));
+        unneeded.into_iter().for_each(|record| self.drop_queue.bury_record(record));
     }
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {

@@ -18,9 +18,9 @@ use quorate_core::base::Stamp;
 use quorate_learn::aggregate::{Aggregator, Pipeline};
 use quorate_resp::blob::CHUNK_BYTES;
 
-pub(crate) const HEAD: &[u8] = b"m";
+pub(crate) const HEADER: &[u8] = b"m";
 pub(crate) const META: &[u8] = b"meta";
-pub(crate) const HEAD_BYTES: usize = 64;
+pub(crate) const HEADER_BYTES: usize = 64;
 pub(crate) const ROUND_BYTES: usize = 40;
 pub(crate) const WORKER_BYTES: usize = 33;
 /// A model retains this many closed rounds, and `STALENESS` more.
@@ -69,18 +69,18 @@ impl Settings {
 impl Model {
     /// `None` if the record is corrupt.
     pub fn of(fields: &Fields) -> Option<Model> {
-        Model::decode(fields.items().first().filter(|head| head.name() == HEAD)?.value())
+        Model::decode(fields.items().first().filter(|header| header.name() == HEADER)?.value())
     }
 
     fn decode(bytes: &[u8]) -> Option<Model> {
-        let (mut head, clients) = bytes.split_at_checked(HEAD_BYTES)?;
-        let [timer, open, aggregated, opened_at] = [(); 4].map(|()| head.get_u64_le());
-        let dimension = head.get_u32_le() as usize;
-        let [workers, faulty] = [(); 2].map(|()| usize::from(head.get_u16_le()));
-        let [rule, nnm, is_native_only, staleness] = [(); 4].map(|()| head.get_u8());
-        let deadline_ms = Some(head.get_u32_le()).filter(|ms| *ms != 0);
-        let clip = Some(head.get_f64_le()).filter(|clip| *clip != 0.0);
-        let [rate, momentum] = [(); 2].map(|()| Some(head.get_f32_le()).filter(|value| *value != 0.0));
+        let (mut header, clients) = bytes.split_at_checked(HEADER_BYTES)?;
+        let [timer, open, aggregated, opened_at] = [(); 4].map(|()| header.get_u64_le());
+        let dimension = header.get_u32_le() as usize;
+        let [workers, faulty] = [(); 2].map(|()| usize::from(header.get_u16_le()));
+        let [rule, nnm, is_native_only, staleness] = [(); 4].map(|()| header.get_u8());
+        let deadline_ms = Some(header.get_u32_le()).filter(|ms| *ms != 0);
+        let clip = Some(header.get_f64_le()).filter(|clip| *clip != 0.0);
+        let [rate, momentum] = [(); 2].map(|()| Some(header.get_f32_le()).filter(|value| *value != 0.0));
         let (clients, stages) = clients.split_at_checked(workers)?;
         let [arc, bucket, trusted] =
             if stages.is_empty() { [0; 3] } else { <[u8; 3]>::try_from(stages).ok()?.map(usize::from) };

@@ -11,7 +11,7 @@ use super::bits::Bits;
 use super::bucket::Buckets;
 use super::delta::Delta;
 use super::format::{self, Form};
-use super::lazy_free::Graveyard;
+use super::lazy_free::DropQueue;
 use super::originals::{Marks, Originals};
 use super::prefetch::{GROUP_LEN, Group};
 use super::read_ahead::ReadAhead;
@@ -35,7 +35,7 @@ pub(crate) enum Content {
     /// All records, with stubs for long values.
     Stubs,
     /// The same, and the next delta begins here. With a delta, only its records.
-    Checkpoint(Option<Delta>),
+    Incremental(Option<Delta>),
 }
 
 impl Content {
@@ -47,7 +47,7 @@ impl Content {
         storage: &mut Storage,
     ) {
         match self {
-            Content::Checkpoint(Some(delta)) => {
+            Content::Incremental(Some(delta)) => {
                 let mut changed: Group<&Record> =
                     records.iter().copied().filter(|it| it.has(CHANGED)).collect();
                 format::changes(out, number, &mut changed, delta.take_removed(number), storage);
@@ -96,11 +96,11 @@ pub(crate) struct Saving {
 }
 
 impl Saving {
-    /// Begins with a state's encoded `head`.
-    pub fn new(head: &[u8], table: &Table, content: Content) -> Saving {
+    /// Begins with a state's encoded `preamble`.
+    pub fn new(preamble: &[u8], table: &Table, content: Content) -> Saving {
         let buckets = table.bucket_count();
         let mut out = BytesMut::with_capacity(CHUNK_BYTES * 2);
-        out.put_slice(head);
+        out.put_slice(preamble);
         Saving {
             content,
             is_ordered: table.storage.is_separated || table.storage.has_cold(),
@@ -202,7 +202,7 @@ impl Saving {
     }
     /// A checkpoint has the bucket now, except for the records with these marks.
     fn clear_flags(&self, at: usize, marks: &[u32], live: &mut Buckets) {
-        if matches!(self.content, Content::Checkpoint(_)) {
+        if matches!(self.content, Content::Incremental(_)) {
             for record in live.get_mut(at) {
                 let has_changed_since = marks.binary_search(&record.mark()).is_ok();
                 record.set_flags(if has_changed_since { NEW } else { NEW | CHANGED }, 0);
@@ -221,7 +221,7 @@ impl Saving {
         bytes
     }
     fn delta(&self) -> Option<&Delta> {
-        if let Content::Checkpoint(delta) = &self.content { delta.as_ref() } else { None }
+        if let Content::Incremental(delta) = &self.content { delta.as_ref() } else { None }
     }
     /// Whether this bucket of the state is still to be saved.
     #[inline]
@@ -340,9 +340,9 @@ impl Saving {
         self.chunk_bytes
     }
     /// Leaves what it still holds to be freed in steps.
-    pub fn abandon(self, graveyard: &mut Graveyard) {
-        self.frozen.into_iter().for_each(|buckets| graveyard.bury_buckets(buckets));
-        graveyard.bury_originals(self.originals);
+    pub fn abandon(self, drop_queue: &mut DropQueue) {
+        self.frozen.into_iter().for_each(|buckets| drop_queue.bury_buckets(buckets));
+        drop_queue.bury_originals(self.originals);
     }
 
     /// Saves buckets until the budget is spent, and returns the rest of it.

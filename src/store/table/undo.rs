@@ -205,10 +205,10 @@ impl Table {
     fn drop_entries(&mut self, (entries, flushes): (usize, usize)) {
         for entry in self.undo.entries.drain(entries..) {
             if let Old::Record(record) = entry.old {
-                self.graveyard.bury_record(record);
+                self.drop_queue.bury_record(record);
             }
         }
-        self.undo.flushes.drain(flushes..).for_each(|(_, buckets)| self.graveyard.bury_buckets(buckets));
+        self.undo.flushes.drain(flushes..).for_each(|(_, buckets)| self.drop_queue.bury_buckets(buckets));
     }
 
     /// Gives all records and watches the state that they had at the savepoint.
@@ -279,7 +279,7 @@ impl Table {
             // A snapshot or a digest is reading them.
             Err(shared) => {
                 shared.records().for_each(|record| self.insert(self.hash(record.key()), record.clone()));
-                self.graveyard.bury_buckets(shared);
+                self.drop_queue.bury_buckets(shared);
             }
         }
     }

@@ -126,9 +126,9 @@ impl Usage {
             }
         }
         let is_known = |family: &Family| self.families.iter().any(|it| it.shape == family.shape);
-        let mut room = SHAPES_MAX - self.families.len();
+        let mut space = SHAPES_MAX - self.families.len();
         new.families
-            .retain(|family| is_known(family) || room.checked_sub(1).map(|left| room = left).is_some());
+            .retain(|family| is_known(family) || space.checked_sub(1).map(|left| space = left).is_some());
         records.for_each(|record| new.count_new(record));
         if new.is_full() {
             self.crowded.extend(new.families.drain(..).map(|family| family.shape));

@@ -208,10 +208,10 @@ impl Watches {
     pub fn decode(mut bytes: &[u8]) -> Option<Watches> {
         let mut all = Watches::default();
         while !bytes.is_empty() {
-            let (mut head, rest) = bytes.split_at_checked(WATCH_BYTES)?;
-            let owner = (head.get_u8(), head.get_u8(), head.get_u32_le());
-            let [boot, token, since, deadline] = [(); 4].map(|()| head.get_u64_le());
-            let count = head.get_u32_le() as usize;
+            let (mut header, rest) = bytes.split_at_checked(WATCH_BYTES)?;
+            let owner = (header.get_u8(), header.get_u8(), header.get_u32_le());
+            let [boot, token, since, deadline] = [(); 4].map(|()| header.get_u64_le());
+            let count = header.get_u32_le() as usize;
             let (mut keys, rest) = rest.split_at_checked(count.checked_mul(KEY_BYTES)?)?;
             bytes = rest;
             let keys: Vec<Place> =

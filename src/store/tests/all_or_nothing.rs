@@ -2,10 +2,10 @@
 
 use super::support::{apply_batch, ask, entry_after, keyspace, store_at};
 use super::transactions::{apply, batch_of, exec, runs, watch};
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::values::tests::{COMMANDS, Host, line};
 use crate::{Replies, Store};
-use quorate_core::base::{Number, Prng, Stamp, level};
+use quorate_core::base::{Prng, SharedCounter, Stamp, level};
 use quorate_resp::blob::{Part, Reference};
 use quorate_resp::{Op, batch};
 
@@ -32,7 +32,7 @@ fn transaction(steps: &[impl AsRef<str>]) -> Vec<u8> {
 
 fn script(steps: &[impl AsRef<str>]) -> Vec<u8> {
     let mut args = vec![Vec::from(INTERPRETER), Vec::from("0")];
-    for step in steps.iter().map(|step| words(step.as_ref())) {
+    for step in steps.iter().map(|step| argv(step.as_ref())) {
         args.push(step.len().to_string().into());
         args.extend(step);
     }
@@ -59,7 +59,7 @@ fn filling(prng: &mut Prng) -> Vec<u8> {
 fn visible(store: &mut Store, is_cold: bool) -> String {
     while keyspace(store).index_step() {}
     // An index charges a cold document by a bound.
-    let memory = if is_cold { keyspace(store).checkpoint_bytes() } else { Some(store.memory()) };
+    let memory = if is_cold { keyspace(store).bytes_with_stubs() } else { Some(store.memory()) };
     let mut seen = format!("{:?}", (store.len(), memory, store.expiring(), store.next_deadline()));
     let queries =
         ["hashes *", "hashes @tag:{t1|t2|t3}", "hashes \"@n:[0 200]\"", "documents *", "i1 *", "i2 *"];
@@ -74,7 +74,7 @@ fn stop_at_every_step(seed: u64, cache_bytes: u64) {
     let prng = &mut Prng::from_seed(seed);
     let (mut tried, mut spared, mut follower) =
         (Host::new(cache_bytes), Host::new(cache_bytes), Host::new(0));
-    keyspace(&mut tried.store).events().listen(Number::new(u64::MAX));
+    keyspace(&mut tried.store).events().listen(SharedCounter::new(u64::MAX));
     let (mut now, visible) = (Stamp(1000), |store: &mut Store| visible(store, cache_bytes == 0));
     let mut run = |[body, other]: [Vec<u8>; 2], millis: u64, hosts: [&mut Host; 2]| {
         now.0 += millis;

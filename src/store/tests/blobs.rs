@@ -16,7 +16,7 @@ use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window
 const COUNTER_BYTES: u64 = 140;
 
 fn raw(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<u8> {
-    let replies = apply_batch(store, store.stamp(), memory_mib_max, body);
+    let replies = apply_batch(store, store.timestamp(), memory_mib_max, body);
     assert_eq!(replies.ends, [replies.bytes.len() as u32]);
     replies.bytes
 }
@@ -79,9 +79,9 @@ fn bytes(prng: &mut Prng, len: usize) -> Vec<u8> {
 
 /// Lets time pass, and then appends entries for as long as the store asks for them at once.
 fn wait(store: &mut Store, ms: u64) {
-    tick(store, Stamp(store.stamp().0 + ms));
-    while store.next_deadline().is_some_and(|deadline| deadline <= store.stamp()) {
-        tick(store, store.stamp());
+    tick(store, Stamp(store.timestamp().0 + ms));
+    while store.next_deadline().is_some_and(|deadline| deadline <= store.timestamp()) {
+        tick(store, store.timestamp());
     }
     store.check();
 }
@@ -284,7 +284,7 @@ fn damaged_internal_commands_are_harmless() {
         body[at] = [0, 1, 255, Op::Staged as u8][prng.below(4) as usize];
         for body in entries {
             store.apply(
-                &entry_after(&store, Stamp(store.stamp().0 + 50), body),
+                &entry_after(&store, Stamp(store.timestamp().0 + 50), body),
                 Some(&mut Replies::default()),
             );
         }

@@ -8,7 +8,7 @@ use crate::snapshot::inspect::{self, Summary};
 use crate::snapshot::pieces::Splitter;
 use crate::table::format;
 use crate::table::record::Record;
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{HashKey, Options, Replies, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Slot, Stamp, Term, level};
@@ -44,8 +44,8 @@ fn summary(store: &mut Store) -> Summary {
 }
 
 fn free_orphans(store: &mut Store) {
-    while store.next_deadline().is_some_and(|deadline| deadline <= store.stamp()) {
-        tick(store, store.stamp());
+    while store.next_deadline().is_some_and(|deadline| deadline <= store.timestamp()) {
+        tick(store, store.timestamp());
     }
     store.check();
 }
@@ -291,7 +291,7 @@ fn random_picks_are_members_and_reach_all_of_them() {
         assert_eq!((0..100).flat_map(|_| picks(20)).collect::<BTreeSet<_>>(), all);
         assert!(ask(&mut store, &format!("{command} -{}", i64::MAX)).starts_with("-ERR the reply exceeds"));
     }
-    let pair = strings(&call(&mut store, Stamp::ZERO, FLAG_RESP3, &words("HRANDFIELD h 1 WITHVALUES")));
+    let pair = strings(&call(&mut store, Stamp::ZERO, FLAG_RESP3, &argv("HRANDFIELD h 1 WITHVALUES")));
     assert_eq!(pair[0], format!("e{}", pair[1]));
     let popped = ["SPOP s 100", "SPOP s", "SPOP s 100"].map(|line| strings(&ask(&mut store, line))).concat();
     assert_eq!((popped.len(), BTreeSet::from_iter(popped)), (150, all));

@@ -12,8 +12,11 @@ use quorate_resp::blob::GRACE_MS;
 
 fn purge(store: &mut Store) {
     let batch = Marker::Purge.batch(ORIGIN, store.applied().0 + 1);
-    let (origin, sequence, floor) = (batch.origin, batch.sequence, batch.floor);
-    store.apply(&Entry { origin, sequence, floor, ..entry_after(store, store.stamp(), Vec::new()) }, None);
+    let (origin, sequence, min_pending) = (batch.origin, batch.sequence, batch.min_pending);
+    store.apply(
+        &Entry { origin, sequence, min_pending, ..entry_after(store, store.timestamp(), Vec::new()) },
+        None,
+    );
 }
 
 /// Calls `between` after each purge that was not the last, with what that waits for.
@@ -138,7 +141,7 @@ fn the_dead_end_of_a_shared_chunk_goes_once_its_readers_have_had_their_time() {
     compact(&mut store, |store, awaited| {
         assert!(awaited.contains("reads a deleted large value") && has(store, b"gone"));
         waits += 1;
-        tick(store, Stamp(store.stamp().0 + GRACE_MS / 2));
+        tick(store, Stamp(store.timestamp().0 + GRACE_MS / 2));
     });
     assert!(waits == 2 && !has(&mut store, b"gone"));
     assert_eq!(ask(&mut store, "APPEND b more"), format!(":{}", BULK_BYTES_MAX + 8));

@@ -25,9 +25,9 @@ fn check(text: &str) {
                 clock = Stamp(BEGINNING + millis);
                 tick(&mut store, clock);
             }
-            Line::Call(words, expected) => {
-                let shown: Vec<_> = words.iter().map(|w| String::from_utf8_lossy(w)).collect();
-                assert_eq!(call(&mut store, clock, flags, &words), expected, "{}", shown.join(" "));
+            Line::Call(argv, expected) => {
+                let shown: Vec<_> = argv.iter().map(|w| String::from_utf8_lossy(w)).collect();
+                assert_eq!(call(&mut store, clock, flags, &argv), expected, "{}", shown.join(" "));
             }
         }
     }

@@ -4,7 +4,7 @@ use super::blobs::upload_for;
 use super::support::{OPTIONS, apply_batch, ask, command, entry_after, load_into, tick};
 use super::transactions::{batch_of, exec, restore, snapshot};
 use crate::id_of;
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Replies, Store};
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{NodeId, NodeSet, Prng, Stamp, level};
@@ -23,7 +23,10 @@ fn cache_at(level: u64, eviction: Eviction) -> Store {
     let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b10));
     let vote = Quota { version: 1, bytes: LIMIT, eviction }.vote(NodeId(1));
     let entry = entry_after(&store, Stamp(1000), Vec::new());
-    store.apply(&Entry { origin: vote.origin, sequence: vote.sequence, floor: vote.floor, ..entry }, None);
+    store.apply(
+        &Entry { origin: vote.origin, sequence: vote.sequence, min_pending: vote.min_pending, ..entry },
+        None,
+    );
     store
 }
 
@@ -50,7 +53,7 @@ fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
                 "GET read".into(),
             ]);
             let (mut body, mut replies) = (Vec::new(), Replies::default());
-            lines.drain(..).for_each(|line| _ = command(&mut body, 0, &words(&line)));
+            lines.drain(..).for_each(|line| _ = command(&mut body, 0, &argv(&line)));
             let entry = entry_after(&first, Stamp(2000 + 10 * step as u64), body);
             first.apply(&entry, Some(&mut replies));
             second.apply(&entry, None);
@@ -80,7 +83,7 @@ fn a_replica_that_restarts_after_a_large_value_was_evicted_stays_equal() {
             let bytes = snapshot(&mut first);
             let empty = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(0b10));
             let mut second = load_into(empty, id_of(&bytes).unwrap(), [bytes]);
-            let entry = entry_after(&first, first.stamp(), body);
+            let entry = entry_after(&first, first.timestamp(), body);
             [&mut first, &mut second].into_iter().for_each(|store| _ = store.apply(&entry, None));
             assert_eq!(first.digest(), second.digest(), "key {key}");
         }

@@ -5,7 +5,7 @@ use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transf
 use crate::routing::procedure::batch;
 use crate::routing::{FENCE, FIND, GET, MEASURE, SET};
 use crate::snapshot::inspect;
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Options, Replies, Store};
 use quorate_core::base::{Body, GroupId, NodeId, Origin, Stamp, level};
 use quorate_core::catalog::{Catalog, Class, Definition};
@@ -13,7 +13,7 @@ use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::Entry;
-use quorate_core::wire::members::Amendment;
+use quorate_core::wire::members::ReconfigRequest;
 use quorate_resp::command::Kind;
 use quorate_resp::table::COMMANDS;
 
@@ -65,7 +65,7 @@ fn send(store: &mut Store, opcode: u8, catalog: &Catalog) -> String {
 }
 
 fn is_fenced(store: &mut Store, key: &str) -> bool {
-    call(store, Stamp(1000), 0, &words(&format!("GET {key}"))).starts_with("-TRYAGAIN")
+    call(store, Stamp(1000), 0, &argv(&format!("GET {key}"))).starts_with("-TRYAGAIN")
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn every_key_position_of_every_command_is_fenced() {
                 (row.keys.first as usize..=last).step_by(row.keys.step as usize).any(|at| at == position);
             let is_key = is_fixed || op.key_layout() == quorate_resp::command::keys::STORED && position == 3;
             let keys_before = store.len();
-            let reply = call(&mut store, Stamp(1000), 0, &words(&line));
+            let reply = call(&mut store, Stamp(1000), 0, &argv(&line));
             assert_eq!(reply.starts_with("-TRYAGAIN keys with the prefix 'a:'"), is_key, "{line}: {reply}");
             assert!(!is_key || store.len() == keys_before, "{line}");
         }
@@ -177,8 +177,8 @@ fn the_operator_of_the_replicated_membership_replaces_the_configured_one() {
     let mut membership = genesis.default_class().membership();
     (membership.epoch, membership.operator) = (1, key(98).public());
     membership.members.iter_mut().for_each(|member| member.key = PublicKey([member.id.0; 32]));
-    let amendment = Amendment { cluster: genesis.cluster, window: 0, checkpoint_every: 1, membership };
-    let (origin, body) = (Origin { node: OPERATOR, lane: 0, boot: 1 }, Body::new(amendment.encode().into()));
+    let reconfig = ReconfigRequest { cluster: genesis.cluster, window: 0, checkpoint_every: 1, membership };
+    let (origin, body) = (Origin { node: OPERATOR, lane: 0, boot: 1 }, Body::new(reconfig.encode().into()));
     store.apply(&Entry { origin, body, ..entry_after(&store, Stamp(1), Vec::new()) }, None);
     let next = catalog("pbft", 1, &[]);
     assert!(send(&mut store, SET, &signed(next.clone(), &operator())).contains("signature"));
@@ -253,7 +253,7 @@ fn replies_do_not_show_whether_buckets_are_allocated() {
     apply(&mut emptied, batch_of(&["SET a 1", "DEL a"]));
     let mut restored = restore(&snapshot(&mut emptied));
     let mut body = batch_of(&["SCAN 0", "SCAN 100", "SCAN 999", "KEYS *", "RANDOMKEY", "DEL a", "PERSIST a"]);
-    (0..20).for_each(|number| _ = command(&mut body, 0, &words(&format!("SET key{number} v"))));
+    (0..20).for_each(|number| _ = command(&mut body, 0, &argv(&format!("SET key{number} v"))));
     body.extend(batch_of(&["RANDOMKEY", "RANDOMKEY", "SCAN 0 COUNT 3"]));
     let entry = entry_after(&emptied, Stamp(1000), body);
     let [first, second] = [&mut emptied, &mut restored].map(|store| {

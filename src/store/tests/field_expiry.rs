@@ -3,14 +3,14 @@
 use super::support::{OPTIONS, apply_batch, ask, call, keyspace, store_at, tick};
 use super::transactions::{batch_of, exec, restore, runs, snapshot, transferred, watch};
 use crate::Store;
-use crate::transcript::words;
+use crate::transcript::argv;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{Number, Prng, Stamp, level};
+use quorate_core::base::{Prng, SharedCounter, Stamp, level};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn at(store: &mut Store, now: u64, line: &str) -> String {
-    if store.stamp().0 < now {
-        call(store, Stamp(now), 0, &words("DEL nothing"));
+    if store.timestamp().0 < now {
+        call(store, Stamp(now), 0, &argv("DEL nothing"));
     }
     ask(store, line)
 }
@@ -124,7 +124,7 @@ fn entries_without_commands_free_fields_in_bounded_steps() {
 #[test]
 fn changes_and_expiry_leave_the_events_of_redis() {
     let mut store = Store::new(OPTIONS);
-    keyspace(&mut store).events().listen(Number::new(u64::MAX));
+    keyspace(&mut store).events().listen(SharedCounter::new(u64::MAX));
     for (now, line, expected) in [
         (1000, "HSETEX h PX 100 FIELDS 3 a 1 b 2 c 3", "hset hexpire"),
         (1000, "HPEXPIRE h 200 NX FIELDS 2 a z", ""),

@@ -3,7 +3,7 @@
 use super::support::{OPTIONS, apply_batch, command, entry_after};
 use super::transactions::batch_of;
 use crate::Store;
-use crate::transcript::words;
+use crate::transcript::argv;
 use quorate_core::base::{Prng, Stamp};
 use quorate_resp::batch::Reader;
 
@@ -39,7 +39,7 @@ fn what_could_pass_the_bound_is_refused_and_all_else_goes_on() {
     assert_eq!(call(&mut store, &format!("SET key10 {value}")), "+OK\r\n");
     // An entry without a bound, then one with it again: what makes nothing grow is carried out however full it is.
     let mut body = Vec::new();
-    command(&mut body, 0, &words(&format!("SET more {value}")));
+    command(&mut body, 0, &argv(&format!("SET more {value}")));
     store.apply(&entry_after(&store, Stamp(1), body), None);
     assert!(BOUND < store.memory());
     assert_eq!(call(&mut store, "INCR n"), refused);

@@ -3,7 +3,7 @@
 use super::support::{OPTIONS, command, entry_after, load, store_at, tick};
 use super::transactions::{restore, snapshot, transferred};
 use crate::snapshot::inspect;
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{Keyspace, Replies, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{NodeId, Origin, Prng, Stamp, level};
@@ -30,13 +30,13 @@ fn body(lines: &[&str], flags: u8) -> Vec<u8> {
     };
     let mut body = Vec::new();
     for line in lines {
-        command(&mut body, flags, &words(line).into_iter().map(vector).collect::<Vec<_>>());
+        command(&mut body, flags, &argv(line).into_iter().map(vector).collect::<Vec<_>>());
     }
     body
 }
 
 fn next_entry(store: &Store, body: Vec<u8>) -> Entry {
-    entry_after(store, store.stamp().max(START), body)
+    entry_after(store, store.timestamp().max(START), body)
 }
 
 fn run(store: &mut Store, entry: &Entry) -> Vec<u8> {

@@ -4,7 +4,7 @@ use super::support::{OPTIONS, apply_batch, call, entry_after, store_at, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
 use crate::commands::system::named::records::{RETENTION_MS, WINDOW};
 use crate::table::hidden::PREFIX;
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{Replies, Store};
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Stamp, level};
@@ -53,7 +53,7 @@ fn once(store: &mut Store, name: Name, line: &str) -> String {
 }
 
 fn plain(store: &mut Store, line: &str) -> String {
-    call(store, NOW, 0, &words(line))
+    call(store, NOW, 0, &argv(line))
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::support::{OPTIONS, call, entry_after};
 use super::transactions::batch_of;
 use crate::routing::procedure::batch;
 use crate::routing::{CALLS_OPEN_MAX, Call, FENCE, Outcome, Procedure, ProcedureError};
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Options, Replies, Store};
 use quorate_core::base::{GROUP_ONE, GroupId, Prng, Stamp, level};
 use quorate_core::catalog::change::{Change, ChangeError, Cluster, Finding, Preparation, Request};
@@ -96,7 +96,7 @@ impl World {
     /// Writes a key as a front end that knows `catalog` would. Returns the group if it took the write.
     fn write(&mut self, catalog: Arc<Catalog>, key: &str) -> Option<GroupId> {
         let group = Router::new(catalog).group_of(key.as_bytes());
-        let reply = call(self.stores.get_mut(&group)?, Stamp(1), 0, &words(&format!("SET {key} v")));
+        let reply = call(self.stores.get_mut(&group)?, Stamp(1), 0, &argv(&format!("SET {key} v")));
         (reply == "+OK").then_some(group)
     }
 

@@ -2,7 +2,7 @@
 
 use super::support::{OPTIONS, ORIGIN, call, command, entry_after, load, tick};
 use crate::snapshot::inspect;
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{Admission, Damage, Replies, Store};
 use bytes::Bytes;
 use quorate_core::base::{Origin, Prng, Slot, Stamp, Term};
@@ -48,7 +48,7 @@ fn random_log(seed: u64, entries: usize) -> Vec<Entry> {
         .map(|slot| {
             let mut body = Vec::new();
             for _ in 0..prng.below(6) {
-                command(&mut body, 0, &words(&random_command(&mut prng)));
+                command(&mut body, 0, &argv(&random_command(&mut prng)));
             }
             stamp += prng.below(100);
             let kind = if prng.chance(1, 20) { EntryKind::Empty } else { EntryKind::Batch };
@@ -57,7 +57,7 @@ fn random_log(seed: u64, entries: usize) -> Vec<Entry> {
             let origin = Origin { lane, ..ORIGIN };
             // Some batches come twice, and some are missing.
             let sequence = slot.0 / 2 + prng.below(3);
-            let floor = sequence.saturating_sub(prng.below(2));
+            let min_pending = sequence.saturating_sub(prng.below(2));
             Entry {
                 term,
                 slot,
@@ -65,7 +65,7 @@ fn random_log(seed: u64, entries: usize) -> Vec<Entry> {
                 kind,
                 origin,
                 sequence,
-                floor,
+                min_pending,
                 memory_mib_max: 0,
                 body: quorate_core::base::Body::new(body.into()),
             }
@@ -88,7 +88,7 @@ fn restored(id: SnapshotId, chunks: &[Bytes]) -> Store {
 }
 
 fn same(one: &mut Store, other: &mut Store) {
-    let numbers = |s: &Store| (s.applied(), s.stamp(), s.len(), s.memory(), s.next_deadline());
+    let numbers = |s: &Store| (s.applied(), s.timestamp(), s.len(), s.memory(), s.next_deadline());
     assert_eq!(numbers(one), numbers(other));
     assert_eq!(one.sessions(), other.sessions());
     assert_eq!(one.digest(), other.digest());
@@ -160,10 +160,10 @@ fn a_snapshot_taken_while_writes_go_on_is_the_state_at_its_slot() {
 }
 
 fn flush(store: &mut Store) {
-    let stamp = store.stamp();
+    let timestamp = store.timestamp();
     for _ in 0..2 {
-        assert_eq!(call(store, stamp, 0, &words("FLUSHALL")), "+OK");
-        assert_eq!(call(store, stamp, 0, &words("SET after flush")), "+OK");
+        assert_eq!(call(store, timestamp, 0, &argv("FLUSHALL")), "+OK");
+        assert_eq!(call(store, timestamp, 0, &argv("SET after flush")), "+OK");
     }
 }
 
@@ -171,14 +171,14 @@ fn flush(store: &mut Store) {
 fn the_digest_depends_on_what_is_stored_and_not_on_how_it_came() {
     let (mut one, mut other) = (Store::new(OPTIONS), Store::new(OPTIONS));
     for i in 0..500 {
-        call(&mut one, Stamp(1), 0, &words(&format!("SET key{i} {i}")));
-        call(&mut other, Stamp(1), 0, &words(&format!("SET key{} {}", 499 - i, 499 - i)));
+        call(&mut one, Stamp(1), 0, &argv(&format!("SET key{i} {i}")));
+        call(&mut other, Stamp(1), 0, &argv(&format!("SET key{} {}", 499 - i, 499 - i)));
     }
     assert_eq!(one.digest(), other.digest());
     let scan = |store: &mut Store| scan_all(store, |cursor| format!("SCAN {cursor}"), |_| ());
     assert_eq!(scan(&mut one), scan(&mut other), "replies are compared too");
-    call(&mut one, Stamp(1), 0, &words("SET key1 x"));
-    call(&mut other, Stamp(1), 0, &words("SET key1 y"));
+    call(&mut one, Stamp(1), 0, &argv("SET key1 x"));
+    call(&mut other, Stamp(1), 0, &argv("SET key1 y"));
     assert_ne!(one.digest(), other.digest());
     let before = one.digest();
     tick(&mut one, Stamp(2));
@@ -189,7 +189,7 @@ fn the_digest_depends_on_what_is_stored_and_not_on_how_it_came() {
 fn damaged_snapshots_are_refused_at_every_byte() {
     let mut store = Store::new(OPTIONS);
     for line in ["SET a 1", "SET b 2 PX 99999", "HSET h f v g w", "APPEND c x"] {
-        call(&mut store, Stamp(5), 0, &words(line));
+        call(&mut store, Stamp(5), 0, &argv(line));
     }
     let (id, chunks) = snapshot_of(&mut store);
     let whole = chunks.concat();
@@ -223,16 +223,16 @@ fn damaged_snapshots_are_refused_at_every_byte() {
 fn an_inspection_counts_what_is_there_and_refuses_damage() {
     let mut store = Store::new(OPTIONS);
     for line in ["SET a 1", "SET b 22 PX 9", "HSET h f v g w", "SET c 333 PX 1"] {
-        call(&mut store, Stamp(5), 0, &words(line));
+        call(&mut store, Stamp(5), 0, &argv(line));
     }
     let (id, chunks) = snapshot_of(&mut store);
-    let mut heard = Vec::new();
-    let summary = inspect::snapshot(&chunks, |bytes| heard.push(bytes)).unwrap();
+    let mut progress = Vec::new();
+    let summary = inspect::snapshot(&chunks, |bytes| progress.push(bytes)).unwrap();
     assert_eq!(summary.header.map(|h| (h.id, h.bits)), Some((id, OPTIONS.bucket_bits)));
     assert_eq!((summary.strings, summary.hashes, summary.fields), (3, 1, 2));
     assert_eq!((summary.deadlines, summary.expired, summary.value_bytes_max), (2, 0, 3));
     assert_eq!((summary.memory, summary.bytes), (store.memory(), chunks.concat().len() as u64));
-    assert_eq!(heard, [summary.bytes]);
+    assert_eq!(progress, [summary.bytes]);
     for (id, options, fits) in [
         (id, OPTIONS, true),
         (id, crate::Options { bucket_bits: 9, ..OPTIONS }, false),
@@ -252,7 +252,7 @@ fn an_inspection_counts_what_is_there_and_refuses_damage() {
 fn any_bytes_are_survived_by_the_loader() {
     let mut store = Store::new(OPTIONS);
     for i in 0..50 {
-        call(&mut store, Stamp(5), 0, &words(&format!("HSET h{i} f v g w")));
+        call(&mut store, Stamp(5), 0, &argv(&format!("HSET h{i} f v g w")));
     }
     let (id, chunks) = snapshot_of(&mut store);
     let whole = chunks.concat();
@@ -279,21 +279,21 @@ fn any_bytes_are_survived_by_the_loader() {
 #[test]
 fn an_older_snapshot_does_not_replace_a_newer_state() {
     let mut store = Store::new(OPTIONS);
-    call(&mut store, Stamp(5), 0, &words("SET a 1"));
+    call(&mut store, Stamp(5), 0, &argv("SET a 1"));
     let (id, chunks) = snapshot_of(&mut store);
-    call(&mut store, Stamp(6), 0, &words("SET a 2"));
+    call(&mut store, Stamp(6), 0, &argv("SET a 2"));
     let mut loading = store.loading(id);
     chunks.iter().for_each(|c| loading.feed(c).unwrap());
     assert_eq!(store.replace(loading), Ok(false));
-    assert_eq!(call(&mut store, Stamp(6), 0, &words("GET a")), "\"2\"");
+    assert_eq!(call(&mut store, Stamp(6), 0, &argv("GET a")), "\"2\"");
 }
 
 #[test]
 fn a_batch_that_comes_twice_takes_effect_once() {
     let mut store = Store::new(OPTIONS);
     let mut body = Vec::new();
-    command(&mut body, 0, &words("INCR n"));
-    command(&mut body, 0, &words("GET n"));
+    command(&mut body, 0, &argv("INCR n"));
+    command(&mut body, 0, &argv("GET n"));
     let mut entry = entry_after(&store, Stamp(1), body);
     let mut replies = Replies::default();
     assert_eq!(store.apply(&entry, Some(&mut replies)), Admission::Applied);
@@ -302,7 +302,7 @@ fn a_batch_that_comes_twice_takes_effect_once() {
     let mut again = Replies::default();
     assert_eq!(store.apply(&entry, Some(&mut again)), Admission::Duplicate);
     assert_eq!((again, store.applied()), (Replies::default(), entry.slot));
-    assert_eq!(call(&mut store, Stamp(1), 0, &words("GET n")), "\"1\"");
+    assert_eq!(call(&mut store, Stamp(1), 0, &argv("GET n")), "\"1\"");
     let (id, chunks) = snapshot_of(&mut store);
     let mut restored = restored(id, &chunks);
     entry.slot = entry.slot.next();
@@ -313,8 +313,8 @@ fn a_batch_that_comes_twice_takes_effect_once() {
 fn writes_among_reads_and_damaged_batches_do_no_harm() {
     let mut store = Store::new(OPTIONS);
     let (mut body, mut replies) = (Vec::new(), Replies::default());
-    command(&mut body, 0, &words("SET a 1"));
-    command(&mut body, 0, &words("GET a"));
+    command(&mut body, 0, &argv("SET a 1"));
+    command(&mut body, 0, &argv("GET a"));
     store.read(&body, &mut replies);
     assert!(replies.bytes.starts_with(b"-ERR command 'SET' writes"));
     assert!(replies.bytes.ends_with(b"$-1\r\n") && replies.ends.len() == 2);
@@ -322,7 +322,7 @@ fn writes_among_reads_and_damaged_batches_do_no_harm() {
     for _ in 0..2_000 {
         let mut damaged = Vec::new();
         for _ in 0..4 {
-            command(&mut damaged, 0, &words(&random_command(&mut prng)));
+            command(&mut damaged, 0, &argv(&random_command(&mut prng)));
         }
         let at = prng.below(damaged.len() as u64) as usize;
         damaged[at] = prng.next_u64() as u8;
@@ -338,15 +338,15 @@ fn writes_among_reads_and_damaged_batches_do_no_harm() {
 fn expired_keys_are_purged_by_the_log_and_bounded_at_a_time() {
     let mut store = Store::new(OPTIONS);
     for i in 0..300 {
-        call(&mut store, Stamp(1), 0, &words(&format!("SET k{i} v PX {}", 10 + i % 7)));
+        call(&mut store, Stamp(1), 0, &argv(&format!("SET k{i} v PX {}", 10 + i % 7)));
     }
     assert_eq!(store.next_deadline(), Some(Stamp(11)));
     tick(&mut store, Stamp(10));
     assert_eq!(store.len(), 300);
-    assert_eq!(call(&mut store, Stamp(100), 0, &words("DEL nobody")), ":0");
+    assert_eq!(call(&mut store, Stamp(100), 0, &argv("DEL nobody")), ":0");
     assert_eq!(store.len(), 300 - 64);
-    assert_eq!(call(&mut store, Stamp(100), 0, &words("EXISTS k0 k1 k2 k299")), ":0");
-    assert_eq!(call(&mut store, Stamp(100), 0, &words("RANDOMKEY")), "nil");
+    assert_eq!(call(&mut store, Stamp(100), 0, &argv("EXISTS k0 k1 k2 k299")), ":0");
+    assert_eq!(call(&mut store, Stamp(100), 0, &argv("RANDOMKEY")), "nil");
     assert!(store.next_deadline() < Some(Stamp(100)), "an entry is still due");
     tick(&mut store, Stamp(100));
     assert_eq!((store.len(), store.memory(), store.next_deadline()), (0, 0, None));
@@ -360,13 +360,13 @@ fn a_random_key_is_any_key_alike_few_or_many() {
         let mut store = Store::new(OPTIONS);
         for i in 0..keys {
             let expiry = if i % 8 == 7 { "PX 10" } else { "PX 1000" };
-            call(&mut store, Stamp(1), 0, &words(&format!("SET k{i} v {expiry}")));
+            call(&mut store, Stamp(1), 0, &argv(&format!("SET k{i} v {expiry}")));
         }
         tick(&mut store, Stamp(20));
         let (rounds, visible) = (keys * 100, keys * 7 / 8);
         let mut counts = std::collections::BTreeMap::<String, usize>::new();
         for _ in 0..rounds {
-            *counts.entry(call(&mut store, Stamp(20), 0, &words("RANDOMKEY"))).or_default() += 1;
+            *counts.entry(call(&mut store, Stamp(20), 0, &argv("RANDOMKEY"))).or_default() += 1;
         }
         assert_eq!(counts.len(), visible, "each comes, and none that is expired");
         let (mean, most, least) =
@@ -388,7 +388,7 @@ fn scan_all(
     let (mut cursor, mut found) = ("0".to_string(), Vec::new());
     loop {
         let (mut body, mut replies) = (Vec::new(), Replies::default());
-        command(&mut body, 0, &words(&call_of(&cursor)));
+        command(&mut body, 0, &argv(&call_of(&cursor)));
         store.read(&body, &mut replies);
         let (text, _) = render(&replies.bytes).unwrap();
         let (next, rest) = text[2..].split_once("\" [").unwrap();
@@ -407,7 +407,7 @@ fn scan_resumes_within_a_long_bucket_from_level_4_on() {
         let mut store =
             Store::new(crate::Options { bucket_bits: 1, ..OPTIONS }).starting_at(level, Default::default());
         let keys: BTreeSet<_> = (0..2000).map(|i| format!("k{i}")).collect();
-        keys.iter().for_each(|key| _ = call(&mut store, Stamp(1), 0, &words(&format!("SET {key} v"))));
+        keys.iter().for_each(|key| _ = call(&mut store, Stamp(1), 0, &argv(&format!("SET {key} v"))));
         let mut calls = 1;
         let mut found = scan_all(&mut store, |cursor| format!("SCAN {cursor}"), |_| calls += 1);
         found.sort();
@@ -421,19 +421,19 @@ fn cursors_return_what_was_there_from_first_to_last() {
     let mut prng = Prng::from_seed(2);
     let mut store = Store::new(OPTIONS);
     for i in 0..500 {
-        call(&mut store, Stamp(1), 0, &words(&format!("SET stays{i} v")));
-        call(&mut store, Stamp(1), 0, &words(&format!("HSET h stays{i} v goes{i} v")));
+        call(&mut store, Stamp(1), 0, &argv(&format!("SET stays{i} v")));
+        call(&mut store, Stamp(1), 0, &argv(&format!("HSET h stays{i} v goes{i} v")));
     }
     let mut churn = |store: &mut Store| {
         for _ in 0..20 {
             let number = prng.below(1_000);
             for line in [format!("SET comes{number} v"), format!("DEL comes{}", prng.below(1_000))] {
-                call(store, Stamp(1), 0, &words(&line));
+                call(store, Stamp(1), 0, &argv(&line));
             }
             for line in
                 [format!("HSET h comes{number} v"), format!("HDEL h goes{number} comes{}", number / 2)]
             {
-                call(store, Stamp(1), 0, &words(&line));
+                call(store, Stamp(1), 0, &argv(&line));
             }
         }
     };

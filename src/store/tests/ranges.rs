@@ -1,8 +1,8 @@
 //! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
 
 use super::support::{call, tick};
-use crate::keyspace::transfer::{Gathering, Next, Then, Took};
-use crate::snapshot::ranges::{Assembly, Index, Indexing, Outline};
+use crate::keyspace::transfer::{ChunkOutcome, Gathering, Next, ResponseState};
+use crate::snapshot::ranges::{Assembly, Index, Indexing, Manifest};
 use crate::{HashKey, Options, Store};
 use bytes::Bytes;
 use quorate_core::base::{Body, Digest, GROUP_ONE, Stamp};
@@ -14,8 +14,8 @@ const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), buck
 const RECORDS: usize = 4000;
 
 fn put(store: &mut Store, number: usize, value: u8) {
-    let words = [b"SET".to_vec(), format!("key-{number}").into_bytes(), vec![value; 1000]];
-    call(store, Stamp(5), 0, &words);
+    let argv = [b"SET".to_vec(), format!("key-{number}").into_bytes(), vec![value; 1000]];
+    call(store, Stamp(5), 0, &argv);
 }
 fn file(store: &mut Store) -> (SnapshotId, Vec<u8>) {
     let id = store.begin_snapshot();
@@ -59,18 +59,18 @@ fn pair() -> Pair {
 #[test]
 fn an_outline_has_the_digest_of_its_state_and_one_encoding() {
     let Pair { new: (_, index), id, digest, .. } = pair();
-    let outline = index.outline();
-    assert_eq!((outline.id(), outline.digest()), (id, digest));
-    let bytes = outline.encode();
-    assert_eq!(Outline::decode(&bytes).as_ref(), Ok(outline));
+    let manifest = index.manifest();
+    assert_eq!((manifest.id(), manifest.digest()), (id, digest));
+    let bytes = manifest.encode();
+    assert_eq!(Manifest::decode(&bytes).as_ref(), Ok(manifest));
     for cut in [0, 7, 40, bytes.len() - 1] {
-        assert!(Outline::decode(&bytes[..cut]).is_err(), "{cut}");
+        assert!(Manifest::decode(&bytes[..cut]).is_err(), "{cut}");
     }
     for at in (0..bytes.len()).step_by(101) {
         let mut bad = bytes.clone();
         bad[at] ^= 1;
         assert!(
-            Outline::decode(&bad).map_or(true, |read| read.digest() != digest || &read != outline),
+            Manifest::decode(&bad).map_or(true, |read| read.digest() != digest || &read != manifest),
             "{at}"
         );
     }
@@ -79,16 +79,16 @@ fn an_outline_has_the_digest_of_its_state_and_one_encoding() {
 #[test]
 fn one_percent_of_difference_costs_a_few_percent_of_the_bytes() {
     let Pair { old: (old, had), new: (new, index), id, digest } = pair();
-    let outline = Outline::decode(&index.outline().encode()).expect("just encoded");
-    assert_eq!(outline.digest(), digest);
-    let missing = outline.missing(|number| had.outline().bucket(number));
+    let manifest = Manifest::decode(&index.manifest().encode()).expect("just encoded");
+    assert_eq!(manifest.digest(), digest);
+    let missing = manifest.missing(|number| had.manifest().bucket(number));
     let fetched: usize = missing.iter().map(|number| bucket(&index, &new, *number).len()).sum();
-    let travels = fetched + outline.encode().len();
+    let travels = fetched + manifest.encode().len();
     println!("{} of {} bytes travel ({} of them the outline)", travels, new.len(), travels - fetched);
     assert!(travels * 100 < new.len() * 8, "{travels} of {} bytes", new.len());
 
-    let (mut assembly, mut built) = Assembly::begin(outline.clone()).expect("it was decoded");
-    for number in outline.numbers() {
+    let (mut assembly, mut built) = Assembly::begin(manifest.clone()).expect("it was decoded");
+    for number in manifest.numbers() {
         let bytes = match missing.contains(&number) {
             true => bucket(&index, &new, number),
             false => bucket(&had, &old, number),
@@ -108,8 +108,8 @@ fn one_percent_of_difference_costs_a_few_percent_of_the_bytes() {
 #[test]
 fn poisoned_state_transfer_fits_no_bucket() {
     let Pair { new: (new, index), .. } = pair();
-    let (assembly, _) = Assembly::begin(index.outline().clone()).expect("it was read");
-    let number = index.outline().numbers().next().expect("there are some");
+    let (assembly, _) = Assembly::begin(index.manifest().clone()).expect("it was read");
+    let number = index.manifest().numbers().next().expect("there are some");
     let honest = bucket(&index, &new, number);
     assert!(assembly.fits(number, honest));
     assert!(!assembly.fits(number + 1, honest), "another bucket's place");
@@ -124,17 +124,19 @@ fn poisoned_state_transfer_fits_no_bucket() {
 #[test]
 fn a_range_that_says_to_be_longer_than_the_certified_one_is_not_waited_for() {
     let Pair { new: (new, index), id, digest, .. } = pair();
-    let outline = Bytes::from(index.outline().encode());
-    let first = index.outline().numbers().next().expect("there are some");
+    let manifest = Bytes::from(index.manifest().encode());
+    let first = index.manifest().numbers().next().expect("there are some");
     let length = bucket(&index, &new, first).len() as u32;
-    for (claimed, then) in
-        [(length, Then::Part), (length + 1, Then::Poisoned(TOO_LONG)), (1 << 29, Then::Poisoned(TOO_LONG))]
-    {
+    for (claimed, then) in [
+        (length, ResponseState::Part),
+        (length + 1, ResponseState::Poisoned(TOO_LONG)),
+        (1 << 29, ResponseState::Poisoned(TOO_LONG)),
+    ] {
         let mut gathering = Gathering::new(id, digest, OPTIONS);
-        let took = gathering.take(0, outline.len() as u64, &outline, &Body::EMPTY);
-        assert!(matches!(took, Took::Outlined(_)), "{took:?}");
+        let took = gathering.take(0, manifest.len() as u64, &manifest, &Body::EMPTY);
+        assert!(matches!(took, ChunkOutcome::Manifest(_)), "{took:?}");
         let Ok(Next::Wanted(ranges)) = gathering.go_on() else { panic!("all is missing") };
         let piece = Bytes::copy_from_slice(&claimed.to_le_bytes());
-        assert_eq!(gathering.take(0, 1 << 30, &piece, &ranges), Took::Ranges(Bytes::new(), then));
+        assert_eq!(gathering.take(0, 1 << 30, &piece, &ranges), ChunkOutcome::Ranges(Bytes::new(), then));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of};
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Extent, Replies, Store};
 use quorate_core::base::bounds::SMALL_MAX;
 use quorate_core::base::{Stamp, level};
@@ -44,7 +44,7 @@ fn a_reply_that_is_too_long_for_itself_is_an_error_and_the_others_of_its_batch_a
     let mut store = store();
     let (mut body, mut replies) = (Vec::new(), Replies::default());
     for line in ["GET long", "HGETALL wide", "GET long", "HLEN wide"] {
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
     }
     store.read(&body, &mut replies);
     let found = beginnings(&replies);
@@ -60,10 +60,10 @@ fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_t
     let mut body = Vec::new();
     let fitting = BATCH_REPLIES_MAX / VALUE_BYTES - 1;
     for _ in 0..fitting {
-        command(&mut body, 0, &words("GETEX long"));
+        command(&mut body, 0, &argv("GETEX long"));
     }
     for line in ["GET long", "INCR n", "GETEX long", "GET n", "SET long 1 GET", "GETDEL long"] {
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
     }
     let (entry, mut replies) = (entry_after(&store, Stamp(2), body), Replies::default());
     store.apply(&entry, Some(&mut replies));
@@ -81,9 +81,9 @@ fn the_extent_and_the_bounds_of_keys_fall_when_what_was_large_goes() {
     let mut store = Store::new(OPTIONS);
     let bounds = OPTIONS.bounds();
     let mut at = 0;
-    let mut say = |store: &mut Store, words: &[Vec<u8>]| {
+    let mut say = |store: &mut Store, argv: &[Vec<u8>]| {
         at += 1;
-        call(store, Stamp(at), 0, words);
+        call(store, Stamp(at), 0, argv);
         store.check();
     };
     let of = |key: &str| bounds.of(bounds.hash(key.as_bytes()).expect("it can be hashed")).string.bytes_max();
@@ -100,7 +100,7 @@ fn the_extent_and_the_bounds_of_keys_fall_when_what_was_large_goes() {
         let others = (0..1000).filter(|key| of(&key.to_string()) == SMALL_MAX).count();
         assert!(950 < others, "{others}");
         assert!((5005..=6144).contains(&of("early")), "{}", of("early"));
-        say(&mut store, &words(goes));
+        say(&mut store, &argv(goes));
         assert_eq!(of("long"), SMALL_MAX, "{goes}");
         assert!(store.extent().string <= 6144, "{goes}");
         if goes == "FLUSHALL" {
@@ -116,7 +116,7 @@ fn the_extent_covers_what_is_stored_and_is_forgotten_with_it() {
     assert_eq!((extent.key, extent.string), (4, VALUE_BYTES as u64 + 4));
     assert!(REPLY_BYTES_MAX as u64 <= extent.record && extent.record < 2 * REPLY_BYTES_MAX as u64);
     let mut body = Vec::new();
-    command(&mut body, 0, &words("FLUSHALL"));
+    command(&mut body, 0, &argv("FLUSHALL"));
     let entry = entry_after(&store, Stamp(2), body);
     store.apply(&entry, None);
     assert_eq!(store.extent(), Default::default());
@@ -127,7 +127,7 @@ fn the_extent_covers_what_is_stored_and_is_forgotten_with_it() {
 fn a_batch_cannot_have_long_replies_made_and_thrown_away_without_end() {
     let (mut store, mut body, mut replies) = (store(), Vec::new(), Replies::default());
     for line in ["HGETALL wide"; 100].iter().chain(&["GET long", "INCR n"]) {
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
     }
     let entry = entry_after(&store, Stamp(2), body);
     store.apply(&entry, Some(&mut replies));
@@ -141,10 +141,10 @@ fn a_batch_cannot_have_long_replies_made_and_thrown_away_without_end() {
 fn what_is_looked_at_in_vain_counts_too() {
     let (mut store, mut body, mut replies) = (Store::new(OPTIONS), Vec::new(), Replies::default());
     (0..10_000).for_each(|key| {
-        command(&mut body, 0, &words(&format!("SET {key} v")));
+        command(&mut body, 0, &argv(&format!("SET {key} v")));
     });
     (0..1_000).for_each(|_| {
-        command(&mut body, 0, &words("SCAN 0 COUNT 100000 MATCH nobody*"));
+        command(&mut body, 0, &argv("SCAN 0 COUNT 100000 MATCH nobody*"));
     });
     let entry = entry_after(&store, Stamp(1), body);
     store.apply(&entry, Some(&mut replies));
@@ -161,7 +161,7 @@ fn a_pop_whose_reply_would_be_lost_removes_nothing() {
     ] {
         let mut store = Store::new(OPTIONS);
         for number in 0..33 {
-            call(&mut store, Stamp(1), 0, &[words(add), vec![vec![b'A' + number; VALUE_BYTES]]].concat());
+            call(&mut store, Stamp(1), 0, &[argv(add), vec![vec![b'A' + number; VALUE_BYTES]]].concat());
         }
         let refused = apply(&mut store, batch_of(&[&format!("{pop} 33"), len]));
         assert!(refused.contains("nothing was removed") && refused.contains(":33"), "{refused}");
@@ -199,7 +199,7 @@ fn the_replies_of_other_writes_refuse_a_transaction_whole() {
 fn a_json_pop_returns_the_element_or_leaves_it() {
     let mut store = store();
     let document = format!("[\"{}\"]", "v".repeat(VALUE_BYTES - 100));
-    call(&mut store, Stamp(2), 0, &[words("JSON.SET j $"), vec![document.into_bytes()]].concat());
+    call(&mut store, Stamp(2), 0, &[argv("JSON.SET j $"), vec![document.into_bytes()]].concat());
     let body = batch_of(&[&["SET long 1 NX GET"; 31][..], &["JSON.ARRPOP j", "JSON.ARRLEN j"]].concat());
     let mut replies = Replies::default();
     store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
@@ -214,7 +214,7 @@ fn other_writes_leave_room_for_the_reply_of_a_pop() {
         [(level::NEWEST, batch_of(&lines)), (level::CAPACITY, super::named::exec(0, &lines[65..]))]
     {
         let (mut store, mut replies) = (filled(store_at(level)), Replies::default());
-        call(&mut store, Stamp(2), 0, &[words("RPUSH k"), vec![vec![b'e'; VALUE_BYTES]]].concat());
+        call(&mut store, Stamp(2), 0, &[argv("RPUSH k"), vec![vec![b'e'; VALUE_BYTES]]].concat());
         store.apply(&entry_after(&store, Stamp(2), body), Some(&mut replies));
         let text = String::from_utf8_lossy(&replies.bytes);
         assert!(text.contains("-INDETERMINATE"), "the other writes must have used up their space");

@@ -5,7 +5,7 @@ use super::transactions::{restore, snapshot, transferred};
 use crate::Store;
 use crate::table::collection::Type;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Number, Stamp};
+use quorate_core::base::{SharedCounter, Stamp};
 use quorate_resp::Op;
 use quorate_resp::named::{ClientId, NAME_BYTES_MAX, Name};
 
@@ -87,17 +87,17 @@ fn a_named_read_or_pop_has_the_reply_of_a_plain_one_and_repeats_it() {
     ]) {
         let name =
             Name { op, is_full: false, sequence, quota: 0, client: ClientId::parse(b"1000-a").unwrap() };
-        let mut words = vec![b"ONCE".to_vec(), name.encode(&mut [0; NAME_BYTES_MAX]).to_vec()];
-        words.extend(line.split(' ').map(Vec::from));
+        let mut argv = vec![b"ONCE".to_vec(), name.encode(&mut [0; NAME_BYTES_MAX]).to_vec()];
+        argv.extend(line.split(' ').map(Vec::from));
         let expected = say(&mut plain, &format!("{} {line}", op.name()));
-        (0..2).for_each(|_| assert_eq!(call(&mut named, Stamp(1000), 0, &words), expected));
+        (0..2).for_each(|_| assert_eq!(call(&mut named, Stamp(1000), 0, &argv), expected));
     }
 }
 
 #[test]
 fn commands_and_expiry_leave_their_events() {
     let mut store = Store::new(OPTIONS);
-    keyspace(&mut store).events().listen(Number::new(u64::MAX));
+    keyspace(&mut store).events().listen(SharedCounter::new(u64::MAX));
     for (now, line, expected) in [
         (1000, "SET k 1 PX 100", "k set, k expire"),
         (1000, "SET k 2 NX", ""),

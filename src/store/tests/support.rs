@@ -1,6 +1,6 @@
 //! A store that is talked to in words.
 
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{HashKey, Keyspace, Options, Replies, Store};
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Stamp, Term};
 use quorate_core::machine::Applier;
@@ -22,27 +22,27 @@ pub fn entry_after(store: &Store, stamp: Stamp, body: Vec<u8>) -> Entry {
         kind: EntryKind::Batch,
         origin: ORIGIN,
         sequence,
-        floor: 1,
+        min_pending: 1,
         memory_mib_max: 0,
         body: Body::new(body.into()),
     }
 }
 
 /// Appends a command in words.
-pub fn command(body: &mut Vec<u8>, flags: u8, words: &[Vec<u8>]) -> Op {
-    let name = String::from_utf8(words[0].to_ascii_uppercase()).unwrap();
+pub fn command(body: &mut Vec<u8>, flags: u8, argv: &[Vec<u8>]) -> Op {
+    let name = String::from_utf8(argv[0].to_ascii_uppercase()).unwrap();
     let op = *Op::ALL.iter().find(|op| op.name() == name).unwrap_or_else(|| panic!("{name}"));
-    batch::write(body, op, flags, words[1..].iter().map(|w| &w[..]));
+    batch::write(body, op, flags, argv[1..].iter().map(|w| &w[..]));
     op
 }
 
 /// Sends one command through the log, or as a read, and tells its reply.
-pub fn call(store: &mut Store, stamp: Stamp, flags: u8, words: &[Vec<u8>]) -> String {
+pub fn call(store: &mut Store, timestamp: Stamp, flags: u8, argv: &[Vec<u8>]) -> String {
     let (mut body, mut replies) = (Vec::new(), Replies::default());
-    if command(&mut body, flags, words).is_read() {
+    if command(&mut body, flags, argv).is_read() {
         store.read(&body, &mut replies);
     } else {
-        let entry = entry_after(store, stamp, body);
+        let entry = entry_after(store, timestamp, body);
         store.apply(&entry, Some(&mut replies));
     }
     assert_eq!(replies.ends, [replies.bytes.len() as u32]);
@@ -68,13 +68,13 @@ pub fn keyspace(store: &mut Store) -> &mut Keyspace {
 
 /// Sends one command at the store's own time.
 pub fn ask(store: &mut Store, line: &str) -> String {
-    call(store, store.stamp(), 0, &words(line))
+    call(store, store.timestamp(), 0, &argv(line))
 }
 
 /// Applies a batch under a memory limit, 0 for none.
-pub fn apply_batch(store: &mut Store, stamp: Stamp, memory_mib_max: u32, body: Vec<u8>) -> Replies {
+pub fn apply_batch(store: &mut Store, timestamp: Stamp, memory_mib_max: u32, body: Vec<u8>) -> Replies {
     let mut replies = Replies::default();
-    store.apply(&Entry { memory_mib_max, ..entry_after(store, stamp, body) }, Some(&mut replies));
+    store.apply(&Entry { memory_mib_max, ..entry_after(store, timestamp, body) }, Some(&mut replies));
     replies
 }
 

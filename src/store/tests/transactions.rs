@@ -3,9 +3,9 @@
 use super::support::{OPTIONS, ORIGIN, apply_batch, call, command, entry_after, load, store_at, tick};
 use crate::commands::work::{SLOW_FLOAT_WORK, WORK_MAX};
 use crate::snapshot::inspect;
-use crate::snapshot::ranges::{Assembly, Indexing, Outline};
+use crate::snapshot::ranges::{Assembly, Indexing, Manifest};
 use crate::table::watches::{AGE_MS_MAX, KEYS_MAX, TOTAL_KEYS_MAX};
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{Replies, Store, id_of};
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, Origin, Stamp, level};
@@ -18,7 +18,7 @@ const NOW: Stamp = Stamp(1000);
 
 pub(crate) fn batch_of(lines: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
-    lines.iter().for_each(|line| _ = command(&mut body, 0, &words(line)));
+    lines.iter().for_each(|line| _ = command(&mut body, 0, &argv(line)));
     body
 }
 
@@ -78,10 +78,10 @@ pub(super) fn transferred(store: &mut Store) -> Vec<u8> {
     let (file, mut indexing) = (snapshot(store), Indexing::begin());
     indexing.feed(&file).unwrap();
     let index = indexing.finish().unwrap();
-    let outline = Outline::decode(&index.outline().encode()).unwrap();
-    outline.check(&id_of(&file).unwrap(), &OPTIONS, store.digest()).unwrap();
-    let (mut assembly, mut bytes) = Assembly::begin(outline).unwrap();
-    for (at, length) in index.outline().numbers().filter_map(|number| index.place(number)) {
+    let manifest = Manifest::decode(&index.manifest().encode()).unwrap();
+    manifest.check(&id_of(&file).unwrap(), &OPTIONS, store.digest()).unwrap();
+    let (mut assembly, mut bytes) = Assembly::begin(manifest).unwrap();
+    for (at, length) in index.manifest().numbers().filter_map(|number| index.place(number)) {
         let bucket = &file[at as usize..(at + length) as usize];
         assembly.bucket(bucket).unwrap();
         bytes.extend_from_slice(bucket);
@@ -139,7 +139,7 @@ fn expiry_counts_only_after_the_watch_and_even_if_the_key_is_not_purged_yet() {
     let mut store = Store::new(OPTIONS);
     // These are purged first, a few with each entry.
     for number in 0..1000 {
-        call(&mut store, NOW, 0, &words(&format!("SET filler{number} v PX 1")));
+        call(&mut store, NOW, 0, &argv(&format!("SET filler{number} v PX 1")));
     }
     apply(&mut store, batch_of(&["SET a v PX 5", "SET b v PX 5"]));
     apply(&mut store, watch(1, 1, 0, "a"));
@@ -172,11 +172,11 @@ fn watches_are_limited_in_number_and_age() {
     assert!(!runs(&mut store, 1, 1));
     let fitting = (TOTAL_KEYS_MAX / KEYS_MAX) as u32;
     for connection in (0..=fitting).rev() {
-        let stamp = Stamp(store.stamp().0 + 1);
-        store.apply(&entry_after(&store, stamp, watch(connection, 2, 0, &keys(KEYS_MAX))), None);
+        let timestamp = Stamp(store.timestamp().0 + 1);
+        store.apply(&entry_after(&store, timestamp, watch(connection, 2, 0, &keys(KEYS_MAX))), None);
     }
     assert!(!runs(&mut store, fitting, 2) && runs(&mut store, fitting - 1, 2), "the oldest has made room");
-    let last = store.stamp();
+    let last = store.timestamp();
     tick(&mut store, Stamp(last.0 + AGE_MS_MAX - 1));
     assert!(!runs(&mut store, 1, 2) && runs(&mut store, 0, 2));
 }

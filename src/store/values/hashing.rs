@@ -76,10 +76,10 @@ fn hash_all_on<'a>(arch: pulp::Arch, inputs: impl Iterator<Item = &'a [u8]> + Cl
     inputs.map(hash).collect()
 }
 
-/// Reduces trees to their roots, a level at a time. `level` has so many consecutive nodes of each as `counts` says.
-fn merge(arch: pulp::Arch, mut level: Hashes, mut counts: Vec<usize>) -> Hashes {
-    while counts.len() < level.len() {
-        let mut rest = &level[..];
+/// Reduces trees to their roots, a level at a time. `layer` has so many consecutive nodes of each as `counts` says.
+fn merge(arch: pulp::Arch, mut layer: Hashes, mut counts: Vec<usize>) -> Hashes {
+    while counts.len() < layer.len() {
+        let mut rest = &layer[..];
         let trees = Vec::from_iter(counts.iter().filter_map(|count| rest.split_off(..*count)));
         let mut parents = Vec::new();
         for tree in &trees {
@@ -93,9 +93,9 @@ fn merge(arch: pulp::Arch, mut level: Hashes, mut counts: Vec<usize>) -> Hashes 
             above.extend_from_slice(tree.as_chunks::<2>().1);
         }
         counts.iter_mut().for_each(|count| *count = count.div_ceil(2));
-        level = above;
+        layer = above;
     }
-    level
+    layer
 }
 
 /// Computes the chaining value of each node.

@@ -23,7 +23,7 @@ pub use unreadable::Unreadable;
 
 use bytes::Bytes;
 use index::{Fingerprint, Fingerprints, Index, PREFETCHED_MAX};
-use quorate_core::base::{GroupId, Locked, Number, Slot, SortedMap};
+use quorate_core::base::{GroupId, Locked, SharedCounter, Slot, SortedMap};
 use segments::Segments;
 use siphasher::sip128::SipHasher13;
 use std::collections::VecDeque;
@@ -85,17 +85,17 @@ pub trait Files: Send + Sync {
 #[derive(Default)]
 pub struct Counters {
     /// Long values that commands found in memory, while their group had others on disk only.
-    pub hits: Number,
-    pub cold_reads: Number,
-    pub blocking_reads: Number,
-    pub read_bytes: Number,
-    pub failed_reads: Number,
-    pub evictions: Number,
-    pub written_bytes: Number,
+    pub hits: SharedCounter,
+    pub cold_reads: SharedCounter,
+    pub blocking_reads: SharedCounter,
+    pub read_bytes: SharedCounter,
+    pub failed_reads: SharedCounter,
+    pub evictions: SharedCounter,
+    pub written_bytes: SharedCounter,
     /// The part of `written_bytes` that garbage collection has moved.
-    pub moved_bytes: Number,
+    pub moved_bytes: SharedCounter,
     /// The most by which the cache and what a command had loaded beside it have exceeded the cache's limit.
-    pub excess_bytes_max: Number,
+    pub excess_bytes_max: SharedCounter,
 }
 
 /// The store's thread and the snapshot manager share it. Commands on cached values never take its lock.
@@ -104,16 +104,16 @@ pub struct Values {
     hasher: SipHasher13,
     files: Box<dyn Files>,
     /// The limit on `cached_bytes`.
-    pub cache_bytes: Number,
+    pub cache_bytes: SharedCounter,
     /// The cache may exceed its limit by this much while values are evicted. The simulator lowers it.
-    pub slack_bytes: Number,
+    pub slack_bytes: SharedCounter,
     /// 1 if peers can supply the values that a start finds missing.
-    pub unlists_on_failure: Number,
-    is_disk_short: Number,
-    cached_bytes: Number,
+    pub unlists_on_failure: SharedCounter,
+    is_disk_short: SharedCounter,
+    cached_bytes: SharedCounter,
     /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
-    allowance: Number,
-    unwritten_bytes: Number,
+    allowance: SharedCounter,
+    unwritten_bytes: SharedCounter,
     /// Held while batches are written.
     writing: Locked<()>,
     wake_writer: Locked<Option<Box<dyn Fn() + Send + Sync>>>,
@@ -134,7 +134,7 @@ struct Retention {
     /// References, each list with the first slot whose checkpoint does not need them.
     retired: VecDeque<(Slot, Vec<Fingerprint>)>,
     /// The last list takes no more, because a checkpoint has begun since.
-    is_sealed: bool,
+    is_closed: bool,
     /// The slot of the oldest checkpoint that is kept.
     oldest: Slot,
     /// The checkpoint that the next one may be a delta on.
@@ -167,10 +167,10 @@ impl Values {
             }),
             hasher: SipHasher13::new_with_key(&secret),
             files,
-            cache_bytes: Number::new(cache_bytes),
-            slack_bytes: Number::new(CACHE_SLACK_BYTES),
-            is_disk_short: Number::default(),
-            unlists_on_failure: Number::default(),
+            cache_bytes: SharedCounter::new(cache_bytes),
+            slack_bytes: SharedCounter::new(CACHE_SLACK_BYTES),
+            is_disk_short: SharedCounter::default(),
+            unlists_on_failure: SharedCounter::default(),
             cached_bytes,
             allowance,
             unwritten_bytes,
@@ -289,13 +289,13 @@ impl Values {
         let is_needed = retention.oldest < slot;
         match retention.retired.back_mut() {
             _ if !is_needed => retention.retired.push_front((slot, fingerprints.collect())),
-            Some((last, list)) if !retention.is_sealed && retention.oldest < *last => {
+            Some((last, list)) if !retention.is_closed && retention.oldest < *last => {
                 *last = slot.max(*last);
                 list.extend(fingerprints);
             }
             _ => retention.retired.push_back((slot, fingerprints.collect())),
         }
-        retention.is_sealed &= !is_needed;
+        retention.is_closed &= !is_needed;
         drop(inner);
         if !is_needed {
             self.wake();
@@ -311,10 +311,10 @@ impl Values {
     }
 
     /// A checkpoint of the group begins. Returns the one that it may be a delta on.
-    pub(crate) fn begin_checkpoint(&self, group: GroupId) -> Option<Slot> {
+    pub(crate) fn begin_incremental(&self, group: GroupId) -> Option<Slot> {
         let mut inner = self.inner();
         let retention = inner.groups.entry(group).or_default();
-        retention.is_sealed = true;
+        retention.is_closed = true;
         retention.revive();
         retention.base
     }

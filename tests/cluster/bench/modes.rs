@@ -3,13 +3,13 @@
 use super::bench;
 use crate::cluster::harness::{Cluster, Run, has, quorate_in};
 use quorate_node::status::Client;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
 /// The exit code and the report of a bench that may miss its target.
-fn judged(turn: &Cluster, args: &str) -> (Option<i32>, Value) {
+fn run_bench(turn: &Cluster, args: &str) -> (Option<i32>, Value) {
     let (code, stdout, stderr) = quorate_in(&turn.dir, args).run();
     (code, serde_json::from_str(&stdout).unwrap_or_else(|_| panic!("{stderr}")))
 }
@@ -58,7 +58,7 @@ fn a_ladder_reports_the_highest_rate_that_met_the_objective() {
     // The flush delay sets the capacity, so that the ladder needs little CPU.
     let args =
         "bench --nodes 1 --flush-delay 5ms -c 2 -P 2 --ladder --slo p50=2s -t 300ms --warm-up 50ms -o json";
-    let (code, ladder) = judged(&turn, args);
+    let (code, ladder) = run_bench(&turn, args);
     let steps = ladder["steps"].as_array().expect("steps");
     let met = steps.iter().filter(|step| step["within_slo"] == true);
     let best = met.filter_map(|step| step["offered_per_s"].as_u64()).max();
@@ -82,14 +82,15 @@ fn a_protocol_without_a_leader_times_its_quorum() {
 #[test]
 fn a_missed_check_or_objective_exits_with_7() {
     let turn = Cluster::init("bench-check", 5);
-    let (code, report) = judged(&turn, "bench --check raft --flush-delay 110ms -t 300ms --warm-up 0 -o json");
+    let (code, report) =
+        run_bench(&turn, "bench --check raft --flush-delay 110ms -t 300ms --warm-up 0 -o json");
     assert_eq!((code, &report["passed"]), (Some(7), &json!(false)), "{report}");
     assert_eq!(
         (&report["checks"][0]["target_per_s"], &report["checks"][0]["nodes"]),
         (&json!(15_000), &json!(5))
     );
     let run = "bench --nodes 1 -c 1 -P 1 --flush-delay 20ms -t 1s --warm-up 0 -o json --slo";
-    let codes = ["p50=19ms", "p50=1m"].map(|slo| judged(&turn, &format!("{run} {slo}")).0);
+    let codes = ["p50=19ms", "p50=1m"].map(|slo| run_bench(&turn, &format!("{run} {slo}")).0);
     assert_eq!(codes, [Some(7), Some(0)]);
 }
 
@@ -101,7 +102,7 @@ fn scheduled_faults_take_place_and_lose_nothing() {
         "bench --nodes 3 --rate 300 -c 6 -P 1 --keys 300 -t 5s --warm-up 0 --verify --fault {faults} -o json"
     );
     // On a busy host most commands may fail, which is exit code 4.
-    let (code, report) = judged(&turn, &args);
+    let (code, report) = run_bench(&turn, &args);
     assert!(matches!(code, Some(0 | 4)) && report["verified"]["linearizable"] == true, "{report}");
     let faults = report["faults"].as_array().expect("faults");
     let mut names: Vec<&str> = faults.iter().filter_map(|fault| fault["kind"].as_str()).collect();
@@ -118,7 +119,7 @@ fn each_kind_of_fault_stops_a_cluster_that_cannot_tolerate_it() {
         let args = format!(
             "bench --nodes 2 --rate 100 -c 2 -P 1 -t 1500ms --warm-up 0 --fault {fault}@200ms -o json"
         );
-        let (_, report) = judged(&turn, &args);
+        let (_, report) = run_bench(&turn, &args);
         let last = report["timeline"].as_array().and_then(|timeline| timeline.last()).expect("a timeline");
         // A busy host may inject the fault too late to show.
         let is_late = report["faults"][0]["at_ms"].as_f64() > Some(800.0);
@@ -136,12 +137,12 @@ fn batching_can_be_turned_off_and_the_flush_delay_changed_on_a_running_node() {
     client.raw(&b"SET a b\r\n".repeat(500)).unwrap();
     (0..500).for_each(|_| drop(client.reply().unwrap()));
     cluster.await_metric(1, "batches_total", 500.0);
-    let stranger = Client::new(&cluster.admins[0], PATIENCE, None);
-    let operator = cluster.operator(1, PATIENCE);
-    assert!(stranger.post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
+    let anonymous = Client::new(&cluster.admins[0], HTTP_TIMEOUT, None);
+    let operator = cluster.operator(1, HTTP_TIMEOUT);
+    assert!(anonymous.post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
     assert!(operator.post("/flush-delay?to=11s").unwrap_err().to_string().contains("from 0s to 10s"));
     operator.post("/flush-delay?to=50ms").unwrap();
-    assert!(stranger.get("/flush-delay").unwrap().body.contains("50ms"));
+    assert!(anonymous.get("/flush-delay").unwrap().body.contains("50ms"));
     cluster.await_metric(1, "log_flush_delay_seconds", 0.05);
 }
 

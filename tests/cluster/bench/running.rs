@@ -78,13 +78,13 @@ fn an_agent_serves_only_its_token() {
     ))
     .unwrap();
     let address = agent.wait_ready().unwrap().trim().rsplit(' ').next().unwrap().to_owned();
-    let words = format!(
+    let args = format!(
         "bench --config node-1.toml --agents {address} --threads 3 --rate 100 --warm-up 0 -t 1s -o json --agent-token"
     );
-    let (code, said) = quorate_in(&cluster.dir, format!("{words} node-1.key").as_str()).printed();
+    let (code, said) = quorate_in(&cluster.dir, format!("{args} node-1.key").as_str()).printed();
     assert!(
         code == Some(3) && said.contains("another token") && cluster.served(1, "DBSIZE") == keys,
         "{said}"
     );
-    assert_eq!(bench(&cluster, &format!("{words} admin.token"))["operations"]["write"]["count"], 100);
+    assert_eq!(bench(&cluster, &format!("{args} admin.token"))["operations"]["write"]["count"], 100);
 }

@@ -27,7 +27,7 @@ fn the_conversation_is_what_redis_says() {
 
 #[test]
 fn every_raft_node_answers_as_redis_does() {
-    let cluster = Cluster::init("multi-raft", 3).patient().serving();
+    let cluster = Cluster::init("multi-raft", 3).with_long_timeouts().serving();
     cluster.clients.iter().for_each(|address| converse(address));
     let Some(mut redis) = Redis::start("command-info") else { return };
     let mut node = Connection::new(TcpStream::connect(&cluster.clients[0]).unwrap());
@@ -44,9 +44,9 @@ fn every_raft_node_answers_as_redis_does() {
 }
 
 #[test]
-fn a_verifying_pbft_node_and_a_native_client_answer_as_redis_does() {
+fn full_tier_a_verifying_pbft_node_and_a_native_client_answer_as_redis_does() {
     let cluster = Cluster::init_pbft("multi-pbft", 4, 1)
-        .patient()
+        .with_long_timeouts()
         .with("group", "verify", true)
         .with("group", "fast_reads", true)
         .serving();
@@ -117,17 +117,19 @@ fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
 
 #[test]
 fn raft_loses_no_increment_while_the_leader_fails() {
-    no_increment_is_lost_while_the_leader_fails(Cluster::init("cas-raft", 3).patient().serving());
+    no_increment_is_lost_while_the_leader_fails(Cluster::init("cas-raft", 3).with_long_timeouts().serving());
 }
 
 #[test]
 fn pbft_loses_no_increment_while_the_primary_fails() {
-    no_increment_is_lost_while_the_leader_fails(Cluster::init_pbft("cas-pbft", 4, 0).patient().serving());
+    no_increment_is_lost_while_the_leader_fails(
+        Cluster::init_pbft("cas-pbft", 4, 0).with_long_timeouts().serving(),
+    );
 }
 
 #[test]
 fn a_native_client_of_a_group_at_level_1_gets_errors_and_loses_no_other_command() {
-    let mut cluster = Cluster::init_pbft("native-level", 4, 1).patient();
+    let mut cluster = Cluster::init_pbft("native-level", 4, 1).with_long_timeouts();
     cluster.set_all("cluster", "initial_level", 1);
     cluster.set_all("group", "verify", true);
     cluster.set_all("group", "fast_reads", true);

@@ -34,14 +34,14 @@ fn moment() -> u64 {
 }
 
 #[track_caller]
-fn json(dir: &Path, words: &str) -> Value {
-    quorate_in(dir, format!("{words} -o json")).json()
+fn json(dir: &Path, args: &str) -> Value {
+    quorate_in(dir, format!("{args} -o json")).json()
 }
 
 #[track_caller]
-fn refused(dir: &Path, words: &str, exit: i32, expected: &str) {
-    let (code, said) = quorate_in(dir, words).printed();
-    assert!(code == Some(exit) && said.contains(expected), "{words}: exit code {code:?}: {said}");
+fn refused(dir: &Path, args: &str, exit: i32, expected: &str) {
+    let (code, said) = quorate_in(dir, args).printed();
+    assert!(code == Some(exit) && said.contains(expected), "{args}: exit code {code:?}: {said}");
 }
 
 /// Returns the status once the backup has all that was acknowledged so far.

@@ -52,7 +52,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
     };
     let restore = format!("restore --from b --dir new {flags}");
 
-    for (spoil, state, cause) in [
+    for (corrupt, state, cause) in [
         (
             (|path| std::fs::remove_file(path).unwrap()) as fn(&Path),
             "b: incomplete",
@@ -62,7 +62,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
         (flip_last_byte, "b: damaged", "it fails its checksum"),
     ] {
         let (second, checkpoint) = reset();
-        spoil(&second);
+        corrupt(&second);
         assert_eq!(restored("").0, 3, "the checkpoint has all");
         let said = quorate_in(here, "inspect backup b").printed().1;
         assert!(!said.contains("intact") && said.contains("Warning: the log between"), "{said}");

@@ -19,8 +19,8 @@ fn contradictions_are_errors_that_name_the_setting() {
         (ConsensusConfig { trusted_transport: true, join: true, ..default() }, "join needs"),
         (ConsensusConfig { listen: Some("7001".into()), ..default() }, "host:port"),
     ];
-    for (config, words) in cases {
-        assert!(matches!(fails(ConsensusEngine::new(config), words), Error::Config(_)));
+    for (config, expected) in cases {
+        assert!(matches!(fails(ConsensusEngine::new(config), expected), Error::Config(_)));
     }
     let (engine, ids) = (ConsensusEngine::new(default()).unwrap(), ids(3));
     fails(block_on(engine.start_node(&ids[0], &ids)), "set cluster_size = 3");
@@ -126,13 +126,13 @@ fn other_addresses_than_loopback_need_key_files() {
     let leader = &engines[leader(&engines)];
     block_on(leader.propose(set("k", true), "c")).unwrap();
 
-    let stranger = started(
+    let impostor = started(
         ConsensusEngine::new(ConsensusConfig { key_dir: None, ..config.clone() }),
         &ids[2],
         &ids[..2],
     );
     fails(block_on(leader.add_node(&ids[2])), "its key is not the one");
-    drop(stranger);
+    drop(impostor);
     let added = started(ConsensusEngine::new(config), &ids[2], &ids[..2]);
     assert_eq!(block_on(leader.add_node(&ids[2])), Ok(true));
     assert_eq!(read(&added, "k"), "true");

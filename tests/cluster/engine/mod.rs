@@ -70,9 +70,9 @@ fn read(engine: &ConsensusEngine, query: &str) -> Bytes {
 
 /// Asserts that a call fails with a message that has these words.
 #[track_caller]
-fn fails<T: std::fmt::Debug>(result: Result<T, Error>, words: &str) -> Error {
+fn fails<T: std::fmt::Debug>(result: Result<T, Error>, expected: &str) -> Error {
     let error = result.unwrap_err();
-    assert!(error.to_string().contains(words), "{error:?} lacks {words:?}");
+    assert!(error.to_string().contains(expected), "{error:?} lacks {expected:?}");
     error
 }
 

@@ -1,6 +1,6 @@
 //! Requests to the admin endpoint: pages, JSON and metrics.
 
-use super::{Cluster, PATIENCE, await_true};
+use super::{Cluster, TIMEOUT, await_true};
 use quorate_node::status::Client;
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Sends a request, and returns the whole response.
 pub fn http_exchange(address: &str, request: impl AsRef<[u8]>) -> Option<String> {
     let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(request.as_ref()).ok()?;
     stream.read_to_string(&mut response).ok()?;
     Some(response)

@@ -6,37 +6,37 @@ use std::path::Path;
 use std::process::Command;
 
 /// The arguments of a program or of a Redis command: a list, or a line that is split at each space.
-pub trait Words {
-    fn words(&self) -> Vec<&str>;
+pub trait Argv {
+    fn argv(&self) -> Vec<&str>;
 }
 
-impl Words for str {
-    fn words(&self) -> Vec<&str> {
+impl Argv for str {
+    fn argv(&self) -> Vec<&str> {
         self.split(' ').collect()
     }
 }
 
-impl Words for String {
-    fn words(&self) -> Vec<&str> {
-        self.as_str().words()
+impl Argv for String {
+    fn argv(&self) -> Vec<&str> {
+        self.as_str().argv()
     }
 }
 
-impl Words for [&str] {
-    fn words(&self) -> Vec<&str> {
+impl Argv for [&str] {
+    fn argv(&self) -> Vec<&str> {
         self.to_vec()
     }
 }
 
-impl<const N: usize> Words for [&str; N] {
-    fn words(&self) -> Vec<&str> {
+impl<const N: usize> Argv for [&str; N] {
+    fn argv(&self) -> Vec<&str> {
         self.to_vec()
     }
 }
 
-impl<T: Words + ?Sized> Words for &T {
-    fn words(&self) -> Vec<&str> {
-        T::words(self)
+impl<T: Argv + ?Sized> Argv for &T {
+    fn argv(&self) -> Vec<&str> {
+        T::argv(self)
     }
 }
 
@@ -79,9 +79,9 @@ pub fn quorate() -> Command {
     command
 }
 
-pub fn quorate_in(dir: &Path, words: impl Words) -> Command {
+pub fn quorate_in(dir: &Path, argv: impl Argv) -> Command {
     let mut command = quorate();
-    command.current_dir(dir).args(words.words());
+    command.current_dir(dir).args(argv.argv());
     command
 }
 
@@ -92,34 +92,34 @@ pub fn copy_directory(from: &Path, to: &Path) {
 
 impl Cluster {
     /// A subcommand with a node's configuration.
-    pub fn configured(&self, node: usize, words: impl Words) -> Command {
+    pub fn configured(&self, node: usize, argv: impl Argv) -> Command {
         let mut command = quorate();
-        command.args(words.words()).arg("--config").arg(self.config_path(node));
+        command.args(argv.argv()).arg("--config").arg(self.config_path(node));
         command
     }
 
     /// Runs `ctl` with the configuration of a running node. Returns the exit code, the JSON or null, and standard error.
-    pub fn ctl(&self, words: impl Words) -> (Option<i32>, Value, String) {
+    pub fn ctl(&self, argv: impl Argv) -> (Option<i32>, Value, String) {
         let node = self.running().first().copied().unwrap_or(1);
-        let (code, stdout, stderr) = self.configured(node, "-o json ctl").args(words.words()).run();
+        let (code, stdout, stderr) = self.configured(node, "-o json ctl").args(argv.argv()).run();
         (code, serde_json::from_str(&stdout).unwrap_or_default(), stderr)
     }
     /// [`Cluster::ctl`], which must succeed at once.
     #[track_caller]
-    pub fn ctl_ok(&self, words: impl Words) -> Value {
-        let (code, answer, why) = self.ctl(&words);
-        assert_eq!(code, Some(0), "{:?}: {why}", words.words());
+    pub fn ctl_ok(&self, argv: impl Argv) -> Value {
+        let (code, answer, why) = self.ctl(&argv);
+        assert_eq!(code, Some(0), "{:?}: {why}", argv.argv());
         answer
     }
     /// Repeats [`Cluster::ctl`] until it succeeds.
-    pub fn await_ctl(&self, words: impl Words) -> Value {
-        let run = || Some(self.ctl(&words)).filter(|(code, ..)| *code == Some(0));
-        await_some(run, || format!("{:?}: {:?}", words.words(), self.ctl(&words))).1
+    pub fn await_ctl(&self, argv: impl Argv) -> Value {
+        let run = || Some(self.ctl(&argv)).filter(|(code, ..)| *code == Some(0));
+        await_some(run, || format!("{:?}: {:?}", argv.argv(), self.ctl(&argv))).1
     }
     /// `ctl` with the configuration of node 1, in the cluster's directory.
-    pub fn ctl_command(&self, words: impl Words) -> Command {
+    pub fn ctl_command(&self, argv: impl Argv) -> Command {
         let mut command = self.configured(1, "ctl");
-        command.current_dir(&self.dir).args(words.words());
+        command.current_dir(&self.dir).args(argv.argv());
         command
     }
 }

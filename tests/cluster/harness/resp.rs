@@ -1,6 +1,6 @@
 //! A RESP2 client that shares no code with the product, and the ways in which tests repeat a command.
 
-use super::{Cluster, PATIENCE, Words, await_some};
+use super::{Argv, Cluster, TIMEOUT, await_some};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -71,35 +71,35 @@ pub struct Client {
 
 impl Client {
     pub fn connect(address: &str) -> std::io::Result<Client> {
-        Ok(Client { stream: BufReader::new(dial(address, PATIENCE)?) })
+        Ok(Client { stream: BufReader::new(dial(address, TIMEOUT)?) })
     }
-    pub fn command(&mut self, words: &[&str]) -> std::io::Result<Reply> {
-        self.send(words)?;
+    pub fn command(&mut self, argv: &[&str]) -> std::io::Result<Reply> {
+        self.send(argv)?;
         self.reply()
     }
     /// Sends a command once.
     #[track_caller]
-    pub fn call(&mut self, command: impl Words) -> Reply {
-        self.command(&command.words()).expect("the node answers")
+    pub fn call(&mut self, command: impl Argv) -> Reply {
+        self.command(&command.argv()).expect("the node answers")
     }
     /// Repeats a command, which must be safe to repeat, until its reply is final.
-    pub fn ask_until(&mut self, command: impl Words, is_final: impl Fn(&Reply) -> bool) -> Reply {
-        let words = command.words();
-        let what = || format!("the expected reply to {:.200}", words.join(" "));
-        await_some(|| Some(self.call(&words[..])).filter(&is_final), what)
+    pub fn ask_until(&mut self, command: impl Argv, is_final: impl Fn(&Reply) -> bool) -> Reply {
+        let argv = command.argv();
+        let what = || format!("the expected reply to {:.200}", argv.join(" "));
+        await_some(|| Some(self.call(&argv[..])).filter(&is_final), what)
     }
     /// Repeats it while the node puts it off.
-    pub fn ask(&mut self, command: impl Words) -> Reply {
+    pub fn ask(&mut self, command: impl Argv) -> Reply {
         self.ask_until(command, |reply| !reply.is_put_off())
     }
     /// Repeats it while the node puts it off or is loading.
-    pub fn served(&mut self, command: impl Words) -> Reply {
+    pub fn served(&mut self, command: impl Argv) -> Reply {
         self.ask_until(command, Reply::is_served)
     }
-    pub fn send(&mut self, words: &[impl AsRef<[u8]>]) -> std::io::Result<()> {
-        let mut out = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words.iter().map(AsRef::as_ref) {
-            out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    pub fn send(&mut self, argv: &[impl AsRef<[u8]>]) -> std::io::Result<()> {
+        let mut out = format!("*{}\r\n", argv.len()).into_bytes();
+        for arg in argv.iter().map(AsRef::as_ref) {
+            out.extend([format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
         }
         self.raw(&out)
     }
@@ -133,16 +133,16 @@ impl Client {
 
 /// Like the methods of [`Client`], but each attempt has a new connection, which may break.
 impl Cluster {
-    pub fn ask_until(&self, node: usize, command: impl Words, is_final: impl Fn(&Reply) -> bool) -> Reply {
-        let words = command.words();
-        let ask = || self.client(node).command(&words).ok();
-        let what = || format!("{:.200}: {:?}\n{}", words.join(" "), ask(), self.stderr(node));
+    pub fn ask_until(&self, node: usize, command: impl Argv, is_final: impl Fn(&Reply) -> bool) -> Reply {
+        let argv = command.argv();
+        let ask = || self.client(node).command(&argv).ok();
+        let what = || format!("{:.200}: {:?}\n{}", argv.join(" "), ask(), self.stderr(node));
         await_some(|| ask().filter(&is_final), || format!("node {node} answers {}", what()))
     }
-    pub fn ask(&self, node: usize, command: impl Words) -> Reply {
+    pub fn ask(&self, node: usize, command: impl Argv) -> Reply {
         self.ask_until(node, command, |reply| !reply.is_put_off())
     }
-    pub fn served(&self, node: usize, command: impl Words) -> Reply {
+    pub fn served(&self, node: usize, command: impl Argv) -> Reply {
         self.ask_until(node, command, Reply::is_served)
     }
 }

@@ -45,14 +45,14 @@ fn one_node_and_then_all_nodes_get_new_addresses() {
         for moved in [1..=1, 1..=count] {
             moved.clone().for_each(|node| cluster.kill(node));
             let files: Vec<String> = moved.clone().map(|node| move_ports(&mut cluster, node)).collect();
-            let mut words = vec!["members", "readdress", "--member"];
-            words.extend(files.iter().map(String::as_str));
+            let mut args = vec!["members", "readdress", "--member"];
+            args.extend(files.iter().map(String::as_str));
             if 1 < files.len() {
                 let (code, _, why) = cluster.configured(2, "config check").run();
                 assert!(code == Some(7) && why.contains("members readdress"), "{why}");
             }
             moved.for_each(|node| cluster.start_node(node));
-            super::change(&cluster, &words);
+            super::change(&cluster, &args);
             let listed = cluster.served(2, ["CLUSTER", "NODES"]).text();
             assert!(cluster.clients.iter().all(|address| listed.contains(address)), "{listed}");
             assert_eq!(cluster.served(1, ["GET", "k"]), Reply::bulk("v"));

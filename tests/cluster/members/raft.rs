@@ -10,9 +10,9 @@ const ENOUGH: usize = 50;
 /// Runs `ctl` with these words, which may name the file `node-N.toml` as `@N`.
 fn run(cluster: &Cluster, line: &str) -> (Option<i32>, Value, String) {
     let file = |id: &str| cluster.config_path(id.parse().expect("an id")).display().to_string();
-    let words: Vec<String> =
+    let args: Vec<String> =
         line.split(' ').map(|word| word.strip_prefix('@').map_or(word.into(), file)).collect();
-    cluster.ctl(words.iter().map(String::as_str).collect::<Vec<_>>().as_slice())
+    cluster.ctl(args.iter().map(String::as_str).collect::<Vec<_>>().as_slice())
 }
 
 #[track_caller]
@@ -58,7 +58,7 @@ fn load_of(cluster: &Cluster, count: usize) -> Load {
 }
 
 #[test]
-fn all_five_nodes_are_replaced_one_after_another_under_load() {
+fn full_tier_all_five_nodes_are_replaced_one_after_another_under_load() {
     let mut cluster = Cluster::init("replace-all", 5)
         .with("raft", "snapshot_threshold", 200)
         .with("raft", "snapshot_keep", 10)
@@ -236,13 +236,13 @@ fn beside_a_pbft_group_the_members_change_only_with_the_operators_signature() {
 
 /// The admin token alone does not suffice at the nodes either.
 fn refuses_an_unsigned_request(cluster: &Cluster) {
-    use quorate_core::wire::members::{Amendment, Signed};
+    use quorate_core::wire::members::{ReconfigRequest, Signed};
     let leader = cluster.await_leader();
     let answer = cluster.poll(leader, "/members");
     let now = super::membership(&answer);
     let id =
         quorate_core::crypto::ClusterId::parse(answer["cluster"].as_str().expect("digits")).expect("an id");
-    let request = Signed::unsigned(&Amendment::immediate(id, now.change_to(now.clone())), 1).bytes();
+    let request = Signed::unsigned(&ReconfigRequest::immediate(id, now.change_to(now.clone())), 1).bytes();
     let client = cluster.operator(leader, std::time::Duration::from_secs(20));
     let why = client.post_body("/members", &request).expect_err("it is refused").to_string();
     assert!(why.contains("needs the signature"), "{why}");
@@ -294,7 +294,7 @@ fn a_drained_node_leads_no_group_on_any_shard_until_that_is_undone() {
 }
 
 #[test]
-fn five_crash_tolerant_nodes_shrink_to_two() {
+fn full_tier_five_crash_tolerant_nodes_shrink_to_two() {
     for protocol in ["raft", "multi-paxos", "paxos"] {
         let mut cluster = Cluster::init_flags("shrink", 5, &["--protocol", protocol]).serving();
         assert_eq!(cluster.served(5, ["SET", "k", protocol]), Reply::ok());

@@ -58,7 +58,7 @@ fn the_console_shows_every_node_and_a_fault_and_keeps_text_as_text() {
 
 #[test]
 fn top_shows_the_load_and_latency_names_a_slow_disk() {
-    let mut cluster = Cluster::init("latency", 3).patient();
+    let mut cluster = Cluster::init("latency", 3).with_long_timeouts();
     cluster.set(3, "log", "flush_delay", "300ms");
     cluster.set_all("healing", "mode", "off");
     (1..=2).for_each(|node| cluster.start_node(node));

@@ -4,7 +4,7 @@ use crate::cluster::harness::{Cluster, Run, await_some, free_base, has, http_exc
 use crate::cluster::load::Load;
 use quorate_bench::launch::Process;
 use quorate_node::status::Client;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -25,8 +25,8 @@ fn every_alert_is_silent_when_all_is_well_and_fires_on_its_cause() {
     if !has("promtool") {
         return crate::skip("promtool is not installed");
     }
-    for words in [["test", "rules", "alerts.test.yml"], ["check", "config", "prometheus.yml"]] {
-        Command::new("promtool").args(words).current_dir(DIRECTORY).succeed();
+    for args in [["test", "rules", "alerts.test.yml"], ["check", "config", "prometheus.yml"]] {
+        Command::new("promtool").args(args).current_dir(DIRECTORY).succeed();
     }
 }
 
@@ -91,7 +91,9 @@ impl Prometheus {
 
 fn report_quality(cluster: &Cluster, has_token: bool, body: &str) -> u16 {
     let token = has_token.then(|| Token::read(&cluster.dir.join("admin.token")).unwrap());
-    match Client::new(&cluster.admins[0], 6 * PATIENCE, token).post_body("/model-quality", body.as_bytes()) {
+    match Client::new(&cluster.admins[0], 6 * HTTP_TIMEOUT, token)
+        .post_body("/model-quality", body.as_bytes())
+    {
         Ok(reply) => reply.status,
         Err(ClientError::Refused { status, .. }) => status,
         Err(error) => panic!("{error}"),
@@ -101,7 +103,7 @@ fn report_quality(cluster: &Cluster, has_token: bool, body: &str) -> u16 {
 #[test]
 fn every_expression_of_the_dashboard_and_every_metric_of_the_alerts_has_data() {
     let groups = ["--group", "rules:pbft:rules:", "--group", "votes:paxos:votes:"];
-    let cluster = Cluster::init_flags("prometheus", 4, &groups).patient().serving();
+    let cluster = Cluster::init_flags("prometheus", 4, &groups).with_long_timeouts().serving();
     let sample = r#"{"model": "a \"b\"\n", "metric": "accuracy", "value": 0.93}"#;
     assert_eq!(
         [(false, sample), (true, "{}"), (true, sample)]

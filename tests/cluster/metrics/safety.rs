@@ -11,7 +11,8 @@ fn comparing_often(cluster: Cluster) -> Cluster {
 fn no_protocol_violates_a_check_through_crashes_and_elections() {
     let groups = ["b:pbft:b:", "m:multi-paxos:m:", "p:paxos:p:", "h:honeybadger:h:"];
     let flags: Vec<&str> = groups.into_iter().flat_map(|group| ["--group", group]).collect();
-    let mut cluster = comparing_often(Cluster::init_flags("safety-sound", 4, &flags)).patient().serving();
+    let mut cluster =
+        comparing_often(Cluster::init_flags("safety-sound", 4, &flags)).with_long_timeouts().serving();
     let load = Load::with_prefixes(&cluster, &["", "b:", "m:", "p:", "h:"]);
     load.await_each(2);
     // Groups 2 and 3 prefer these leaders.

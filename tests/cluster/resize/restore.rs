@@ -23,11 +23,11 @@ fn restore(cluster: &Cluster, class: &str) -> Value {
 
 /// The catalog stays as it is.
 #[track_caller]
-fn refused(cluster: &Cluster, words: &str, expected: &str) {
+fn refused(cluster: &Cluster, args: &str, expected: &str) {
     let version = || cluster.ctl_ok("groups list")["version"].clone();
     let (before, (code, said)) =
-        (version(), quorate_in(&cluster.dir, format!("{RESTORE} {words} --yes")).printed());
-    assert!(code != Some(0) && said.contains(expected), "{words}: exit code {code:?}: {said}");
+        (version(), quorate_in(&cluster.dir, format!("{RESTORE} {args} --yes")).printed());
+    assert!(code != Some(0) && said.contains(expected), "{args}: exit code {code:?}: {said}");
     assert_eq!(version(), before);
 }
 

@@ -13,7 +13,7 @@ use quorate_resp::parse::{Limits, Parsed, Parser};
 use quorate_runtime::http::message;
 use quorate_runtime::io::scratch::Scratch;
 use quorate_runtime::net::assembler::Assembler;
-use quorate_runtime::net::handshake::{Handshake, Identity, Lives};
+use quorate_runtime::net::handshake::{Handshake, Identity, Incarnations};
 use quorate_store::snapshot::inspect::Inspection;
 use quorate_store::{HashKey, Options, Store};
 use std::io::Read;
@@ -94,7 +94,7 @@ pub fn frames(data: &[u8]) -> bool {
 fn authenticated(mut frame: Vec<u8>) -> Vec<u8> {
     const TABLE_LINE: usize = 48;
     let header = Header::parse(frame.first_chunk().unwrap()).expect("the assembler has checked it");
-    let front = HEADER_BYTES + header.bodies * TABLE_LINE + header.heads;
+    let front = HEADER_BYTES + header.bodies * TABLE_LINE + header.headers_len;
     let mut at = front;
     for line in (HEADER_BYTES..).step_by(TABLE_LINE).take(header.bodies) {
         let len = u32::from_le_bytes(*frame[line + 32..].first_chunk().unwrap()) as usize;
@@ -103,10 +103,10 @@ fn authenticated(mut frame: Vec<u8>) -> Vec<u8> {
         frame[line..line + 32].copy_from_slice(&digest.0);
         at += len;
     }
-    let mut tagger = link_keys().tagger();
-    tagger.add(&frame[..HEADER_BYTES - 32]);
-    tagger.add(&frame[HEADER_BYTES..front]);
-    frame[HEADER_BYTES - 32..HEADER_BYTES].copy_from_slice(&tagger.tag());
+    let mut hasher = link_keys().mac_hasher();
+    hasher.add(&frame[..HEADER_BYTES - 32]);
+    hasher.add(&frame[HEADER_BYTES..front]);
+    frame[HEADER_BYTES - 32..HEADER_BYTES].copy_from_slice(&hasher.mac());
     frame
 }
 
@@ -118,7 +118,7 @@ pub fn side(mode: u8) -> (Handshake, &'static Identity, Vec<u8>) {
             let secret = |node| SecretKey::generate([node; 32], 2 <= mode);
             Identity {
                 node: NodeId(node),
-                boot: 1,
+                incarnation: 1,
                 cluster: ClusterId([9; 16]),
                 fingerprint: Fingerprint([8; 32]),
                 secret: secret(node),
@@ -142,7 +142,7 @@ pub fn handshake(data: &[u8]) -> bool {
     let Some((&mode, data)) = data.split_first() else { return false };
     let peer = |step: usize| {
         let (mut handshake, identity, mut out) = side(mode);
-        let receive = |piece| handshake.receive(identity, &Lives::new(), piece, &mut out).transpose();
+        let receive = |piece| handshake.receive(identity, &Incarnations::new(), piece, &mut out).transpose();
         let peer = data.chunks(step).find_map(receive)?.ok()?.peer;
         assert!(identity.peers.contains_key(&peer));
         Some(peer)
@@ -180,13 +180,13 @@ pub fn snapshot(data: &[u8]) -> bool {
 
 /// A snapshot file, compressed or not. It never yields more bytes than it announces.
 pub fn snapshot_file(data: &[u8]) -> bool {
-    const HEAD: usize = 36;
+    const HEADER: usize = 36;
     const FOOTER: usize = 72;
     let mut bytes = data.to_vec();
-    if let Some(end) = data.len().checked_sub(32).filter(|end| HEAD + FOOTER <= *end) {
+    if let Some(end) = data.len().checked_sub(32).filter(|end| HEADER + FOOTER <= *end) {
         let table = u64::from_le_bytes(*data[..end].last_chunk().unwrap()) as usize;
         let start = (end - FOOTER).saturating_sub(table);
-        let checksum = blake3::Hasher::new().update(&data[..HEAD]).update(&data[start..end]).finalize();
+        let checksum = blake3::Hasher::new().update(&data[..HEADER]).update(&data[start..end]).finalize();
         bytes[end..].copy_from_slice(checksum.as_bytes());
     }
     with_file(&bytes, |path| {

@@ -4,9 +4,9 @@ use super::checks;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{Body, GROUP_ONE, NodeId};
 use quorate_core::wire::forward;
-use quorate_core::wire::frame::{HEADER_BYTES, Lane};
+use quorate_core::wire::frame::{HEADER_BYTES, Priority};
 use quorate_core::wire::sealer::Sealer;
-use quorate_runtime::net::handshake::Lives;
+use quorate_runtime::net::handshake::Incarnations;
 
 pub fn resp() -> Vec<Vec<u8>> {
     let valid = [
@@ -37,15 +37,20 @@ pub fn frames() -> Vec<Vec<u8>> {
         digest: body.digest(),
         body,
     };
-    sealer.push(Lane::Bulk, GROUP_ONE, &forward::Message::Replied(reply).into()).unwrap();
-    let first = sealer.seal(Lane::Bulk).parts.concat();
+    sealer.push(Priority::Bulk, GROUP_ONE, &forward::Message::Replied(reply).into()).unwrap();
+    let first = sealer.seal(Priority::Bulk).parts.concat();
     // A message of each kind that is valid with zeros or ones in all its fields.
     let filled = |kind: u8, length: usize, fill: u8| {
-        let heads = (16 + length).next_multiple_of(quorate_core::wire::codec::HEAD_ALIGN);
-        let mut frame = [&first[..HEADER_BYTES], &vec![0; heads]].concat();
-        for (at, number) in
-            [(8, HEADER_BYTES + heads), (12, 1), (16, heads), (64, length), (68, 1), (76, kind.into())]
-        {
+        let headers_len = (16 + length).next_multiple_of(quorate_core::wire::codec::HEADER_ALIGN);
+        let mut frame = [&first[..HEADER_BYTES], &vec![0; headers_len]].concat();
+        for (at, number) in [
+            (8, HEADER_BYTES + headers_len),
+            (12, 1),
+            (16, headers_len),
+            (64, length),
+            (68, 1),
+            (76, kind.into()),
+        ] {
             frame[at..at + 4].copy_from_slice(&(number as u32).to_le_bytes());
         }
         frame[80..80 + length].fill(fill);
@@ -68,7 +73,8 @@ pub fn handshakes() -> Vec<Vec<u8>> {
             let bytes = std::mem::take(&mut sides[1 - turn].2);
             let (handshake, identity, out) = &mut sides[turn];
             if !ended[turn] && !bytes.is_empty() {
-                ended[turn] = handshake.receive(identity, &Lives::new(), &bytes, out).unwrap().is_some();
+                ended[turn] =
+                    handshake.receive(identity, &Incarnations::new(), &bytes, out).unwrap().is_some();
                 received[turn].extend(bytes);
             }
         }

@@ -7,7 +7,7 @@
 //! ```
 
 use super::number;
-use super::replicas::{Replicas, START, is_ok, op_named, words};
+use super::replicas::{Replicas, START, argv, is_ok, op_named};
 use quorate_resp::Op;
 
 /// The cap on time is for a whole input, so an input ends after this many lines, or bytes of data and replies.
@@ -25,17 +25,17 @@ struct Connection {
 pub fn check(replicas: &mut Replicas, input: &[u8]) -> bool {
     let (mut connection, mut batch, mut missing) = (Connection::default(), Vec::new(), 0);
     let (mut is_accepted, mut reply_bytes) = (false, 0);
-    for words in input.split(|byte| *byte == b'\n').take(LINES_MAX).map(words) {
-        let count = words.get(1).and_then(|word| number::<u32>(word)).unwrap_or(0);
-        match words.first().map_or(&[][..], Vec::as_slice) {
+    for argv in input.split(|byte| *byte == b'\n').take(LINES_MAX).map(argv) {
+        let count = argv.get(1).and_then(|word| number::<u32>(word)).unwrap_or(0);
+        match argv.first().map_or(&[][..], Vec::as_slice) {
             b"BATCH" => missing = count.min(16),
             b"SLEEP" => replicas.advance(count),
             b"FILL" => fill(replicas, count),
-            b"RESTORE" if words.len() == 1 => replicas.restore(),
+            b"RESTORE" if argv.len() == 1 => replicas.restore(),
             b"UPGRADE" => replicas.upgrade(),
             b"MULTI" => connection.transaction = Some(Vec::new()),
             _ => {
-                let Some(command) = connection.encode(replicas, &words) else { continue };
+                let Some(command) = connection.encode(replicas, &argv) else { continue };
                 batch.extend(command);
                 missing = missing.saturating_sub(1);
                 if missing == 0 {
@@ -65,12 +65,12 @@ fn fill(replicas: &mut Replicas, free: u32) {
 
 impl Connection {
     /// `None` if the command is unknown, or has been queued.
-    fn encode(&mut self, replicas: &Replicas, words: &[Vec<u8>]) -> Option<Vec<u8>> {
-        let (sequence, words) = match words {
+    fn encode(&mut self, replicas: &Replicas, argv: &[Vec<u8>]) -> Option<Vec<u8>> {
+        let (sequence, argv) = match argv {
             [once, sequence, rest @ ..] if once == b"ONCE" => (number::<u64>(sequence), rest),
-            _ => (None, words),
+            _ => (None, argv),
         };
-        let (mut op, mut args) = (op_named(words.first()?)?, words[1..].to_vec());
+        let (mut op, mut args) = (op_named(argv.first()?)?, argv[1..].to_vec());
         let ticket = |token: u64| [&[0; 4][..], &token.to_le_bytes()].concat();
         if op == Op::Exec {
             args = vec![ticket(std::mem::take(&mut self.token)), self.transaction.take()?];

@@ -1,6 +1,6 @@
 //! The languages within arguments: JSON paths, queries, natural language and Lua.
 
-use super::replicas::{Replicas, is_ok, words};
+use super::replicas::{Replicas, argv, is_ok};
 use super::split;
 use quorate_core::base::level;
 use quorate_resp::Op;
@@ -58,7 +58,7 @@ pub fn query(replicas: &mut Replicas, input: &[u8]) -> bool {
         "HSET d n broken",
     ]);
     let (query, options) = split(input, b'\t');
-    let args = [vec![b"i".to_vec(), query.to_vec()], words(options)].concat();
+    let args = [vec![b"i".to_vec(), query.to_vec()], argv(options)].concat();
     let replies = [Op::FtSearch, Op::FtAggregate].map(|op| replicas.submit(replicas.encode(op, &args)));
     replies.iter().any(|reply| is_ok(&reply.bytes))
 }
@@ -70,8 +70,8 @@ pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     if language.eq_ignore_ascii_case(b"greek") {
         replicas.upgrade();
     }
-    let schema = words(b"STOPWORDS 0 SCHEMA t TEXT SORTABLE g TAG");
-    let args = [words(b"i LANGUAGE"), vec![language.to_vec()], schema].concat();
+    let schema = argv(b"STOPWORDS 0 SCHEMA t TEXT SORTABLE g TAG");
+    let args = [argv(b"i LANGUAGE"), vec![language.to_vec()], schema].concat();
     if !is_ok(&replicas.submit(replicas.encode(Op::FtCreate, &args)).bytes) {
         return false;
     }

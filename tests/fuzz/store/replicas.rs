@@ -56,8 +56,8 @@ impl Replicas {
     /// Runs inline commands that must succeed.
     pub fn set_up(&mut self, lines: &[&str]) {
         for line in lines {
-            let words = words(line.as_bytes());
-            let reply = self.submit(self.encode(op_named(&words[0]).unwrap(), &words[1..])).bytes;
+            let argv = argv(line.as_bytes());
+            let reply = self.submit(self.encode(op_named(&argv[0]).unwrap(), &argv[1..])).bytes;
             assert!(is_ok(&reply), "{line}: {}", reply.escape_ascii());
         }
     }
@@ -75,7 +75,7 @@ impl Replicas {
                 kind: EntryKind::Batch,
                 origin: ORIGIN,
                 sequence,
-                floor: 1,
+                min_pending: 1,
                 body,
                 ..self.entry()
             })
@@ -97,7 +97,7 @@ impl Replicas {
     pub fn upgrade(&mut self) {
         let vote = Vote { voter: ORIGIN.node, level: level::NEWEST, excused: NodeSet::default(), serial: 0 };
         let (origin, sequence) = (vote.origin(), vote.sequence());
-        self.apply(Entry { kind: EntryKind::Batch, origin, sequence, floor: sequence, ..self.entry() });
+        self.apply(Entry { kind: EntryKind::Batch, origin, sequence, min_pending: sequence, ..self.entry() });
         assert_eq!(self.serving.level(), level::NEWEST);
     }
 
@@ -125,7 +125,7 @@ impl Replicas {
     }
 
     fn entry(&self) -> Entry {
-        let (slot, stamp) = (self.serving.applied().next(), self.serving.stamp().max(START));
+        let (slot, stamp) = (self.serving.applied().next(), self.serving.timestamp().max(START));
         Entry { term: Term(1), slot, stamp, memory_mib_max: self.memory_mib_max, ..Entry::default() }
     }
 
@@ -202,7 +202,7 @@ pub fn is_ok(reply: &[u8]) -> bool {
 }
 
 /// The words of an inline command, or none if its quotes are wrong.
-pub fn words(line: &[u8]) -> Vec<Vec<u8>> {
+pub fn argv(line: &[u8]) -> Vec<Vec<u8>> {
     const LIMITS: Limits = Limits { args_max: 1 << 15, bulk_bytes_max: 1 << 16, command_bytes_max: 1 << 17 };
     let (mut parser, line) = (Parser::new(), [b" ", line, b"\n"].concat());
     match parser.parse(&line, &LIMITS) {

@@ -72,7 +72,7 @@ pub struct State<C> {
 
 impl<C: Core> Hash for State<C> {
     fn hash<H: Hasher>(&self, to: &mut H) {
-        self.nodes.iter().for_each(|node| node.outline().hash(to));
+        self.nodes.iter().for_each(|node| node.state_hash().hash(to));
         self.mail.iter().for_each(|mail| mail.key.hash(to));
         (self.used, self.commands, self.accused, &self.proposed, &self.committed).hash(to);
     }
@@ -138,7 +138,8 @@ impl<C: Core> Cluster<C> {
                 let sequence = at as u8 * self.0.budget.commands + state.commands[at];
                 let origin = Origin { node: NodeId(at as u8 + 1), lane: 0, boot: 1 };
                 let body = Body::new(vec![sequence].into());
-                let batch = Batch { origin, sequence: sequence.into(), floor: 1, body, ..Batch::default() };
+                let batch =
+                    Batch { origin, sequence: sequence.into(), min_pending: 1, body, ..Batch::default() };
                 self.act(state, at, is_slow, |node| node.step(Input::Propose { batch, clock: Stamp::ZERO }));
             }
             Event::Durable(at) => self.act(state, at, is_slow, Node::finish_writes),

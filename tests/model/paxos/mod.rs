@@ -1,7 +1,7 @@
 //! Both Paxos cores, explored exhaustively at small bounds: three of the very types that nodes run, a network that loses, delays,
 //! reorders and repeats messages, disks that lose what is not durable, and timeouts at any step.
 //!
-//! The test `the_given_bounds_are_safe` explores
+//! The test `full_tier_the_given_bounds_are_safe` explores
 //! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`, which may take hours.
 
 mod cluster;
@@ -42,7 +42,7 @@ fn paxos_is_safe_with_rejections_and_notices_of_chosen_values() {
 }
 
 #[test]
-fn multi_paxos_is_safe_when_two_leaders_compete() {
+fn full_tier_multi_paxos_is_safe_when_two_leaders_compete() {
     is_safe::<MultiPaxos>(duel(Budget { timeouts: 2, ..Budget::default() }), &[CONFLICT, ADOPTION]);
 }
 
@@ -56,7 +56,7 @@ fn both_cores_are_safe_when_a_crash_loses_a_write() {
 
 /// By default, two leaderless proposers compete while an acceptor loses its disk.
 #[test]
-fn the_given_bounds_are_safe() {
+fn full_tier_the_given_bounds_are_safe() {
     let text = std::env::var("QUORATE_PAXOS_MODEL").unwrap_or("0,2,1,1,0,1,0,0,0,1".into());
     let numbers: Vec<u8> = text.split(',').map(|number| number.parse().expect("small numbers")).collect();
     let [has_leader, proposers, alpha, slots, all, commands, timeouts, crashes, slow_writes, wipes] =

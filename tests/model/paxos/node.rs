@@ -3,7 +3,7 @@
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Slot, Ticket};
 use quorate_core::protocol::paxos::{MultiPaxos, Paxos, Replay, Setup};
 use quorate_core::protocol::raft::{Base, Mark, Options};
-use quorate_core::protocol::{Input, Lead, Outbox, Target};
+use quorate_core::protocol::{Input, Outbox, ProtocolExt, Target};
 use quorate_core::wire::paxos::{Ballot, Kind, Message, Note};
 use quorate_core::wire::{self, Entry, Record};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +18,10 @@ pub const NODES: u8 = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of the two cores.
-pub trait Core: Lead<Message> + Clone + 'static {
+pub trait Core: ProtocolExt<Message> + Clone + 'static {
     const HAS_LEADER: bool;
     fn recover(setup: Setup, replay: Replay) -> Self;
-    fn outline(&self, to: &mut DefaultHasher);
+    fn hash_state(&self, to: &mut DefaultHasher);
 }
 
 impl Core for Paxos {
@@ -29,8 +29,8 @@ impl Core for Paxos {
     fn recover(setup: Setup, replay: Replay) -> Paxos {
         Paxos::recover(setup, Instant::ZERO, Mark::ZERO, replay).expect("a log without holes")
     }
-    fn outline(&self, to: &mut DefaultHasher) {
-        Paxos::outline(self, to);
+    fn hash_state(&self, to: &mut DefaultHasher) {
+        Paxos::hash_state(self, to);
     }
 }
 
@@ -39,8 +39,8 @@ impl Core for MultiPaxos {
     fn recover(setup: Setup, replay: Replay) -> MultiPaxos {
         MultiPaxos::recover(setup, Instant::ZERO, Mark::ZERO, replay).expect("a log without holes")
     }
-    fn outline(&self, to: &mut DefaultHasher) {
-        MultiPaxos::outline(self, to);
+    fn hash_state(&self, to: &mut DefaultHasher) {
+        MultiPaxos::hash_state(self, to);
     }
 }
 
@@ -110,7 +110,7 @@ pub struct Node<C> {
     /// Messages that wait for a write.
     held: Vec<(Ticket, Mail)>,
     /// A hash of everything above, without times and with tickets counted from the newest durable one.
-    outline: u64,
+    state_hash: u64,
 }
 
 /// What a step brings to the outside.
@@ -144,13 +144,13 @@ impl<C: Core> Node<C> {
         out.enter(GROUP_ONE);
         let (durable, writes, held) = (Ticket::ZERO, Vec::new(), Vec::new());
         let mut node =
-            Node { id, alpha, core, now: Instant::ZERO, out, disk, durable, writes, held, outline: 0 };
+            Node { id, alpha, core, now: Instant::ZERO, out, disk, durable, writes, held, state_hash: 0 };
         // The status messages of a start are lost.
         node.step(Input::Links { linked: members });
         node
     }
-    pub fn outline(&self) -> u64 {
-        self.outline
+    pub fn state_hash(&self) -> u64 {
+        self.state_hash
     }
     /// How many writes are under way.
     pub fn writes(&self) -> usize {
@@ -230,12 +230,12 @@ impl<C: Core> Node<C> {
 
     fn draw(&mut self) {
         let (mut to, disk) = (DefaultHasher::new(), &self.disk);
-        self.core.outline(&mut to);
+        self.core.hash_state(&mut to);
         (disk.generation, disk.promised, &disk.promises, disk.commit, &disk.votes).hash(&mut to);
         for (ticket, notes) in &self.writes {
             (ticket.0 - self.durable.0, format!("{notes:?}")).hash(&mut to);
         }
         self.held.iter().for_each(|(ticket, mail)| (ticket.0 - self.durable.0, mail.key).hash(&mut to));
-        self.outline = to.finish();
+        self.state_hash = to.finish();
     }
 }

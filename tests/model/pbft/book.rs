@@ -7,7 +7,7 @@ use quorate_core::protocol::pbft::Options;
 use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::wire::pbft::{Change, Message, Status, Vote, digest};
 use quorate_core::wire::{Batch, Entry, EntryKind};
-use quorate_sim::pbft_cluster::{Letter, Seat, setup};
+use quorate_sim::pbft_cluster::{Envelope, SimReplica, setup};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -26,7 +26,7 @@ fn options(fast_path: bool) -> Options {
 
 /// A replica in some state.
 pub struct Replica {
-    seat: Seat,
+    host: SimReplica,
     now: Instant,
     /// What it has executed: slot and value.
     pub executed: Vec<Vote>,
@@ -42,7 +42,7 @@ pub enum Event {
     /// It is told the letter of this number.
     Hears(u32),
     /// It has waited for too long.
-    LosesPatience,
+    TimesOut,
 }
 
 /// What came of it.
@@ -50,45 +50,45 @@ pub struct Step {
     /// The replica's number from now on.
     pub replica: u32,
     /// Letters that it wrote.
-    pub letters: Vec<u32>,
+    pub envelopes: Vec<u32>,
 }
 
 /// All that were met with.
 pub struct Book {
-    liars: NodeSet,
+    byzantine: NodeSet,
     options: Options,
     replicas: Vec<Replica>,
-    by_outline: HashMap<u64, u32>,
-    letters: Vec<Letter>,
+    by_state_hash: HashMap<u64, u32>,
+    envelopes: Vec<Envelope>,
     by_text: HashMap<u64, u32>,
     steps: HashMap<(u32, Event), Rc<Step>>,
 }
 
 impl Book {
     /// Empty, of a group in which these lie, with the fast path or without.
-    pub fn new(liars: NodeSet, fast_path: bool) -> Book {
+    pub fn new(byzantine: NodeSet, fast_path: bool) -> Book {
         Book {
-            liars,
+            byzantine,
             options: options(fast_path),
             replicas: Vec::new(),
-            by_outline: HashMap::new(),
-            letters: Vec::new(),
+            by_state_hash: HashMap::new(),
+            envelopes: Vec::new(),
             by_text: HashMap::new(),
             steps: HashMap::new(),
         }
     }
 
     /// A replica that has never run and has heard of these batches. Gives back what it writes, too.
-    pub fn newcomer(&mut self, id: NodeId, heard: &[Batch]) -> Step {
+    pub fn newcomer(&mut self, id: NodeId, pending: &[Batch]) -> Step {
         let now = Instant(1_000_000);
-        let mut seat = Seat::new(setup(id, NODES, 1, &self.options), now);
+        let mut host = SimReplica::new(setup(id, NODES, 1, &self.options), now);
         // Where it stands is said at once, and not again within reach.
-        seat.tick(now);
-        for batch in heard {
+        host.tick(now);
+        for batch in pending {
             let (from, batch) = (batch.origin.node, batch.clone());
-            seat.step(now, quorate_core::protocol::Input::Heard { from, batch });
+            host.step(now, quorate_core::protocol::Input::Request { from, batch });
         }
-        self.enter(seat, now, false)
+        self.enter(host, now, false)
     }
 
     /// The replica of this number.
@@ -96,17 +96,17 @@ impl Book {
         &self.replicas[number as usize]
     }
     /// The letter of this number.
-    pub fn letter(&self, number: u32) -> &Letter {
-        &self.letters[number as usize]
+    pub fn envelope(&self, number: u32) -> &Envelope {
+        &self.envelopes[number as usize]
     }
     /// The number of a letter.
-    pub fn number_of(&mut self, letter: Letter) -> u32 {
+    pub fn number_of(&mut self, envelope: Envelope) -> u32 {
         let mut hasher = DefaultHasher::new();
-        format!("{letter:?}").hash(&mut hasher);
-        let letters = &mut self.letters;
+        format!("{envelope:?}").hash(&mut hasher);
+        let envelopes = &mut self.envelopes;
         *self.by_text.entry(hasher.finish()).or_insert_with(|| {
-            letters.push(letter);
-            letters.len() as u32 - 1
+            envelopes.push(envelope);
+            envelopes.len() as u32 - 1
         })
     }
 
@@ -116,58 +116,58 @@ impl Book {
             return known.clone();
         }
         let before = &self.replicas[number as usize];
-        let (mut seat, mut now, slanders) = (before.seat.clone(), before.now, before.slanders);
+        let (mut host, mut now, slanders) = (before.host.clone(), before.now, before.slanders);
         match event {
-            Event::Hears(letter) => {
-                let Letter { from, message, .. } = self.letter(letter).clone();
-                seat.hear(now, from, message);
+            Event::Hears(envelope) => {
+                let Envelope { from, message, .. } = self.envelope(envelope).clone();
+                host.hear(now, from, message);
             }
             // `f + 1` lose it together: another has said that it does. That others are told who waits is no step of its own.
-            Event::LosesPatience => {
-                seat.hear(now, other_than(seat.id()), complaint(&seat));
-                seat.mail.clear();
-                while seat.mail.iter().all(|letter| matches!(letter.message, Message::Request { .. })) {
-                    now = seat.core.deadline().expect("a core always waits for something");
-                    seat.tick(now);
+            Event::TimesOut => {
+                host.hear(now, other_than(host.id()), complaint(&host));
+                host.mail.clear();
+                while host.mail.iter().all(|envelope| matches!(envelope.message, Message::Request { .. })) {
+                    now = host.core.deadline().expect("a core always waits for something");
+                    host.tick(now);
                 }
             }
         }
-        let step = Rc::new(self.enter(seat, now, slanders));
+        let step = Rc::new(self.enter(host, now, slanders));
         self.steps.insert((number, event), step.clone());
         step
     }
 
     /// Takes up a replica as it is now, and what it has written.
-    fn enter(&mut self, mut seat: Seat, now: Instant, slandered: bool) -> Step {
+    fn enter(&mut self, mut host: SimReplica, now: Instant, slandered: bool) -> Step {
         // Who stands where is for those who catch up; requests are known to whom they shall be known to.
-        let mail = std::mem::take(&mut seat.mail);
-        let is_of_use = |letter: &Letter| {
-            let is_known = matches!(letter.message, Message::Status(_) | Message::Request { .. });
-            !is_known && !self.liars.contains(letter.to)
+        let mail = std::mem::take(&mut host.mail);
+        let is_of_use = |envelope: &Envelope| {
+            let is_known = matches!(envelope.message, Message::Status(_) | Message::Request { .. });
+            !is_known && !self.byzantine.contains(envelope.to)
         };
-        let said: Vec<Letter> = mail.into_iter().filter(is_of_use).collect();
-        let letters = said.into_iter().map(|letter| self.number_of(letter)).collect();
-        let accused = std::mem::take(&mut seat.faults).into_iter().map(|fault| fault.peer);
-        let blamed = accused.chain(seat.core.proofs().map(|(node, ..)| node));
-        let slanders = blamed.fold(slandered, |so_far, node| so_far || !self.liars.contains(node));
-        let executed: Vec<Vote> = seat.history.iter().map(value).collect();
+        let said: Vec<Envelope> = mail.into_iter().filter(is_of_use).collect();
+        let envelopes = said.into_iter().map(|envelope| self.number_of(envelope)).collect();
+        let accused = std::mem::take(&mut host.faults).into_iter().map(|fault| fault.peer);
+        let blamed = accused.chain(host.core.proofs().map(|(node, ..)| node));
+        let slanders = blamed.fold(slandered, |so_far, node| so_far || !self.byzantine.contains(node));
+        let executed: Vec<Vote> = host.history.iter().map(value).collect();
         let mut hasher = DefaultHasher::new();
-        (seat.id(), slanders).hash(&mut hasher);
-        seat.core.outline(&mut hasher);
+        (host.id(), slanders).hash(&mut hasher);
+        host.core.hash_state(&mut hasher);
         executed.iter().for_each(|vote| (vote.slot, vote.digest).hash(&mut hasher));
-        let outline = hasher.finish();
+        let state_hash = hasher.finish();
         let replicas = &mut self.replicas;
-        let replica = *self.by_outline.entry(outline).or_insert_with(|| {
-            let chosen = chosen(&seat);
-            replicas.push(Replica { seat, now, executed, chosen, slanders });
+        let replica = *self.by_state_hash.entry(state_hash).or_insert_with(|| {
+            let chosen = chosen(&host);
+            replicas.push(Replica { host, now, executed, chosen, slanders });
             replicas.len() as u32 - 1
         });
-        Step { replica, letters }
+        Step { replica, envelopes }
     }
 
     /// How many replicas, letters and steps there are.
     pub fn counts(&self) -> (usize, usize, usize) {
-        (self.replicas.len(), self.letters.len(), self.steps.len())
+        (self.replicas.len(), self.envelopes.len(), self.steps.len())
     }
 }
 
@@ -177,9 +177,9 @@ fn other_than(id: NodeId) -> NodeId {
 }
 
 /// Of the view that the seat is in, by somebody who stands where it does.
-fn complaint(seat: &Seat) -> Message {
-    let executed = seat.history.last().map_or(Slot::ZERO, |entry| entry.slot);
-    Message::Status(Status { complains: true, ..Status::at(seat.core.view(), executed) })
+fn complaint(host: &SimReplica) -> Message {
+    let executed = host.history.last().map_or(Slot::ZERO, |entry| entry.slot);
+    Message::Status(Status { complains: true, ..Status::at(host.core.view(), executed) })
 }
 
 /// A value by what it says; its stamp is compared with the rest of it.
@@ -188,34 +188,34 @@ fn value(entry: &Entry) -> Vote {
 }
 
 /// What a replica's view began with.
-fn chosen(seat: &Seat) -> Vec<Vote> {
-    let Some(new_view) = seat.core.new_view() else { return Vec::new() };
+fn chosen(host: &SimReplica) -> Vec<Vote> {
+    let Some(new_view) = host.core.new_view() else { return Vec::new() };
     let changes: Vec<&Change> = new_view.changes.iter().collect();
-    let choice = choose(&changes, seat.core.quorum(), seat.core.options().window);
+    let choice = choose(&changes, host.core.quorum(), host.core.options().window);
     choice.map(|choice| choice.values).unwrap_or_default()
 }
 
 impl Replica {
     /// Who it is.
     pub fn id(&self) -> NodeId {
-        self.seat.id()
+        self.host.id()
     }
     /// The view that it is in, or leaves its own for.
     pub fn view(&self) -> View {
-        self.seat.core.view()
+        self.host.core.view()
     }
     /// Whether a view after the first has begun here.
     pub fn has_begun_anew(&self) -> bool {
-        View(0) < self.view() && self.seat.core.is_active()
+        View(0) < self.view() && self.host.core.is_active()
     }
     /// Whether it waits for something that may come too late.
-    pub fn may_lose_patience(&self) -> bool {
-        self.seat.core.deadline().is_some_and(|at| at < self.now.after(LONG / 2))
+    pub fn may_time_out(&self) -> bool {
+        self.host.core.deadline().is_some_and(|at| at < self.now.after(LONG / 2))
     }
     /// Whether the letter speaks of what has not begun here: it is not listened to now, and would be later.
-    pub fn is_early(&self, letter: &Letter) -> bool {
-        let core = &self.seat.core;
-        match &letter.message {
+    pub fn is_early(&self, envelope: &Envelope) -> bool {
+        let core = &self.host.core;
+        match &envelope.message {
             Message::PrePrepare { view, .. }
             | Message::Prepare { view, .. }
             | Message::Commit { view, .. } => {
@@ -229,9 +229,9 @@ impl Replica {
     }
     /// What it is, in a line.
     pub fn line(&self) -> String {
-        let core = &self.seat.core;
+        let core = &self.host.core;
         let is = if core.is_active() { "in" } else { "on its way to" };
-        let executed = self.seat.history.iter().map(|entry| match entry.kind {
+        let executed = self.host.history.iter().map(|entry| match entry.kind {
             EntryKind::Batch => format!("{}:{}", entry.slot, entry.origin.node),
             _ => format!("{}:null", entry.slot),
         });

@@ -2,12 +2,12 @@
 
 use super::super::explore::{Model, Property};
 use super::book::{Book, Event, NODES, Replica, Step};
-use super::lies;
+use super::forgeries;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot, View};
 use quorate_core::wire::Batch;
 use quorate_core::wire::pbft::{Vote, digest};
-use quorate_sim::pbft_cluster::{Seat, setup};
+use quorate_sim::pbft_cluster::{SimReplica, setup};
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -17,13 +17,13 @@ pub struct Bounds {
     /// Nobody loses patience in this view.
     pub views: u64,
     /// So often somebody loses patience; others follow whoever has.
-    pub impatient: u8,
+    pub timeouts: u8,
     /// The backups wait for a request that the first primary never hears of.
     pub two_requests: bool,
     /// Who lies, if anybody: it says whatever it likes to whom it likes, and is told nothing.
-    pub liar: Option<NodeId>,
+    pub attacker: Option<NodeId>,
     /// So many lies are told.
-    pub lies: u8,
+    pub forgeries: u8,
     /// What all have accepted is decided without commits.
     pub fast_path: bool,
 }
@@ -34,7 +34,7 @@ pub struct Group {
     canary: Option<Canary>,
     book: RefCell<Book>,
     /// Letters that the liar may write, by number.
-    lies: Vec<u32>,
+    forgeries: Vec<u32>,
     /// The first is asked for at node 1, the other at the others, if there are two.
     requests: [Batch; 2],
 }
@@ -45,9 +45,9 @@ pub enum Action {
     /// The letter of this number, the oldest on its link, arrives.
     Arrives(u32),
     /// This replica, counted from 0, has waited for too long.
-    LosesPatience(u8),
+    TimesOut(u8),
     /// The liar writes the letter of this number.
-    Lies(u32),
+    Inject(u32),
 }
 
 /// A state.
@@ -57,8 +57,8 @@ pub struct State {
     replicas: [u32; NODES],
     /// On their way, by number: sorted by links, the oldest first within each.
     mail: Vec<(u8, u32)>,
-    impatient: u8,
-    lies: u8,
+    timeouts: u8,
+    forgeries: u8,
 }
 
 /// The link between two replicas, counted from 0.
@@ -67,9 +67,9 @@ fn link(from: NodeId, to: NodeId) -> u8 {
 }
 
 impl State {
-    fn post(&mut self, link: u8, letter: u32) {
+    fn post(&mut self, link: u8, envelope: u32) {
         let place = self.mail.partition_point(|(other, _)| *other <= link);
-        self.mail.insert(place, (link, letter));
+        self.mail.insert(place, (link, envelope));
     }
     fn oldest(&self) -> impl Iterator<Item = (usize, u8, u32)> {
         let is_oldest = |at: usize| at == 0 || self.mail[at - 1].0 != self.mail[at].0;
@@ -80,12 +80,15 @@ impl State {
 impl Group {
     /// Everything is explored from here.
     pub fn new(bounds: Bounds, canary: Option<Canary>) -> Group {
-        let liars: NodeSet = bounds.liar.into_iter().collect();
-        let mut book = Book::new(liars, bounds.fast_path);
+        let byzantine: NodeSet = bounds.attacker.into_iter().collect();
+        let mut book = Book::new(byzantine, bounds.fast_path);
         let requests = [1, 2].map(|node| request(NodeId(node)));
-        let letters = bounds.liar.map(|liar| lies::all(liar, &requests, bounds.views)).unwrap_or_default();
-        let lies = letters.into_iter().map(|letter| book.number_of(letter)).collect();
-        Group { bounds, canary, book: RefCell::new(book), lies, requests }
+        let envelopes = bounds
+            .attacker
+            .map(|attacker| forgeries::all(attacker, &requests, bounds.views))
+            .unwrap_or_default();
+        let forgeries = envelopes.into_iter().map(|envelope| book.number_of(envelope)).collect();
+        Group { bounds, canary, book: RefCell::new(book), forgeries, requests }
     }
 
     /// How many replicas in how many states wrote how many letters in how many steps.
@@ -93,8 +96,8 @@ impl Group {
         self.book.borrow().counts()
     }
 
-    fn is_liar(&self, at: usize) -> bool {
-        self.bounds.liar == Some(NodeId(at as u8 + 1))
+    fn is_byzantine(&self, at: usize) -> bool {
+        self.bounds.attacker == Some(NodeId(at as u8 + 1))
     }
 
     fn step(&self, replica: u32, event: Event) -> Rc<Step> {
@@ -105,43 +108,44 @@ impl Group {
     /// A replica does something.
     fn happens(&self, state: &mut State, at: usize, event: Event) -> bool {
         let step = self.step(state.replicas[at], event);
-        let is_news = step.replica != state.replicas[at] || !step.letters.is_empty();
+        let is_news = step.replica != state.replicas[at] || !step.envelopes.is_empty();
         self.take(state, at, &step);
         is_news
     }
     fn take(&self, state: &mut State, at: usize, step: &Step) {
         state.replicas[at] = step.replica;
-        for letter in &step.letters {
-            let to = self.book.borrow().letter(*letter).to;
-            state.post(link(NodeId(at as u8 + 1), to), *letter);
+        for envelope in &step.envelopes {
+            let to = self.book.borrow().envelope(*envelope).to;
+            state.post(link(NodeId(at as u8 + 1), to), *envelope);
         }
     }
 
     /// Letters that change nothing and never will are read at once.
     fn tidy(&self, state: &mut State) {
         loop {
-            let idle =
-                state.oldest().find_map(|(at, link, letter)| self.is_idle(state, link, letter).then_some(at));
+            let idle = state
+                .oldest()
+                .find_map(|(at, link, envelope)| self.is_idle(state, link, envelope).then_some(at));
             let Some(at) = idle else { return };
             state.mail.remove(at);
         }
     }
-    fn is_idle(&self, state: &State, link: u8, letter: u32) -> bool {
+    fn is_idle(&self, state: &State, link: u8, envelope: u32) -> bool {
         let replica = state.replicas[usize::from(link) % NODES];
         let is_early = || {
             let book = self.book.borrow();
-            book.replica(replica).is_early(book.letter(letter))
+            book.replica(replica).is_early(book.envelope(envelope))
         };
         let changes = || {
-            let step = self.step(replica, Event::Hears(letter));
-            step.replica != replica || !step.letters.is_empty()
+            let step = self.step(replica, Event::Hears(envelope));
+            step.replica != replica || !step.envelopes.is_empty()
         };
         !is_early() && !changes()
     }
 
     fn correct(&self, state: &State, mut look: impl FnMut(&Replica)) {
         let book = self.book.borrow();
-        let correct = (0..NODES).filter(|at| !self.is_liar(*at));
+        let correct = (0..NODES).filter(|at| !self.is_byzantine(*at));
         correct.for_each(|at| look(book.replica(state.replicas[at])));
     }
     /// Who has executed what, and in which view it is now.
@@ -154,7 +158,7 @@ impl Group {
 
 /// A batch of this node's clients.
 fn request(node: NodeId) -> Batch {
-    Seat::new(setup(node, NODES, 1, &Default::default()), Instant::ZERO).batch(1, &[node.0])
+    SimReplica::new(setup(node, NODES, 1, &Default::default()), Instant::ZERO).batch(1, &[node.0])
 }
 
 impl Model for Group {
@@ -164,12 +168,12 @@ impl Model for Group {
     const SOMETIMES: &'static [Property<Group>] = SOMETIMES;
 
     fn first(&self) -> State {
-        let mut state = State { replicas: [0; NODES], mail: Vec::new(), impatient: 0, lies: 0 };
+        let mut state = State { replicas: [0; NODES], mail: Vec::new(), timeouts: 0, forgeries: 0 };
         for at in 0..NODES {
             let which = usize::from(0 < at && self.bounds.two_requests);
-            let heard = &self.requests[which..=which];
-            let step = self.book.borrow_mut().newcomer(NodeId(at as u8 + 1), heard);
-            match self.is_liar(at) {
+            let pending = &self.requests[which..=which];
+            let step = self.book.borrow_mut().newcomer(NodeId(at as u8 + 1), pending);
+            match self.is_byzantine(at) {
                 true => state.replicas[at] = step.replica,
                 false => self.take(&mut state, at, &step),
             }
@@ -179,38 +183,39 @@ impl Model for Group {
     }
 
     fn actions(&self, state: &State) -> Vec<Action> {
-        let mut actions: Vec<Action> = state.oldest().map(|(.., letter)| Action::Arrives(letter)).collect();
-        for at in (0..NODES).filter(|at| !self.is_liar(*at)) {
+        let mut actions: Vec<Action> =
+            state.oldest().map(|(.., envelope)| Action::Arrives(envelope)).collect();
+        for at in (0..NODES).filter(|at| !self.is_byzantine(*at)) {
             let book = self.book.borrow();
             let replica = book.replica(state.replicas[at]);
-            let may = state.impatient < self.bounds.impatient && replica.view().0 < self.bounds.views;
-            if may && replica.may_lose_patience() {
-                actions.push(Action::LosesPatience(at as u8));
+            let may = state.timeouts < self.bounds.timeouts && replica.view().0 < self.bounds.views;
+            if may && replica.may_time_out() {
+                actions.push(Action::TimesOut(at as u8));
             }
         }
-        if state.lies < self.bounds.lies {
-            actions.extend(self.lies.iter().map(|letter| Action::Lies(*letter)));
+        if state.forgeries < self.bounds.forgeries {
+            actions.extend(self.forgeries.iter().map(|envelope| Action::Inject(*envelope)));
         }
         actions
     }
 
     fn after(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
-        let to = |letter: u32| usize::from(self.book.borrow().letter(letter).to.0) - 1;
+        let to = |envelope: u32| usize::from(self.book.borrow().envelope(envelope).to.0) - 1;
         let is_news = match action {
-            Action::Arrives(letter) => {
-                let at = state.mail.iter().position(|(_, other)| *other == letter)?;
+            Action::Arrives(envelope) => {
+                let at = state.mail.iter().position(|(_, other)| *other == envelope)?;
                 state.mail.remove(at);
-                self.happens(&mut state, to(letter), Event::Hears(letter));
+                self.happens(&mut state, to(envelope), Event::Hears(envelope));
                 true
             }
-            Action::LosesPatience(at) => {
-                state.impatient += 1;
-                self.happens(&mut state, usize::from(at), Event::LosesPatience)
+            Action::TimesOut(at) => {
+                state.timeouts += 1;
+                self.happens(&mut state, usize::from(at), Event::TimesOut)
             }
-            Action::Lies(letter) => {
-                state.lies += 1;
-                self.happens(&mut state, to(letter), Event::Hears(letter))
+            Action::Inject(envelope) => {
+                state.forgeries += 1;
+                self.happens(&mut state, to(envelope), Event::Hears(envelope))
             }
         };
         self.tidy(&mut state);
@@ -221,8 +226,8 @@ impl Model for Group {
         let mut text = String::new();
         self.correct(state, |one| text += &format!("  {}\n", one.line()));
         let book = self.book.borrow();
-        let letters = state.mail.iter().map(|(_, letter)| format!("  {:?}\n", book.letter(*letter)));
-        text + &letters.collect::<String>()
+        let envelopes = state.mail.iter().map(|(_, envelope)| format!("  {:?}\n", book.envelope(*envelope)));
+        text + &envelopes.collect::<String>()
     }
 }
 
@@ -276,7 +281,7 @@ const SOMETIMES: &[Property<Group>] = &[
         all
     }),
     ("another request takes the first slot", |group, state| {
-        let other = lies::entry(&group.requests[1]);
+        let other = forgeries::entry(&group.requests[1]);
         let is_it = |(_, vote): &(View, Vote)| vote.slot == Slot(1) && vote.digest == digest(&other);
         group.executed(state).iter().any(is_it)
     }),

@@ -2,14 +2,14 @@
 //! they carry and lose any end of it, and time-outs at any step; the normal case, a view change, and one replica that lies.
 //!
 //! What is not explored: checkpoints, catching up, crashes (`sim` and `tests/pbft` do). Two states of a replica are one when they differ
-//! in times and the absolute values of tickets only (`protocol::pbft::outline`).
+//! in times and the absolute values of tickets only (`protocol::pbft::hash_state`).
 //!
 //! The bounds of the gate have some 100,000 states each, and take a few seconds.
 //! `QUORATE_MODEL_PBFT=views,impatient,requests,liar,lies,fast` explores other bounds, which may take hours and much memory.
 
 mod book;
+mod forgeries;
 mod group;
-mod lies;
 
 use super::explore::{self, Report};
 use group::{Bounds, Group};
@@ -20,29 +20,36 @@ fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let group = Group::new(bounds, canary);
     let report = explore::explore(&group);
     report.print(bounds);
-    let (replicas, letters, steps) = group.counts();
-    println!("replicas in {replicas} states, {letters} letters, {steps} steps of replicas");
+    let (replicas, messages, steps) = group.counts();
+    println!("replicas in {replicas} states, {messages} letters, {steps} steps of replicas");
     report
 }
 
 /// Bounds in the order of their fields; 0 for no liar, and for no fast path.
 fn bounds(text: &str) -> Bounds {
     let numbers: Vec<u8> = text.split(',').map(|n| n.parse().expect("six small numbers")).collect();
-    let [views, impatient, requests, liar, lies, fast] = numbers[..] else {
+    let [views, timeouts, requests, attacker, forgeries, fast] = numbers[..] else {
         panic!("six numbers, not {text}")
     };
-    let liar = (liar != 0).then_some(NodeId(liar));
-    Bounds { views: views.into(), impatient, two_requests: requests == 2, liar, lies, fast_path: fast == 1 }
+    let attacker = (attacker != 0).then_some(NodeId(attacker));
+    Bounds {
+        views: views.into(),
+        timeouts,
+        two_requests: requests == 2,
+        attacker,
+        forgeries,
+        fast_path: fast == 1,
+    }
 }
 
 #[test]
-fn the_normal_case_is_safe() {
+fn full_tier_the_normal_case_is_safe() {
     explore(bounds("0,0,1,0,0,1"), None).assert_safe(&["all execute the first request"]);
 }
 
 /// Nothing is decided before a quorum has committed to it: three rounds of letters, of which any may be late or the last.
 #[test]
-fn the_normal_case_with_commits_is_safe() {
+fn full_tier_the_normal_case_with_commits_is_safe() {
     explore(bounds("0,0,1,0,0,0"), None).assert_safe(&["all execute the first request"]);
 }
 

@@ -89,7 +89,7 @@ pub struct Decided {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, to: &mut H) {
-        self.nodes.iter().for_each(|node| node.outline().hash(to));
+        self.nodes.iter().for_each(|node| node.state_hash().hash(to));
         self.mail.iter().for_each(|mail| mail.key.hash(to));
         (self.commands, self.crashes, self.heartbeats, self.slow_writes, self.accused).hash(to);
         (&self.leaders, &self.decided).hash(to);
@@ -143,9 +143,9 @@ impl State {
     }
     /// The commands, 0 for none, and terms of a node's log.
     fn log(&self, node: usize) -> impl Iterator<Item = (Term, u64)> + '_ {
-        let tail = self.nodes[node].raft.tail();
-        (1..=tail.last().0).map(|slot| {
-            let entry = tail.get(Slot(slot)).expect("everything is in memory");
+        let log = self.nodes[node].raft.log();
+        (1..=log.last().0).map(|slot| {
+            let entry = log.get(Slot(slot)).expect("everything is in memory");
             (entry.term, entry.sequence)
         })
     }
@@ -164,7 +164,7 @@ impl Cluster {
                 let sequence = state.commands;
                 let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
                 let body = Body::new(vec![sequence as u8].into());
-                let batch = Batch { origin, sequence, floor: 1, body, ..Batch::default() };
+                let batch = Batch { origin, sequence, min_pending: 1, body, ..Batch::default() };
                 state.at(node, self.bounds.link, is_slow, |node| {
                     node.step(Input::Propose { batch, clock: Stamp::ZERO })
                 });

@@ -1,6 +1,6 @@
 //! The Raft core, explored exhaustively at small bounds: the very type that nodes run, three of them, a network that loses, delays
 //! and reorders, disks that lose what is not durable, and time-outs at any step. Two states are one when they differ in times, drawn
-//! numbers and the absolute values of tickets only (`protocol::raft::outline`).
+//! numbers and the absolute values of tickets only (`protocol::raft::hash_state`).
 //!
 //! `QUORATE_MODEL=terms,commands,crashes,heartbeats,slow_writes,candidates,link`
 //! explores other bounds, which may take hours.
@@ -35,7 +35,7 @@ fn is_safe(bounds: Bounds, meets_with: &[&str]) {
 }
 
 #[test]
-fn the_core_is_safe_whatever_happens_around_a_crash() {
+fn full_tier_the_core_is_safe_whatever_happens_around_a_crash() {
     let text = std::env::var("QUORATE_MODEL").unwrap_or("2,2,1,0,0,2,1".to_string());
     let reached = [
         "a later leader is elected",

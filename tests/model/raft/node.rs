@@ -60,7 +60,7 @@ pub struct Node {
     /// Said, and waiting for a write.
     held: Vec<(Ticket, Mail)>,
     /// Stands for everything above, with tickets counted from the newest durable one and without times.
-    outline: u64,
+    state_hash: u64,
 }
 
 /// What a step brings to the outside.
@@ -85,12 +85,12 @@ impl Node {
         let mut out = Outbox::default();
         out.enter(GROUP_ONE);
         let (durable, writes, held) = (Ticket::ZERO, Vec::new(), Vec::new());
-        let mut node = Node { id, raft, out, disk, durable, writes, held, outline: 0 };
+        let mut node = Node { id, raft, out, disk, durable, writes, held, state_hash: 0 };
         node.draw();
         node
     }
-    pub fn outline(&self) -> u64 {
-        self.outline
+    pub fn state_hash(&self) -> u64 {
+        self.state_hash
     }
     /// How many writes are under way.
     pub fn writes(&self) -> usize {
@@ -159,7 +159,7 @@ impl Node {
 
     fn draw(&mut self) {
         let mut to = DefaultHasher::new();
-        self.raft.outline(&mut to);
+        self.raft.hash_state(&mut to);
         (self.disk.term, self.disk.vote).hash(&mut to);
         self.disk.entries.iter().for_each(|entry| hash_entry(entry, &mut to));
         for record in self.writes.iter().flat_map(|(_, records)| records) {
@@ -170,7 +170,7 @@ impl Node {
         }
         self.writes.iter().for_each(|(ticket, _)| (ticket.0 - self.durable.0).hash(&mut to));
         self.held.iter().for_each(|(ticket, mail)| (ticket.0 - self.durable.0, mail.key).hash(&mut to));
-        self.outline = to.finish();
+        self.state_hash = to.finish();
     }
 }
 

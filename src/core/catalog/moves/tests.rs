@@ -8,7 +8,7 @@ use crate::catalog::change::{Change, ChangeError, Cluster, Finding, Nodes, Reque
 use crate::catalog::operation::{NodeChange, Operation};
 use crate::crypto::{ClusterId, SigningKey};
 use crate::protocol::ProtocolKind;
-use crate::wire::members::{Amendment, Members, client_position};
+use crate::wire::members::{Members, ReconfigRequest, client_position};
 
 fn id(id: u32) -> MemberId {
     MemberId::new(id).unwrap()
@@ -161,8 +161,8 @@ fn the_members_before_an_addition_do_not_count_as_its_reversal() {
 fn forgets_third(state: &mut Members, catalog: &Catalog) -> bool {
     let membership = placement(catalog, "rules").current.membership(catalog.named("rules").unwrap());
     let slot = Slot(membership.epoch);
-    let amendment = Amendment { cluster: catalog.cluster, window: 0, checkpoint_every: 1, membership };
-    assert!(state.amend(slot, &amendment.encode()));
+    let reconfig = ReconfigRequest { cluster: catalog.cluster, window: 0, checkpoint_every: 1, membership };
+    assert!(state.reconfigure(slot, &reconfig.encode()));
     let origins: Vec<NodeId> = state.origins_at(state.taken_over_after(slot)).collect();
     assert!(state.reach(slot));
     assert_eq!(origins.contains(&NodeId(3)), origins.contains(&client_position(NodeId(3))));
@@ -298,7 +298,7 @@ fn a_hierarchical_class_moves_in_one_era_and_keeps_the_old_layout_until_that_has
     let (before, replace) = (in_regions(1), replacing(2, 5, "r2"));
     let begun = replace.begin(&before).unwrap();
     let class = &begun.classes[1];
-    assert_eq!((class.sealed_by().members, class.members), (set(&[1, 2, 3, 4]), set(&[1, 3, 4, 5])));
+    assert_eq!((class.switch_deciders().members, class.members), (set(&[1, 2, 3, 4]), set(&[1, 3, 4, 5])));
     assert_eq!((begun.regions.nodes("r2"), begun.level_needed()), (set(&[2, 5]), level::METERING));
     assert_eq!(
         (&replace.begin(&begun).unwrap().classes, replace.waits_for(&begun)),

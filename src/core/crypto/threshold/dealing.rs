@@ -21,12 +21,12 @@ use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-const HEAD_BYTES: usize = 32 + 32 + 1;
+const HEADER_BYTES: usize = 32 + 32 + 1;
 const ROW_BYTES: usize = 1 + 64;
 const CHECKSUM_BYTES: usize = 16;
 
 /// The size of a dealing for the largest group.
-pub const DEALING_BYTES_MAX: usize = HEAD_BYTES
+pub const DEALING_BYTES_MAX: usize = HEADER_BYTES
     + NODES_MAX * ROW_BYTES
     + 2 * (1 + super::G1_BYTES + super::G2_BYTES + NODES_MAX * (1 + super::G2_BYTES))
     + CHECKSUM_BYTES;
@@ -104,7 +104,7 @@ impl Dealing {
 
     /// The public keys of the coin and for encryption.
     pub fn public_keys(&self) -> Option<(PublicKeys, PublicKeys)> {
-        let keys = &self.0[HEAD_BYTES + self.rows().len()..self.0.len() - CHECKSUM_BYTES];
+        let keys = &self.0[HEADER_BYTES + self.rows().len()..self.0.len() - CHECKSUM_BYTES];
         let (coin, encryption) = keys.split_at(keys.len() / 2);
         Some((PublicKeys::decode(coin)?, PublicKeys::decode(encryption)?))
     }
@@ -131,8 +131,8 @@ impl Dealing {
     /// Checks the length and the checksum. The points are checked when the dealing is opened, because that is slow.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Dealing> {
         let (content, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        let members = usize::from(*content.get(HEAD_BYTES - 1)?);
-        let is_whole = bytes.len() <= DEALING_BYTES_MAX && HEAD_BYTES + members * ROW_BYTES < content.len();
+        let members = usize::from(*content.get(HEADER_BYTES - 1)?);
+        let is_whole = bytes.len() <= DEALING_BYTES_MAX && HEADER_BYTES + members * ROW_BYTES < content.len();
         (is_whole && checksum(content) == *sum).then(|| Dealing(bytes.into()))
     }
 
@@ -142,7 +142,7 @@ impl Dealing {
     }
 
     fn rows(&self) -> &[u8] {
-        &self.0[HEAD_BYTES..][..usize::from(self.0[HEAD_BYTES - 1]) * ROW_BYTES]
+        &self.0[HEADER_BYTES..][..usize::from(self.0[HEADER_BYTES - 1]) * ROW_BYTES]
     }
 }
 

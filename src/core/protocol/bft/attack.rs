@@ -105,7 +105,7 @@ impl Attack {
 
 /// What the network makes of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum MessageFate {
     /// The message is delivered normally.
     Pass,
     /// The message is dropped.
@@ -116,7 +116,7 @@ pub enum Fate {
 
 /// Something that a corrupted node says.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Word {
+pub struct Outbound {
     /// Who says it: a corrupted node, since links are authentic.
     pub from: NodeId,
     /// The destination node.

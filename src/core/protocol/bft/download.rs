@@ -32,13 +32,13 @@ const AHEAD_BYTES_MAX: u64 = 8 << 20;
 
 /// How a protocol sends the two messages of a transfer.
 pub(crate) trait TransferMessages {
-    fn request(request: PieceRequest) -> Message;
-    fn piece(piece: Piece) -> Message;
+    fn request(request: ChunkRequest) -> Message;
+    fn chunk(chunk: Chunk) -> Message;
 }
 
 /// A request for the next piece of a response.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct PieceRequest {
+pub(crate) struct ChunkRequest {
     pub slot: Slot,
     pub offset: u64,
     /// Identifies the response. Pieces of other rounds are late.
@@ -49,7 +49,7 @@ pub(crate) struct PieceRequest {
 
 /// A piece of a response. With an empty body, the source lacks that state, and `slot` is the one that it has.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Piece {
+pub(crate) struct Chunk {
     pub round: u64,
     pub slot: Slot,
     pub stamp: Stamp,
@@ -112,7 +112,7 @@ impl Current {
     }
     fn request<M: TransferMessages>(&self, offset: u64, out: &mut Outbox) {
         let (slot, round, ranges) = (self.offer.state.slot, self.round, self.ranges.clone());
-        out.send(Target::One(self.offer.source), M::request(PieceRequest { slot, offset, round, ranges }));
+        out.send(Target::One(self.offer.source), M::request(ChunkRequest { slot, offset, round, ranges }));
     }
     /// Gives up the open requests, and asks for the next piece.
     fn restart<M: TransferMessages>(&mut self, now: Instant, out: &mut Outbox) {
@@ -157,10 +157,10 @@ impl<M: TransferMessages> Download<M> {
         self.current.as_ref().map(|current| current.offer.source)
     }
     /// Whether a piece belongs to the current response.
-    pub fn expects(&self, from: NodeId, piece: &Piece) -> bool {
+    pub fn expects(&self, from: NodeId, chunk: &Chunk) -> bool {
         self.current
             .as_ref()
-            .is_some_and(|current| (current.offer.source, current.round) == (from, piece.round))
+            .is_some_and(|current| (current.offer.source, current.round) == (from, chunk.round))
     }
     /// Stops, because the replica has reached the state by itself.
     pub fn cancel(&mut self) {
@@ -171,20 +171,20 @@ impl<M: TransferMessages> Download<M> {
         *self = Download { round: self.round, ..Download::default() };
     }
 
-    /// Repeats a request, or leaves a source that is silent for `patience` or too slow. `weak` is `f + 1`.
+    /// Repeats a request, or leaves a source that is silent for `timeout` or too slow. `weak` is `f + 1`.
     pub fn retry(
         &mut self,
         now: Instant,
-        (patience, weak): (Duration, usize),
+        (timeout, weak): (Duration, usize),
         offers: &[Offer],
         out: &mut Outbox,
     ) {
         let Some(current) = &mut self.current else { return };
         let offer = current.offer;
         let first_byte =
-            patience * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
+            timeout * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
-        match (patience <= now.since(current.moved_at), current.is_complete()) {
+        match (timeout <= now.since(current.moved_at), current.is_complete()) {
             // The node has much to copy, or has lost a piece. The source is not at fault, and keeps the state while it is requested.
             (true, true) => self.begin(now, offer, out),
             (true, false) => self.choose_source(now, None, offers, out),
@@ -194,7 +194,7 @@ impl<M: TransferMessages> Download<M> {
                 self.slow_times += 1;
                 self.choose_source(now, None, offers, out);
             }
-            (false, false) if current.open.front().is_some_and(|(_, sent)| patience <= now.since(*sent)) => {
+            (false, false) if current.open.front().is_some_and(|(_, sent)| timeout <= now.since(*sent)) => {
                 current.restart::<M>(now, out)
             }
             // No later piece will show that a pipelined request was dropped.
@@ -286,8 +286,8 @@ impl<M: TransferMessages> Download<M> {
     }
 
     /// Passes a piece that it [`expects`](Self::expects) to the node, and requests the next.
-    pub fn receive(&mut self, now: Instant, piece: Piece, offers: &[Offer], out: &mut Outbox) {
-        let Piece { slot, stamp, offset, total, body, .. } = piece;
+    pub fn receive(&mut self, now: Instant, chunk: Chunk, offers: &[Offer], out: &mut Outbox) {
+        let Chunk { slot, stamp, offset, total, body, .. } = chunk;
         if body.is_empty() {
             return self.choose_source(now, Some(slot), offers, out);
         }
@@ -315,14 +315,14 @@ impl<M: TransferMessages> Download<M> {
 /// The sending side: the pieces that are being read for other replicas, at most one for each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploads {
-    reading: SortedMap<JobId, (NodeId, PieceRequest)>,
-    pub backlog: Backlog<PieceRequest>,
+    reading: SortedMap<JobId, (NodeId, ChunkRequest)>,
+    pub backlog: Backlog<ChunkRequest>,
 }
 
 impl Uploads {
     /// Returns a well-formed request, unless it must wait for an earlier one.
-    pub fn admit(&mut self, from: NodeId, request: PieceRequest) -> Option<PieceRequest> {
-        let PieceRequest { offset, ranges, .. } = &request;
+    pub fn admit(&mut self, from: NodeId, request: ChunkRequest) -> Option<ChunkRequest> {
+        let ChunkRequest { offset, ranges, .. } = &request;
         if BYTES_MAX <= *offset || RANGES_MAX < ranges.len() / 4 || !ranges.len().is_multiple_of(4) {
             return None;
         }
@@ -332,14 +332,14 @@ impl Uploads {
         if *current != request {
             // A copy, because the original would hold on to its whole frame.
             self.backlog
-                .push(from, PieceRequest { ranges: Body::new(ranges.bytes().to_vec().into()), ..request });
+                .push(from, ChunkRequest { ranges: Body::new(ranges.bytes().to_vec().into()), ..request });
         }
         None
     }
 
     /// Reads a piece of at most `bytes` for a request that it admits.
-    pub fn read(&mut self, job: JobId, from: NodeId, request: PieceRequest, bytes: usize, out: &mut Outbox) {
-        let PieceRequest { slot, offset, ranges, .. } = request.clone();
+    pub fn read(&mut self, job: JobId, from: NodeId, request: ChunkRequest, bytes: usize, out: &mut Outbox) {
+        let ChunkRequest { slot, offset, ranges, .. } = request.clone();
         self.reading.insert(job, (from, request));
         out.ship(job, Fetch::Ranges { slot, ranges, offset, bytes });
     }
@@ -352,17 +352,17 @@ impl Uploads {
         found: Fetched,
         newest: Slot,
         out: &mut Outbox,
-    ) -> Option<(NodeId, PieceRequest)> {
-        let (to, PieceRequest { round, .. }) = self.reading.remove(&job)?;
-        let piece = match found {
-            Fetched::Piece { slot, stamp, offset, total, body, .. } => {
-                Piece { round, slot, stamp, offset, total, body }
+    ) -> Option<(NodeId, ChunkRequest)> {
+        let (to, ChunkRequest { round, .. }) = self.reading.remove(&job)?;
+        let chunk = match found {
+            Fetched::Chunk { slot, stamp, offset, total, body, .. } => {
+                Chunk { round, slot, stamp, offset, total, body }
             }
             Fetched::Entries(_) | Fetched::Gone => {
-                Piece { round, slot: newest, stamp: Stamp::ZERO, offset: 0, total: 0, body: Body::EMPTY }
+                Chunk { round, slot: newest, stamp: Stamp::ZERO, offset: 0, total: 0, body: Body::EMPTY }
             }
         };
-        out.send(Target::One(to), M::piece(piece));
+        out.send(Target::One(to), M::chunk(chunk));
         Some((to, self.backlog.pop(to)?))
     }
 }
@@ -389,10 +389,10 @@ mod tests {
             for send in
                 std::mem::take(&mut out.sends).into_iter().take(if has_backlog { usize::MAX } else { 1 })
             {
-                let Message::Pbft(Pbft::PieceWant { slot, offset, round, ranges }) = send.message else {
+                let Message::Pbft(Pbft::ChunkRequest { slot, offset, round, ranges }) = send.message else {
                     panic!()
                 };
-                if let Some(request) = uploads.admit(NodeId(2), PieceRequest { slot, offset, round, ranges })
+                if let Some(request) = uploads.admit(NodeId(2), ChunkRequest { slot, offset, round, ranges })
                 {
                     uploads.read(JobId(1), NodeId(2), request, 4, &mut out);
                 }
@@ -402,7 +402,7 @@ mod tests {
                 let (term, stamp, total, body) = (Term::ZERO, Stamp(1), 4000, Body::new(vec![0; 4].into()));
                 if let Some((to, next)) = uploads.send::<Pbft>(
                     JobId(1),
-                    Fetched::Piece { slot, term, stamp, offset, total, body },
+                    Fetched::Chunk { slot, term, stamp, offset, total, body },
                     slot,
                     &mut out,
                 ) {
@@ -410,11 +410,11 @@ mod tests {
                 }
             }
             for send in std::mem::take(&mut out.sends) {
-                let Message::Pbft(Pbft::Piece { round, slot, stamp, offset, total, body }) = send.message
+                let Message::Pbft(Pbft::Chunk { round, slot, stamp, offset, total, body }) = send.message
                 else {
                     panic!()
                 };
-                download.receive(now, Piece { round, slot, stamp, offset, total, body }, &[], &mut out);
+                download.receive(now, Chunk { round, slot, stamp, offset, total, body }, &[], &mut out);
             }
             if out.installs.iter().map(|install| install.offset).eq((0..4000).step_by(4)) {
                 return trip as usize;

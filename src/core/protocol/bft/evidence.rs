@@ -11,7 +11,7 @@ pub const FAULTY_REGION: &str = "faulty-region";
 
 /// A proof that a replica is faulty, for the node to store and to show to operators.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Conviction {
+pub struct FaultProof {
     /// The group in which it misbehaved.
     pub group: GroupId,
     /// The faulty replica.
@@ -39,7 +39,7 @@ pub struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The proof is valid for the keys of this epoch.
-    Convicts(u64),
+    Valid(u64),
     /// The proof is invalid for the keys of this epoch.
     Fails(u64),
     /// The report holds a message that is invalid for the keys of this epoch, but no signature shows who sent it.
@@ -59,7 +59,7 @@ impl Verdict {
         let latest = chain.latest();
         match chain.members_of(epoch).map(is_valid) {
             None => Verdict::Unknown,
-            Some(true) => Verdict::Convicts(epoch),
+            Some(true) => Verdict::Valid(epoch),
             // The accused may have joined in a later epoch.
             Some(false) if epoch == latest.epoch && !latest.nodes().contains(accused) => Verdict::Unknown,
             Some(false) => Verdict::Fails(epoch),

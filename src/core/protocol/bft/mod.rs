@@ -3,7 +3,7 @@
 //! - [`Quorum`]: how many replicas must agree.
 //! - [`Tally`] and [`replies_needed`]: voting on the replicas' replies.
 //! - [`CertificateChain`]: proves the current membership to someone who knows only the initial one.
-//! - [`Conviction`], [`Claim`] and [`Verdict`]: evidence. Each protocol defines its own proofs; everyone else handles them as bytes.
+//! - [`FaultProof`], [`Claim`] and [`Verdict`]: evidence. Each protocol defines its own proofs; everyone else handles them as bytes.
 //! - [`CheckpointSchedule`] and [`Certified`]: certified state transfer.
 //! - [`Attack`]: fault injection for tests.
 //!
@@ -24,15 +24,15 @@ mod transfer;
 
 pub(crate) use crate::wire::bft::signed_by_origins;
 pub use crate::wire::bft::{EpochCertificate, NULL, Vote, signed_batch};
-pub use attack::{Attack, Fate, Word};
+pub use attack::{Attack, MessageFate, Outbound};
 pub(super) use chain::is_signed;
 pub use chain::{CertificateChain, quorum_of};
-pub(super) use download::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
+pub(super) use download::{Chunk, ChunkRequest, Download, Offer, TransferMessages, Uploads, sort_offers};
 pub(crate) use evidence::report_bad_request;
-pub use evidence::{Claim, Conviction, FAULTY_REGION, Verdict};
+pub use evidence::{Claim, FAULTY_REGION, FaultProof, Verdict};
 pub use quorum::Quorum;
 pub(super) use reconfiguration::{
-    Certificates, SignedSuccession, Succeeded, Successions, check_ids, check_next,
+    Certificates, EpochVoteOutcome, EpochVotes, SignedEpochVote, check_ids, check_next,
 };
 pub use replies::{DEFERRAL_MAX, Tally, replies_needed};
 pub use transfer::{Certified, CheckpointSchedule};

@@ -1,16 +1,16 @@
 //! The parts of an operator-signed reconfiguration that do not depend on the protocol.
 //!
 //! 1. [`check_next`] and [`check_ids`] judge the operator's request.
-//! 2. At the last slot of the epoch, each member signs its state and the next membership. [`Successions`] collects those signatures.
+//! 2. At the last slot of the epoch, each member signs its state and the next membership. [`EpochVotes`] collects those signatures.
 //! 3. A quorum of them is the next epoch's certificate. [`Certificates`] keeps the newest ones for replicas and clients that lag.
 
 use super::{EpochCertificate, Quorum, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{GroupId, NodeId, NodeSet, SortedMap};
 use crate::crypto::{ClusterId, Cosignature, Keyring, Signature};
-use crate::protocol::Unfit;
-use crate::wire::bft::Succession;
-use crate::wire::members::{Amendment, Membership};
+use crate::protocol::ReconfigError;
+use crate::wire::bft::EpochVote;
+use crate::wire::members::{Membership, ReconfigRequest};
 
 /// Each kept certificate stays in memory and is logged again after every compaction. A replica or client that has missed more epochs needs
 /// an exported chain (`ctl members charter`).
@@ -20,26 +20,26 @@ const ANSWER_CERTIFICATES_MAX: usize = 8;
 
 /// Checks that a request can follow `epoch` with its `members`. `pace` is the group's window and checkpoint interval.
 pub(crate) fn check_next(
-    amendment: &Amendment,
+    reconfig: &ReconfigRequest,
     cluster: ClusterId,
     (epoch, members): (u64, NodeSet),
     pace: (u64, u64),
-) -> Result<Quorum, Unfit> {
-    let (next, found) = (&amendment.membership, (amendment.window, amendment.checkpoint_every));
+) -> Result<Quorum, ReconfigError> {
+    let (next, found) = (&reconfig.membership, (reconfig.window, reconfig.checkpoint_every));
     let (stay, faulty) = (next.nodes().and(members).len(), usize::from(next.faulty));
-    let quorum = Quorum::new(next.members.len(), faulty).ok_or(Unfit::Malformed)?;
-    if amendment.cluster != cluster && !canary::on(Canary::AmendmentOfAnyCluster) {
-        return Err(Unfit::Cluster { found: amendment.cluster, known: cluster });
+    let quorum = Quorum::new(next.members.len(), faulty).ok_or(ReconfigError::Malformed)?;
+    if reconfig.cluster != cluster && !canary::on(Canary::AmendmentOfAnyCluster) {
+        return Err(ReconfigError::Cluster { found: reconfig.cluster, known: cluster });
     }
     if next.epoch != epoch + 1 {
-        return Err(Unfit::Epoch { found: next.epoch, known: epoch });
+        return Err(ReconfigError::Epoch { found: next.epoch, known: epoch });
     }
     if found != pace {
-        return Err(Unfit::Pace { found, known: pace });
+        return Err(ReconfigError::Pace { found, known: pace });
     }
     // A correct member that holds the state must remain.
     if stay <= faulty {
-        return Err(Unfit::Strangers { stay, faulty });
+        return Err(ReconfigError::TooFewRemain { stay, faulty });
     }
     Ok(quorum)
 }
@@ -49,43 +49,43 @@ pub(crate) fn check_ids(
     next: &Membership,
     (epoch, members): (u64, NodeSet),
     stored: Option<&Membership>,
-) -> Result<(), Unfit> {
+) -> Result<(), ReconfigError> {
     // The ids of the members of epoch 0 equal their positions.
     let is_lost = |node: &NodeId| {
         let is_known = next.nodes().contains(*node) || next.retired.contains(*node);
         !is_known || (epoch == 0 && next.id_at(*node).generation() != 0)
     };
     let reused = members.iter().find(is_lost).or(stored.and_then(|now| now.reused_by(next)));
-    reused.map_or(Ok(()), |node| Err(Unfit::Returns { node }))
+    reused.map_or(Ok(()), |node| Err(ReconfigError::Returns { node }))
 }
 
 /// A succession, and its cosignature in a post-quantum cluster.
-pub(crate) type SignedSuccession = (Succession, Cosignature);
+pub(crate) type SignedEpochVote = (EpochVote, Cosignature);
 
 /// The first succession of each member of the current epoch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Successions(SortedMap<NodeId, SignedSuccession>);
+pub(crate) struct EpochVotes(SortedMap<NodeId, SignedEpochVote>);
 
-/// What [`Successions::add`] has found.
-pub(crate) enum Succeeded {
+/// What [`EpochVotes::add`] has found.
+pub(crate) enum EpochVoteOutcome {
     Counted,
     BadSignature,
     /// The member has signed this other one before.
-    Contradicts(SignedSuccession),
+    Contradicts(SignedEpochVote),
 }
 
-impl Successions {
+impl EpochVotes {
     /// Signs that the epoch ends with the state `vote`, and that `next` follows.
-    pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> SignedSuccession {
+    pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> SignedEpochVote {
         let unsigned =
-            Succession { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
+            EpochVote { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
         let (signature, cosignature) = keys.sign_both(&unsigned.signed(group));
-        (Succession { signature, ..unsigned }, cosignature)
+        (EpochVote { signature, ..unsigned }, cosignature)
     }
-    pub fn of(&self, member: NodeId) -> Option<&SignedSuccession> {
+    pub fn of(&self, member: NodeId) -> Option<&SignedEpochVote> {
         self.0.get(&member)
     }
-    pub fn add_own(&mut self, me: NodeId, own: SignedSuccession) {
+    pub fn add_own(&mut self, me: NodeId, own: SignedEpochVote) {
         self.0.insert(me, own);
     }
     /// Verifies and records the succession of another member.
@@ -94,14 +94,18 @@ impl Successions {
         group: GroupId,
         keys: &Keyring,
         from: NodeId,
-        signed: &SignedSuccession,
-    ) -> Succeeded {
-        let (succession, cosignature) = signed;
-        if !keys.verify_both(from, &succession.signed(group), &succession.signature, cosignature) {
-            return Succeeded::BadSignature;
+        signed: &SignedEpochVote,
+    ) -> EpochVoteOutcome {
+        let (epoch_vote, cosignature) = signed;
+        if !keys.verify_both(from, &epoch_vote.signed(group), &epoch_vote.signature, cosignature) {
+            return EpochVoteOutcome::BadSignature;
         }
         let first = self.0.entry(from).or_insert_with(|| signed.clone());
-        if agree(&first.0, succession) { Succeeded::Counted } else { Succeeded::Contradicts(first.clone()) }
+        if agree(&first.0, epoch_vote) {
+            EpochVoteOutcome::Counted
+        } else {
+            EpochVoteOutcome::Contradicts(first.clone())
+        }
     }
     /// The certificate of `next`, once a quorum agrees with the succession of `me`.
     pub fn certified(&self, me: NodeId, quorum: Quorum, next: &Membership) -> Option<EpochCertificate> {
@@ -110,7 +114,7 @@ impl Successions {
         (quorum.strong() <= agreeing().count()).then(|| EpochCertificate {
             vote: own.vote,
             membership: next.clone(),
-            signatures: agreeing().map(|(node, (succession, _))| (*node, succession.signature)).collect(),
+            signatures: agreeing().map(|(node, (epoch_vote, _))| (*node, epoch_vote.signature)).collect(),
             cosignatures: agreeing()
                 .map(|(_, signed)| signed.1.clone())
                 .filter(|one| !one.is_none())
@@ -119,7 +123,7 @@ impl Successions {
     }
 }
 
-fn agree(one: &Succession, other: &Succession) -> bool {
+fn agree(one: &EpochVote, other: &EpochVote) -> bool {
     (one.vote, one.members) == (other.vote, other.members)
 }
 

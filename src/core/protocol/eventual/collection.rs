@@ -27,7 +27,7 @@ pub(super) struct Collection {
 impl Eventual {
     /// The stable writes, if the store may be able to collect tombstones with them.
     pub(super) fn collectable(&self) -> Option<VersionVector> {
-        let store = self.store.as_ref().filter(|store| 0 < store.tombstones && self.has_room)?;
+        let store = self.store.as_ref().filter(|store| 0 < store.tombstones && self.has_space)?;
         let stable = self.peers.stable(&store.vector);
         (store.is_collecting || stable != self.collection.collected.0).then_some(stable)
     }
@@ -44,15 +44,15 @@ impl Eventual {
     /// The time that this replica has passed. An only host has no peer to confirm it, and relies on the clocks of the other nodes.
     fn passed(&self) -> Stamp {
         match self.hosts.replicas.len() {
-            1 => self.time_bounds.map_or(Stamp::ZERO, |bounds| bounds.earliest.min(self.log.stamp())),
-            _ => self.log.stamp(),
+            1 => self.time_bounds.map_or(Stamp::ZERO, |bounds| bounds.earliest.min(self.log.timestamp())),
+            _ => self.log.timestamp(),
         }
     }
 
     /// The deadline that the peers must pass before the store can delete a hidden key, if they can all be asked.
     pub(super) fn awaited_deadline(&self) -> Option<Stamp> {
         let (deadline, _) = self.report?.first_expired?;
-        let may_write = self.has_room && self.current_service() == Service::Local;
+        let may_write = self.has_space && self.current_service() == Service::Local;
         (may_write && deadline <= self.passed() && self.peers.are_all_linked()).then_some(deadline)
     }
 

@@ -123,7 +123,7 @@ impl Eventual {
         let Some(accepted): Option<VersionVector> = accepted else { return };
         if own.covers(&accepted) {
             self.send_or_relay(from, Former::Taken(offered).packet(), out);
-        } else if self.repair.is_none() && self.has_room && !self.log.is_congested() {
+        } else if self.repair.is_none() && self.has_space && !self.log.is_congested() {
             self.begin_repair(from, Some(Late { offered, accepted }));
             self.continue_repair(now, out);
         }

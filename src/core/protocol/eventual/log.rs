@@ -5,7 +5,7 @@
 use crate::base::{JobId, NodeId, Origin, Slot, Stamp, Term, Ticket};
 use crate::limits::MIB;
 use crate::protocol::merging::TimeBounds;
-use crate::protocol::{Fetch, Fetched, Hole, Outbox};
+use crate::protocol::{Fetch, Fetched, Outbox, RecoveryError};
 use crate::wire::crdt::{LANE, Packet};
 use crate::wire::hop::SnapshotId;
 use crate::wire::{Batch, Entry, EntryKind, Record, level};
@@ -23,7 +23,7 @@ const FETCHED: (usize, usize) = (256, MIB);
 /// What the records of a log add up to.
 #[derive(Default)]
 pub struct Replay {
-    floor: Slot,
+    compacted: Slot,
     /// The log has all entries after `gap` up to `last`.
     gap: Slot,
     last: Slot,
@@ -31,7 +31,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub(super) fn record(&mut self, record: Record) -> Result<(), Hole> {
+    pub(super) fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Entry { entry, .. } => {
                 if entry.slot != self.last.next() {
@@ -39,9 +39,9 @@ impl Replay {
                 }
                 (self.last, self.stamp) = (entry.slot, entry.stamp);
             }
-            Record::Floor { slot, .. } => self.floor = self.floor.max(slot),
+            Record::Compaction { slot, .. } => self.compacted = self.compacted.max(slot),
             Record::Vote { .. } => {}
-            _ => return Err(Hole::OtherProtocol),
+            _ => return Err(RecoveryError::OtherProtocol),
         }
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Replay {
 pub(super) struct Log {
     me: NodeId,
     memory_mib_max: u32,
-    floor: Slot,
+    compacted: Slot,
     /// The last slot of earlier incarnations.
     recovered: Slot,
     last: Slot,
@@ -85,18 +85,18 @@ impl Log {
         snapshot: SnapshotId,
         me: NodeId,
         memory_mib_max: u32,
-    ) -> Result<Log, Hole> {
-        if snapshot.slot < replay.floor {
-            return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.slot });
+    ) -> Result<Log, RecoveryError> {
+        if snapshot.slot < replay.compacted {
+            return Err(RecoveryError::Snapshot { compacted: replay.compacted, snapshot: snapshot.slot });
         }
         if snapshot.slot < replay.gap {
-            return Err(Hole::Entries { expected: snapshot.slot.next(), found: replay.gap.next() });
+            return Err(RecoveryError::Entries { expected: snapshot.slot.next(), found: replay.gap.next() });
         }
         let last = replay.last.max(snapshot.slot);
         Ok(Log {
             me,
             memory_mib_max,
-            floor: replay.floor,
+            compacted: replay.compacted,
             recovered: last,
             last,
             stamp: if snapshot.slot < replay.last { replay.stamp } else { snapshot.stamp },
@@ -126,7 +126,7 @@ impl Log {
     pub fn read_index(&self) -> Slot {
         self.commit.max(self.recovered).max(self.rewound)
     }
-    pub fn stamp(&self) -> Stamp {
+    pub fn timestamp(&self) -> Stamp {
         self.stamp
     }
     pub fn last_applied(&self) -> Slot {
@@ -168,11 +168,14 @@ impl Log {
     }
 
     pub fn append_batch(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
-        let Batch { origin, sequence, floor, body, .. } = batch;
+        let Batch { origin, sequence, min_pending, body, .. } = batch;
         let kind = if sequence == 0 && body.is_empty() { EntryKind::Empty } else { EntryKind::Batch };
         self.stamp = self.stamp.max(clock);
         let memory_mib_max = self.memory_mib_max;
-        self.append(Entry { kind, origin, sequence, floor, memory_mib_max, body, ..Entry::default() }, out);
+        self.append(
+            Entry { kind, origin, sequence, min_pending, memory_mib_max, body, ..Entry::default() },
+            out,
+        );
         // The store sees a new feature level only with the next entry.
         if origin.lane == level::LANE {
             self.append_empty(out);
@@ -183,7 +186,7 @@ impl Log {
     pub fn append_packet(&mut self, Packet(body): Packet, out: &mut Outbox) -> Slot {
         let (origin, sequence) = (Origin { node: self.me, lane: LANE, boot: 0 }, self.last.next().0);
         let kind = EntryKind::Batch;
-        self.append(Entry { kind, origin, sequence, floor: sequence, body, ..Entry::default() }, out);
+        self.append(Entry { kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }, out);
         self.last
     }
 
@@ -210,9 +213,9 @@ impl Log {
 
     /// Peers never read this log, so it need not keep anything that a snapshot holds.
     pub fn compact(&mut self, slot: Slot, out: &mut Outbox) {
-        if self.floor < slot {
-            self.floor = slot;
-            out.append(Record::Floor {
+        if self.compacted < slot {
+            self.compacted = slot;
+            out.append(Record::Compaction {
                 group: out.group(),
                 slot,
                 term: TERM,

@@ -89,7 +89,7 @@ impl Eventual {
         match () {
             _ if self.transition.is_closing => Service::Forwarded,
             _ if self.is_admitted() => Service::Local,
-            _ if self.store.is_none() && self.has_room => Service::Undecided,
+            _ if self.store.is_none() && self.has_space => Service::Undecided,
             _ => Service::Forwarded,
         }
     }

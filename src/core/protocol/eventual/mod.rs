@@ -22,7 +22,7 @@ mod registered;
 mod repair;
 
 use super::merging::{Hosts, TimeBounds};
-use super::{FaultKind, Input, Outbox, Protocol, RefusalKind, Refused, Room, Target};
+use super::{FaultKind, Input, LogSpace, Outbox, Protocol, RefusalKind, Refused, Target};
 use crate::base::{Instant, NodeId};
 use crate::wire::crdt::control::{Control, Stage, Status, StoreReport};
 use crate::wire::crdt::former::Former;
@@ -66,7 +66,7 @@ pub struct Eventual {
     /// The number of the last request of a repair.
     request: u64,
     collection: Collection,
-    has_room: bool,
+    has_space: bool,
     tick: Option<Instant>,
 }
 
@@ -83,7 +83,7 @@ impl Protocol for Eventual {
             Input::Propose { batch, .. } if !batch.body.is_empty() && !self.accepts_batches() => {
                 out.refuse(Refused::Batch(batch), RefusalKind::Draining);
             }
-            Input::Clock { clock } if self.has_room => self.log.set_clock(clock, self.time_bounds, out),
+            Input::Clock { clock } if self.has_space => self.log.set_clock(clock, self.time_bounds, out),
             Input::Propose { batch, clock } => self.log.append_batch(batch, clock, out),
             Input::Read { id } => out.read_at(id, self.log.read_index()),
             Input::Receive { from, message } if from == self.me => self.receive_from_store(message, out),
@@ -107,7 +107,7 @@ impl Protocol for Eventual {
         self.advance_transition(out);
         self.advance_departure();
         if let Some(store) = &self.store {
-            while self.has_room
+            while self.has_space
                 && self.has_state()
                 && !self.log.is_congested()
                 && let Some(update) = self.delivery.next()
@@ -196,7 +196,7 @@ impl Eventual {
             return self.receive_reset(from, reset, out);
         }
         if let Some(Control::Status(status)) = Control::decode(packet.0.bytes()) {
-            return self.peers.receive_status(from, status, self.log.stamp());
+            return self.peers.receive_status(from, status, self.log.timestamp());
         }
         match Message::decode(packet.0.bytes()) {
             Some(Message::Status { vector, acknowledged, wants_reply }) => {
@@ -205,7 +205,7 @@ impl Eventual {
                 self.peers.receive_status(
                     from,
                     Status { vector, acknowledged, wants_reply, ..initial },
-                    self.log.stamp(),
+                    self.log.timestamp(),
                 );
             }
             Some(answer @ (Message::Hashes { .. } | Message::Changes(_)))
@@ -253,7 +253,7 @@ impl Eventual {
             return;
         }
         let source = self.peers.source(now, self.delivery.vector(), self.has_state());
-        match source.filter(|_| self.repair.is_none() && self.has_room && !self.log.is_congested()) {
+        match source.filter(|_| self.repair.is_none() && self.has_space && !self.log.is_congested()) {
             Some(source) => self.begin_repair(source, None),
             None => self.retry_repair(now, out),
         }
@@ -279,7 +279,7 @@ impl Eventual {
             || self.awaited_deadline().is_some()
     }
 
-    fn set_room(&mut self, room: Room) {
-        self.has_room = room != Room::None;
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.has_space = log_space != LogSpace::None;
     }
 }

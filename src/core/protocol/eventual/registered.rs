@@ -13,8 +13,8 @@ use crate::protocol::merging::{Hosts, Obstacle, Replication, Service, TimeBounds
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, Hole, ReadOrdering, Reconfiguration, Room, Standing,
-    StateTransfer, Submission, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LogSpace, ReadOrdering, Reconfiguration,
+    RecoveryError, StateTransfer, Submission, ext,
 };
 use crate::wire::crdt::{Dot, Packet};
 use crate::wire::{Entry, Message, Record};
@@ -41,10 +41,10 @@ impl Registered for Eventual {
     fn begin_replay(_: &Settings) -> Replay {
         Replay::default()
     }
-    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
         replay.record(record)
     }
-    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Eventual, Hole> {
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Eventual, RecoveryError> {
         let Startup { me, boot, generation, members, snapshot, seed, .. } = startup;
         let (hosts, mut peers) = (Hosts::initial(members), Peers::default());
         peers.follow(me, &hosts);
@@ -69,7 +69,7 @@ impl Registered for Eventual {
             request: seed(),
             collection: Collection::default(),
             time_bounds: None,
-            has_room: true,
+            has_space: true,
             tick: None,
         })
     }
@@ -78,28 +78,28 @@ impl Registered for Eventual {
     }
 }
 
-impl lead::Status for Eventual {
+impl ext::Status for Eventual {
     fn last(&self) -> Slot {
         self.log.last()
     }
     fn commit(&self) -> Slot {
         self.log.commit()
     }
-    fn standing(&self) -> Standing {
-        Standing { commit: self.log.commit(), last: self.log.last(), ..Standing::default() }
+    fn standing(&self) -> ConsensusStatus {
+        ConsensusStatus { commit: self.log.commit(), last: self.log.last(), ..ConsensusStatus::default() }
     }
     fn is_quiescent(&self) -> bool {
         self.store.is_some() && self.tick.is_none() && self.log.is_applied(self.log.last())
     }
 }
 
-impl lead::Control for Eventual {
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
+impl ext::Control for Eventual {
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.set_log_space(log_space);
     }
 }
 
-impl lead::Merging for Eventual {
+impl ext::Merging for Eventual {
     fn set_hosts(&mut self, hosts: Hosts) {
         self.follow_hosts(hosts);
     }

@@ -70,7 +70,7 @@ impl Eventual {
             source,
             covered: late.as_ref().map(refused).unwrap_or_default(),
             late,
-            step: Step::Descend(Nodes { level: 0, numbers: vec![0] }),
+            step: Step::Descend(Nodes { depth: 0, numbers: vec![0] }),
             logged: Slot::ZERO,
             round_start: None,
             scope: None,

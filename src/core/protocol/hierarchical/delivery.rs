@@ -32,7 +32,7 @@ pub(super) struct Delivery {
     owes_digest: bool,
     digests: SortedMap<Slot, Digest>,
     /// The timestamps of the newest slots at which a snapshot was requested.
-    snapshot_stamps: SortedMap<Slot, Stamp>,
+    snapshot_timestamps: SortedMap<Slot, Stamp>,
 }
 
 fn remember<T>(map: &mut SortedMap<Slot, T>, slot: Slot, value: T) {
@@ -44,10 +44,10 @@ fn remember<T>(map: &mut SortedMap<Slot, T>, slot: Slot, value: T) {
 
 impl Delivery {
     /// The store has loaded the state at `slot`.
-    pub fn jump_to(&mut self, slot: Slot, stamp: Stamp) {
+    pub fn jump_to(&mut self, slot: Slot, timestamp: Stamp) {
         (self.delivered, self.owes_digest) = (slot, slot != Slot::ZERO);
         self.set_applied(slot);
-        remember(&mut self.snapshot_stamps, slot, stamp);
+        remember(&mut self.snapshot_timestamps, slot, timestamp);
     }
     pub fn set_applied(&mut self, slot: Slot) {
         self.applied = self.applied.max(slot);
@@ -61,8 +61,8 @@ impl Delivery {
         self.digests.get(&slot).copied()
     }
     /// `None` for a snapshot that this core has not requested. Other nodes lack that one, so it serves only a restart.
-    pub fn snapshot_stamp(&self, slot: Slot) -> Option<Stamp> {
-        self.snapshot_stamps.get(&slot).copied()
+    pub fn snapshot_timestamp(&self, slot: Slot) -> Option<Stamp> {
+        self.snapshot_timestamps.get(&slot).copied()
     }
     pub fn set_fetched(&mut self, found: Fetched) {
         self.is_fetching = false;
@@ -108,7 +108,7 @@ impl Hierarchical {
                 delivery.unapplied_bytes += entry.body.len();
             }
             if snapshot {
-                remember(&mut delivery.snapshot_stamps, slot, entry.stamp);
+                remember(&mut delivery.snapshot_timestamps, slot, entry.stamp);
             }
             out.commit(entry);
             self.request_digest(snapshot, out);
@@ -126,7 +126,7 @@ impl Hierarchical {
     pub(super) fn with_body(&self, located: &Located, fetched: &[Entry]) -> Option<Entry> {
         let Some(position) = located.body_at else { return Some(located.entry.clone()) };
         let from_disk = || fetched.get(position.0.checked_sub(fetched.first()?.slot.0)? as usize);
-        let body = self.raft.tail().get(position).or_else(from_disk)?.body.clone();
+        let body = self.raft.log().get(position).or_else(from_disk)?.body.clone();
         Some(Entry { body, ..located.entry.clone() })
     }
 

@@ -165,12 +165,13 @@ mod tests {
     fn the_stored_form_is_that_of_the_fixture() {
         let (origin, body) = (Origin { node: NodeId(3), lane: 1, boot: 9 }, Body::new(b"SET"[..].into()));
         let (slot, stamp, kind) = (Slot(7), Stamp(5), EntryKind::Batch);
-        let entry = Entry { slot, stamp, kind, origin, sequence: 4, floor: 2, body, ..Entry::default() };
+        let entry =
+            Entry { slot, stamp, kind, origin, sequence: 4, min_pending: 2, body, ..Entry::default() };
         let items = [
             note(Note::PrePrepared { view: View(1), entry: entry.clone() }),
             note(Note::Committed { vote: Vote { slot, digest: Digest([6; 32]) } }),
             Item::of_commit(GROUP, entry, true),
-            Item::of_record(Record::Floor { group: GROUP, slot, term: Term::ZERO, stamp, reset: false }),
+            Item::of_record(Record::Compaction { group: GROUP, slot, term: Term::ZERO, stamp, reset: false }),
         ];
         let line = |entry: &Entry| format!("{} {}\n", entry.origin.lane, to_hex(entry.body.bytes()));
         assert_eq!(entries(&items).iter().map(line).collect::<String>(), include_str!("entries.hex"));

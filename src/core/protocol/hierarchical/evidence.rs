@@ -2,14 +2,14 @@
 
 use super::Hierarchical;
 use crate::base::{Body, NodeId, NodeSet};
-use crate::protocol::bft::{Conviction, FAULTY_REGION};
-use crate::protocol::lead;
+use crate::protocol::bft::{FAULTY_REGION, FaultProof};
+use crate::protocol::ext;
 use crate::protocol::pbft::{Options, Rules};
 use crate::wire::pbft::Accusation;
 
 impl Hierarchical {
     /// Returns what the host is to store, unless it has a proof against that region.
-    pub(super) fn keep_proof(&mut self, mut found: Conviction) -> Option<Conviction> {
+    pub(super) fn keep_proof(&mut self, mut found: FaultProof) -> Option<FaultProof> {
         // One faulty node can make a correct representative contradict itself, so the signer is not known to be faulty.
         if 1 < self.layout.regions[self.layout.region_of(found.accused)?].len() {
             found.kind = FAULTY_REGION;
@@ -20,7 +20,7 @@ impl Hierarchical {
     }
 }
 
-impl lead::Evidence for Hierarchical {
+impl ext::Evidence for Hierarchical {
     fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         self.proofs.iter().map(|it| (it.accused, it.kind, it.proof.clone())).collect()
     }
@@ -29,8 +29,8 @@ impl lead::Evidence for Hierarchical {
         let members = self.layout.members_among(NodeSet(u64::MAX));
         let quorum = self.options.overlay.quorum(members.len());
         let rules = Rules { group, members, keys: &self.keys, quorum, window, checkpoint_every };
-        if let Some(valid) = Accusation::decode(proof.bytes()).filter(|it| rules.convict(it)) {
-            self.keep_proof(Conviction {
+        if let Some(valid) = Accusation::decode(proof.bytes()).filter(|it| rules.proves_fault(it)) {
+            self.keep_proof(FaultProof {
                 group,
                 accused: valid.accused,
                 kind: valid.proof.name(),

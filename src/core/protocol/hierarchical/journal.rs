@@ -60,8 +60,8 @@ pub(super) struct Journal {
     /// The highest slot that a representative has executed.
     executed: Slot,
     /// The highest floor that the overlay has written, and how far this node has followed it.
-    overlay_floor: Slot,
-    floor: Slot,
+    overlay_compacted: Slot,
+    compacted: Slot,
 }
 
 impl Journal {
@@ -79,8 +79,8 @@ impl Journal {
             snapshots: SortedMap::new(),
             has_stable_checkpoint: false,
             executed: Slot::ZERO,
-            overlay_floor: Slot::ZERO,
-            floor: Slot::ZERO,
+            overlay_compacted: Slot::ZERO,
+            compacted: Slot::ZERO,
         }
     }
 
@@ -90,8 +90,8 @@ impl Journal {
         self.position = entry.slot;
         let Some(Decoded { item, place, position }) = self.decoder.take(group, entry) else { return };
         match item {
-            Item { record: Record::Floor { slot, .. }, .. } => {
-                self.overlay_floor = self.overlay_floor.max(slot);
+            Item { record: Record::Compaction { slot, .. }, .. } => {
+                self.overlay_compacted = self.overlay_compacted.max(slot);
             }
             Item { record: Record::Entry { entry, .. }, snapshot } => {
                 self.places.entry(place).or_insert(position);
@@ -201,16 +201,16 @@ impl Journal {
     ///
     /// A node that is more than `lag_max` slots behind that floor gives those slots up, except the ones above `needed`.
     pub fn compact(&mut self, snapshot: Slot, lag_max: u64, needed: Option<Slot>) -> Option<Slot> {
-        let given_up = Slot(self.overlay_floor.0.saturating_sub(lag_max));
-        let floor = self.overlay_floor.min(snapshot.max(given_up.min(needed.unwrap_or(given_up))));
-        if floor <= self.floor {
+        let given_up = Slot(self.overlay_compacted.0.saturating_sub(lag_max));
+        let up_to = self.overlay_compacted.min(snapshot.max(given_up.min(needed.unwrap_or(given_up))));
+        if up_to <= self.compacted {
             return None;
         }
-        self.floor = floor;
-        self.replay.compact(floor);
-        self.places = self.places.split_off(&floor.next());
-        self.values = self.values.split_off(&floor.next());
-        self.skip_to(floor);
+        self.compacted = up_to;
+        self.replay.compact(up_to);
+        self.places = self.places.split_off(&up_to.next());
+        self.values = self.values.split_off(&up_to.next());
+        self.skip_to(up_to);
         Some(self.first_needed().map_or(self.position, Slot::prev))
     }
 
@@ -220,8 +220,8 @@ impl Journal {
     }
 
     /// Panics when an invariant does not hold.
-    pub fn check(&self, regional_floor: Slot, delivered: Slot) {
+    pub fn check(&self, regional_compacted: Slot, delivered: Slot) {
         assert!(self.commits.first_key_value().is_none_or(|(slot, _)| delivered < *slot));
-        assert!(self.first_needed().is_none_or(|position| regional_floor < position));
+        assert!(self.first_needed().is_none_or(|position| regional_compacted < position));
     }
 }

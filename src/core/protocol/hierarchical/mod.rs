@@ -34,10 +34,10 @@ mod transfer;
 pub(super) use entries::{overlay_records, seed_entries};
 
 use super::raft::Raft;
-use super::{FaultKind, Fetched, Input, Outbox, Protocol, Room};
+use super::{FaultKind, Fetched, Input, LogSpace, Outbox, Protocol};
 use crate::base::{GroupId, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Term, Ticket};
 use crate::crypto::{ClusterId, Keyring};
-use crate::wire::hop::StateHead;
+use crate::wire::hop::SnapshotMeta;
 use crate::wire::members::Members;
 use crate::wire::{Message, pbft};
 use delivery::Delivery;
@@ -66,7 +66,7 @@ pub struct Hierarchical {
     /// The term in which the overlay could not be recovered from the regional log.
     failed_term: Option<Term>,
     /// At most one against each region.
-    proofs: Vec<super::bft::Conviction>,
+    proofs: Vec<super::bft::FaultProof>,
     delivery: Delivery,
     requests: Requests,
     transfer: Transfer,
@@ -80,7 +80,7 @@ pub struct Hierarchical {
     /// The latest values from the host, for a new representative.
     clock: Stamp,
     linked: Option<NodeSet>,
-    room: Room,
+    log_space: LogSpace,
     is_eligible: bool,
 }
 
@@ -120,15 +120,15 @@ impl Protocol for Hierarchical {
             Input::Fetched { job, found } => self.fetched(now, job, found, out),
             Input::Snapshotted { slot, bytes } => {
                 self.transfer.state_bytes = bytes;
-                if let Some(stamp) = self.delivery.snapshot_stamp(slot) {
+                if let Some(timestamp) = self.delivery.snapshot_timestamp(slot) {
                     self.step_overlay(now, Input::Snapshotted { slot, bytes });
-                    self.set_snapshot(slot, stamp);
+                    self.set_snapshot(slot, timestamp);
                 }
             }
-            Input::Installed { slot, term, stamp, bytes, head } => {
+            Input::Installed { slot, term, stamp, bytes, meta } => {
                 self.transfer.state_bytes = bytes;
-                self.installed(now, (slot, stamp), &head);
-                self.step_overlay(now, Input::Installed { slot, term, stamp, bytes, head });
+                self.installed(now, (slot, stamp), &meta);
+                self.step_overlay(now, Input::Installed { slot, term, stamp, bytes, meta });
                 self.set_snapshot(slot, stamp);
             }
             Input::Rewound { slot, next } => self.continue_transfer(now, Input::Rewound { slot, next }, out),
@@ -144,7 +144,7 @@ impl Protocol for Hierarchical {
             Input::Transfer { to } => self.step_region(now, Input::Transfer { to }, out),
             Input::Timeout => self.timeout(now, out),
             // Only an operator's reconfiguration request arrives this way, and the members are fixed.
-            Input::Heard { .. } => (),
+            Input::Request { .. } => (),
         }
     }
 
@@ -173,7 +173,7 @@ impl Protocol for Hierarchical {
     fn check(&self) {
         self.raft.check();
         assert!(self.journal.position <= self.raft.commit());
-        self.journal.check(self.raft.tail().floor().slot, self.delivery.delivered);
+        self.journal.check(self.raft.log().compacted().slot, self.delivery.delivered);
         self.delivery.check();
         if let Some(representative) = &self.representative {
             assert!(self.raft.is_leader() && representative.term == self.raft.term());
@@ -202,7 +202,7 @@ impl Hierarchical {
             Message::Raft(message) if is_local => {
                 self.step_region(now, Input::Receive { from, message }, out)
             }
-            Message::Pbft(message @ (pbft::Message::PieceWant { .. } | pbft::Message::Piece { .. })) => {
+            Message::Pbft(message @ (pbft::Message::ChunkRequest { .. } | pbft::Message::Chunk { .. })) => {
                 self.receive_transfer(now, from, message, out);
             }
             Message::Pbft(pbft::Message::Request { batch }) if is_local => self.submit(now, batch),
@@ -223,18 +223,18 @@ impl Hierarchical {
         }
     }
 
-    fn installed(&mut self, now: Instant, (slot, stamp): (Slot, Stamp), head: &StateHead) {
+    fn installed(&mut self, now: Instant, (slot, timestamp): (Slot, Stamp), meta: &SnapshotMeta) {
         self.transfer.finish(slot);
-        self.era = Era::new(self.era.epoch, &Members::decode(head.members.bytes()).unwrap_or_default());
+        self.era = Era::new(self.era.epoch, &Members::decode(meta.members.bytes()).unwrap_or_default());
         if self.delivery.delivered < slot {
-            self.delivery.jump_to(slot, stamp);
+            self.delivery.jump_to(slot, timestamp);
             self.journal.skip_to(slot);
-            head.settled.iter().for_each(|(origin, last)| self.requests.recall(now, *origin, *last));
+            meta.settled.iter().for_each(|(origin, last)| self.requests.recall(now, *origin, *last));
         }
     }
 
-    fn set_snapshot(&mut self, slot: Slot, stamp: Stamp) {
-        self.snapshot = self.snapshot.max((slot, stamp));
+    fn set_snapshot(&mut self, slot: Slot, timestamp: Stamp) {
+        self.snapshot = self.snapshot.max((slot, timestamp));
         // The overlay can adopt only a state that it has fetched itself, so it starts again from this one.
         if self.overlay().is_some_and(|core| core.executed() < slot) || self.must_record_base() {
             self.step_down();

@@ -75,9 +75,9 @@ impl Options {
             // A commit must follow the record of its decision in the regional log.
             note_pause: Duration::ZERO,
             // These three use MACs between nodes or wait for named nodes, but any node may represent a region.
-            client_tags: false,
+            client_macs: false,
             collect_from: usize::MAX,
-            leisure: false,
+            defers_votes: false,
             ..pbft::Options::from_settings(&overlay_settings(settings))
         };
         Options { leader_offset: settings.leader_offset, retry_after: overlay.request_timeout / 2, overlay }

@@ -20,9 +20,9 @@ use super::journal::Journal;
 use super::{Hierarchical, Job};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, SortedSet, Stamp, Term, Ticket, View};
-use crate::protocol::pbft::{self, Patience, Pbft};
+use crate::protocol::pbft::{self, Pbft, ViewTimeout};
 use crate::protocol::{
-    Commit, Fault, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, Send, Ship, Target,
+    Commit, DiskRead, Fault, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, Send, Target,
 };
 use crate::wire::pbft::{Message, Note};
 use crate::wire::{self, Batch, Entry, Record};
@@ -52,7 +52,7 @@ struct Submitted {
 /// The overlay's view-change timeout, as every node derives it from the regional log. Overload causes elections too, so a timeout that
 /// began anew with each representative would never grow long enough.
 pub(super) struct Backoff {
-    timeout: Patience,
+    timeout: ViewTimeout,
     /// The newest view, and whether it has begun.
     view: (View, bool),
     delivered: Slot,
@@ -62,7 +62,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub fn new(now: Instant, options: &pbft::Options, replayed: Slot) -> Backoff {
-        let timeout = Patience::new(now, options.request_timeout, options.request_timeout_max);
+        let timeout = ViewTimeout::new(now, options.request_timeout, options.request_timeout_max);
         Backoff { timeout, view: (View::ZERO, true), delivered: Slot::ZERO, replayed }
     }
 
@@ -138,7 +138,7 @@ impl Representative {
             match &record {
                 Record::Pbft { note: note @ Note::View { .. }, .. } => self.view = Some(note.clone()),
                 // The record of a long-lived view would keep the whole regional log after it, so it is written again.
-                &Record::Floor { group, .. } => {
+                &Record::Compaction { group, .. } => {
                     if let Some(note) = self.view.clone() {
                         self.append(Item::of_record(Record::Pbft { group, note }), NodeId::default());
                     }
@@ -194,7 +194,7 @@ impl Hierarchical {
             .sessions()
             .for_each(|(origin, last)| core.recall_settled_at(origin, last, self.delivery.delivered));
         self.proofs.iter().for_each(|known| core.recall(&known.proof));
-        core.set_room(self.room);
+        core.set_log_space(self.log_space);
         let mut own = Outbox::default();
         own.enter(self.group);
         self.representative = Some(Box::new(Representative {
@@ -229,7 +229,7 @@ impl Hierarchical {
             group: self.group,
             me: self.layout.member(self.layout.own),
             members: self.layout.members_among(NodeSet(u64::MAX)),
-            anchor: pbft::Anchor { epoch: self.era.epoch, ..Default::default() },
+            start_epoch: pbft::StartEpoch { epoch: self.era.epoch, ..Default::default() },
             state: Default::default(),
             boot: self.boot,
             options: self.options.overlay.clone(),
@@ -290,7 +290,7 @@ impl Hierarchical {
         if is_broadcast {
             submitted.broadcast_at = now.after(self.options.retry_after / 2);
         }
-        representative.step(now, Input::Heard { from: me, batch: batch.clone() });
+        representative.step(now, Input::Request { from: me, batch: batch.clone() });
         let to = if is_broadcast { Some(Target::Others) } else { primary.map(Target::One) };
         if let Some(to) = to.filter(|_| primary != Some(me)) {
             representative.out.send(to, Message::Request { batch });
@@ -337,13 +337,13 @@ impl Hierarchical {
 
     /// Passes the core's remaining output to the host.
     fn pass_on(&mut self, it: &mut Representative, out: &mut Outbox) {
-        for Ship { job, fetch, .. } in std::mem::take(&mut it.out.ships) {
+        for DiskRead { job, fetch, .. } in std::mem::take(&mut it.out.ships) {
             let Fetch::Entries { from, count, bytes } = fetch else {
                 unreachable!("the overlay gets no requests for snapshots")
             };
             let read = ValueRead { job, from, count, bytes };
             let first = self.journal.value(from).and_then(|value| value.body_at);
-            match first.filter(|position| self.raft.tail().get(*position).is_none()) {
+            match first.filter(|position| self.raft.log().get(*position).is_none()) {
                 Some(position) => self.fetch_bodies(position, Job::Values(read), out),
                 None => it.answers.push(self.values(read, &[])),
             }
@@ -357,10 +357,10 @@ impl Hierarchical {
         }
         out.installs.append(&mut it.out.installs);
         it.out
-            .convictions
+            .fault_proofs
             .drain(..)
             .filter_map(|found| self.keep_proof(found))
-            .for_each(|new| out.convict(new));
+            .for_each(|new| out.report_proof(new));
         it.out.refuse.clear();
         it.out.reads.clear();
     }

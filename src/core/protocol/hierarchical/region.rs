@@ -5,7 +5,9 @@ use super::journal::Journal;
 use super::{Hierarchical, Job};
 use crate::base::{Body, Instant, Slot};
 use crate::protocol::raft::Mark;
-use crate::protocol::{Commit, Fetch, Fetched, Input, Install, Outbox, Protocol, Room, Send, Ship, Target};
+use crate::protocol::{
+    Commit, DiskRead, Fetch, Fetched, Input, Install, LogSpace, Outbox, Protocol, Send, Target,
+};
 use crate::wire::{EntryKind, raft};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -61,7 +63,7 @@ impl Hierarchical {
     pub(super) fn compact(&mut self, now: Instant, out: &mut Outbox) {
         let lag_max = 2 * self.options.overlay.snapshot_every;
         let needed =
-            self.transfer.needs_above(self.raft.tail().grown()).filter(|_| self.room == Room::Enough);
+            self.transfer.needs_above(self.raft.log().grown()).filter(|_| self.log_space == LogSpace::Enough);
         if let Some(obsolete) = self.journal.compact(self.snapshot.0, lag_max, needed) {
             // Raft takes a snapshot for a durable copy of its entries, but this one has no content.
             let slot = obsolete.min(self.raft.durable());
@@ -107,17 +109,17 @@ impl Hierarchical {
         // The representative proposes again what Raft has refused.
         out.refuse.truncate(before.refusals);
         self.address_sends(before.sends, out);
-        for Ship { job, fetch, .. } in out.ships.split_off(before.ships) {
+        for DiskRead { job, fetch, .. } in out.ships.split_off(before.ships) {
             match fetch {
                 Fetch::Entries { .. } => out.ship(self.begin_job(Job::Region(job)), fetch),
-                Fetch::Piece { slot, .. } => {
-                    answers.push_back(Input::Fetched { job, found: self.piece(slot) })
+                Fetch::Chunk { slot, .. } => {
+                    answers.push_back(Input::Fetched { job, found: self.chunk(slot) })
                 }
                 Fetch::Ranges { .. } => unreachable!("Raft sends whole snapshots"),
             }
         }
         for Install { slot, term, stamp, total, .. } in out.installs.drain(before.installs..) {
-            answers.push_back(Input::Installed { slot, term, stamp, bytes: total, head: Default::default() });
+            answers.push_back(Input::Installed { slot, term, stamp, bytes: total, meta: Default::default() });
         }
         if before.commits < out.commits.len() {
             let view = self.journal.view();
@@ -150,12 +152,12 @@ impl Hierarchical {
     }
 
     /// The regional snapshot at the log's floor, if that is the one that is wanted.
-    fn piece(&self, wanted: Option<Slot>) -> Fetched {
-        let Mark { slot, term, stamp } = self.raft.tail().floor();
+    fn chunk(&self, wanted: Option<Slot>) -> Fetched {
+        let Mark { slot, term, stamp } = self.raft.log().compacted();
         if wanted.is_some_and(|wanted| wanted != slot) {
             return Fetched::Gone;
         }
         let body = Body::new(Bytes::from_static(SNAPSHOT));
-        Fetched::Piece { slot, term, stamp, offset: 0, total: body.len() as u64, body }
+        Fetched::Chunk { slot, term, stamp, offset: 0, total: body.len() as u64, body }
     }
 }

@@ -16,8 +16,8 @@ use crate::protocol::raft::{self, Mark, Raft};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, ReadOrdering, Reconfiguration, Room,
-    Standing, StateTransfer, Submission, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LogSpace, ReadOrdering, Reconfiguration,
+    RecoveryError, ReplicationStatus, StateTransfer, Submission, ext,
 };
 use crate::wire::{Batch, Entry, Message, Record};
 
@@ -25,7 +25,7 @@ use crate::wire::{Batch, Entry, Message, Record};
 pub struct Replay {
     raft: raft::Replay,
     /// The newest floor, which stands for the regional snapshot.
-    floor: Mark,
+    compacted: Mark,
 }
 
 impl Registered for Hierarchical {
@@ -48,15 +48,15 @@ impl Registered for Hierarchical {
         matches!(message, Message::Raft(_) | Message::Pbft(_)).then_some(message)
     }
     fn begin_replay(settings: &Settings) -> Replay {
-        Replay { raft: raft::Replay::new(&settings.raft), floor: Mark::ZERO }
+        Replay { raft: raft::Replay::new(&settings.raft), compacted: Mark::ZERO }
     }
-    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
-        if let Record::Floor { slot, term, stamp, .. } = record {
-            replay.floor = Mark { slot, term, stamp };
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
+        if let Record::Compaction { slot, term, stamp, .. } = record {
+            replay.compacted = Mark { slot, term, stamp };
         }
         replay.raft.record(record)
     }
-    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Hierarchical, Hole> {
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Hierarchical, RecoveryError> {
         let Startup { cluster, group, me, boot, now, snapshot, .. } = startup;
         let (options, layout) =
             (Options::from_settings(settings), Layout::new(settings, startup.members, me));
@@ -72,7 +72,7 @@ impl Registered for Hierarchical {
         let (mut delivery, mut requests) = (Delivery::default(), Requests::new(options.retry_after));
         delivery.jump_to(snapshot.slot, snapshot.stamp);
         startup.snapshot_sessions.iter().for_each(|(origin, last)| requests.recall(now, *origin, *last));
-        let raft = Raft::recover(setup, now, replay.floor, replay.raft)?;
+        let raft = Raft::recover(setup, now, replay.compacted, replay.raft)?;
         let mut core = Hierarchical {
             cluster,
             group,
@@ -82,7 +82,7 @@ impl Registered for Hierarchical {
             keys: startup.keys.renewed(me, signers).with_delegates(&layout.regions),
             backoff: Backoff::new(now, &options.overlay, raft.last()),
             raft,
-            journal: Journal::new(&options, replay.floor.slot),
+            journal: Journal::new(&options, replay.compacted.slot),
             representative: None,
             failed_term: None,
             proofs: Vec::new(),
@@ -96,7 +96,7 @@ impl Registered for Hierarchical {
             reset_ticket: None,
             clock: Stamp::ZERO,
             linked: None,
-            room: Room::Enough,
+            log_space: LogSpace::Enough,
             is_eligible: true,
             options,
             layout,
@@ -112,7 +112,7 @@ impl Registered for Hierarchical {
     }
 }
 
-impl lead::Status for Hierarchical {
+impl ext::Status for Hierarchical {
     fn last(&self) -> Slot {
         self.delivery.delivered
     }
@@ -120,9 +120,9 @@ impl lead::Status for Hierarchical {
         self.delivery.delivered
     }
     /// The term is the overlay's view. The elections are those of the region.
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> ConsensusStatus {
         let (term, delivered) = (self.journal.view().0.0, self.delivery.delivered);
-        Standing { leader: None, term, commit: delivered, last: delivered, ..self.raft.standing() }
+        ConsensusStatus { leader: None, term, commit: delivered, last: delivered, ..self.raft.standing() }
     }
     fn is_quiescent(&self) -> bool {
         self.raft.is_quiescent()
@@ -133,10 +133,10 @@ impl lead::Status for Hierarchical {
             && self.reset_ticket.is_none()
     }
     /// On a representative: the representatives of the other regions.
-    fn followers(&self) -> Vec<FollowerStanding> {
+    fn followers(&self) -> Vec<ReplicationStatus> {
         let Some(representative) = &self.representative else { return Vec::new() };
-        let of_node = |standing: FollowerStanding| {
-            Some(FollowerStanding {
+        let of_node = |standing: ReplicationStatus| {
+            Some(ReplicationStatus {
                 id: representative.peers[self.layout.region_of(standing.id)?]?,
                 ..standing
             })
@@ -148,23 +148,25 @@ impl lead::Status for Hierarchical {
     }
 }
 
-impl lead::Control for Hierarchical {
+impl ext::Control for Hierarchical {
     fn excuse_silence(&mut self, until: Instant) {
-        lead::Control::excuse_silence(&mut self.raft, until);
+        ext::Control::excuse_silence(&mut self.raft, until);
         self.representative
             .iter_mut()
-            .for_each(|representative| lead::Control::excuse_silence(&mut representative.core, until));
+            .for_each(|representative| ext::Control::excuse_silence(&mut representative.core, until));
     }
     fn trim_log(&mut self, through: Slot) {
-        lead::Control::trim_log(&mut self.raft, through);
+        ext::Control::trim_log(&mut self.raft, through);
     }
     fn announce_commit(&mut self) {
-        lead::Control::announce_commit(&mut self.raft);
+        ext::Control::announce_commit(&mut self.raft);
     }
-    fn set_room(&mut self, room: Room) {
-        self.room = room;
-        self.raft.set_room(room);
-        self.representative.iter_mut().for_each(|representative| representative.core.set_room(room));
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.log_space = log_space;
+        self.raft.set_log_space(log_space);
+        self.representative
+            .iter_mut()
+            .for_each(|representative| representative.core.set_log_space(log_space));
     }
     fn set_eligible(&mut self, is_eligible: bool) {
         self.is_eligible = is_eligible;
@@ -178,13 +180,13 @@ impl lead::Control for Hierarchical {
     }
 }
 
-impl lead::Signing for Hierarchical {
-    fn vouch(&self, batch: &mut Batch) {
+impl ext::Signing for Hierarchical {
+    fn sign_batch(&self, batch: &mut Batch) {
         self.sign(batch);
     }
     fn checked(&mut self, checks: Vec<Check>) {
         if let Some(representative) = &mut self.representative {
-            lead::Signing::checked(&mut representative.core, checks);
+            ext::Signing::checked(&mut representative.core, checks);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::protocol::bft::{report_bad_request, signed_batch};
 use crate::protocol::pbft::READ_LANE;
 use crate::protocol::{Input, Outbox, RefusalKind, Refused, Target};
 use crate::wire::pbft::Message;
-use crate::wire::sequence::{Verdict, judge};
+use crate::wire::sequence::{Verdict, classify};
 use crate::wire::{Batch, Entry, EntryKind};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 64 << 20;
 const DOUBLINGS_MAX: u32 = 2;
 
 /// A node and one of its lanes.
-type Lane = (NodeId, u8);
+type SessionKey = (NodeId, u8);
 
 /// The waiting batches of one lane.
 struct Queue {
@@ -33,9 +33,9 @@ struct Queue {
 
 pub(super) struct Requests {
     retry_after: Duration,
-    queues: SortedMap<Lane, Queue>,
+    queues: SortedMap<SessionKey, Queue>,
     /// The boot and the sequence number of each lane's last batch that took effect, as in the store's session table.
-    sessions: SortedMap<Lane, (u64, u64)>,
+    sessions: SortedMap<SessionKey, (u64, u64)>,
     /// The batches that have arrived in this burst.
     fresh: Vec<Batch>,
     /// The regional leader at the end of the last burst.
@@ -76,7 +76,7 @@ impl Requests {
         let stays = |other: &Batch| {
             other.origin.lane != lane
                 || (other.origin.boot == boot
-                    && batch.floor <= other.sequence
+                    && batch.min_pending <= other.sequence
                     && other.sequence != batch.sequence)
         };
         let of_node = self.queues.range((node, 0)..=(node, u8::MAX)).flat_map(|(_, queue)| &queue.batches);
@@ -96,10 +96,11 @@ impl Requests {
 
     fn note_ordered(&mut self, now: Instant, entry: &Entry) {
         let Origin { node, lane, boot } = entry.origin;
-        let (newest_boot, last) = self.sessions.get(&(node, lane)).copied().unwrap_or_default();
-        let last = if newest_boot == boot { last } else { 0 };
+        let (newest_incarnation, last) = self.sessions.get(&(node, lane)).copied().unwrap_or_default();
+        let last = if newest_incarnation == boot { last } else { 0 };
         // After a gap the batch has no effect, so it stays here.
-        if newest_boot <= boot && judge(last, entry.sequence, entry.floor) == Verdict::Applied {
+        if newest_incarnation <= boot && classify(last, entry.sequence, entry.min_pending) == Verdict::Applied
+        {
             self.recall(now, entry.origin, entry.sequence);
         }
     }
@@ -118,11 +119,12 @@ impl Requests {
         let has_changed = std::mem::replace(&mut self.leader, leader) != leader;
         let must_resend = std::mem::take(&mut self.must_resend) || has_changed;
         let mut due = std::mem::take(&mut self.fresh);
-        for (&lane, queue) in self.queues.iter_mut().filter(|(_, queue)| must_resend || queue.retry_at <= now)
+        for (&session, queue) in
+            self.queues.iter_mut().filter(|(_, queue)| must_resend || queue.retry_at <= now)
         {
             queue.retries = if must_resend { 0 } else { DOUBLINGS_MAX.min(queue.retries + 1) };
             queue.retry_at = now.after(self.retry_after * (1 << queue.retries));
-            due.retain(|batch| (batch.origin.node, batch.origin.lane) != lane);
+            due.retain(|batch| (batch.origin.node, batch.origin.lane) != session);
             due.extend(queue.batches.iter().cloned());
         }
         due
@@ -154,7 +156,8 @@ impl Hierarchical {
 
     /// A marker stands for the earlier ones too.
     pub(super) fn read(&mut self, now: Instant, id: u64, out: &mut Outbox) {
-        let mut marker = Batch { origin: self.marker_origin(), sequence: id, floor: id, ..Batch::default() };
+        let mut marker =
+            Batch { origin: self.marker_origin(), sequence: id, min_pending: id, ..Batch::default() };
         self.sign(&mut marker);
         if let Err(why) = self.requests.add(now, marker) {
             out.refuse(Refused::Reads { id }, why);

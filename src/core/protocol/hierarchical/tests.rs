@@ -104,7 +104,11 @@ fn a_node_keeps_the_commits_behind_the_state_that_it_fetches_within_a_limit() {
     let entry = Entry { slot: vote.slot.next(), kind: EntryKind::Empty, ..Entry::default() };
     commit(&mut core, Record::Entry { group, entry }, out);
     let slot = Slot(vote.slot.0 + 20 * period);
-    commit(&mut core, Record::Floor { group, slot, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }, out);
+    commit(
+        &mut core,
+        Record::Compaction { group, slot, term: Term::ZERO, stamp: Stamp::ZERO, reset: false },
+        out,
+    );
     for (bytes, is_kept) in [(1 << 20, true), (1, false)] {
         core.step(LATER, Input::Snapshotted { slot: BASE.slot, bytes }, out);
         core.compact(LATER, out);
@@ -119,7 +123,7 @@ fn a_new_representative_takes_a_batch_again_that_was_ordered_after_a_gap() {
     let origin = crate::base::Origin { node: NodeId(4), lane: 0, boot: 1 };
     for (sequence, slot) in [3, 1, 2].into_iter().zip(BASE.slot.0 + 1..) {
         let (slot, kind) = (Slot(slot), EntryKind::Batch);
-        let entry = Entry { slot, kind, origin, sequence, floor: 1, ..Entry::default() };
+        let entry = Entry { slot, kind, origin, sequence, min_pending: 1, ..Entry::default() };
         commit(&mut core, Record::Pbft { group: GROUP, note: Note::Learned { entry: entry.clone() } }, out);
         commit(&mut core, Record::Entry { group: GROUP, entry }, out);
     }
@@ -127,7 +131,7 @@ fn a_new_representative_takes_a_batch_again_that_was_ordered_after_a_gap() {
     assert_eq!(core.requests.sessions().collect::<Vec<_>>(), [(origin, 2)]);
     assert_eq!(core.overlay().unwrap().executed().0, BASE.slot.0 + 3);
     for (sequence, is_taken) in [(2, false), (3, true)] {
-        let mut batch = crate::wire::Batch { origin, sequence, floor: 1, ..Default::default() };
+        let mut batch = crate::wire::Batch { origin, sequence, min_pending: 1, ..Default::default() };
         batch.signature = Keyring::new(key(4, 0), []).sign(&pbft::signed_batch(GROUP, &batch));
         let (before, message) = (core.overlay().unwrap().held(), pbft::Message::Request { batch }.into());
         core.step(LATER, Input::Receive { from: NodeId(4), message }, out);

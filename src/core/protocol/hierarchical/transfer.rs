@@ -7,7 +7,7 @@
 use super::{Hierarchical, Job};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, Term};
 use crate::protocol::bft::trail::STATES_MAX;
-use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, Uploads, Vote};
+use crate::protocol::bft::{Chunk, ChunkRequest, Download, Offer, Uploads, Vote};
 use crate::protocol::{Fetched, Input, Outbox};
 use crate::wire::pbft::Message;
 
@@ -44,9 +44,9 @@ impl Transfer {
 }
 
 impl Hierarchical {
-    fn read_piece(&mut self, from: NodeId, request: PieceRequest, out: &mut Outbox) {
+    fn read_chunk(&mut self, from: NodeId, request: ChunkRequest, out: &mut Outbox) {
         if let Some(request) = self.transfer.uploads.admit(from, request) {
-            let (job, bytes) = (self.begin_job(Job::Upload), self.options.overlay.piece_bytes_max);
+            let (job, bytes) = (self.begin_job(Job::Upload), self.options.overlay.chunk_bytes_max);
             self.transfer.uploads.read(job, from, request, bytes, out);
         }
     }
@@ -54,7 +54,7 @@ impl Hierarchical {
     /// Sends a piece that has come from disk.
     pub(super) fn upload(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, self.snapshot.0, out) {
-            self.read_piece(from, next, out);
+            self.read_chunk(from, next, out);
         }
     }
 
@@ -66,8 +66,8 @@ impl Hierarchical {
         out: &mut Outbox,
     ) {
         match message {
-            Message::PieceWant { slot, offset, round, ranges } => {
-                self.read_piece(from, PieceRequest { slot, offset, round, ranges }, out);
+            Message::ChunkRequest { slot, offset, round, ranges } => {
+                self.read_chunk(from, ChunkRequest { slot, offset, round, ranges }, out);
             }
             message if self.is_overlay_transferring() => {
                 let region = self.layout.region_of(from).filter(|region| *region != self.layout.own);
@@ -75,11 +75,11 @@ impl Hierarchical {
                     self.step_overlay(now, Input::Receive { from, message });
                 }
             }
-            Message::Piece { round, slot, stamp, offset, total, body } => {
-                let piece = Piece { round, slot, stamp, offset, total, body };
-                if self.transfer.download.expects(from, &piece) {
-                    let offers = if piece.body.is_empty() { self.offers() } else { Vec::new() };
-                    self.transfer.download.receive(now, piece, &offers, out);
+            Message::Chunk { round, slot, stamp, offset, total, body } => {
+                let chunk = Chunk { round, slot, stamp, offset, total, body };
+                if self.transfer.download.expects(from, &chunk) {
+                    let offers = if chunk.body.is_empty() { self.offers() } else { Vec::new() };
+                    self.transfer.download.receive(now, chunk, &offers, out);
                 }
             }
             _ => unreachable!("the caller passes only the messages of a transfer"),

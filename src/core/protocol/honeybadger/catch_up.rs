@@ -51,9 +51,10 @@ struct Answer {
 }
 
 fn digest(entry: &Entry) -> Digest {
-    let Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body } = entry;
+    let Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body } = entry;
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 honeybadger entry");
-    for number in [term.0, slot.0, stamp.0, origin.boot, *sequence, *floor, u64::from(*memory_mib_max)] {
+    for number in [term.0, slot.0, stamp.0, origin.boot, *sequence, *min_pending, u64::from(*memory_mib_max)]
+    {
         hasher.update(&number.to_le_bytes());
     }
     Digest(

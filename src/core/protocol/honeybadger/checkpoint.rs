@@ -72,7 +72,7 @@ pub(super) enum Event {
     /// The membership has changed, or the committed entries have reached a later one. The core can take part in epochs again if
     /// `position.next_epoch` belongs to the current membership.
     Reconfigured { position: Position },
-    /// A certified snapshot at `slot` is durable. The core logs again what it needs above it, and calls [`Checkpointer::write_floor`].
+    /// A certified snapshot at `slot` is durable. The core logs again what it needs above it, and calls [`Checkpointer::log_compaction`].
     Compact { slot: Slot, next_epoch: u64 },
 }
 
@@ -104,7 +104,7 @@ struct Options {
     checkpoint_every: u64,
     snapshot_every: u64,
     snapshot_bytes: u64,
-    piece_bytes_max: usize,
+    chunk_bytes_max: usize,
 }
 
 impl Options {
@@ -116,7 +116,7 @@ impl Options {
             checkpoint_every,
             snapshot_every,
             snapshot_bytes,
-            piece_bytes_max: settings.snapshot_chunk_bytes,
+            chunk_bytes_max: settings.snapshot_chunk_bytes,
         }
     }
 }
@@ -138,8 +138,8 @@ impl Checkpointer {
         self.position
     }
     /// The snapshot that this replica offers. It needs no record up to that slot.
-    pub fn floor(&self) -> Slot {
-        self.checkpoints.floor
+    pub fn compacted(&self) -> Slot {
+        self.checkpoints.compacted
     }
     pub fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
@@ -201,9 +201,9 @@ impl Checkpointer {
                 self.on_checkpoint(from, checkpoint, signature, out)
             }
             Some(Message::Stable(stable)) => self.on_stable(from, stable, out),
-            Some(Message::Succession(succession)) => self.on_succession(from, succession, out),
-            Some(Message::PieceRequest(request)) => self.on_piece_request(from, request, out),
-            Some(Message::Piece(piece)) => self.on_piece(now, from, piece, out),
+            Some(Message::EpochVote(epoch_vote)) => self.on_epoch_vote(from, epoch_vote, out),
+            Some(Message::ChunkRequest(request)) => self.on_chunk_request(from, request, out),
+            Some(Message::Chunk(chunk)) => self.on_chunk(now, from, chunk, out),
         }
     }
 
@@ -215,7 +215,7 @@ impl Checkpointer {
                 self.checkpoints.spacing.state_bytes = bytes;
                 self.checkpoints.snapshotted(slot);
             }
-            Input::Installed { slot, term, stamp, head, .. } => self.installed((slot, term, stamp), head),
+            Input::Installed { slot, term, stamp, meta, .. } => self.installed((slot, term, stamp), meta),
             Input::Wanted { slot, ranges } => self.transfer.download.wanted(now, slot, ranges, out),
             Input::Rewound { slot, next } => self.transfer.download.rewound(now, slot, next, out),
             Input::Poisoned { slot } => self.poisoned(now, slot, out),
@@ -233,14 +233,14 @@ impl Checkpointer {
         self.catch_up(now, out);
         self.forget_silent_peers(now);
         self.compact(out);
-        if let Some((slot, term)) = self.checkpoints.next_floor() {
+        if let Some((slot, term)) = self.checkpoints.next_compaction() {
             self.events.push_back(Event::Compact { slot, next_epoch: term.0 + 1 });
         }
     }
 
     /// Raises the floor to the slot of the last [`Event::Compact`].
-    pub fn write_floor(&mut self, out: &mut Outbox) {
-        let Some((slot, term)) = self.checkpoints.raise_floor() else { return };
+    pub fn log_compaction(&mut self, out: &mut Outbox) {
+        let Some((slot, term)) = self.checkpoints.advance_compaction() else { return };
         let certificates = self.certificates().cloned().map(Note::Certificate);
         for note in certificates.chain(self.checkpoints.proof.clone().map(Note::Stable)) {
             self.log(&note, out);
@@ -252,9 +252,9 @@ impl Checkpointer {
         self.compact(out);
     }
 
-    /// The record stays until the next `write_floor`, which repeats it.
+    /// The record stays until the next `log_compaction`, which repeats it.
     fn log(&self, note: &Note, out: &mut Outbox) {
-        out.append(note.record(self.group, self.floor().next()));
+        out.append(note.record(self.group, self.compacted().next()));
     }
 
     fn send_all(&self, message: Message, out: &mut Outbox) {
@@ -265,7 +265,7 @@ impl Checkpointer {
 
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
-        assert!(self.floor() <= self.checkpoints.snapshot);
+        assert!(self.compacted() <= self.checkpoints.snapshot);
         assert!(self.epoch_end <= self.position.slot);
         assert_eq!(membership_epoch(self.position.next_epoch), self.members.state.epoch());
     }

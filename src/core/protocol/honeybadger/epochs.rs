@@ -250,7 +250,7 @@ impl HoneyBadger {
             out.fault(peer, fault_of(violation));
             if let Violation::InvalidShare(invalid) = violation {
                 let report = ShareReport { group: self.group, accused: peer, epoch: number, invalid };
-                out.convictions.extend(self.evidence.keep(&report));
+                out.fault_proofs.extend(self.evidence.keep(&report));
             }
         }
         for job in epoch.take_jobs() {
@@ -324,9 +324,9 @@ impl HoneyBadger {
         }
     }
 
-    /// Logs the state of the open epochs again, because compaction is about to remove the records up to `floor`.
-    pub(super) fn log_epochs_above(&self, floor: Slot, out: &mut Outbox) {
-        let place = floor.max(self.ledger.last).next();
+    /// Logs the state of the open epochs again, because compaction is about to remove the records up to `compacted`.
+    pub(super) fn log_epochs_above(&self, compacted: Slot, out: &mut Outbox) {
+        let place = compacted.max(self.ledger.last).next();
         self.log(Note::Retired { place, epoch: self.epochs.retired }, out);
         for (&epoch, instance) in &self.epochs.all {
             if let Some(proposal) = instance.proposal.clone() {

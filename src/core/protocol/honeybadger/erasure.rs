@@ -77,7 +77,7 @@ pub(super) fn decode(quorum: Quorum, root: Digest, shards: &[(usize, Verified)])
 
 /// `None` unless the shard is the leaf at `position` under its root.
 pub(super) fn verify(quorum: Quorum, position: usize, shard: &Shard) -> Option<Verified> {
-    let climb = |digest, (level, sibling): (usize, &Digest)| match position >> level & 1 {
+    let climb = |digest, (height, sibling): (usize, &Digest)| match position >> height & 1 {
         0 => parent(&digest, sibling),
         _ => parent(sibling, &digest),
     };
@@ -88,20 +88,20 @@ pub(super) fn verify(quorum: Quorum, position: usize, shard: &Shard) -> Option<V
 }
 
 /// The levels below the root, from the leaves up, and the root.
-fn tree(mut level: Vec<Digest>) -> (Vec<Vec<Digest>>, Digest) {
-    level.resize(level.len().next_power_of_two(), Digest::default());
-    let mut levels = Vec::new();
-    while 1 < level.len() {
-        let above = level.chunks(2).map(|pair| parent(&pair[0], &pair[1])).collect();
-        levels.push(std::mem::replace(&mut level, above));
+fn tree(mut layer: Vec<Digest>) -> (Vec<Vec<Digest>>, Digest) {
+    layer.resize(layer.len().next_power_of_two(), Digest::default());
+    let mut layers = Vec::new();
+    while 1 < layer.len() {
+        let above = layer.chunks(2).map(|pair| parent(&pair[0], &pair[1])).collect();
+        layers.push(std::mem::replace(&mut layer, above));
     }
-    (levels, level[0])
+    (layers, layer[0])
 }
 
 pub(super) fn with_proofs(pieces: Vec<Bytes>) -> Vec<Shard> {
-    let (levels, root) = tree(pieces.iter().enumerate().map(|(at, piece)| leaf(at, piece)).collect());
+    let (layers, root) = tree(pieces.iter().enumerate().map(|(at, piece)| leaf(at, piece)).collect());
     let branch =
-        |at: usize| levels.iter().enumerate().map(|(height, level)| level[at >> height ^ 1]).collect();
+        |at: usize| layers.iter().enumerate().map(|(height, layer)| layer[at >> height ^ 1]).collect();
     pieces.into_iter().enumerate().map(|(at, bytes)| Shard { root, branch: branch(at), bytes }).collect()
 }
 

@@ -11,7 +11,7 @@
 
 use crate::base::{Body, GroupId, NodeId, SortedMap};
 use crate::crypto::threshold::{Base, Share};
-use crate::protocol::bft::{CertificateChain, Claim, Conviction, Verdict};
+use crate::protocol::bft::{CertificateChain, Claim, FaultProof, Verdict};
 use crate::wire::honeybadger::membership_epoch;
 use crate::wire::members::Membership;
 use bytes::{Buf, BufMut, Bytes};
@@ -45,14 +45,14 @@ pub(super) struct Evidence(SortedMap<(NodeId, &'static str), Body>);
 
 impl Evidence {
     /// Keeps the report. Returns it for the node to store, unless it adds nothing.
-    pub fn keep(&mut self, report: &ShareReport) -> Option<Conviction> {
+    pub fn keep(&mut self, report: &ShareReport) -> Option<FaultProof> {
         let ShareReport { group, accused, .. } = *report;
         let key = (accused, report.kind());
         if self.0.contains_key(&key) {
             return None;
         }
         let proof = self.0.entry(key).or_insert(Body::new(report.encode())).clone();
-        Some(Conviction { group, accused, kind: report.kind(), proof })
+        Some(FaultProof { group, accused, kind: report.kind(), proof })
     }
 
     pub fn list(&self) -> Vec<(NodeId, &'static str, Body)> {
@@ -79,7 +79,7 @@ impl ShareReport {
     pub fn verify(&self, chain: &CertificateChain) -> Verdict {
         let is_invalid = |membership: &Membership| self.is_invalid_in(membership) == Some(true);
         match Verdict::in_epoch(chain, membership_epoch(self.epoch), self.accused, is_invalid) {
-            Verdict::Convicts(epoch) => Verdict::Unsigned(epoch),
+            Verdict::Valid(epoch) => Verdict::Unsigned(epoch),
             other => other,
         }
     }

@@ -16,11 +16,18 @@ fn body() -> Body {
 
 fn batch() -> Batch {
     let origin = Origin { node: NodeId(2), lane: 1, boot: 3 };
-    Batch { origin, sequence: 5, floor: 4, signature: Signature([6; 64]), body: body(), ..Batch::default() }
+    Batch {
+        origin,
+        sequence: 5,
+        min_pending: 4,
+        signature: Signature([6; 64]),
+        body: body(),
+        ..Batch::default()
+    }
 }
 
 fn entry() -> Entry {
-    let (Batch { origin, sequence, floor, body, .. }, kind) = (batch(), EntryKind::Batch);
+    let (Batch { origin, sequence, min_pending, body, .. }, kind) = (batch(), EntryKind::Batch);
     Entry {
         term: Term(8),
         slot: Slot(9),
@@ -28,7 +35,7 @@ fn entry() -> Entry {
         kind,
         origin,
         sequence,
-        floor,
+        min_pending,
         memory_mib_max: 11,
         body,
     }
@@ -83,10 +90,10 @@ fn proposal() -> Proposal {
     Proposal { clock: Stamp(10), memory_mib_max: 11, batches: vec![batch()] }
 }
 
-fn heads(message: &crate::wire::Message) -> codec::Heads {
-    let mut heads = codec::Heads::new();
-    codec::encode(&mut heads, GROUP, message);
-    heads
+fn headers(message: &crate::wire::Message) -> codec::HeaderBuffer {
+    let mut headers = codec::HeaderBuffer::new();
+    codec::encode(&mut headers, GROUP, message);
+    headers
 }
 
 /// Each prefix of `bytes`, and `bytes` with each single byte changed.
@@ -97,7 +104,7 @@ fn damaged(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 
 #[test]
 fn the_encodings_match_the_fixture() {
-    let mut all: Vec<Vec<u8>> = messages().iter().map(|message| heads(message).to_vec()).collect();
+    let mut all: Vec<Vec<u8>> = messages().iter().map(|message| headers(message).to_vec()).collect();
     for stored in records().into_iter().map(|record| record.store(Ticket(1))) {
         all.push([&[stored.kind as u8], stored.meta.bytes()].concat());
     }
@@ -110,11 +117,11 @@ fn the_encodings_match_the_fixture() {
 #[test]
 fn messages_and_records_come_back_and_have_one_encoding() {
     for message in messages() {
-        let (encoded, mut bodies) = (heads(&message), Vec::new());
-        assert!(encoded.len() <= codec::heads_bound(&message));
+        let (encoded, mut bodies) = (headers(&message), Vec::new());
+        assert!(encoded.len() <= codec::headers_bound(&message));
         codec::for_each_body(&message, |body| bodies.push(body.clone()));
         let decode = |bytes: &[u8]| {
-            let mut aligned = codec::Heads::new();
+            let mut aligned = codec::HeaderBuffer::new();
             aligned.extend_from_slice(bytes);
             codec::decode(&mut &aligned[..], &mut bodies.clone().into_iter()).ok()
         };

@@ -8,7 +8,7 @@ use crate::protocol::bft::signed_batch;
 use crate::protocol::registered::Registered;
 use crate::protocol::registry::{Settings, logged_entry, tests::settings};
 use crate::protocol::{
-    Fault, Fetch, Fetched, Input, Lead, Outbox, Protocol, RefusalKind, Send, Startup, Target,
+    Fault, Fetch, Fetched, Input, Outbox, Protocol, ProtocolExt, RefusalKind, Send, Startup, Target,
 };
 use crate::wire::honeybadger::Message;
 use crate::wire::members::{Member, Membership};
@@ -64,7 +64,7 @@ fn start(me: NodeId, n: usize, log: &[Record], now: Instant) -> HoneyBadger {
 
 fn batch(node: u8, sequence: u64) -> Batch {
     let origin = Origin { node: NodeId(node), lane: 0, boot: 1 };
-    Batch { origin, sequence, floor: 1, body: Body::new(vec![node; 300].into()), ..Batch::default() }
+    Batch { origin, sequence, min_pending: 1, body: Body::new(vec![node; 300].into()), ..Batch::default() }
 }
 
 impl Node {
@@ -185,7 +185,7 @@ impl Group {
     /// The last sequence number of `origin` that has taken effect on the node at `at`.
     fn applied(&self, at: usize, origin: u8) -> u64 {
         let own = self.nodes[at].committed.iter().filter(|entry| entry.origin.node == NodeId(origin));
-        own.fold(0, |last, entry| match sequence::judge(last, entry.sequence, entry.floor) {
+        own.fold(0, |last, entry| match sequence::classify(last, entry.sequence, entry.min_pending) {
             sequence::Verdict::Applied => entry.sequence,
             _ => last,
         })
@@ -216,14 +216,15 @@ fn restarts_of_all_replicas_and_losses_neither_split_nor_stop_the_group() {
             group.loss_percent = seed % 4 * 5;
             let mut acknowledged = Vec::new();
             for sequence in 1..=5 {
-                (1..=4).for_each(|node| group.propose(Batch { floor: sequence, ..batch(node, sequence) }));
+                (1..=4)
+                    .for_each(|node| group.propose(Batch { min_pending: sequence, ..batch(node, sequence) }));
                 (0..group.random.below(700)).for_each(|_| _ = group.advance());
                 acknowledged.extend(group.nodes.iter().flat_map(|node| node.committed.clone()));
                 (0..4)
                     .filter(|at| sequence % 2 == 1 || *at == seed % 4)
                     .for_each(|at| group.restart(at as usize));
             }
-            group.propose(Batch { floor: 6, ..batch(1, 6) });
+            group.propose(Batch { min_pending: 6, ..batch(1, 6) });
             group.finish();
             assert_eq!(group.applied(3, 1), 6, "seed {seed}");
             assert!(acknowledged.iter().all(|entry| group.nodes[0].committed.contains(entry)));

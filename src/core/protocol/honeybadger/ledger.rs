@@ -160,13 +160,15 @@ impl HoneyBadger {
         let Proposal { clock, memory_mib_max, batches } = Proposal::merge(proposals);
         let (requests, mut batches): (Vec<_>, Vec<_>) =
             batches.into_iter().partition(|batch| batch.origin.node == OPERATOR);
-        batches.retain(|batch| batch.floor.max(1) <= batch.sequence);
-        batches.extend(requests.into_iter().find(|request| self.checkpointer.judge(request).is_ok()));
+        batches.retain(|batch| batch.min_pending.max(1) <= batch.sequence);
+        batches.extend(
+            requests.into_iter().find(|request| self.checkpointer.validate_reconfig(request).is_ok()),
+        );
         let (term, stamp) = (Term(self.ledger.next_epoch), clock.max(self.ledger.stamp));
         let empty = Entry { term, stamp, memory_mib_max, ..Entry::default() };
         let mut entries: Vec<Entry> = Vec::with_capacity(batches.len() + 1);
-        for Batch { origin, sequence, floor, body, .. } in batches {
-            entries.push(Entry { kind: EntryKind::Batch, origin, sequence, floor, body, ..empty });
+        for Batch { origin, sequence, min_pending, body, .. } in batches {
+            entries.push(Entry { kind: EntryKind::Batch, origin, sequence, min_pending, body, ..empty });
         }
         if !entries.last().is_some_and(ends_epoch) {
             entries.push(empty);

@@ -168,9 +168,9 @@ impl Content {
 
 impl Shard {
     fn decode(bytes: Bytes) -> Option<Shard> {
-        let (&[levels], rest) = bytes.split_first_chunk()?;
+        let (&[height], rest) = bytes.split_first_chunk()?;
         let (root, rest) = rest.split_first_chunk()?;
-        let (branch, rest) = rest.split_at_checked(usize::from(levels) * size_of::<Digest>())?;
+        let (branch, rest) = rest.split_at_checked(usize::from(height) * size_of::<Digest>())?;
         let branch = branch.as_chunks().0.iter().copied().map(Digest).collect();
         Some(Shard { root: Digest(*root), branch, bytes: bytes.slice_ref(rest) })
     }

@@ -23,14 +23,14 @@ use crate::crypto::{Keyring, Signature};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::protocol::bft::signed_batch;
 use crate::wire::Batch;
-use crate::wire::members::Amendment;
+use crate::wire::members::ReconfigRequest;
 use bytes::{Buf, BufMut, Bytes};
 use std::cmp::Reverse;
 
-const HEAD_BYTES: usize = 8 + 4;
-const BATCH_HEAD_BYTES: usize = 2 + 3 * 8 + 64 + 4;
+const HEADER_BYTES: usize = 8 + 4;
+const BATCH_HEADER_BYTES: usize = 2 + 3 * 8 + 64 + 4;
 /// The size of the largest proposal: one batch of the largest size, or many smaller ones.
-pub(super) const PROPOSAL_BYTES_MAX: usize = HEAD_BYTES + BATCH_HEAD_BYTES + BATCH_BYTES_MAX;
+pub(super) const PROPOSAL_BYTES_MAX: usize = HEADER_BYTES + BATCH_HEADER_BYTES + BATCH_BYTES_MAX;
 /// The most batches in a proposal. It bounds the signatures that a proposer can make the others verify.
 pub(super) const PROPOSAL_BATCHES_MAX: usize = 512;
 
@@ -48,22 +48,25 @@ pub struct Proposal {
 impl Proposal {
     /// The bytes that a batch adds to a proposal.
     pub(super) fn bytes_of(batch: &Batch) -> usize {
-        BATCH_HEAD_BYTES + batch.body.len()
+        BATCH_HEADER_BYTES + batch.body.len()
     }
 
     /// Whether an encoded proposal holds any batch.
     pub(super) fn has_batches(encoded: &[u8]) -> bool {
-        HEAD_BYTES < encoded.len()
+        HEADER_BYTES < encoded.len()
     }
 
     /// The plaintext.
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(HEAD_BYTES + self.batches.iter().map(Self::bytes_of).sum::<usize>());
+        let mut out =
+            Vec::with_capacity(HEADER_BYTES + self.batches.iter().map(Self::bytes_of).sum::<usize>());
         out.put_u64_le(self.clock.0);
         out.put_u32_le(self.memory_mib_max);
         for batch in &self.batches {
             out.put_slice(&[batch.origin.node.0, batch.origin.lane]);
-            [batch.origin.boot, batch.sequence, batch.floor].into_iter().for_each(|n| out.put_u64_le(n));
+            [batch.origin.boot, batch.sequence, batch.min_pending]
+                .into_iter()
+                .for_each(|n| out.put_u64_le(n));
             out.put_slice(&batch.signature.0);
             out.put_u32_le(batch.body.len() as u32);
             out.put_slice(batch.body.bytes());
@@ -76,19 +79,20 @@ impl Proposal {
         let (clock, memory_mib_max) = (Stamp(bytes.try_get_u64_le().ok()?), bytes.try_get_u32_le().ok()?);
         let mut batches = Vec::new();
         while !bytes.is_empty() {
-            if bytes.len() < BATCH_HEAD_BYTES || batches.len() == PROPOSAL_BATCHES_MAX {
+            if bytes.len() < BATCH_HEADER_BYTES || batches.len() == PROPOSAL_BATCHES_MAX {
                 return None;
             }
             let origin =
                 Origin { node: NodeId(bytes.get_u8()), lane: bytes.get_u8(), boot: bytes.get_u64_le() };
-            let (sequence, floor, mut signature) = (bytes.get_u64_le(), bytes.get_u64_le(), Signature::NONE);
+            let (sequence, min_pending, mut signature) =
+                (bytes.get_u64_le(), bytes.get_u64_le(), Signature::NONE);
             bytes.copy_to_slice(&mut signature.0);
             let length = bytes.get_u32_le() as usize;
             if bytes.len().min(BATCH_BYTES_MAX) < length {
                 return None;
             }
             let body = Body::new(bytes.split_to(length));
-            batches.push(Batch { origin, sequence, floor, signature, body, ..Batch::default() });
+            batches.push(Batch { origin, sequence, min_pending, signature, body, ..Batch::default() });
         }
         Some(Proposal { clock, memory_mib_max, batches })
     }
@@ -100,7 +104,7 @@ impl Proposal {
         let (requests, others): (Vec<_>, Vec<_>) = foreign.partition(is_cosigned);
         let signed = |batch: &Batch| (batch.origin.node, signed_batch(group, batch), batch.signature);
         let signed: Vec<_> = others.into_iter().map(signed).collect();
-        requests.into_iter().all(|batch| Amendment::is_signed(batch, group, keys))
+        requests.into_iter().all(|batch| ReconfigRequest::is_signed(batch, group, keys))
             && (signed.is_empty() || keys.verify_all(&signed))
     }
 
@@ -112,7 +116,7 @@ impl Proposal {
         let memory_mib_max = median(proposals.iter().map(|proposal| proposal.memory_mib_max));
         let mut batches: Vec<Batch> = proposals.into_iter().flat_map(|proposal| proposal.batches).collect();
         // Of two attempts, the one with the higher floor takes effect in more cases.
-        batches.arrange_by_key(|batch| (batch.origin, batch.sequence, Reverse(batch.floor)));
+        batches.arrange_by_key(|batch| (batch.origin, batch.sequence, Reverse(batch.min_pending)));
         if !canary::on(Canary::ProposalsNotDeduplicated) {
             batches.dedup_by_key(|batch| (batch.origin, batch.sequence));
         }

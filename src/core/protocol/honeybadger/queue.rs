@@ -12,7 +12,7 @@ use super::proposal::Proposal;
 use crate::base::{NodeId, Origin, Prng, SortedMap};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::RefusalKind;
-use crate::wire::sequence::{Verdict, judge};
+use crate::wire::sequence::{Verdict, classify};
 use crate::wire::{Batch, Entry, EntryKind};
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ pub(super) struct Queue {
     /// The last batch of each lane that took effect. It mirrors the session table, but only guides what this replica proposes.
     applied: SortedMap<(NodeId, u8), Position>,
     /// Invariant: no lane is empty, and its batches lie above its `applied`.
-    lanes: SortedMap<(NodeId, u8), SortedMap<Position, Waiting>>,
+    sessions: SortedMap<(NodeId, u8), SortedMap<Position, Waiting>>,
     /// The number of waiting batches of each node, and their bytes.
     usage: SortedMap<NodeId, (usize, usize)>,
 }
@@ -43,24 +43,25 @@ struct Waiting {
     epoch: Option<u64>,
 }
 
-fn lane_of(origin: Origin) -> (NodeId, u8) {
+fn session_of(origin: Origin) -> (NodeId, u8) {
     (origin.node, origin.lane)
 }
 
 /// The batches of a lane that take effect if they are decided in this order. One behind a gap would be proposed in vain for ever.
 fn eligible<'a, W: std::ops::Deref<Target = Waiting> + 'a>(
     mut applied: Position,
-    lane: impl Iterator<Item = W> + 'a,
+    session: impl Iterator<Item = W> + 'a,
 ) -> impl Iterator<Item = W> + 'a {
-    lane.filter(move |waiting| {
-        advance(&mut applied, &waiting.batch.origin, waiting.batch.sequence, waiting.batch.floor)
+    session.filter(move |waiting| {
+        advance(&mut applied, &waiting.batch.origin, waiting.batch.sequence, waiting.batch.min_pending)
     })
 }
 
 /// Applies the rule of the session table. Returns whether the batch takes effect.
-fn advance(applied: &mut Position, origin: &Origin, sequence: u64, floor: u64) -> bool {
+fn advance(applied: &mut Position, origin: &Origin, sequence: u64, min_pending: u64) -> bool {
     let last = if applied.0 == origin.boot { applied.1 } else { 0 };
-    let takes_effect = *applied < (origin.boot, sequence) && judge(last, sequence, floor) == Verdict::Applied;
+    let takes_effect =
+        *applied < (origin.boot, sequence) && classify(last, sequence, min_pending) == Verdict::Applied;
     if takes_effect {
         *applied = (origin.boot, sequence);
     }
@@ -70,68 +71,70 @@ fn advance(applied: &mut Position, origin: &Origin, sequence: u64, floor: u64) -
 impl Queue {
     /// Whether `add` would keep the batch. It is asked first, because that is cheaper than verifying a signature.
     pub fn admit(&self, batch: &Batch) -> Result<(), RefusalKind> {
-        let (lane, position) = (lane_of(batch.origin), (batch.origin.boot, batch.sequence));
-        if position <= self.applied.get(&lane).copied().unwrap_or_default()
-            || batch.sequence < batch.floor.max(1)
+        let (session, position) = (session_of(batch.origin), (batch.origin.boot, batch.sequence));
+        if position <= self.applied.get(&session).copied().unwrap_or_default()
+            || batch.sequence < batch.min_pending.max(1)
         {
             return Err(RefusalKind::Void);
         }
-        let known = self.lanes.get(&lane).and_then(|lane| lane.get(&position));
-        let (count, bytes) = self.usage.get(&lane.0).copied().unwrap_or_default();
+        let known = self.sessions.get(&session).and_then(|session| session.get(&position));
+        let (count, bytes) = self.usage.get(&session.0).copied().unwrap_or_default();
         let fits = count < NODE_BATCHES_MAX && bytes + batch.body.len() <= NODE_BYTES_MAX;
         if fits || known.is_some() { Ok(()) } else { Err(RefusalKind::Overloaded) }
     }
 
     /// Whether this attempt of the batch, or a later one, waits here.
     pub fn holds(&self, batch: &Batch) -> bool {
-        let lane = self.lanes.get(&lane_of(batch.origin));
-        let known = lane.and_then(|lane| lane.get(&(batch.origin.boot, batch.sequence)));
-        known.is_some_and(|known| batch.floor <= known.batch.floor)
+        let session = self.sessions.get(&session_of(batch.origin));
+        let known = session.and_then(|session| session.get(&(batch.origin.boot, batch.sequence)));
+        known.is_some_and(|known| batch.min_pending <= known.batch.min_pending)
     }
 
     pub fn holds_any_of(&self, node: NodeId) -> bool {
-        self.lanes.range((node, 0)..=(node, u8::MAX)).next().is_some()
+        self.sessions.range((node, 0)..=(node, u8::MAX)).next().is_some()
     }
 
     /// Keeps an authentic batch that `admit` accepts. Returns whether it is new.
     pub fn add(&mut self, batch: Batch, is_responsible: bool) -> bool {
-        let (lane, position) =
-            (self.lanes.entry(lane_of(batch.origin)).or_default(), (batch.origin.boot, batch.sequence));
-        if let Some(known) = lane.get_mut(&position) {
+        let (session, position) =
+            (self.sessions.entry(session_of(batch.origin)).or_default(), (batch.origin.boot, batch.sequence));
+        if let Some(known) = session.get_mut(&position) {
             known.is_responsible |= is_responsible;
             // The origin repeats it, so the copies for the others may be lost.
             known.shared_after.take_if(|_| is_responsible);
-            if known.batch.floor < batch.floor && known.batch.body.len() == batch.body.len() {
+            if known.batch.min_pending < batch.min_pending && known.batch.body.len() == batch.body.len() {
                 known.batch = batch;
             }
             return false;
         }
         let usage = self.usage.entry(batch.origin.node).or_default();
         *usage = (usage.0 + 1, usage.1 + batch.body.len());
-        lane.insert(position, Waiting { batch, is_responsible, shared_after: None, epoch: None });
+        session.insert(position, Waiting { batch, is_responsible, shared_after: None, epoch: None });
         true
     }
 
     /// The bytes of the batches that are ready for a proposal; zero only if there is none.
     pub fn unproposed_bytes(&self) -> usize {
-        let applied = |lane| self.applied.get(lane).copied().unwrap_or_default();
-        let all = self.lanes.iter().flat_map(|(key, lane)| eligible(applied(key), lane.values()));
+        let applied = |session| self.applied.get(session).copied().unwrap_or_default();
+        let all = self.sessions.iter().flat_map(|(key, session)| eligible(applied(key), session.values()));
         all.filter(|waiting| waiting.epoch.is_none()).map(|waiting| Proposal::bytes_of(&waiting.batch)).sum()
     }
 
     /// Chooses the batches of a proposal, one of each node in turn. It takes a lane of shared batches with probability `2 / live`.
     pub fn select(&mut self, epoch: u64, live: usize, options: &Options, random: &mut Prng) -> Vec<Batch> {
         let mut nodes: SortedMap<NodeId, Vec<Vec<&mut Waiting>>> = SortedMap::new();
-        for (key, lane) in &mut self.lanes {
+        for (key, session) in &mut self.sessions {
             let applied = self.applied.get(key).copied().unwrap_or_default();
-            let ready: Vec<_> = eligible(applied, lane.values_mut()).filter(|w| w.epoch.is_none()).collect();
+            let ready: Vec<_> =
+                eligible(applied, session.values_mut()).filter(|w| w.epoch.is_none()).collect();
             if ready.iter().any(|waiting| waiting.is_responsible) || random.chance(2, live as u64) {
                 nodes.entry(key.0).or_default().push(ready);
             } else {
                 ready.into_iter().for_each(|waiting| waiting.epoch = Some(epoch));
             }
         }
-        let nodes = nodes.into_values().map(|lanes| shuffled(lanes, random).into_iter().flatten()).collect();
+        let nodes =
+            nodes.into_values().map(|sessions| shuffled(sessions, random).into_iter().flatten()).collect();
         let mut turns = VecDeque::from(shuffled(nodes, random));
         let (mut batches, mut bytes) = (Vec::new(), 0);
         while batches.len() < options.proposal_batches_max
@@ -151,12 +154,17 @@ impl Queue {
 
     /// Takes note of a decided entry.
     pub fn decided(&mut self, entry: &Entry) {
-        let lane = lane_of(entry.origin);
-        if lane.0 == OPERATOR {
+        let session = session_of(entry.origin);
+        if session.0 == OPERATOR {
             // The other requests were made for the same membership, which ends here.
             self.retain(|node| node != OPERATOR);
         } else if entry.kind == EntryKind::Batch
-            && advance(self.applied.entry(lane).or_default(), &entry.origin, entry.sequence, entry.floor)
+            && advance(
+                self.applied.entry(session).or_default(),
+                &entry.origin,
+                entry.sequence,
+                entry.min_pending,
+            )
         {
             self.settle(entry.origin, entry.sequence);
         }
@@ -164,15 +172,15 @@ impl Queue {
 
     /// The batches of `origin` up to `sequence` have taken effect, or never will.
     pub fn settle(&mut self, origin: Origin, sequence: u64) {
-        let (key, position) = (lane_of(origin), (origin.boot, sequence));
+        let (key, position) = (session_of(origin), (origin.boot, sequence));
         self.applied.insert(key, position);
-        let Some(lane) = self.lanes.get_mut(&key) else { return };
-        while let Some((_, first)) = lane.pop_first_if(|first, _| *first <= position) {
+        let Some(session) = self.sessions.get_mut(&key) else { return };
+        while let Some((_, first)) = session.pop_first_if(|first, _| *first <= position) {
             let usage = self.usage.entry(key.0).or_default();
             *usage = (usage.0 - 1, usage.1 - first.batch.body.len());
         }
-        if lane.is_empty() {
-            self.lanes.remove(&key);
+        if session.is_empty() {
+            self.sessions.remove(&key);
         }
     }
 
@@ -181,13 +189,13 @@ impl Queue {
     /// The batches behind a missed one are proposed again too, because they have no effect in the epochs that are under way.
     pub fn end_epoch(&mut self, epoch: u64, has_proposed: bool) -> Vec<Batch> {
         let mut shared = Vec::new();
-        for (key, lane) in &mut self.lanes {
-            let is_missed = lane.values().any(|waiting| waiting.epoch.is_some_and(|at| at <= epoch));
+        for (key, session) in &mut self.sessions {
+            let is_missed = session.values().any(|waiting| waiting.epoch.is_some_and(|at| at <= epoch));
             if is_missed {
-                lane.values_mut().for_each(|waiting| waiting.epoch = None);
+                session.values_mut().for_each(|waiting| waiting.epoch = None);
             }
             if is_missed || !has_proposed {
-                let all = eligible(self.applied.get(key).copied().unwrap_or_default(), lane.values_mut());
+                let all = eligible(self.applied.get(key).copied().unwrap_or_default(), session.values_mut());
                 // The others may have lost it, or dropped it at a change of members.
                 let is_due = |waiting: &Waiting| waiting.shared_after.is_none_or(|at| at + WINDOW <= epoch);
                 for waiting in all.filter(|waiting| waiting.is_responsible && is_due(waiting)) {
@@ -201,12 +209,12 @@ impl Queue {
 
     /// Makes all batches ready again, because the epochs in which they were proposed are void.
     pub fn forget_proposals(&mut self) {
-        self.lanes.values_mut().flat_map(SortedMap::values_mut).for_each(|waiting| waiting.epoch = None);
+        self.sessions.values_mut().flat_map(SortedMap::values_mut).for_each(|waiting| waiting.epoch = None);
     }
 
     /// Drops the batches of the other nodes.
     pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
-        self.lanes.retain(|(node, _), _| stays(*node));
+        self.sessions.retain(|(node, _), _| stays(*node));
         self.usage.retain(|node, _| stays(*node));
     }
 
@@ -217,11 +225,12 @@ impl Queue {
 
     pub fn check(&self) {
         for (node, usage) in &self.usage {
-            let all = self.lanes.range((*node, 0)..=(*node, u8::MAX)).flat_map(|(_, lane)| lane.values());
+            let all =
+                self.sessions.range((*node, 0)..=(*node, u8::MAX)).flat_map(|(_, session)| session.values());
             assert_eq!(*usage, all.fold((0, 0), |sum, one| (sum.0 + 1, sum.1 + one.batch.body.len())));
             assert!(usage.0 <= NODE_BATCHES_MAX && usage.1 <= NODE_BYTES_MAX);
         }
-        assert!(self.lanes.values().all(|lane| !lane.is_empty()));
+        assert!(self.sessions.values().all(|session| !session.is_empty()));
     }
 }
 

@@ -7,7 +7,7 @@ use super::options::{Options, WINDOW};
 use super::{HoneyBadger, Message};
 use crate::base::{Prng, Slot, SortedMap, Stamp};
 use crate::protocol::registry::Settings;
-use crate::protocol::{Hole, Startup};
+use crate::protocol::{RecoveryError, Startup};
 use crate::wire::Record;
 use crate::wire::honeybadger::{Note, ends_epoch};
 
@@ -21,21 +21,21 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    pub(super) fn record(&mut self, record: Record) -> Result<(), Hole> {
+    pub(super) fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         self.checkpoints.record(&record);
         let note = match record {
             Record::HoneyBadger { note, .. } => note,
-            Record::Floor { slot, .. } => {
+            Record::Compaction { slot, .. } => {
                 self.entries = self.entries.split_off(&slot.next());
                 return Ok(());
             }
-            _ => return Err(Hole::OtherProtocol),
+            _ => return Err(RecoveryError::OtherProtocol),
         };
         match note {
             Note::Proposed { epoch, .. } | Note::Sent { epoch, .. } if epoch < self.epochs.retired => (),
             Note::Proposed { epoch, proposal, .. } => self.epochs.restore_proposal(epoch, proposal),
             Note::Sent { epoch, payload, .. } => {
-                let message = Message::decode(&payload).ok_or(Hole::OtherProtocol)?;
+                let message = Message::decode(&payload).ok_or(RecoveryError::OtherProtocol)?;
                 self.epochs.restore_step(epoch, &message, payload);
             }
             Note::Retired { epoch, .. } => self.epochs.retire_below(epoch),
@@ -48,7 +48,11 @@ impl Replay {
         Ok(())
     }
 
-    pub(super) fn restore(self, settings: &Settings, mut startup: Startup) -> Result<HoneyBadger, Hole> {
+    pub(super) fn restore(
+        self,
+        settings: &Settings,
+        mut startup: Startup,
+    ) -> Result<HoneyBadger, RecoveryError> {
         let Replay { checkpoints, epochs, entries } = self;
         let Startup { cluster, group, me, boot, now, .. } = startup;
         let (sessions, random) =
@@ -63,9 +67,9 @@ impl Replay {
         if let Some((expected, (&found, _))) =
             (snapshot.slot.0 + 1..).zip(later()).find(|(at, one)| *at != one.0.0)
         {
-            return Err(Hole::Entries { expected: Slot(expected), found });
+            return Err(RecoveryError::Entries { expected: Slot(expected), found });
         }
-        let logged = later().map(|(&slot, &(stamp, epoch, is_last))| (slot, stamp, epoch, is_last));
+        let logged = later().map(|(&slot, &(timestamp, epoch, is_last))| (slot, timestamp, epoch, is_last));
         let mut replica = HoneyBadger {
             options: Options::from_settings(settings),
             cluster,

@@ -13,8 +13,8 @@ use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::task::Tasks;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, Hole, Protocol, ReadOrdering, Reconfiguration, Room, Standing,
-    StateTransfer, Submission, Unfit, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LogSpace, Protocol, ReadOrdering,
+    ReconfigError, Reconfiguration, RecoveryError, StateTransfer, Submission, ext,
 };
 use crate::wire::honeybadger::{self as wire, Note};
 use crate::wire::members::Membership;
@@ -44,10 +44,10 @@ impl Registered for HoneyBadger {
     fn begin_replay(_settings: &Settings) -> Replay {
         Replay::default()
     }
-    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
         replay.record(record)
     }
-    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<HoneyBadger, Hole> {
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<HoneyBadger, RecoveryError> {
         replay.restore(settings, startup)
     }
     fn logged_entry(record: &Record) -> Option<&Entry> {
@@ -89,16 +89,21 @@ impl Registered for HoneyBadger {
     }
 }
 
-impl lead::Status for HoneyBadger {
+impl ext::Status for HoneyBadger {
     fn last(&self) -> Slot {
         self.ledger.last
     }
     fn commit(&self) -> Slot {
         self.ledger.delivered
     }
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> ConsensusStatus {
         let term = View::first_of(self.membership).0;
-        Standing { term, commit: self.ledger.delivered, last: self.ledger.last, ..Standing::default() }
+        ConsensusStatus {
+            term,
+            commit: self.ledger.delivered,
+            last: self.ledger.last,
+            ..ConsensusStatus::default()
+        }
     }
     fn is_quiescent(&self) -> bool {
         self.peers.linked.is_some()
@@ -108,7 +113,7 @@ impl lead::Status for HoneyBadger {
     }
 }
 
-impl lead::Reconfigurable for HoneyBadger {
+impl ext::Reconfigurable for HoneyBadger {
     fn members(&self) -> Option<NodeSet> {
         Some(self.checkpointer.membership().nodes())
     }
@@ -121,10 +126,10 @@ impl lead::Reconfigurable for HoneyBadger {
     fn coming(&self) -> Option<&Membership> {
         self.checkpointer.coming().map(|(_, next)| next)
     }
-    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
-        self.checkpointer.judge(request)
+    fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
+        self.checkpointer.validate_reconfig(request)
     }
-    fn charters(&self) -> Vec<EpochCertificate> {
+    fn epoch_certificates(&self) -> Vec<EpochCertificate> {
         self.checkpointer.certificates().cloned().collect()
     }
     fn hold(&mut self, key: SigningKey) {
@@ -132,8 +137,8 @@ impl lead::Reconfigurable for HoneyBadger {
     }
 }
 
-impl lead::Signing for HoneyBadger {
-    fn vouch(&self, batch: &mut Batch) {
+impl ext::Signing for HoneyBadger {
+    fn sign_batch(&self, batch: &mut Batch) {
         self.sign(batch);
     }
     fn checked(&mut self, checks: Vec<Check>) {
@@ -141,7 +146,7 @@ impl lead::Signing for HoneyBadger {
     }
 }
 
-impl lead::Evidence for HoneyBadger {
+impl ext::Evidence for HoneyBadger {
     fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         self.evidence.list()
     }
@@ -152,14 +157,14 @@ impl lead::Evidence for HoneyBadger {
     }
 }
 
-impl lead::Offloading for HoneyBadger {
+impl ext::Offloading for HoneyBadger {
     fn tasks(&mut self) -> Option<&mut Tasks> {
         Some(&mut self.tasks)
     }
 }
 
-impl lead::Control for HoneyBadger {
-    fn set_room(&mut self, room: Room) {
-        self.checkpointer.set_room(room);
+impl ext::Control for HoneyBadger {
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.checkpointer.set_log_space(log_space);
     }
 }

@@ -63,7 +63,7 @@ impl Protocol for HoneyBadger {
                     out.refuse(Refused::Batch(batch), why);
                 }
             }
-            Input::Heard { from, batch } => _ = self.submit(from, batch, true, out),
+            Input::Request { from, batch } => _ = self.submit(from, batch, true, out),
             Input::Clock { clock } => self.clock = (clock, now),
             Input::Read { id } => self.read(id, out),
             Input::Durable { ticket } => self.ledger.set_durable(ticket),
@@ -201,7 +201,7 @@ impl HoneyBadger {
         }
         self.queue.admit(&batch)?;
         if batch.origin.node == OPERATOR {
-            self.checkpointer.judge(&batch).map_err(|_| RefusalKind::Void)?;
+            self.checkpointer.validate_reconfig(&batch).map_err(|_| RefusalKind::Void)?;
         } else if (from, batch.origin.node) != (self.me, self.me) {
             // A MAC would convince only this replica, and all must reach the same verdict on a proposal.
             if batch.signature == Signature::NONE {
@@ -256,7 +256,7 @@ impl HoneyBadger {
                 Event::Reconfigured { position } => self.ledger.jump_to(position),
                 Event::Compact { slot, .. } => {
                     self.log_epochs_above(slot, out);
-                    self.checkpointer.write_floor(out);
+                    self.checkpointer.log_compaction(out);
                 }
             }
         }

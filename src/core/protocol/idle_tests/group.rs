@@ -5,7 +5,8 @@ use crate::crypto::{Keyring, PublicKey};
 use crate::protocol::bft::Quorum;
 use crate::protocol::registry::{self, Recovery, Settings};
 use crate::protocol::{
-    Engine, Fetch, Fetched, Input, Lead, Outbox, Protocol, ProtocolKind, Room, Startup, Target, pbft,
+    Engine, Fetch, Fetched, Input, LogSpace, Outbox, Protocol, ProtocolExt, ProtocolKind, Startup, Target,
+    pbft,
 };
 use crate::wire::members::{Member, Membership};
 use crate::wire::{Batch, Message, Record};
@@ -23,7 +24,7 @@ struct Node {
     core: Option<Engine>,
     out: Outbox,
     disk: Vec<Record>,
-    boot: u64,
+    incarnation: u64,
     sequence: u64,
 }
 
@@ -166,8 +167,12 @@ impl Group {
             }
         }
     }
-    pub fn set_room(&mut self, id: u8, room: Room) {
-        self.nodes.get_mut(&id).and_then(|node| node.core.as_mut()).expect("it is up").set_room(room);
+    pub fn set_log_space(&mut self, id: u8, log_space: LogSpace) {
+        self.nodes
+            .get_mut(&id)
+            .and_then(|node| node.core.as_mut())
+            .expect("it is up")
+            .set_log_space(log_space);
         self.settle(id);
     }
 
@@ -183,11 +188,11 @@ impl Group {
         let node = self.nodes.get_mut(&id).expect("a member");
         let Some(core) = &node.core else { return };
         node.sequence += 1;
-        let mut batch = batch(Origin { node: NodeId(id), lane: 0, boot: node.boot }, node.sequence);
-        core.vouch(&mut batch);
+        let mut batch = batch(Origin { node: NodeId(id), lane: 0, boot: node.incarnation }, node.sequence);
+        core.sign_batch(&mut batch);
         let (leader, is_byzantine) = (core.leader(), core.capabilities().is_byzantine());
         if is_byzantine && leader != Some(NodeId(id)) {
-            self.input(id, Input::Heard { from: NodeId(id), batch: batch.clone() });
+            self.input(id, Input::Request { from: NodeId(id), batch: batch.clone() });
         }
         if let Some(leader) = leader.filter(|leader| leader.0 == id || self.linked(id).contains(*leader)) {
             self.input(leader.0, Input::Propose { batch, clock: CLOCK });
@@ -279,13 +284,13 @@ impl Group {
             ..Membership::default()
         };
         let node = self.nodes.get_mut(&id).expect("a member");
-        (node.boot, node.sequence) = (node.boot + 1, 0);
+        (node.incarnation, node.sequence) = (node.incarnation + 1, 0);
         let mut recovery = Recovery::new(self.protocol, self.settings.clone());
         node.disk.iter().for_each(|record| recovery.record(record.clone()).expect("it wrote this log"));
         let seed = &mut || self.prng.next_u64();
         let startup = Startup {
             group: GROUP,
-            boot: node.boot,
+            boot: node.incarnation,
             now: self.now,
             ..Startup::first(me, membership, keys, seed)
         };
@@ -308,7 +313,13 @@ impl Group {
 }
 
 fn batch(origin: Origin, sequence: u64) -> Batch {
-    Batch { origin, sequence, floor: sequence, body: Body::new(vec![7; 100].into()), ..Batch::default() }
+    Batch {
+        origin,
+        sequence,
+        min_pending: sequence,
+        body: Body::new(vec![7; 100].into()),
+        ..Batch::default()
+    }
 }
 
 /// The first batch of [`CLIENT`].

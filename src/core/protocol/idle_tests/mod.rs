@@ -5,7 +5,7 @@ mod group;
 mod pbft;
 mod raft;
 
-use super::{Input, Lead, ProtocolKind};
+use super::{Input, ProtocolExt, ProtocolKind};
 use crate::base::Prng;
 use group::Group;
 

@@ -3,7 +3,7 @@
 use super::group::{self, Group};
 use crate::base::{NodeId, Slot, Stamp, View};
 use crate::protocol::ProtocolKind::Pbft;
-use crate::protocol::{Engine, Input, Lead, Protocol, Room};
+use crate::protocol::{Engine, Input, LogSpace, Protocol, ProtocolExt};
 use crate::wire::Message;
 use crate::wire::pbft::{self, Status};
 
@@ -57,7 +57,7 @@ fn writes_reads_and_clients_wake_the_group_without_a_view_change() {
         group.input(id, Input::Read { id: 1 });
         group.settles();
     }
-    group.input(7, Input::Heard { from: group::CLIENT, batch: group::client_batch() });
+    group.input(7, Input::Request { from: group::CLIENT, batch: group::client_batch() });
     group.settles();
     assert_eq!((commits(&group), group.reads, group.term(2)), ([10; 4], 4, 0));
 }
@@ -199,7 +199,7 @@ fn a_transfer_a_full_disk_and_a_drain_each_move_a_quiescent_primary() {
     group.input(2, Input::Transfer { to: None });
     group.settles();
     assert_eq!(group.leaders(), [5]);
-    group.set_room(5, Room::None);
+    group.set_log_space(5, LogSpace::None);
     group.settles();
     assert_eq!(group.leaders(), [7]);
     group.input(7, Input::Drain);

@@ -3,7 +3,7 @@
 use super::group::Group;
 use crate::base::{NodeId, Slot};
 use crate::protocol::ProtocolKind::Raft;
-use crate::protocol::{Engine, Input, Lead, Protocol, Room};
+use crate::protocol::{Engine, Input, LogSpace, Protocol, ProtocolExt};
 use crate::wire::Message;
 use crate::wire::raft::{self, Signal};
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn an_idle_group_has_no_timer_no_traffic_and_no_cached_bodies() {
         assert_eq!(group.sent, sent);
         for id in ids {
             let Engine::Raft(core) = group.core(*id) else { panic!("it runs Raft") };
-            assert_eq!((core.deadline(), core.commit(), core.tail().bytes()), (None, Slot(2), 0));
+            assert_eq!((core.deadline(), core.commit(), core.log().bytes()), (None, Slot(2), 0));
         }
     }
 }
@@ -220,10 +220,10 @@ fn a_linked_member_that_starts_its_replica_late_catches_up() {
 #[test]
 fn a_drain_or_a_full_disk_hands_over_and_leadership_returns_only_after_the_cause() {
     let mut group = three();
-    group.set_room(1, Room::None);
+    group.set_log_space(1, LogSpace::None);
     group.settles();
     assert_eq!((group.term(1), group.core(1).is_leader()), (2, false));
-    group.set_room(1, Room::Enough);
+    group.set_log_space(1, LogSpace::Enough);
     group.settles();
     assert_eq!(group.leaders(), [1]);
     group.input(1, Input::Drain);

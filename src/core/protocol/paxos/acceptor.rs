@@ -1,6 +1,6 @@
 //! [`Acceptor`]: promises and accepted values (2.2). It is plain state; the replica writes its records.
 
-use super::outline_entry;
+use super::hash_entry;
 use crate::base::canary::{self, Canary};
 use crate::base::{Slot, SortedMap, Ticket};
 use crate::wire::Entry;
@@ -109,11 +109,11 @@ impl Acceptor {
         assert!(self.promises.first_key_value().is_none_or(|(slot, _)| commit < *slot));
         assert_eq!(self.bytes, self.accepted.values().map(|it| it.entry.body.len()).sum::<usize>());
     }
-    pub(super) fn outline(&self, to: &mut impl Hasher) {
+    pub(super) fn hash_state(&self, to: &mut impl Hasher) {
         (self.promised, &self.promises, self.accepted.len()).hash(to);
         for Acceptance { ballot, entry, .. } in self.accepted.values() {
             ballot.hash(to);
-            outline_entry(entry, to);
+            hash_entry(entry, to);
         }
     }
 }

@@ -8,9 +8,9 @@
 
 use super::replica::{Peer, Replica};
 use crate::base::{Body, Instant, JobId, NodeId, NodeSet, Slot, Stamp};
-use crate::limits::PIECE_WINDOW_BYTES_FIRST;
+use crate::limits::CHUNK_WINDOW_BYTES_FIRST;
 use crate::protocol::raft::Mark;
-use crate::protocol::{FaultKind, Fetch, Fetched, Outbox, Room};
+use crate::protocol::{FaultKind, Fetch, Fetched, LogSpace, Outbox};
 use crate::wire::Entry;
 use crate::wire::members::Members;
 use crate::wire::paxos::{Ballot, Kind};
@@ -56,7 +56,7 @@ pub(super) struct Serving {
     /// The read under way, and the cursor that it was for.
     job: Option<(JobId, Cursor)>,
     /// The size of a window of pieces. It doubles while each takes less than an election timeout, and halves otherwise.
-    piece_window: usize,
+    chunk_window: usize,
     /// What is left of the window.
     messages: usize,
     bytes: usize,
@@ -85,7 +85,7 @@ impl CatchUp {
             staging.next = staging.next.min(next);
         }
     }
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         (self.source, self.due.is_some(), self.staging.map(|it| (it.mark.slot, it.next))).hash(to);
     }
 }
@@ -156,7 +156,7 @@ impl Replica {
         let (snapshot, offset) = self.catch_up.staging.map_or((Slot::ZERO, 0), |it| (it.mark.slot, it.next));
         // While the host installs a whole snapshot, the request only makes the source keep the log above it.
         let is_whole = self.catch_up.staging.is_some_and(|staging| staging.next == staging.total);
-        if self.room != Room::None {
+        if self.log_space != LogSpace::None {
             let from = if is_whole { Slot::ZERO } else { self.commit().next() };
             let kind = Kind::Fetch { id: self.catch_up.id, from, snapshot, offset };
             self.reply(source, Ballot::ZERO, kind, out);
@@ -196,7 +196,7 @@ impl Replica {
                 entries.into_iter().for_each(|entry| self.learn(entry, out));
                 self.note_part(from, ends, before < self.commit(), out);
             }
-            Kind::Piece { ends, slot, term, stamp, offset, total, body } => {
+            Kind::Chunk { ends, slot, term, stamp, offset, total, body } => {
                 let staging = Staging { mark: Mark { slot, term, stamp }, total, next: offset };
                 if total < offset + body.len() as u64 || body.is_empty() {
                     out.fault(from, FaultKind::BadPiece { offset, expected: total });
@@ -242,7 +242,7 @@ impl Replica {
             if epoch < self.roles.current().epoch {
                 self.change = None;
             }
-            self.write_floor(out);
+            self.log_compaction(out);
         }
         if self.learner.delivered() < slot {
             self.learner.restart_at(slot, stamp);
@@ -258,16 +258,16 @@ impl Replica {
         if matches!(cursor, Cursor::Entries(slot) if self.commit() < slot) {
             return self.send_status(from, false, out);
         }
-        let (now, patience) = (self.now, self.options.election_min);
+        let (now, timeout) = (self.now, self.options.election_min);
         let earlier = self.serving(from).filter(|_| matches!(cursor, Cursor::Snapshot(..)));
         let fitted = earlier.map_or(0, |it| {
-            if now.since(it.asked) < patience { it.piece_window * 2 } else { it.piece_window / 2 }
+            if now.since(it.asked) < timeout { it.chunk_window * 2 } else { it.chunk_window / 2 }
         });
-        let piece_window =
-            fitted.max(PIECE_WINDOW_BYTES_FIRST as usize).min(self.options.piece_window_bytes_max as usize);
+        let chunk_window =
+            fitted.max(CHUNK_WINDOW_BYTES_FIRST as usize).min(self.options.chunk_window_bytes_max as usize);
         let bytes = match cursor {
             Cursor::Entries(_) => self.options.window_bytes_max / 2,
-            Cursor::Snapshot(..) => piece_window,
+            Cursor::Snapshot(..) => chunk_window,
         };
         let (messages, asked) = (self.options.window_appends_max, self.now);
         let Some(peer) = self.peer_mut(from) else { return };
@@ -279,7 +279,7 @@ impl Replica {
             id,
             cursor: Some(cursor),
             job,
-            piece_window,
+            chunk_window,
             messages,
             bytes,
             needs,
@@ -293,19 +293,19 @@ impl Replica {
     /// Sends from memory until the window ends or a read from disk is needed.
     fn serve(&mut self, to: NodeId, out: &mut Outbox) {
         while let Some(cursor) = self.serving(to).filter(|it| it.job.is_none()).and_then(|it| it.cursor) {
-            let (base, chunk_bytes) = (self.learner.base(), self.options.piece_bytes_max);
+            let (base, chunk_bytes) = (self.learner.base(), self.options.chunk_bytes_max);
             let fetch = match cursor {
                 Cursor::Entries(from) if base < from => {
                     let entries = self.page((from.0..).map_while(|slot| self.learner.get(Slot(slot))));
                     self.send_decided(to, entries, out);
                     continue;
                 }
-                Cursor::Entries(from) if self.learner.floor() < from => {
+                Cursor::Entries(from) if self.learner.compacted() < from => {
                     let count = self.options.max_log_entries_per_append.min((base.0 - from.0) as usize + 1);
                     Fetch::Entries { from, count, bytes: self.options.append_bytes_max }
                 }
-                Cursor::Entries(_) => Fetch::Piece { slot: None, offset: 0, bytes: chunk_bytes },
-                Cursor::Snapshot(slot, offset) => Fetch::Piece { slot, offset, bytes: chunk_bytes },
+                Cursor::Entries(_) => Fetch::Chunk { slot: None, offset: 0, bytes: chunk_bytes },
+                Cursor::Snapshot(slot, offset) => Fetch::Chunk { slot, offset, bytes: chunk_bytes },
             };
             self.next_job.0 += 1;
             let job = self.next_job;
@@ -344,10 +344,10 @@ impl Replica {
         match found {
             _ if cursor != serving.cursor => (),
             Fetched::Entries(entries) => self.send_decided(to, entries, out),
-            Fetched::Piece { slot, term, stamp, offset, total, body } => {
+            Fetched::Chunk { slot, term, stamp, offset, total, body } => {
                 if offset == 0 {
                     serving.needs = Some((slot, grown + total.max(cache_bytes)));
-                    serving.bytes = serving.bytes.min(serving.piece_window);
+                    serving.bytes = serving.bytes.min(serving.chunk_window);
                 }
                 let end = offset + body.len() as u64;
                 let ends =
@@ -355,7 +355,7 @@ impl Replica {
                 self.send(
                     to,
                     Ballot::ZERO,
-                    Kind::Piece { ends, slot, term, stamp, offset, total, body },
+                    Kind::Chunk { ends, slot, term, stamp, offset, total, body },
                     out,
                 );
             }
@@ -374,17 +374,17 @@ impl Replica {
             return;
         }
         self.learner.note_applied(slot);
-        let (now, grown, patience) = (self.now, self.learner.grown(), self.options.election_max * 4);
+        let (now, grown, timeout) = (self.now, self.learner.grown(), self.options.election_max * 4);
         let usual = Slot(slot.0.saturating_sub(self.options.trailing_entries));
-        let mut floor = usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1))));
+        let mut up_to = usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1))));
         for serving in self.peers.iter_mut().filter_map(|peer| peer.serving.as_mut()) {
-            serving.needs.take_if(|(_, limit)| *limit < grown || patience < now.since(serving.asked));
-            floor = serving.needs.map_or(floor, |(above, _)| floor.min(above));
+            serving.needs.take_if(|(_, limit)| *limit < grown || timeout < now.since(serving.asked));
+            up_to = serving.needs.map_or(up_to, |(above, _)| up_to.min(above));
         }
         self.record_commit(out);
-        if self.learner.floor() < floor {
-            self.learner.raise_floor(floor);
-            self.write_floor(out);
+        if self.learner.compacted() < up_to {
+            self.learner.advance_compaction(up_to);
+            self.log_compaction(out);
         }
     }
 }

@@ -21,7 +21,9 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, Slot, SortedMap, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::Mark;
-use crate::protocol::{Hole, Input, Outbox, Protocol, RefusalKind, Refused, Room, Unfit};
+use crate::protocol::{
+    Input, LogSpace, Outbox, Protocol, ReconfigError, RecoveryError, RefusalKind, Refused,
+};
 use crate::wire::paxos::{Ballot, Kind, Message};
 use crate::wire::{Batch, Entry};
 use std::collections::VecDeque;
@@ -81,7 +83,12 @@ impl Paxos {
         Paxos::recover(setup, now, Mark::ZERO, replay).expect("an empty log has no holes")
     }
     /// A replica as its snapshot and its log describe it.
-    pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<Paxos, Hole> {
+    pub fn recover(
+        setup: Setup,
+        now: Instant,
+        snapshot: Mark,
+        replay: Replay,
+    ) -> Result<Paxos, RecoveryError> {
         let mut replica = Replica::recover(setup, now, snapshot, replay)?;
         Ok(Paxos {
             queue: VecDeque::new(),
@@ -112,19 +119,19 @@ impl Paxos {
         self.status_at.is_none()
     }
     /// Feeds a model checker all state but times, random numbers and absolute tickets.
-    pub fn outline(&self, to: &mut impl Hasher) {
-        self.replica.outline(to);
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        self.replica.hash_state(to);
         (&self.chosen, self.horizon, self.rival, self.losses, self.queue.len(), self.proposers.len())
             .hash(to);
         self.queue.iter().for_each(|it| (it.batch.origin, it.batch.sequence, it.slot).hash(to));
         (self.window, self.recovery).hash(to);
-        self.proposers.values().for_each(|proposer| proposer.outline(to));
-        self.reads.outline(to);
+        self.proposers.values().for_each(|proposer| proposer.hash_state(to));
+        self.reads.hash_state(to);
     }
-    pub(super) fn refusal_of_change(&self) -> Option<Unfit> {
+    pub(super) fn refusal_of_change(&self) -> Option<ReconfigError> {
         let replica = &self.replica;
         let is_voter = replica.is_member() && replica.voters().contains(replica.me);
-        (!is_voter).then_some(Unfit::NoMember { epoch: replica.roles.current().epoch })
+        (!is_voter).then_some(ReconfigError::NoMember { epoch: replica.roles.current().epoch })
     }
 }
 
@@ -135,8 +142,8 @@ impl Protocol for Paxos {
         match self.replica.step(now, input, out) {
             Some(Input::Receive { from, message }) => self.receive(from, message, out),
             Some(Input::Propose { batch, clock }) => self.submit(batch, clock, out),
-            Some(Input::Heard { batch, .. }) if batch.origin.node == OPERATOR => {
-                if let Ok(next) = self.replica.judge(&batch, self.refusal_of_change()) {
+            Some(Input::Request { batch, .. }) if batch.origin.node == OPERATOR => {
+                if let Ok(next) = self.replica.validate_reconfig(&batch, self.refusal_of_change()) {
                     self.replica.begin_change(batch, next);
                     let ask = Kind::Status { wants_reply: true };
                     self.replica.broadcast(self.replica.members(), Ballot::ZERO, &ask, out);
@@ -252,7 +259,7 @@ impl Paxos {
 
     fn on_accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
-        if self.admits(from, ballot, slot, out) && self.replica.has_room_for(&entry) {
+        if self.admits(from, ballot, slot, out) && self.replica.has_space_for(&entry) {
             self.replica.accept(ballot, entry, out);
             self.replica.reply(from, ballot, Kind::Accepted { first: slot, last: slot }, out);
             self.on_rival(slot, ballot);
@@ -319,12 +326,12 @@ impl Paxos {
     fn submit(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
         self.replica.note_request();
         let refusal = self.refusal(QUEUE_MAX <= self.queue.len());
-        // A change of members must pass `judge`.
+        // A change of members must pass `validate_reconfig`.
         if let Some(why) = refusal.or((batch.origin.node == OPERATOR).then_some(RefusalKind::Void)) {
             return out.refuse(Refused::Batch(batch), why);
         }
         // The origin has given up the batches below the floor, and after a repeated batch it repeats all later ones.
-        let kept = batch.floor..batch.sequence;
+        let kept = batch.min_pending..batch.sequence;
         self.queue.retain(|it| it.batch.origin != batch.origin || kept.contains(&it.batch.sequence));
         self.queue.push_back(Pending { batch, clock, slot: None });
     }
@@ -335,7 +342,7 @@ impl Paxos {
             && *slot <= self.replica.commit()
         {
             let is_own = |it: &Entry| {
-                (it.origin, it.sequence, it.floor) == (batch.origin, batch.sequence, batch.floor)
+                (it.origin, it.sequence, it.min_pending) == (batch.origin, batch.sequence, batch.min_pending)
             };
             if self.replica.learner.get(*slot).is_some_and(is_own) {
                 self.queue.pop_front();
@@ -366,7 +373,9 @@ impl Paxos {
         Slot(self.replica.commit().0 + self.window)
     }
     fn may_propose(&self) -> bool {
-        self.replica.is_member() && self.replica.has_linked_majority() && self.replica.room != Room::None
+        self.replica.is_member()
+            && self.replica.has_linked_majority()
+            && self.replica.log_space != LogSpace::None
     }
 
     /// Begins phase 1 for `slot`, in a round above `round` and above the own promise.
@@ -520,16 +529,16 @@ impl Paxos {
     fn exchange_status(&mut self, out: &mut Outbox) {
         let replica = &self.replica;
         let (now, commit, boundary) = (replica.now, replica.commit(), replica.roles.boundary());
-        let is_level = |id: NodeId| {
+        let is_in_sync = |id: NodeId| {
             replica.peer(id).is_some_and(|it| it.commit == Some(commit) && boundary <= Some(it.recorded))
         };
-        let is_unsure = |id: &NodeId| replica.is_linked(*id) && !is_level(*id);
+        let is_unsure = |id: &NodeId| replica.is_linked(*id) && !is_in_sync(*id);
         if self.status_at.take_if(|at| *at <= now).is_some() {
             for id in replica.others().iter().filter(|id| replica.linked.is_none() || is_unsure(id)) {
                 // A peer whose host reports links may be quiescent, and then only answers.
                 let is_silent = |it: &Peer| replica.options.election_min < now.since(it.heard);
                 let needs_sign = replica.linked.is_none() && replica.peer(id).is_some_and(is_silent);
-                replica.send_status(id, !is_level(id) || needs_sign, out);
+                replica.send_status(id, !is_in_sync(id) || needs_sign, out);
             }
             let lasts = replica.options.election_max * READ_LASTS;
             if let Some(until) = now.0.checked_sub(lasts.as_nanos() as u64) {

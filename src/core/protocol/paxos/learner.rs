@@ -4,7 +4,7 @@
 //! ballot that first proposed it, so terms can fall along the log. Proposers have different clocks, so the learner raises each timestamp to
 //! its predecessor's when it delivers the entry.
 
-use super::outline_entry;
+use super::hash_entry;
 use crate::base::{JobId, Slot, Stamp, Ticket};
 use crate::protocol::raft::Options;
 use crate::protocol::{Fetch, Outbox};
@@ -16,7 +16,7 @@ use std::hash::{Hash, Hasher};
 #[derive(Clone, Debug, Default)]
 pub struct Learner {
     /// The log holds the chosen value of every slot above this one, up to `commit`.
-    floor: Slot,
+    compacted: Slot,
     /// Invariant: `floor <= applied <= delivered <= commit`.
     applied: Slot,
     delivered: Slot,
@@ -45,8 +45,8 @@ impl Learner {
         self.applied
     }
     /// The last slot that has left the log.
-    pub(crate) fn floor(&self) -> Slot {
-        self.floor
+    pub(crate) fn compacted(&self) -> Slot {
+        self.compacted
     }
     /// The number of values in memory, and the size of their bodies.
     #[cfg(test)]
@@ -77,16 +77,16 @@ impl Learner {
     pub(super) fn skip_through(&mut self, slot: Slot) {
         assert!(self.commit < slot);
         self.cache.clear();
-        (self.floor, self.commit, self.bytes) = (slot, slot, 0);
+        (self.compacted, self.commit, self.bytes) = (slot, slot, 0);
     }
     /// The store has loaded a snapshot.
     pub(super) fn restart_at(&mut self, slot: Slot, stamp: Stamp) {
         assert!(self.delivered <= slot && slot <= self.commit);
         (self.applied, self.delivered, self.stamp) = (slot, slot, stamp);
     }
-    pub(super) fn raise_floor(&mut self, floor: Slot) {
-        self.floor = self.floor.max(floor);
-        while self.base() < self.floor {
+    pub(super) fn advance_compaction(&mut self, up_to: Slot) {
+        self.compacted = self.compacted.max(up_to);
+        while self.base() < self.compacted {
             self.evict_first();
         }
     }
@@ -153,14 +153,14 @@ impl Learner {
 
     pub(super) fn check(&self) {
         assert!(
-            self.floor <= self.applied && self.applied <= self.delivered && self.delivered <= self.commit
+            self.compacted <= self.applied && self.applied <= self.delivered && self.delivered <= self.commit
         );
-        assert!(self.floor <= self.base());
+        assert!(self.compacted <= self.base());
         assert!(self.cache.back().is_none_or(|(entry, _)| entry.slot == self.commit));
     }
-    pub(super) fn outline(&self, to: &mut impl Hasher) {
-        (self.floor, self.applied, self.delivered, self.commit, self.job.is_some(), self.cache.len())
+    pub(super) fn hash_state(&self, to: &mut impl Hasher) {
+        (self.compacted, self.applied, self.delivered, self.commit, self.job.is_some(), self.cache.len())
             .hash(to);
-        self.cache.iter().for_each(|(entry, _)| outline_entry(entry, to));
+        self.cache.iter().for_each(|(entry, _)| hash_entry(entry, to));
     }
 }

@@ -16,9 +16,9 @@ use super::replica::Replica;
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot};
 use crate::crypto::sign::OPERATOR;
-use crate::protocol::Unfit;
+use crate::protocol::ReconfigError;
 use crate::protocol::configuration::Configuration;
-use crate::wire::members::{Amendment, Members, Membership};
+use crate::wire::members::{Members, Membership, ReconfigRequest};
 use crate::wire::{Batch, Entry, EntryKind};
 
 /// The membership according to the chosen prefix of the log.
@@ -47,9 +47,9 @@ pub(super) fn is_change(entry: &Entry) -> bool {
 }
 
 impl Roles {
-    pub fn new(initial: NodeSet, anchor: Option<Membership>, snapshot: Members, alpha: u64) -> Roles {
-        let anchor = anchor.filter(|anchor| 0 < anchor.epoch).map(|it| Configuration::new(Slot::ZERO, it));
-        let current = anchor.unwrap_or_else(|| Configuration::initial(initial));
+    pub fn new(initial: NodeSet, start: Option<Membership>, snapshot: Members, alpha: u64) -> Roles {
+        let start = start.filter(|start| 0 < start.epoch).map(|it| Configuration::new(Slot::ZERO, it));
+        let current = start.unwrap_or_else(|| Configuration::initial(initial));
         let mut roles = Roles { state: Members::default(), current, alpha };
         roles.install(snapshot);
         roles
@@ -84,7 +84,7 @@ impl Roles {
 
     /// Takes a chosen request. Of several for one epoch, only the first has an effect.
     pub fn apply(&mut self, entry: &Entry) {
-        if self.state.amend(entry.slot, entry.body.bytes()) && self.state.reach(entry.slot) {
+        if self.state.reconfigure(entry.slot, entry.body.bytes()) && self.state.reach(entry.slot) {
             self.follow_state();
         }
     }
@@ -131,37 +131,41 @@ impl Replica {
     }
 
     /// Why this replica would not propose an operator's request now. `refusal` is the core's own reason, if it has one.
-    pub(super) fn judge(&self, request: &Batch, refusal: Option<Unfit>) -> Result<Configuration, Unfit> {
+    pub(super) fn validate_reconfig(
+        &self,
+        request: &Batch,
+        refusal: Option<ReconfigError>,
+    ) -> Result<Configuration, ReconfigError> {
         let membership = Configuration::requested(self.cluster, request)?;
         refusal.map_or(Ok(()), Err)?;
         let now = self.roles.current();
         if self.change.is_some() || !now.outgoing.is_empty() {
-            return Err(Unfit::UnderWay { boundary: self.roles.boundary().unwrap_or(self.commit()) });
+            return Err(ReconfigError::UnderWay { boundary: self.roles.boundary().unwrap_or(self.commit()) });
         }
         if let Some(node) = membership.witnesses.iter().next() {
-            return Err(Unfit::NoWitnesses { node });
+            return Err(ReconfigError::NoWitnesses { node });
         }
-        now.check_succession(&membership)?;
+        now.check_successor(&membership)?;
         let (next, reachable) = (Configuration::new(Slot::ZERO, membership), self.reachable());
         let needed =
             now.slot.max(Slot(self.commit().0.saturating_sub(self.options.catch_up_entries_max as u64)));
         for node in next.incoming.without(now.incoming).iter().filter(|node| *node != self.me) {
             let matched = self.peer(node).and_then(|peer| peer.commit).unwrap_or_default();
             if !reachable.contains(node) {
-                return Err(Unfit::Unreachable { node });
+                return Err(ReconfigError::Unreachable { node });
             }
             if matched < needed {
-                return Err(Unfit::Behind { node, matched, needed });
+                return Err(ReconfigError::Behind { node, matched, needed });
             }
         }
         if let Some(set) = next.voter_sets().find(|set| !is_majority(*set, reachable)) {
             let (reachable, voters) = (set.and(reachable).len(), set.len());
-            return Err(Unfit::Quorum { reachable, voters, needed: voters / 2 + 1 });
+            return Err(ReconfigError::Quorum { reachable, voters, needed: voters / 2 + 1 });
         }
         Ok(next)
     }
 
-    /// Takes a request that has passed `judge`. The core then asks all members for a sign of life.
+    /// Takes a request that has passed `validate_reconfig`. The core then asks all members for a sign of life.
     pub(super) fn begin_change(&mut self, batch: Batch, next: Configuration) {
         let (heard, expires) = (NodeSet::from_iter([self.me]), self.now.after(self.options.election_max * 2));
         self.change = Some(Box::new(Change { next, batch: Some(batch), heard, expires }));
@@ -186,7 +190,7 @@ impl Replica {
             return None;
         }
         let target = now.membership.as_deref()?.target();
-        let batch = Amendment::immediate(self.cluster, target.clone()).batch(1);
+        let batch = ReconfigRequest::immediate(self.cluster, target.clone()).batch(1);
         let (next, heard) = (Configuration::new(Slot::ZERO, target), NodeSet::default());
         self.change = Some(Box::new(Change { next, batch: None, heard, expires: self.now }));
         Some(batch)

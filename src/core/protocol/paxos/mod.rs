@@ -45,11 +45,11 @@ use std::hash::{Hash, Hasher};
 /// The value that `ballot` proposes for a batch. The default batch gives a no-op.
 fn entry_of(batch: Batch, stamp: Stamp, slot: Slot, ballot: Ballot, memory_mib_max: u32) -> Entry {
     let kind = if batch == Batch::default() { EntryKind::Empty } else { EntryKind::Batch };
-    let Batch { origin, sequence, floor, body, .. } = batch;
-    Entry { term: ballot.term(), slot, stamp, kind, origin, sequence, floor, memory_mib_max, body }
+    let Batch { origin, sequence, min_pending, body, .. } = batch;
+    Entry { term: ballot.term(), slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body }
 }
 
 /// Feeds a model checker what identifies a value.
-fn outline_entry(entry: &Entry, to: &mut impl Hasher) {
-    (entry.slot, entry.term, entry.origin, entry.sequence, entry.floor, entry.body.digest()).hash(to);
+fn hash_entry(entry: &Entry, to: &mut impl Hasher) {
+    (entry.slot, entry.term, entry.origin, entry.sequence, entry.min_pending, entry.body.digest()).hash(to);
 }

@@ -1,6 +1,6 @@
 //! [`Proposer`]: both phases of one ballot (2.2), for one slot or for all slots from a first one on (3).
 
-use super::outline_entry;
+use super::hash_entry;
 use crate::base::canary::{self, Canary};
 use crate::base::{NodeId, NodeSet, Slot, SortedMap};
 use crate::wire::Entry;
@@ -140,15 +140,15 @@ impl Proposer {
         self.proposals.shrink_to_fit();
     }
 
-    pub(super) fn outline(&self, to: &mut impl Hasher) {
+    pub(super) fn hash_state(&self, to: &mut impl Hasher) {
         (self.ballot, self.voters.0, self.promised.0, self.first, self.reported.len()).hash(to);
         for (ballot, entry) in self.reported.values() {
             ballot.hash(to);
-            outline_entry(entry, to);
+            hash_entry(entry, to);
         }
         for Proposal { entry, accepted } in &self.proposals {
             accepted.0.hash(to);
-            outline_entry(entry, to);
+            hash_entry(entry, to);
         }
     }
 }

@@ -80,7 +80,7 @@ impl Reads {
     pub fn shrink(&mut self) {
         self.waiting.shrink_to_fit();
     }
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         self.waiting.len().hash(to);
         for read in &self.waiting {
             (read.from, read.id, self.round.wrapping_sub(read.round), read.answered.0, read.index).hash(to);

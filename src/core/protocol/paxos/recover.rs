@@ -13,7 +13,7 @@ use super::members::{Roles, is_change};
 use super::replica::Replica;
 use crate::base::{Instant, NodeId, NodeSet, Prng, Slot, Ticket};
 use crate::protocol::raft::{Base, Mark, Options};
-use crate::protocol::{Hole, Room};
+use crate::protocol::{LogSpace, RecoveryError};
 use crate::wire::paxos::Note;
 use crate::wire::{Entry, Record};
 
@@ -45,7 +45,7 @@ pub struct Replay {
     acceptor: Acceptor,
     learner: Learner,
     /// The newest floor record.
-    floor: Slot,
+    compacted: Slot,
     /// The chosen changes of members.
     changes: Vec<Entry>,
 }
@@ -53,12 +53,12 @@ pub struct Replay {
 impl Replay {
     /// The state of an empty log.
     pub fn new(options: &Options) -> Replay {
-        let (acceptor, learner, floor, changes) = Default::default();
-        Replay { options: options.clone(), acceptor, learner, floor, changes }
+        let (acceptor, learner, compacted, changes) = Default::default();
+        Replay { options: options.clone(), acceptor, learner, compacted, changes }
     }
 
     /// Takes the next record, in the order of writing.
-    pub fn record(&mut self, record: Record) -> Result<(), Hole> {
+    pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Paxos { note: Note::Promised { ballot }, .. } => {
                 self.acceptor.promise_all(ballot);
@@ -75,11 +75,11 @@ impl Replay {
                 }
             }
             Record::Paxos { note: Note::Chosen { commit }, .. } => self.commit_through(commit),
-            Record::Floor { slot, reset: false, .. } => {
-                self.floor = self.floor.max(slot);
+            Record::Compaction { slot, reset: false, .. } => {
+                self.compacted = self.compacted.max(slot);
                 self.skip_through(slot);
             }
-            _ => return Err(Hole::OtherProtocol),
+            _ => return Err(RecoveryError::OtherProtocol),
         }
         Ok(())
     }
@@ -107,7 +107,7 @@ impl Replay {
             self.acceptor.forget_through(slot);
             self.learner.skip_through(slot);
         }
-        self.learner.raise_floor(slot);
+        self.learner.advance_compaction(slot);
     }
 }
 
@@ -117,26 +117,26 @@ impl Replica {
         now: Instant,
         snapshot: Mark,
         mut replay: Replay,
-    ) -> Result<Replica, Hole> {
+    ) -> Result<Replica, RecoveryError> {
         let Setup { me, members, options, seed, alpha, base, .. } = setup;
         options.check();
         assert!(1 <= alpha);
-        if snapshot.slot < replay.floor {
-            return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.slot });
+        if snapshot.slot < replay.compacted {
+            return Err(RecoveryError::Snapshot { compacted: replay.compacted, snapshot: snapshot.slot });
         }
-        if snapshot.slot < replay.learner.floor() {
-            return Err(Hole::Entries {
+        if snapshot.slot < replay.learner.compacted() {
+            return Err(RecoveryError::Entries {
                 expected: snapshot.slot.next(),
-                found: replay.learner.floor().next(),
+                found: replay.learner.compacted().next(),
             });
         }
         // The log's values below a newer snapshot may not be the chosen ones, and a later commit index would make them look so.
         if replay.learner.commit() < snapshot.slot {
             replay.skip_through(snapshot.slot);
         }
-        let Replay { acceptor, mut learner, floor, changes, .. } = replay;
+        let Replay { acceptor, mut learner, compacted, changes, .. } = replay;
         learner.restart_at(snapshot.slot, snapshot.stamp);
-        let mut roles = Roles::new(members, base.anchor, base.snapshot, alpha);
+        let mut roles = Roles::new(members, base.start_membership, base.snapshot, alpha);
         changes.iter().filter(|entry| snapshot.slot < entry.slot).for_each(|entry| roles.apply(entry));
         Ok(Replica {
             options,
@@ -148,7 +148,7 @@ impl Replica {
             prng: Prng::from_seed(seed),
             now,
             recorded: learner.commit(),
-            owes_floor: floor < learner.floor(),
+            owes_compaction: compacted < learner.compacted(),
             acceptor,
             learner,
             roles,
@@ -161,7 +161,7 @@ impl Replica {
             linked: None,
             catch_up: Default::default(),
             next_job: Default::default(),
-            room: Room::Enough,
+            log_space: LogSpace::Enough,
             is_draining: false,
             busy_until: Instant::ZERO,
         })

@@ -7,8 +7,8 @@ use crate::protocol::raft::{Base, Mark};
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, ReadOrdering, Reconfiguration, Room,
-    Standing, StateTransfer, Submission, Unfit, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LogSpace, ReadOrdering, ReconfigError,
+    Reconfiguration, RecoveryError, ReplicationStatus, StateTransfer, Submission, ext,
 };
 use crate::wire::members::Membership;
 use crate::wire::paxos::{self, Note};
@@ -30,10 +30,10 @@ macro_rules! shared_registration {
         fn begin_replay(settings: &Settings) -> Replay {
             Replay::new(&settings.raft)
         }
-        fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+        fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
             replay.record(record)
         }
-        fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Self, Hole> {
+        fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Self, RecoveryError> {
             let (now, id) = (startup.now, startup.snapshot);
             let snapshot = Mark { slot: id.slot, term: id.term, stamp: id.stamp };
             Self::recover(setup(settings, startup, $alpha), now, snapshot, replay)
@@ -66,15 +66,15 @@ macro_rules! shared_reconfiguration {
         fn coming(&self) -> Option<&Membership> {
             self.replica.coming()
         }
-        fn judge(&self, request: &Batch) -> Result<(), Unfit> {
-            self.replica.judge(request, self.refusal_of_change()).map(drop)
+        fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
+            self.replica.validate_reconfig(request, self.refusal_of_change()).map(drop)
         }
     };
 }
 
 fn setup(settings: &Settings, startup: Startup, alpha: u64) -> Setup {
     let Startup { cluster, me, generation, members, snapshot_members, mut certificates, seed, .. } = startup;
-    let anchor = certificates.pop().map(|certificate| certificate.membership);
+    let start_membership = certificates.pop().map(|certificate| certificate.membership);
     Setup {
         me,
         members,
@@ -83,7 +83,7 @@ fn setup(settings: &Settings, startup: Startup, alpha: u64) -> Setup {
         alpha: settings.paxos_alpha.unwrap_or(alpha),
         memory_mib_max: settings.memory_mib_max,
         leader_offset: settings.leader_offset,
-        base: Base { cluster, generation, anchor, snapshot: snapshot_members },
+        base: Base { cluster, generation, start_membership, snapshot: snapshot_members },
     }
 }
 
@@ -127,33 +127,33 @@ impl Registered for MultiPaxos {
     shared_registration!(MULTI_ALPHA);
 }
 
-impl lead::Status for Paxos {
+impl ext::Status for Paxos {
     fn last(&self) -> Slot {
         self.replica.acceptor.last_accepted().max(self.replica.commit())
     }
     fn commit(&self) -> Slot {
         self.replica.commit()
     }
-    fn standing(&self) -> Standing {
-        Standing { commit: self.replica.commit(), last: self.last(), ..Standing::default() }
+    fn standing(&self) -> ConsensusStatus {
+        ConsensusStatus { commit: self.replica.commit(), last: self.last(), ..ConsensusStatus::default() }
     }
     fn is_quiescent(&self) -> bool {
         self.has_stopped()
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
+    fn followers(&self) -> Vec<ReplicationStatus> {
         let standing = |id| {
             let peer = self.replica.peer(id);
             let matched = peer.and_then(|peer| peer.commit).unwrap_or_default();
             let mode = if self.has_stopped() { "quiescent" } else { self.replica.mode_of(id) };
-            FollowerStanding { id, matched, heard: peer.map(|peer| peer.heard).unwrap_or_default(), mode }
+            ReplicationStatus { id, matched, heard: peer.map(|peer| peer.heard).unwrap_or_default(), mode }
         };
         self.replica.others().iter().map(standing).collect()
     }
 }
 
-impl lead::Control for Paxos {
-    fn set_room(&mut self, room: Room) {
-        self.replica.room = room;
+impl ext::Control for Paxos {
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.replica.log_space = log_space;
     }
     fn set_timeout(&mut self, timeout: std::time::Duration) {
         self.replica.options.set_election_timeout(timeout);
@@ -167,43 +167,43 @@ impl lead::Control for Paxos {
     }
 }
 
-impl lead::Reconfigurable for Paxos {
+impl ext::Reconfigurable for Paxos {
     shared_reconfiguration!();
 }
 
-impl lead::Status for MultiPaxos {
+impl ext::Status for MultiPaxos {
     fn last(&self) -> Slot {
         self.last_slot()
     }
     fn commit(&self) -> Slot {
         self.replica.commit()
     }
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> ConsensusStatus {
         self.report()
     }
     fn is_quiescent(&self) -> bool {
         self.has_stopped()
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
-        self.follower_standings()
+    fn followers(&self) -> Vec<ReplicationStatus> {
+        self.follower_statuses()
     }
 }
 
-impl lead::Control for MultiPaxos {
+impl ext::Control for MultiPaxos {
     fn excuse_silence(&mut self, until: Instant) {
         self.pacing.excused_until = until;
     }
     fn announce_commit(&mut self) {
         self.tell_followers();
     }
-    fn set_room(&mut self, room: Room) {
-        self.set_fitness(None, room);
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.set_fitness(None, log_space);
     }
     fn set_timeout(&mut self, timeout: std::time::Duration) {
         self.replace_timeout(timeout);
     }
     fn set_eligible(&mut self, is_eligible: bool) {
-        self.set_fitness(Some(is_eligible), self.replica.room);
+        self.set_fitness(Some(is_eligible), self.replica.log_space);
     }
     fn trim_log(&mut self, through: Slot) {
         self.replica.trimmed = through;
@@ -216,7 +216,7 @@ impl lead::Control for MultiPaxos {
     }
 }
 
-impl lead::Leadership for MultiPaxos {
+impl ext::Leadership for MultiPaxos {
     fn leader(&self) -> Option<NodeId> {
         self.serving_leader()
     }
@@ -225,6 +225,6 @@ impl lead::Leadership for MultiPaxos {
     }
 }
 
-impl lead::Reconfigurable for MultiPaxos {
+impl ext::Reconfigurable for MultiPaxos {
     shared_reconfiguration!();
 }

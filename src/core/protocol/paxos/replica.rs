@@ -24,7 +24,7 @@ use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Stamp, Term, Tick
 use crate::crypto::ClusterId;
 use crate::limits::NODES_MAX;
 use crate::protocol::raft::Options;
-use crate::protocol::{FaultKind, Input, Outbox, QUIESCE_AFTER, Room, Target};
+use crate::protocol::{FaultKind, Input, LogSpace, Outbox, QUIESCE_AFTER, Target};
 use crate::wire::members::MemberId;
 use crate::wire::paxos::{Ballot, Kind, Message, Note};
 use crate::wire::{Entry, Record};
@@ -56,7 +56,7 @@ pub struct Replica {
     pub(super) generation: u32,
     /// See `Entry::memory_mib_max`.
     pub(super) memory_mib_max: u32,
-    /// See `Lead::trim_log`.
+    /// See `ProtocolExt::trim_log`.
     pub(super) trimmed: Slot,
     pub(super) cluster: ClusterId,
     pub(super) prng: Prng,
@@ -76,7 +76,7 @@ pub struct Replica {
     /// The newest `Note::Chosen`, until it is durable.
     pub(super) recording: Option<(Ticket, Slot)>,
     /// The log's floor is below the learner's, and must be raised before any other record.
-    pub(super) owes_floor: bool,
+    pub(super) owes_compaction: bool,
     /// The own acceptor's answers to the own proposer, each with the write that it waits for.
     pub(super) loopback: VecDeque<(Ticket, Ballot, Kind)>,
 
@@ -86,7 +86,7 @@ pub struct Replica {
     pub(super) linked: Option<NodeSet>,
     pub(super) catch_up: CatchUp,
     pub(super) next_job: JobId,
-    pub(super) room: Room,
+    pub(super) log_space: LogSpace,
     pub(super) is_draining: bool,
     /// The replica stays awake until then.
     pub(super) busy_until: Instant,
@@ -252,7 +252,7 @@ impl Replica {
                 return None;
             }
             Input::Snapshotted { slot, .. } => self.compact(slot, out),
-            Input::Installed { slot, stamp, ref head, .. } => self.installed(slot, stamp, &head.members, out),
+            Input::Installed { slot, stamp, ref meta, .. } => self.installed(slot, stamp, &meta.members, out),
             Input::Rewound { slot, next } => self.catch_up.rewind(slot, next),
             Input::Lost { peer } => self.forget_commit(peer),
             Input::Links { linked } => {
@@ -270,8 +270,8 @@ impl Replica {
     /// Begins every call.
     pub(super) fn begin(&mut self, now: Instant, out: &mut Outbox) {
         self.now = now;
-        if std::mem::take(&mut self.owes_floor) {
-            self.write_floor(out);
+        if std::mem::take(&mut self.owes_compaction) {
+            self.log_compaction(out);
         }
     }
     /// Ends every burst.
@@ -287,10 +287,15 @@ impl Replica {
         self.written = out.append(Record::Paxos { group: out.group(), note });
         self.written
     }
-    pub(super) fn write_floor(&mut self, out: &mut Outbox) {
-        let (group, slot) = (out.group(), self.learner.floor());
-        self.written =
-            out.append(Record::Floor { group, slot, term: Term::ZERO, stamp: Stamp::ZERO, reset: false });
+    pub(super) fn log_compaction(&mut self, out: &mut Outbox) {
+        let (group, slot) = (out.group(), self.learner.compacted());
+        self.written = out.append(Record::Compaction {
+            group,
+            slot,
+            term: Term::ZERO,
+            stamp: Stamp::ZERO,
+            reset: false,
+        });
     }
     /// Makes the commit index durable without waiting for the next accepted value.
     pub(super) fn record_commit(&mut self, out: &mut Outbox) {
@@ -314,7 +319,7 @@ impl Replica {
         self.acceptor.promised_at(slot) == ballot
     }
     /// Whether the acceptor has memory for a peer's proposal. The first undecided slot always fits, so the group can always go on.
-    pub(super) fn has_room_for(&self, entry: &Entry) -> bool {
+    pub(super) fn has_space_for(&self, entry: &Entry) -> bool {
         let (entries, bytes) = self.acceptor.size();
         let entries_max = self.options.unapplied_entries_max.max(self.roles.alpha() as usize);
         let has_bytes = entry.body.is_empty() || bytes < self.options.unapplied_bytes_max;
@@ -374,15 +379,16 @@ impl Replica {
         assert!(self.recorded <= self.commit());
     }
     /// Feeds a model checker all state but times, random numbers and absolute tickets.
-    pub(super) fn outline(&self, to: &mut impl Hasher) {
+    pub(super) fn hash_state(&self, to: &mut impl Hasher) {
         let pending = |ticket: Ticket| ticket.0.saturating_sub(self.durable.0);
-        self.acceptor.outline(to);
-        self.learner.outline(to);
-        (pending(self.written), self.owes_floor, self.roles.current().epoch, self.change.is_some()).hash(to);
+        self.acceptor.hash_state(to);
+        self.learner.hash_state(to);
+        (pending(self.written), self.owes_compaction, self.roles.current().epoch, self.change.is_some())
+            .hash(to);
         self.loopback.iter().for_each(|(ticket, ballot, _)| (pending(*ticket), ballot).hash(to));
         // A peer's commit index matters only if it differs from the own one.
         self.others().iter().for_each(|id| self.peer(id).and_then(|peer| peer.commit).hash(to));
-        self.catch_up.outline(to);
+        self.catch_up.hash_state(to);
     }
 }
 
@@ -393,7 +399,7 @@ fn is_sane(message: &Message) -> bool {
         Kind::Prepare { slot } | Kind::PrepareFrom { slot, .. } | Kind::Chosen { slot } => (slot, 0),
         Kind::ReadReply { slot, .. } | Kind::Accepted { last: slot, .. } => (slot, 0),
         Kind::Fetch { from, offset, .. } => (from, offset),
-        Kind::Piece { slot, offset, total, .. } => (slot, offset.max(total)),
+        Kind::Chunk { slot, offset, total, .. } => (slot, offset.max(total)),
         _ => (entries.last().map_or(Slot::ZERO, |entry| entry.slot), 0),
     };
     [message.ballot.0, message.commit.0, slot.0, number].into_iter().all(|number| number < NUMBER_MAX)

@@ -22,12 +22,12 @@
 //! Each response that brings progress triggers the next request at once; otherwise catching up would be slower than the cluster. `fetch`
 //! pipelines the requests for values.
 
-use super::peers::{Long, Turn, Word};
+use super::peers::{Long, PeerStatus, Turn};
 use super::slots::Place;
 use super::{NUMBER_MAX, Pbft};
 use crate::base::canary::{self, Canary};
 use crate::base::{Digest, Instant, NodeId, Slot, SortedMap};
-use crate::protocol::{Fetch, Fetched, Outbox, Room, Target};
+use crate::protocol::{Fetch, Fetched, LogSpace, Outbox, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{self, Message, NULL, Proposal, Status, Vote};
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl Pbft {
 
     /// Whether a correct replica says that it has executed more.
     pub(super) fn is_behind(&self) -> bool {
-        self.quorum.weak() <= self.peers.words().filter(|(_, word)| self.executed < word.executed).count()
+        self.quorum.weak()
+            <= self.peers.statuses().filter(|(_, status)| self.executed < status.executed).count()
     }
 
     /// Whether a correct replica commits what is next, and the primary has assigned nothing there for this one. While it leaves out `f` of
@@ -77,7 +78,7 @@ impl Pbft {
         let moves = self.peers.is_routine(now) && self.keeps_up();
         self.floods.asks(now, 1);
         self.peers.beat(now, self.options.status_every);
-        self.collecting.judge(now, self.changing.patience.span() / 2);
+        self.collecting.check_overdue(now, self.changing.timeout.span() / 2);
         let asked = self.next_in_turn(Turn::Status);
         let others: Vec<NodeId> = self.others().collect();
         for node in others {
@@ -90,8 +91,8 @@ impl Pbft {
         let overdue = self.checkpoints.stable.slot.0 + 2 * self.options.checkpoint_every;
         let took_part = self.slots.get(self.executed).is_some_and(|place| place.accepted && place.counted);
         // A primary may feed it so slowly that it never stands still.
-        let is_level = !self.is_behind();
-        took_part && is_level && self.executed.0 < overdue && self.boundary().is_none()
+        let is_in_sync = !self.is_behind();
+        took_part && is_in_sync && self.executed.0 < overdue && self.boundary().is_none()
     }
 
     /// Who is asked for what is long: each in turn, so that one that keeps it back costs a round. `None` of a group of one.
@@ -114,8 +115,8 @@ impl Pbft {
     pub(super) fn own_status(&self, bodies: bool, moves: bool) -> Status {
         let stable = self.checkpoints.stable.slot;
         let (view, active, executed, complains) = (self.view, self.active, self.executed, self.complains());
-        let (directly, spoilt) = (self.collecting.wants_directly(), self.collecting.spoilt);
-        Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt }
+        let (directly, bad_macs) = (self.collecting.wants_directly(), self.collecting.bad_macs);
+        Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs }
     }
 
     /// What was asked and not answered, and what others need for a view to begin.
@@ -146,14 +147,14 @@ impl Pbft {
     /// all for what else is decided: only what brings somebody farther is followed by a question, so answers do not multiply. Nor is anybody
     /// asked for what is on its way by itself: a group that is only slow would ask and answer more than it decides.
     pub(super) fn go_on(&mut self, now: Instant, from: NodeId, is_progress: bool, out: &mut Outbox) {
-        if !is_progress || self.room == Room::None {
+        if !is_progress || self.log_space == LogSpace::None {
             return;
         }
         let missing: Vec<Vote> = self.missing_values().collect();
-        let told = self.peers.word(from).map_or(Slot::ZERO, |word| word.executed);
+        let reported = self.peers.status(from).map_or(Slot::ZERO, |status| status.executed);
         if !missing.is_empty() {
             self.fetch_values(now, missing, out);
-        } else if self.executed < told && !self.is_under_way(now, self.executed.next()) {
+        } else if self.executed < reported && !self.is_under_way(now, self.executed.next()) {
             self.say_status(now, out);
         }
     }
@@ -176,8 +177,8 @@ impl Pbft {
                 self.say_status_to(peer, true, false, out);
             }
             self.accuse_again(now, peer, out);
-            if let Some(word) = self.peers.word(peer).filter(|_| is_new) {
-                self.answer(now, peer, word, Asked::Lost, out);
+            if let Some(status) = self.peers.status(peer).filter(|_| is_new) {
+                self.answer(now, peer, status, Asked::Lost, out);
             }
         }
     }
@@ -186,53 +187,53 @@ impl Pbft {
         &mut self,
         now: Instant,
         from: NodeId,
-        word: Word,
+        status: PeerStatus,
         bodies: bool,
         out: &mut Outbox,
     ) {
-        if [word.view.0, word.stable.0, word.executed.0].iter().any(|number| NUMBER_MAX <= *number) {
+        if [status.view.0, status.stable.0, status.executed.0].iter().any(|number| NUMBER_MAX <= *number) {
             return;
         }
-        let is_far = word.executed.0 + self.options.window < self.executed.0;
-        let lags = is_far || (!word.moves && word.executed < self.checkpoints.stable_snapshot());
-        let word = self.peers.hear(from, Word { lags, ..word });
+        let is_far = status.executed.0 + self.options.window < self.executed.0;
+        let lags = is_far || (!status.moves && status.executed < self.checkpoints.stable_snapshot());
+        let status = self.peers.hear(from, PeerStatus { lags, ..status });
         self.follow_checkpoints(out);
-        if word.complains {
+        if status.complains {
             self.consider_complaints(now, out);
         }
         // Under load everybody is a slot behind somebody: among twenty the answers were a seventh of all messages.
-        let lacks_nothing = word.moves && word.view == self.view;
+        let lacks_nothing = status.moves && status.view == self.view;
         if !lacks_nothing
-            && (self.peers.may_answer(now, from) || (lags && self.peers.asks_for_rest(from, word.executed)))
+            && (self.peers.may_answer(now, from) || (lags && self.peers.asks_for_rest(from, status.executed)))
         {
-            self.answer(now, from, word, if bodies { Asked::Bodies } else { Asked::Status }, out);
-            if word.active {
-                self.warn(now, from, word.view, out);
+            self.answer(now, from, status, if bodies { Asked::Bodies } else { Asked::Status }, out);
+            if status.active {
+                self.warn(now, from, status.view, out);
             }
         }
     }
 
     /// Tells a peer what it misses, as far as this replica knows.
-    fn answer(&mut self, now: Instant, to: NodeId, word: Word, asked: Asked, out: &mut Outbox) {
-        let is_behind = word.executed < self.executed || word.stable < self.checkpoints.stable.slot;
-        if word.view.epoch() < self.epochs.number {
-            self.say_charters(now, to, word.view.epoch(), out);
+    fn answer(&mut self, now: Instant, to: NodeId, status: PeerStatus, asked: Asked, out: &mut Outbox) {
+        let is_behind = status.executed < self.executed || status.stable < self.checkpoints.stable.slot;
+        if status.view.epoch() < self.epochs.number {
+            self.send_epoch_certificates(now, to, status.view.epoch(), out);
         }
-        self.succeed_again(to, word.view.epoch(), out);
-        if word.view < self.view || (word.view == self.view && !word.active) {
+        self.succeed_again(to, status.view.epoch(), out);
+        if status.view < self.view || (status.view == self.view && !status.active) {
             self.answer_view(now, to, asked, out);
         }
-        if word.executed < self.executed {
-            self.answer_decided(now, to, word.executed, asked, out);
+        if status.executed < self.executed {
+            self.answer_decided(now, to, status.executed, asked, out);
         }
         // Also those that are not stable yet: the words that would make them so may be lost.
-        if word.stable < self.executed {
-            for vote in self.checkpoints.all().into_iter().filter(|vote| word.stable < vote.slot) {
+        if status.stable < self.executed {
+            for vote in self.checkpoints.all().into_iter().filter(|vote| status.stable < vote.slot) {
                 self.say_checkpoint(Target::One(to), vote, out);
             }
         }
-        if word.view == self.view && word.active && self.active {
-            self.answer_votes(now, to, word, asked, out);
+        if status.view == self.view && status.active && self.active {
+            self.answer_votes(now, to, status, asked, out);
         }
         if is_behind {
             // Over a slow link each takes the other to be behind. If this asked for an answer too, their answers would keep the link slow.
@@ -266,7 +267,7 @@ impl Pbft {
     /// worn out says nothing about how long slots take: each that somebody lacks would cost an eighth of it.
     fn repeat_after(&self) -> Duration {
         let usual = self.options.request_timeout / 8;
-        (self.changing.patience.span() / 8).min(usual.max(self.peers.stall_after()))
+        (self.changing.timeout.span() / 8).min(usual.max(self.peers.stall_after()))
     }
 
     fn answer_decided(&mut self, now: Instant, to: NodeId, executed: Slot, asked: Asked, out: &mut Outbox) {
@@ -307,7 +308,7 @@ impl Pbft {
             votes.push(Vote { slot, digest });
         }
         if let Some(last) = entries.last() {
-            self.peers.values.told(now, to, last.slot);
+            self.peers.values.record_sent(now, to, last.slot);
         }
         let last = entries.last().map(|entry| entry.slot).max(votes.last().map(|vote| vote.slot));
         if let Some(last) =
@@ -334,7 +335,7 @@ impl Pbft {
             let job = self.job();
             self.reading.insert(job, (to, Vec::new()));
             // Also if nothing is found.
-            self.peers.values.told(now, to, from);
+            self.peers.values.record_sent(now, to, from);
             let (count, bytes) = (self.answer_max(), self.options.message_bytes_max);
             out.ship(job, Fetch::Entries { from, count, bytes });
         }
@@ -345,7 +346,7 @@ impl Pbft {
         let Fetched::Entries(mut entries) = found else { return };
         let first = entries.first().map_or(Slot::ZERO, |entry| entry.slot);
         if let Some(last) = entries.last() {
-            self.peers.values.told(now, to, last.slot);
+            self.peers.values.record_sent(now, to, last.slot);
         }
         let decided: SortedMap<Slot, Digest> =
             self.past.from(first).take(entries.len()).map(|(slot, digest, _)| (slot, digest)).collect();
@@ -357,25 +358,25 @@ impl Pbft {
 
     /// Own votes of the view that a peer shares, on slots that one of the two has not executed: who has may lack prepares, and the other
     /// its commit.
-    fn answer_votes(&mut self, now: Instant, to: NodeId, word: Word, asked: Asked, out: &mut Outbox) {
+    fn answer_votes(&mut self, now: Instant, to: NodeId, status: PeerStatus, asked: Asked, out: &mut Outbox) {
         let (mut proposals, mut prepares, mut commits) = (Vec::<Proposal>::new(), Vec::new(), Vec::new());
         let is_primary = self.is_primary();
-        let since = word.executed.min(self.executed).max(word.stable);
+        let since = status.executed.min(self.executed).max(status.stable);
         let again = asked == Asked::Lost;
         let (first, pause) = (since.next(), self.repeat_after());
         // A primary too: its pre-prepare may have been early, and a backup that restarts does not know whether it was.
         let says_prepares = again || self.peers.prepares.may_tell(now, to, first, pause);
         let says_commits = again || self.peers.commits.may_tell(now, to, first, pause);
-        let mut room = if again { usize::MAX } else { self.room_for_proposals(now, to, word) };
+        let mut budget = if again { usize::MAX } else { self.proposal_budget(now, to, status) };
         for (slot, place) in self.slots.above(since) {
             let Some(digest) = place.assigned.filter(|_| place.accepted) else { continue };
             let vote = Vote { slot, digest };
             // The new view itself has assigned what is null or older than the view.
-            let may_tell = |proposal: &&Proposal| is_primary && (place.tagged || pbft::is_whole(proposal));
-            if let Some(known) = place.value(digest).filter(|_| 0 < room).filter(may_tell)
+            let may_tell = |proposal: &&Proposal| is_primary && (place.mac_only || pbft::is_whole(proposal));
+            if let Some(known) = place.value(digest).filter(|_| 0 < budget).filter(may_tell)
                 && let Some(entry) = self.value_in_memory(vote)
             {
-                room = room.saturating_sub(entry.body.len());
+                budget = budget.saturating_sub(entry.body.len());
                 let (entry, signature, macs) = (entry.clone(), known.signature, known.macs.clone());
                 proposals.push(Proposal { entry, signature, macs, ..Proposal::default() });
             }
@@ -387,10 +388,10 @@ impl Pbft {
             }
         }
         if let Some(last) = prepares.last() {
-            self.peers.prepares.told(now, to, last.slot);
+            self.peers.prepares.record_sent(now, to, last.slot);
         }
         if let Some(last) = commits.last() {
-            self.peers.commits.told(now, to, last.slot);
+            self.peers.commits.record_sent(now, to, last.slot);
         }
         let view = self.view;
         // Those of this burst go to all anyway, after their records; these wait for everything written so far.
@@ -407,10 +408,10 @@ impl Pbft {
 
     /// How many bytes of proposals a peer is told again, and one proposal more. It may have them, or they are still on their way: who says
     /// where it stands while a slow group works would else be sent all that is under way, by a primary that is slow because of that.
-    fn room_for_proposals(&mut self, now: Instant, to: NodeId, word: Word) -> usize {
+    fn proposal_budget(&mut self, now: Instant, to: NodeId, status: PeerStatus) -> usize {
         // Who has come as far as this replica may have done so long before it said so: it stands still if this one does.
-        let is_level = self.executed <= word.executed;
-        let since = if is_level { word.since.min(self.peers.executed_at) } else { word.since };
+        let is_in_sync = self.executed <= status.executed;
+        let since = if is_in_sync { status.since.min(self.peers.executed_at) } else { status.since };
         let pause = self.repeat_after();
         let may = pause <= now.since(since) && self.peers.may_tell(now, to, Long::Proposals, pause);
         if may { self.options.message_bytes_max } else { 0 }
@@ -427,10 +428,10 @@ impl Pbft {
         let before = self.executed;
         // A liar may show as many as it likes. What finds no room is asked for once it is known to be decided.
         let shown = if entries.is_empty() { 0 } else { self.slots.shown_bytes(self.executed) };
-        let mut room = (2 * self.options.message_bytes_max).saturating_sub(shown);
+        let mut budget = (2 * self.options.message_bytes_max).saturating_sub(shown);
         for entry in entries {
             let vote = Vote { slot: entry.slot, digest: pbft::digest(&entry) };
-            self.on_decision(now, from, vote, Some((entry, &mut room)), out);
+            self.on_decision(now, from, vote, Some((entry, &mut budget)), out);
             self.execute(now, out);
         }
         for vote in votes {
@@ -460,12 +461,12 @@ impl Pbft {
         let place = self.slots.at(vote.slot);
         place.decided.add(from, vote.digest);
         let agreed = place.decided.agreed(weak);
-        if let Some((entry, room)) = shown {
+        if let Some((entry, budget)) = shown {
             // Behind a hole they would gather; they are asked for when that is filled.
             let wanted = (agreed == Some(vote.digest) || place.committed == Some(vote.digest))
-                && self.has_room_for(vote.slot, entry.body.len());
-            if wanted || *room != 0 {
-                *room -= if wanted { 0 } else { entry.body.len().min(*room) };
+                && self.has_space_for(vote.slot, entry.body.len());
+            if wanted || *budget != 0 {
+                *budget -= if wanted { 0 } else { entry.body.len().min(*budget) };
                 self.slots.keep(vote, Proposal { entry, ..Proposal::default() }, wanted);
             }
         }

@@ -1,4 +1,4 @@
-//! Signatures that were looked at before their turn: on the way here (`auth::Judge`), or all of a pre-prepare's together. This
+//! Signatures that were looked at before their turn: on the way here (`auth::SignatureVerifier`), or all of a pre-prepare's together. This
 //! replica believes what was seen, not whose key it was.
 
 use super::Pbft;
@@ -48,9 +48,12 @@ pub(super) mod tests {
     pub fn replica() -> Pbft {
         let members = [1, 2].map(NodeId);
         let keys = Keyring::new(key(1), members.into_iter().zip([key(1).public(), key(2).public()]));
-        let (cluster, anchor, state, options) = Default::default();
+        let (cluster, start_epoch, state, options) = Default::default();
         let (group, me, members) = (GROUP_ONE, NodeId(1), members.into_iter().collect());
-        Pbft::new(Setup { cluster, group, me, members, boot: 1, options, keys, anchor, state }, Instant::ZERO)
+        Pbft::new(
+            Setup { cluster, group, me, members, boot: 1, options, keys, start_epoch, state },
+            Instant::ZERO,
+        )
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::base::{Arrange, Digest, NodeId, NodeSet, Slot, SortedMap, Stamp, Term
 use crate::crypto::HybridSignature;
 use crate::protocol::bft::spacing::{LONG_LIVED_MAX, Spacing, lifetime_end};
 use crate::protocol::bft::trail::Trail;
-use crate::protocol::{FaultKind, Outbox, Room, Target};
+use crate::protocol::{FaultKind, LogSpace, Outbox, Target};
 use crate::wire::Record;
 use crate::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
 use std::hash::{Hash, Hasher};
@@ -59,14 +59,14 @@ pub(super) struct Checkpoints {
     /// The newest that the store was asked for.
     pub asked_snapshot: Slot,
     /// The log's compaction index.
-    pub floor: Slot,
+    pub compacted: Slot,
     trail: Trail,
     spacing: Spacing,
 }
 
 impl Checkpoints {
-    /// None but the empty state, or those that were recovered, of a log that began at `floor`.
-    pub fn new(stable: Vote, snapshot: Slot, floor: Slot) -> Checkpoints {
+    /// None but the empty state, or those that were recovered, of a log that began at `compacted`.
+    pub fn new(stable: Vote, snapshot: Slot, compacted: Slot) -> Checkpoints {
         Checkpoints {
             stable,
             low: stable,
@@ -83,20 +83,20 @@ impl Checkpoints {
             snapshot,
             asked_snapshot: snapshot,
             // Only at a snapshot: others are told that they can be given this state.
-            floor: if snapshot <= stable.slot { snapshot } else { floor },
+            compacted: if snapshot <= stable.slot { snapshot } else { compacted },
             trail: Trail::default(),
             spacing: Spacing::default(),
         }
     }
-    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
-    pub fn outline(&self, to: &mut impl Hasher) {
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         let vote = |vote: &Vote| (vote.slot, vote.digest);
-        (vote(&self.stable), vote(&self.low), self.snapshot, self.floor, &self.trail.snapshots).hash(to);
+        (vote(&self.stable), vote(&self.low), self.snapshot, self.compacted, &self.trail.snapshots).hash(to);
         self.own.iter().for_each(|(slot, (digest, _))| (slot, digest).hash(to));
         self.asked.keys().for_each(|slot| slot.hash(to));
         for (slot, tally) in &self.votes {
             slot.hash(to);
-            tally.outline(to);
+            tally.hash_state(to);
         }
     }
     /// The own states, for a view-change (C).
@@ -124,20 +124,20 @@ impl Checkpoints {
         self.signed = self.signed.split_off(&self.stable.slot);
     }
     /// What `node` has signed for this slot, as far as that is remembered.
-    fn word(&self, node: NodeId, slot: Slot) -> Option<(Vote, HybridSignature)> {
-        let within = self.signed.get(&slot).and_then(|words| words.get(&node));
+    fn signed_vote(&self, node: NodeId, slot: Slot) -> Option<(Vote, HybridSignature)> {
+        let within = self.signed.get(&slot).and_then(|votes| votes.get(&node));
         let known = within.or_else(|| self.snapshots.get(&node)?.get(&slot));
         known.map(|(digest, signature)| (Vote { slot, digest: *digest }, signature.clone()))
     }
     /// An own state.
-    pub fn know(&mut self, vote: Vote, stamp: Stamp) {
-        self.own.insert(vote.slot, (vote.digest, stamp));
+    pub fn know(&mut self, vote: Vote, timestamp: Stamp) {
+        self.own.insert(vote.slot, (vote.digest, timestamp));
         if let Some(state) = self.kept.get_mut(&vote.slot) {
             *state = Some(vote.digest);
         }
     }
     pub fn stable_snapshot(&self) -> Slot {
-        self.trail.snapshots.last().map_or(self.floor, |(slot, ..)| *slot)
+        self.trail.snapshots.last().map_or(self.compacted, |(slot, ..)| *slot)
     }
     /// Replicas may take a snapshot at this slot. `period` is `Options::snapshot_every`.
     pub fn keep(&mut self, slot: Slot, period: u64) {
@@ -156,21 +156,21 @@ impl Checkpoints {
     }
     /// Who has said which state that can be transferred, above `slot`.
     pub fn said_above(&self, slot: Slot) -> impl Iterator<Item = (Vote, NodeId)> {
-        let of = move |(node, words): (&NodeId, &SortedMap<Slot, (Digest, HybridSignature)>)| {
+        let of = move |(node, votes): (&NodeId, &SortedMap<Slot, (Digest, HybridSignature)>)| {
             let vote = |(slot, (digest, _)): (&Slot, &(Digest, HybridSignature))| Vote {
                 slot: *slot,
                 digest: *digest,
             };
-            words.range(slot.next()..).map(vote).zip(std::iter::repeat(*node)).collect::<Vec<_>>()
+            votes.range(slot.next()..).map(vote).zip(std::iter::repeat(*node)).collect::<Vec<_>>()
         };
         self.snapshots.iter().flat_map(of)
     }
     /// Remembers a word about a state that can be transferred: as many of each as it vouches for. A snapshot may be long in the making.
     fn remember(&mut self, node: NodeId, vote: Vote, signature: HybridSignature, said_max: usize) {
-        let words = self.snapshots.entry(node).or_default();
-        words.insert(vote.slot, (vote.digest, signature));
-        while said_max < words.len() {
-            words.pop_first();
+        let votes = self.snapshots.entry(node).or_default();
+        votes.insert(vote.slot, (vote.digest, signature));
+        while said_max < votes.len() {
+            votes.pop_first();
         }
     }
     /// Another epoch: only words of these count.
@@ -216,7 +216,7 @@ impl Pbft {
             return false;
         }
         let Checkpoints { spacing, snapshot, bytes, .. } = &mut self.checkpoints;
-        let may_skip = !is_long && self.room == Room::Enough;
+        let may_skip = !is_long && self.log_space == LogSpace::Enough;
         let is_skipped = may_skip && spacing.skips(*snapshot, slot, snapshot_every, *bytes);
         self.checkpoints.keep(slot, snapshot_every);
         // Two are kept, and of these one must be stable, or nobody could be given any.
@@ -253,12 +253,12 @@ impl Pbft {
     }
 
     fn vote_checkpoint(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
-        let Some(stamp) = self.checkpoints.asked.remove(&slot) else { return };
+        let Some(timestamp) = self.checkpoints.asked.remove(&slot) else { return };
         if slot <= self.checkpoints.stable.slot {
             return;
         }
         let vote = Vote { slot, digest };
-        self.checkpoints.know(vote, stamp);
+        self.checkpoints.know(vote, timestamp);
         let ticket = self.note_checkpoint(vote, false, out);
         self.unspoken.push_back((ticket, Spoken::Checkpoint { vote }));
         self.say_checkpoint(Target::Others, vote, out);
@@ -313,7 +313,7 @@ impl Pbft {
         if !is_within && !kept {
             return;
         }
-        let known = self.checkpoints.word(from, vote.slot);
+        let known = self.checkpoints.signed_vote(from, vote.slot);
         // What is not signed convicts nobody, so it is not listened to either; the same word again was checked before.
         let is_known = known.as_ref().is_some_and(|(before, _)| *before == vote);
         if !is_known && !self.keys.verify_hybrid(from, &signed_checkpoint(self.group, &vote), &signature) {
@@ -322,14 +322,14 @@ impl Pbft {
         }
         if let Some((before, first)) = known.filter(|(before, _)| *before != vote) {
             let proof = Proof::Checkpoints((before, first.classical), (vote, signature.classical));
-            self.convict_with(from, proof, vec![first.cosignature, signature.cosignature], out);
+            self.accuse_with(from, proof, vec![first.cosignature, signature.cosignature], out);
             out.fault(from, FaultKind::Contradicts { slot: vote.slot });
             return;
         }
         if is_within {
             // A word that was known keeps the signature that was checked.
-            let words = self.checkpoints.signed.entry(vote.slot).or_default();
-            words.entry(from).or_insert((vote.digest, signature.clone()));
+            let votes = self.checkpoints.signed.entry(vote.slot).or_default();
+            votes.entry(from).or_insert((vote.digest, signature.clone()));
         }
         if kept {
             self.checkpoints.remember(from, vote, signature, self.said_max());
@@ -338,40 +338,40 @@ impl Pbft {
             self.count_checkpoint(from, vote, out);
             self.adopt_checkpoints(out);
         }
-        self.judge_checkpoint(vote.slot, out);
+        self.check_checkpoint_votes(vote.slot, out);
     }
 
     /// Who has signed another state than a quorum is convicted by that quorum's signatures.
-    pub(super) fn judge_checkpoint(&mut self, slot: Slot, out: &mut Outbox) {
-        let Some(words) = self.checkpoints.signed.get(&slot) else { return };
+    pub(super) fn check_checkpoint_votes(&mut self, slot: Slot, out: &mut Outbox) {
+        let Some(votes) = self.checkpoints.signed.get(&slot) else { return };
         let own = self.checkpoints.own(slot);
-        let mut digests = words.values().map(|(digest, _)| *digest).chain(own);
+        let mut digests = votes.values().map(|(digest, _)| *digest).chain(own);
         let first = digests.next();
         if digests.all(|digest| Some(digest) == first) {
             return;
         }
-        let mut said = words.clone();
+        let mut said = votes.clone();
         if let Some(digest) = own {
             said.insert(self.me, (digest, self.sign_checkpoint(Vote { slot, digest })));
         }
-        let voices = |digest: Digest| said.iter().filter(move |(_, (other, _))| *other == digest);
+        let votes_for = |digest: Digest| said.iter().filter(move |(_, (other, _))| *other == digest);
         let agreed = said.values().map(|(digest, _)| *digest);
-        let Some(digest) = agreed.into_iter().find(|d| self.quorum.strong() <= voices(*d).count()) else {
+        let Some(digest) = agreed.into_iter().find(|d| self.quorum.strong() <= votes_for(*d).count()) else {
             return;
         };
         let others: Vec<_> =
-            voices(digest).map(|(node, (_, signature))| (*node, signature.classical)).collect();
-        let liars = said.iter().filter(|(node, (other, _))| *other != digest && **node != self.me);
-        let liars: Vec<_> =
-            liars.map(|(node, (other, signature))| (*node, *other, signature.clone())).collect();
-        for (node, other, signature) in liars {
-            let word = (Vote { slot, digest: other }, signature.classical);
-            let of_others = voices(digest).map(|(_, (_, signature))| signature.cosignature.clone());
+            votes_for(digest).map(|(node, (_, signature))| (*node, signature.classical)).collect();
+        let conflicting = said.iter().filter(|(node, (other, _))| *other != digest && **node != self.me);
+        let conflicting: Vec<_> =
+            conflicting.map(|(node, (other, signature))| (*node, *other, signature.clone())).collect();
+        for (node, other, signature) in conflicting {
+            let signed_vote = (Vote { slot, digest: other }, signature.classical);
+            let of_others = votes_for(digest).map(|(_, (_, signature))| signature.cosignature.clone());
             let cosignatures = std::iter::once(signature.cosignature).chain(of_others).collect();
             out.fault(node, FaultKind::Contradicts { slot });
-            self.convict_with(
+            self.accuse_with(
                 node,
-                Proof::Checkpoint { word, digest, others: others.clone() },
+                Proof::Checkpoint { signed_vote, digest, others: others.clone() },
                 cosignatures,
                 out,
             );
@@ -417,11 +417,11 @@ impl Pbft {
 
     /// For a replica that catches up: a state that a correct replica calls stable was certified, though its certificate has gone.
     pub(super) fn follow_checkpoints(&mut self, out: &mut Outbox) {
-        let vouched = self.peers.vouched_stable(self.quorum.weak());
-        let vouched = self.boundary().map_or(vouched, |boundary| vouched.min(boundary.prev()));
+        let attested = self.peers.attested_stable(self.quorum.weak());
+        let attested = self.boundary().map_or(attested, |boundary| attested.min(boundary.prev()));
         let own = &self.checkpoints.own;
         let newest = own
-            .range(..=vouched)
+            .range(..=attested)
             .next_back()
             .map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest });
         if let Some(vote) = newest.filter(|vote| self.checkpoints.stable.slot < vote.slot) {
@@ -468,32 +468,32 @@ impl Pbft {
             trail.push(*snapshot, Term::ZERO);
         }
         if let Some((slot, _)) = trail.release(slowest, KEPT_MAX, spacing.state_bytes) {
-            self.raise_floor(slot, Stamp::ZERO, out);
+            self.advance_compaction(slot, Stamp::ZERO, out);
         }
     }
 
     /// The slot above which a peer that is catching up needs the log.
     fn slowest_peer(&self) -> Option<Slot> {
         let silence_max = SILENCE_MAX * self.options.status_every;
-        let words = self.peers.words().map(|(_, word)| word);
+        let statuses = self.peers.statuses().map(|(_, status)| status);
         let lagging =
-            words.filter(|word| word.lags && self.peers.executed_at.since(word.heard) < silence_max);
+            statuses.filter(|status| status.lags && self.peers.executed_at.since(status.heard) < silence_max);
         // A full disk stops execution, and with it the new snapshots that would end the wait for a peer.
-        lagging.map(|word| word.executed).min().filter(|_| self.room == Room::Enough)
+        lagging.map(|status| status.executed).min().filter(|_| self.log_space == LogSpace::Enough)
     }
 
     /// The log may forget what lies at and below `slot`, but not which epoch this is.
-    pub(super) fn raise_floor(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
-        self.checkpoints.floor = slot;
+    pub(super) fn advance_compaction(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
+        self.checkpoints.compacted = slot;
         self.checkpoints.trail.snapshots.retain(|(snapshot, ..)| slot < *snapshot);
         self.write_late(out);
         self.note_epoch_above(slot, out);
-        out.append(Record::Floor { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
+        out.append(Record::Compaction { group: self.group, slot, term: Term::ZERO, stamp, reset: false });
     }
 
     #[cfg(test)]
     pub(crate) fn has_checkpoint_of(&self, node: NodeId, slot: Slot) -> bool {
-        self.checkpoints.word(node, slot).is_some()
+        self.checkpoints.signed_vote(node, slot).is_some()
     }
 
     /// The newest own state that others can be given whole. After a restart it may be an older one, which is gone.

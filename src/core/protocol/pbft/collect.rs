@@ -12,15 +12,15 @@
 //! it, and whom a voter's tag does not convince says so with where it stands: for a while it is told without that voter. Each says it for
 //! itself alone, so who says it falsely costs the others no more than its silence would: the fast path.
 
-use super::peers::Word;
+use super::peers::PeerStatus;
 use super::slots::Place;
-use super::timeouts::Patience;
+use super::timeouts::ViewTimeout;
 use super::{Pbft, Vote};
 use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Digest, Instant, NodeId, NodeSet, Slot, SortedMap, View};
 use crate::crypto::Mac;
 use crate::protocol::{FaultKind, Outbox, Target};
-use crate::wire::pbft::{Ballot, Certificate, Collected, Message, Phase, tagged_vote};
+use crate::wire::pbft::{Certificate, Collected, MacVotes, Message, Phase, vote_mac_input};
 use std::time::Duration;
 
 /// Most tags in one message: 16 KiB.
@@ -35,7 +35,7 @@ const DIRECTLY: Duration = Duration::from_secs(1);
 const DIRECTLY_MAX: Duration = Duration::from_secs(16);
 /// So long after the last tag that did not hold, all voters have their chance again, and with them the fast path. Who is told without a
 /// voter cannot see that it has stopped; if it has not, finding out costs another standstill.
-const SPOILT_FOR: Duration = Duration::from_secs(15);
+const BAD_MAC_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a voter gave the collector, of one slot.
 #[derive(Clone, Debug)]
@@ -53,12 +53,12 @@ impl Place {
     /// Everybody's prepares, for the member at a place. Its own is among them, as in no quorum's: that tells the two apart.
     fn certificate_of_all(&self, vote: Vote, at: usize) -> Certificate {
         let mut macs: Vec<_> =
-            self.ballots_for(Phase::Prepare, vote).map(|kept| (kept.from, kept.macs[at])).collect();
+            self.mac_votes_for(Phase::Prepare, vote).map(|kept| (kept.from, kept.macs[at])).collect();
         macs.arrange_by_key(|(node, _)| *node);
         Certificate { vote, macs }
     }
-    fn ballots_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &Kept> {
-        self.ballots.iter().filter(move |kept| (kept.phase, kept.digest) == (phase, vote.digest))
+    fn mac_votes_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &Kept> {
+        self.mac_votes.iter().filter(move |kept| (kept.phase, kept.digest) == (phase, vote.digest))
     }
 }
 
@@ -76,10 +76,10 @@ pub(super) struct Collecting {
     /// How often it was looked for in vain, and when first.
     missed: u32,
     missed_since: Instant,
-    patience: Patience,
+    timeout: ViewTimeout,
     /// Voters whose votes, as this collector passed them on, had no tag that holds here.
-    pub spoilt: NodeSet,
-    spoilt_at: Instant,
+    pub bad_macs: NodeSet,
+    bad_mac_at: Instant,
     /// Until when votes are wanted from their voters.
     until: Option<Instant>,
 }
@@ -87,9 +87,9 @@ pub(super) struct Collecting {
 impl Collecting {
     /// The collector has its chance.
     pub fn new(now: Instant) -> Collecting {
-        let patience = Patience::new(now, DIRECTLY, DIRECTLY_MAX);
+        let timeout = ViewTimeout::new(now, DIRECTLY, DIRECTLY_MAX);
         let (passes_on, agreed, owed, until) = (Vec::new(), Vec::new(), SortedMap::new(), None);
-        let (unconvinced, spoilt) = (SortedMap::new(), NodeSet::default());
+        let (unconvinced, bad_macs) = (SortedMap::new(), NodeSet::default());
         Collecting {
             passes_on,
             unconvinced,
@@ -97,9 +97,9 @@ impl Collecting {
             owed,
             missed: 0,
             missed_since: now,
-            patience,
-            spoilt,
-            spoilt_at: now,
+            timeout,
+            bad_macs,
+            bad_mac_at: now,
             until,
         }
     }
@@ -108,20 +108,20 @@ impl Collecting {
         self.passes_on.clear();
         self.unconvinced.clear();
         self.owed.clear();
-        (self.missed, self.until, self.spoilt) = (0, None, NodeSet::default());
+        (self.missed, self.until, self.bad_macs) = (0, None, NodeSet::default());
     }
     /// Whether votes are wanted from their voters.
     pub fn wants_directly(&self) -> bool {
         self.until.is_some()
     }
     /// Looks for what is owed for longer than `late`, and decides anew from whom votes are wanted.
-    pub fn judge(&mut self, now: Instant, late: Duration) {
-        if SPOILT_FOR <= now.since(self.spoilt_at) {
-            self.spoilt = NodeSet::default();
+    pub fn check_overdue(&mut self, now: Instant, late: Duration) {
+        if BAD_MAC_TIMEOUT <= now.since(self.bad_mac_at) {
+            self.bad_macs = NodeSet::default();
         }
         if self.until.is_some_and(|until| until <= now) {
             self.until = None;
-            self.patience.begin(now);
+            self.timeout.begin(now);
         }
         let is_late = |since: &Instant| late <= now.since(*since);
         if self.until.is_some() || !self.owed.values().any(is_late) {
@@ -134,8 +134,8 @@ impl Collecting {
         self.missed += 1;
         if MISSED_MAX <= self.missed {
             self.missed = 0;
-            self.patience.fail(now);
-            self.until = Some(now.after(self.patience.span()));
+            self.timeout.fail(now);
+            self.until = Some(now.after(self.timeout.span()));
         }
     }
 }
@@ -153,15 +153,16 @@ impl Pbft {
     /// Whether somebody says that what this view's collector passes on is not enough for it. It will not hear that all have voted, and needs
     /// commits.
     pub(super) fn is_collector_doubted(&self) -> bool {
-        let doubts = |word: Word| word.view == self.view && (word.directly || !word.spoilt.is_empty());
-        self.collects_votes() && self.peers.words().any(|(_, word)| doubts(word))
+        let doubts =
+            |status: PeerStatus| status.view == self.view && (status.directly || !status.bad_macs.is_empty());
+        self.collects_votes() && self.peers.statuses().any(|(_, status)| doubts(status))
     }
 
     /// Whether others can come to know that all have accepted this. A collector needs everybody's tags for that.
     pub(super) fn can_show_all(&self, vote: Vote) -> bool {
-        let ballots =
-            || self.slots.get(vote.slot).map_or(0, |place| place.ballots_for(Phase::Prepare, vote).count());
-        !self.is_collector() || ballots() + 1 == self.members.len() || canary::on(Canary::FastWithoutTags)
+        let mac_votes =
+            || self.slots.get(vote.slot).map_or(0, |place| place.mac_votes_for(Phase::Prepare, vote).count());
+        !self.is_collector() || mac_votes() + 1 == self.members.len() || canary::on(Canary::FastWithoutTags)
     }
 
     /// Says own votes: to the collector, or to everybody.
@@ -181,20 +182,20 @@ impl Pbft {
         // A primary's own go with what it passes on.
         for some in votes.chunks((MACS_MAX / self.members.len()).max(1)).filter(|_| is_backup) {
             let macs = some.iter().flat_map(|vote| self.macs(phase, vote)).collect();
-            let ballot = Ballot { phase, view, votes: some.to_vec(), macs };
-            self.say(Target::One(primary), Message::Ballot(ballot), out);
+            let mac_votes = MacVotes { phase, view, votes: some.to_vec(), macs };
+            self.say(Target::One(primary), Message::MacVotes(mac_votes), out);
         }
     }
 
     /// The own vote's tags, one for each member.
     fn macs(&self, phase: Phase, vote: &Vote) -> impl Iterator<Item = Mac> {
-        let bytes = tagged_vote(self.group, phase, self.view, vote);
+        let bytes = vote_mac_input(self.group, phase, self.view, vote);
         self.members.iter().map(move |node| self.keys.mac(*node, &bytes).unwrap_or_default())
     }
 
     /// Counts a voter's ballot, and keeps its tags for the others.
-    pub(super) fn on_ballot(&mut self, now: Instant, from: NodeId, ballot: Ballot, out: &mut Outbox) {
-        let Ballot { phase, view, votes, macs } = ballot;
+    pub(super) fn on_mac_votes(&mut self, now: Instant, from: NodeId, mac_votes: MacVotes, out: &mut Outbox) {
+        let MacVotes { phase, view, votes, macs } = mac_votes;
         let n = self.members.len();
         // Another epoch has other members.
         if view.epoch() != self.epochs.number {
@@ -206,9 +207,9 @@ impl Pbft {
         }
         if view == self.view && self.is_collector() {
             for (vote, macs) in votes.iter().zip(macs.chunks(n)) {
-                if self.slots.contains(vote.slot) && self.wants_ballot(phase, *vote) {
+                if self.slots.contains(vote.slot) && self.wants_mac_vote(phase, *vote) {
                     let kept = Kept { phase, from, digest: vote.digest, macs: macs.into() };
-                    self.slots.at(vote.slot).keep_ballot(kept);
+                    self.slots.at(vote.slot).keep_mac_vote(kept);
                     self.convince(phase, *vote);
                 }
             }
@@ -217,7 +218,7 @@ impl Pbft {
     }
 
     /// Those beyond a quorum are too late to be passed on, unless that has not been yet or did not convince everybody.
-    fn wants_ballot(&mut self, phase: Phase, vote: Vote) -> bool {
+    fn wants_mac_vote(&mut self, phase: Phase, vote: Vote) -> bool {
         !self.slots.at(vote.slot).has_counted(phase)
             || self.collecting.passes_on.contains(&(phase, vote))
             || self.collecting.unconvinced.contains_key(&(vote.slot, phase))
@@ -271,7 +272,7 @@ impl Pbft {
                 place.is_unanimous |= phase == Phase::Prepare && macs.len() + 1 == self.members.len();
             }
             let mut voters = NodeSet::default();
-            let bytes = tagged_vote(self.group, phase, view, &vote);
+            let bytes = vote_mac_input(self.group, phase, view, &vote);
             for (node, mac) in macs {
                 if node == self.me || !self.members.contains(&node) {
                     continue;
@@ -279,8 +280,8 @@ impl Pbft {
                 if self.keys.is_from(node, &bytes, &mac) || canary::on(Canary::UncheckedBallots) {
                     voters.insert(node);
                 } else {
-                    self.collecting.spoilt.insert(node);
-                    self.collecting.spoilt_at = now;
+                    self.collecting.bad_macs.insert(node);
+                    self.collecting.bad_mac_at = now;
                 }
             }
             // A collector passes on prepares only once its own is durable, which an early pre-prepare has not said.
@@ -294,7 +295,7 @@ impl Pbft {
                 self.collecting.owed.remove(&(vote.slot, phase));
             }
         }
-        self.collecting.patience.succeed(now);
+        self.collecting.timeout.succeed(now);
     }
 
     /// A quorum's votes have been counted here: whoever gave them to this replica alone relies on it to pass them on.
@@ -332,7 +333,7 @@ impl Pbft {
                 while !certificates.is_empty() {
                     let rest = certificates.split_off(most.min(certificates.len()));
                     let collected = Collected { phase, view: self.view, certificates };
-                    self.leisure.tell(now, *node, awaited, collected, out);
+                    self.deferred.tell(now, *node, awaited, collected, out);
                     certificates = rest;
                 }
             }
@@ -361,7 +362,7 @@ impl Pbft {
         if let Some((slot, phase)) = over
             && let Some(place) = self.slots.get_mut(slot)
         {
-            place.ballots.retain(|kept| kept.phase != phase);
+            place.mac_votes.retain(|kept| kept.phase != phase);
         }
     }
 
@@ -372,9 +373,9 @@ impl Pbft {
         if place.by_all {
             return Some(place.certificate_of_all(vote, at));
         }
-        let spoilt = self.peers.spoilt_for(to, self.view);
+        let bad_macs = self.peers.bad_macs_for(to, self.view);
         let kept =
-            place.ballots_for(phase, vote).filter(|kept| kept.from != to && !spoilt.contains(kept.from));
+            place.mac_votes_for(phase, vote).filter(|kept| kept.from != to && !bad_macs.contains(kept.from));
         // The primary's own prepare needs no tag.
         let (has_voted, votes) = match phase {
             Phase::Prepare => (self.primary_accepts(vote.slot), &place.prepares),
@@ -388,7 +389,7 @@ impl Pbft {
             return None;
         }
         if phase == Phase::Commit && has_voted {
-            let bytes = tagged_vote(self.group, phase, self.view, &vote);
+            let bytes = vote_mac_input(self.group, phase, self.view, &vote);
             macs.extend(self.keys.mac(to, &bytes).map(|mac| (self.me, mac)));
         }
         macs.arrange_by_key(|(node, _)| *node);

@@ -193,16 +193,16 @@ mod tests {
     #[test]
     fn a_slow_store_is_given_no_more_than_memory_is_meant_for() {
         let (me, members) = (NodeId(1), [NodeId(1)].into_iter().collect());
-        let (cluster, anchor, state) = Default::default();
+        let (cluster, start_epoch, state) = Default::default();
         let options = Options { cache_bytes_max: 100, ..Options::default() };
         let (group, boot, keys) = (GROUP_ONE, 1, Keyring::modelled(me, members));
-        let setup = Setup { cluster, group, me, members, boot, options, keys, anchor, state };
+        let setup = Setup { cluster, group, me, members, boot, options, keys, start_epoch, state };
         let (now, mut replica, mut out) = (Instant::ZERO, Pbft::new(setup, Instant::ZERO), Outbox::default());
         out.enter(group);
         let origin = Origin { node: me, lane: 0, boot };
         for sequence in 1..=10 {
             let body = Body::new(vec![7; 40].into());
-            let batch = Batch { origin, sequence, floor: sequence, body, ..Batch::default() };
+            let batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
             replica.step(now, Input::Propose { batch, clock: Stamp(1) }, &mut out);
         }
         assert!(out.refuse.is_empty());

@@ -31,9 +31,9 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::SigningKey;
 use crate::crypto::sign::OPERATOR;
-use crate::protocol::bft::{self, Certificates, Quorum, SignedSuccession, Succeeded, Successions};
-use crate::protocol::{FaultKind, Outbox, Target, Unfit};
-use crate::wire::members::{Amendment, Members, Membership};
+use crate::protocol::bft::{self, Certificates, EpochVoteOutcome, EpochVotes, Quorum, SignedEpochVote};
+use crate::protocol::{FaultKind, Outbox, ReconfigError, Target};
+use crate::wire::members::{Members, Membership, ReconfigRequest};
 use crate::wire::pbft::{EpochCertificate, Message, Note, Proof, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 
@@ -43,7 +43,7 @@ const PAD_STEPS: u32 = 4;
 /// The epoch whose members a replica is configured with, and the state above which it begins: the first one, unless the replica joins a
 /// group later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Anchor {
+pub struct StartEpoch {
     /// The epoch's number.
     pub epoch: u64,
     /// The slot and digest of the state from which the replica starts.
@@ -64,31 +64,31 @@ pub(super) struct Epochs {
     /// Since when an amendment waits for the next checkpoint on the way to its boundary.
     pub waits_since: Option<Instant>,
     /// Words that this epoch ends: the first of each of its members.
-    words: Successions,
+    statements: EpochVotes,
     /// The own word that the last epoch ended, of who came out of it by a state: others may lack it for a quorum, and there may be no
     /// charter yet to show them.
-    parting: Option<SignedSuccession>,
+    parting: Option<SignedEpochVote>,
     /// How the epochs that this replica knows of began, the newest few.
-    charters: Certificates,
+    certificates: Certificates,
 }
 
 impl Epochs {
     /// In the epoch of an anchor, after what a state says.
-    pub fn new(anchor: Anchor, state: Members) -> Epochs {
+    pub fn new(start: StartEpoch, state: Members) -> Epochs {
         Epochs {
-            number: anchor.epoch,
-            base: anchor.base,
+            number: start.epoch,
+            base: start.base,
             membership: None,
             state,
             waits_since: None,
-            words: Successions::default(),
+            statements: EpochVotes::default(),
             parting: None,
-            charters: Certificates::default(),
+            certificates: Certificates::default(),
         }
     }
     /// Keeps a charter for those who come later.
-    pub fn keep(&mut self, charter: EpochCertificate) {
-        self.charters.keep(charter);
+    pub fn keep(&mut self, certificate: EpochCertificate) {
+        self.certificates.keep(certificate);
     }
     /// The membership that this replica has yet to enter, and the last slot before it.
     fn pending(&self) -> Option<&(Slot, Membership)> {
@@ -123,49 +123,49 @@ impl Pbft {
         self.epochs.pending().map(|(_, membership)| membership)
     }
     /// Whether an amendment is under way, as far as this replica knows.
-    pub fn is_amended(&self) -> bool {
+    pub fn is_reconfiguring(&self) -> bool {
         self.boundary().is_some() || self.requests.hears(OPERATOR)
     }
     /// Can show from now on how an epoch began.
-    pub(crate) fn remember(&mut self, charter: EpochCertificate) {
-        self.epochs.keep(charter);
+    pub(crate) fn remember(&mut self, certificate: EpochCertificate) {
+        self.epochs.keep(certificate);
     }
     /// How the epochs began of which this replica can show it; rising.
-    pub(crate) fn charters(&self) -> impl Iterator<Item = &EpochCertificate> {
-        self.epochs.charters.iter()
+    pub(crate) fn epoch_certificates(&self) -> impl Iterator<Item = &EpochCertificate> {
+        self.epochs.certificates.iter()
     }
 
     /// Whether an operator's batch may be ordered in this epoch, if it is signed. Whoever votes in a view is in its epoch, so all come to
     /// one verdict.
-    pub(super) fn is_amendment(&self, batch: &Batch) -> bool {
-        let amendment = Amendment::decode(batch.body.bytes());
-        amendment.is_some_and(|amendment| self.fits(&amendment).is_ok())
+    pub(super) fn is_valid_reconfig(&self, batch: &Batch) -> bool {
+        let reconfig = ReconfigRequest::decode(batch.body.bytes());
+        reconfig.is_some_and(|reconfig| self.fits(&reconfig).is_ok())
     }
-    fn fits(&self, amendment: &Amendment) -> Result<(), Unfit> {
+    fn fits(&self, reconfig: &ReconfigRequest) -> Result<(), ReconfigError> {
         let super::Options { window, checkpoint_every, .. } = self.options;
         let current = (self.epochs.number, self.member_set());
-        let quorum = bft::check_next(amendment, self.cluster, current, (window, checkpoint_every))?;
+        let quorum = bft::check_next(reconfig, self.cluster, current, (window, checkpoint_every))?;
         if self.options.new_view_bytes_max < self.options.new_view_bytes(quorum) {
-            return Err(Unfit::Many { members: quorum.n(), window });
+            return Err(ReconfigError::Many { members: quorum.n(), window });
         }
         Ok(())
     }
     /// Why an amendment would have no effect if this replica had it ordered now, for whoever hands it in.
-    pub(crate) fn judge_amendment(&self, batch: &Batch) -> Result<(), Unfit> {
+    pub(crate) fn validate_reconfig(&self, batch: &Batch) -> Result<(), ReconfigError> {
         if !self.is_member() {
-            return Err(Unfit::NoMember { epoch: self.epochs.number });
+            return Err(ReconfigError::NoMember { epoch: self.epochs.number });
         }
-        let amendment = Amendment::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
-        let amendment = amendment.ok_or(Unfit::Malformed)?;
-        self.fits(&amendment)?;
+        let reconfig = ReconfigRequest::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
+        let reconfig = reconfig.ok_or(ReconfigError::Malformed)?;
+        self.fits(&reconfig)?;
         if !self.is_signed(batch) {
-            return Err(Unfit::Unsigned { epoch: self.epochs.number });
+            return Err(ReconfigError::Unsigned { epoch: self.epochs.number });
         }
         if let Some(boundary) = self.boundary() {
-            return Err(Unfit::UnderWay { boundary });
+            return Err(ReconfigError::UnderWay { boundary });
         }
         let stored = self.epochs.state.now().map(|(_, now)| now);
-        bft::check_ids(&amendment.membership, (self.epochs.number, self.member_set()), stored)
+        bft::check_ids(&reconfig.membership, (self.epochs.number, self.member_set()), stored)
     }
     /// Who is in the group in this epoch; `None` in the one that this replica was set up with.
     pub(crate) fn membership(&self) -> Option<&Membership> {
@@ -179,17 +179,17 @@ impl Pbft {
     /// An entry was executed: perhaps it is an amendment, perhaps it ends the epoch.
     pub(super) fn heed(&mut self, now: Instant, entry: &Entry) {
         let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
-        let is_amended = is_batch && self.epochs.state.amend(entry.slot, entry.body.bytes());
+        let is_accepted = is_batch && self.epochs.state.reconfigure(entry.slot, entry.body.bytes());
         let positions = self.epochs.state.taken_over_after(entry.slot);
         if !positions.is_empty() {
             self.epochs.state.origins_at(positions).for_each(|origin| self.requests.forget_executed(origin));
         }
         let is_reached = self.epochs.state.reach(entry.slot);
         let is_checkpoint = entry.slot.0.is_multiple_of(self.options.checkpoint_every);
-        if (is_amended || is_checkpoint) && self.boundary().is_some() {
+        if (is_accepted || is_checkpoint) && self.boundary().is_some() {
             self.epochs.waits_since = Some(now);
         }
-        if is_amended || is_reached {
+        if is_accepted || is_reached {
             self.fence();
         }
     }
@@ -216,43 +216,43 @@ impl Pbft {
         let waits_since = self.epochs.waits_since.filter(|_| !self.is_primary())?;
         let is_ahead = self.boundary().is_some_and(|boundary| self.executed < boundary);
         let since = waits_since.max(self.changing.entered);
-        is_ahead.then(|| since.after(PAD_STEPS * self.changing.patience.span()))
+        is_ahead.then(|| since.after(PAD_STEPS * self.changing.timeout.span()))
     }
 
     /// The own state at a checkpoint is on the disk. At the boundary that is the time to say who is next.
     pub(super) fn succeed(&mut self, vote: Vote, out: &mut Outbox) {
         let Some((boundary, next)) = self.epochs.pending() else { return };
-        if vote.slot != *boundary || self.epochs.words.of(self.me).is_some() || !self.is_member() {
+        if vote.slot != *boundary || self.epochs.statements.of(self.me).is_some() || !self.is_member() {
             return;
         }
-        let word = self.succession(vote, next);
-        self.epochs.words.add_own(self.me, word.clone());
-        self.say(Target::Others, Message::succession(word), out);
+        let statement = self.epoch_vote(vote, next);
+        self.epochs.statements.add_own(self.me, statement.clone());
+        self.say(Target::Others, Message::epoch_vote(statement), out);
     }
 
-    fn succession(&self, vote: Vote, next: &Membership) -> SignedSuccession {
-        Successions::sign(self.group, &self.keys, vote, next)
+    fn epoch_vote(&self, vote: Vote, next: &Membership) -> SignedEpochVote {
+        EpochVotes::sign(self.group, &self.keys, vote, next)
     }
 
     /// The own word may have been lost on its way to this one, who is in that epoch.
     pub(super) fn succeed_again(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
-        let mut own = self.epochs.words.of(self.me).into_iter().chain(&self.epochs.parting);
-        if let Some(word) = own.find(|(word, _)| word.epoch == epoch + 1) {
-            self.say(Target::One(to), Message::succession(word.clone()), out);
+        let mut own = self.epochs.statements.of(self.me).into_iter().chain(&self.epochs.parting);
+        if let Some(statement) = own.find(|(statement, _)| statement.epoch == epoch + 1) {
+            self.say(Target::One(to), Message::epoch_vote(statement.clone()), out);
         }
     }
 
-    pub(super) fn on_succession(&mut self, from: NodeId, signed: SignedSuccession, out: &mut Outbox) {
-        let word = signed.0;
-        if word.epoch != self.epochs.number + 1 {
+    pub(super) fn on_epoch_vote(&mut self, from: NodeId, signed: SignedEpochVote, out: &mut Outbox) {
+        let statement = signed.0;
+        if statement.epoch != self.epochs.number + 1 {
             return;
         }
-        match self.epochs.words.add(self.group, &self.keys, from, &signed) {
-            Succeeded::Counted => (),
-            Succeeded::BadSignature => out.fault(from, FaultKind::BadSignature),
-            Succeeded::Contradicts((first, cosignature)) => {
-                out.fault(from, FaultKind::Contradicts { slot: word.vote.slot });
-                self.convict_with(from, Proof::Successions(first, word), vec![cosignature, signed.1], out);
+        match self.epochs.statements.add(self.group, &self.keys, from, &signed) {
+            EpochVoteOutcome::Counted => (),
+            EpochVoteOutcome::BadSignature => out.fault(from, FaultKind::BadSignature),
+            EpochVoteOutcome::Contradicts((first, cosignature)) => {
+                out.fault(from, FaultKind::Contradicts { slot: statement.vote.slot });
+                self.accuse_with(from, Proof::EpochVotes(first, statement), vec![cosignature, signed.1], out);
             }
         }
     }
@@ -260,27 +260,33 @@ impl Pbft {
     /// Enters the next epoch once a quorum says what this replica says.
     pub(super) fn cross(&mut self, now: Instant, out: &mut Outbox) {
         let Some((_, next)) = self.epochs.pending() else { return };
-        if let Some(certificate) = self.epochs.words.certified(self.me, self.quorum, next) {
+        if let Some(certificate) = self.epochs.statements.certified(self.me, self.quorum, next) {
             self.enter(now, certificate, out);
         }
     }
 
     /// How an epoch began that this replica has not come to: its members of this epoch have signed it.
-    pub(super) fn on_charter(&mut self, now: Instant, charter: EpochCertificate, out: &mut Outbox) {
-        let slot = charter.vote.slot;
+    pub(super) fn on_epoch_certificate(
+        &mut self,
+        now: Instant,
+        certificate: EpochCertificate,
+        out: &mut Outbox,
+    ) {
+        let slot = certificate.vote.slot;
         let is_checkpoint = slot.0 < NUMBER_MAX && slot.0.is_multiple_of(self.options.checkpoint_every);
-        if charter.membership.epoch != self.epochs.number + 1 || !is_checkpoint || slot < self.slots.low() {
+        if certificate.membership.epoch != self.epochs.number + 1 || !is_checkpoint || slot < self.slots.low()
+        {
             return;
         }
-        if !bft::is_signed(&charter, self.group, (self.member_set(), self.quorum), &self.keys) {
+        if !bft::is_signed(&certificate, self.group, (self.member_set(), self.quorum), &self.keys) {
             return;
         }
-        if self.checkpoints.own(slot).is_some_and(|own| own != charter.vote.digest) {
+        if self.checkpoints.own(slot).is_some_and(|own| own != certificate.vote.digest) {
             // The own disk, memory or code is at fault.
             out.fault(self.me, FaultKind::StateDiverges { slot });
             return;
         }
-        self.enter(now, charter, out);
+        self.enter(now, certificate, out);
     }
 
     /// A state came whole from others, and `f + 1` members of this epoch or its charter vouch for it: it knows who is in the group.
@@ -292,7 +298,7 @@ impl Pbft {
             && self.epochs.number < membership.epoch
         {
             if above == vote.slot && membership.epoch == self.epochs.number + 1 && self.is_member() {
-                self.epochs.parting = Some(self.succession(vote, &membership));
+                self.epochs.parting = Some(self.epoch_vote(vote, &membership));
             }
             self.enter(now, EpochCertificate::unsigned(vote, membership), out);
         }
@@ -301,32 +307,33 @@ impl Pbft {
     /// The log's floor is about to pass the record that says which epoch this is. It is written once more above: a snapshot at the next
     /// boundary says who is next, and no longer who is in the group until then. So are those of earlier ones, for whoever begins with the
     /// first members.
-    pub(super) fn note_epoch_above(&mut self, floor: Slot, out: &mut Outbox) {
+    pub(super) fn note_epoch_above(&mut self, compacted: Slot, out: &mut Outbox) {
         let membership = self.epochs.membership.clone().filter(|_| !canary::on(Canary::EpochLeavesTheLog));
         let Some(membership) = membership else { return };
         let (vote, epoch) = (self.epochs.base, membership.epoch);
-        let kept = self.epochs.charters.get(epoch).cloned();
+        let kept = self.epochs.certificates.get(epoch).cloned();
         let present = kept.unwrap_or(EpochCertificate::unsigned(vote, membership));
-        let earlier = self.epochs.charters.iter().filter(|charter| charter.membership.epoch < epoch);
+        let earlier =
+            self.epochs.certificates.iter().filter(|certificate| certificate.membership.epoch < epoch);
         let bodies: Vec<Body> = earlier.chain([&present]).map(EpochCertificate::body).collect();
-        for charter in bodies {
-            self.note(Note::Epoch { since: floor, charter }, out);
+        for certificate in bodies {
+            self.note(Note::Epoch { since: compacted, certificate }, out);
         }
     }
 
     /// The members change, and with them the quorums, the primaries and the keys. What only the last epoch's words stood for is over.
-    pub(super) fn enter(&mut self, now: Instant, charter: EpochCertificate, out: &mut Outbox) {
-        let EpochCertificate { vote, membership, .. } = charter.clone();
+    pub(super) fn enter(&mut self, now: Instant, certificate: EpochCertificate, out: &mut Outbox) {
+        let EpochCertificate { vote, membership, .. } = certificate.clone();
         assert!(self.epochs.number < membership.epoch);
         // First of all: a checkpoint that is stable without it would leave nobody who can tell how the epoch began.
-        self.note(Note::Epoch { since: vote.slot, charter: charter.body() }, out);
+        self.note(Note::Epoch { since: vote.slot, certificate: certificate.body() }, out);
         self.quit_view(now, View::first_of(membership.epoch));
         let left = self.take_on(&membership);
         self.epochs.number = membership.epoch;
         self.epochs.base = vote;
-        self.epochs.words = Successions::default();
+        self.epochs.statements = EpochVotes::default();
         self.epochs.waits_since = self.boundary().map(|_| now);
-        self.epochs.keep(charter);
+        self.epochs.keep(certificate);
         self.fence();
         self.forget(left);
         self.raise_low(vote);
@@ -341,9 +348,9 @@ impl Pbft {
         self.changing.begin_epoch(now);
         self.falls_behind = false;
         self.pace.begin(now, self.members.len());
-        (self.begun, self.assigned, self.assigned_stamp) = (vote.slot, vote.slot, self.stamp);
+        (self.begun, self.assigned, self.assigned_timestamp) = (vote.slot, vote.slot, self.stamp);
         if self.is_member() {
-            self.order_heard();
+            self.order_pending();
             self.say_status(now, out);
         }
     }
@@ -373,25 +380,31 @@ impl Pbft {
         self.peers.retain(members);
         self.checkpoints.retain(members);
         if !canary::on(Canary::EpochKeepsVoices) {
-            self.slots.forget_voices();
+            self.slots.clear_votes();
         }
         self.evidence.forgive(left);
     }
 
     /// A replica that speaks of an earlier epoch is shown how the later ones came about.
-    pub(super) fn show_charters(&mut self, now: Instant, to: NodeId, epoch: u64, out: &mut Outbox) {
+    pub(super) fn serve_epoch_certificates(
+        &mut self,
+        now: Instant,
+        to: NodeId,
+        epoch: u64,
+        out: &mut Outbox,
+    ) {
         if self.peers.may_answer(now, to) {
-            self.say_charters(now, to, epoch, out);
+            self.send_epoch_certificates(now, to, epoch, out);
         }
     }
     /// Who has followed them asks for the next at once, so the same ones are not shown again before the next status.
-    pub(super) fn say_charters(&mut self, now: Instant, to: NodeId, epoch: u64, out: &mut Outbox) {
-        if !self.peers.charters.may_tell(now, to, epoch + 1, self.options.status_every) {
+    pub(super) fn send_epoch_certificates(&mut self, now: Instant, to: NodeId, epoch: u64, out: &mut Outbox) {
+        if !self.peers.epoch_certificates.may_tell(now, to, epoch + 1, self.options.status_every) {
             return;
         }
-        for charter in self.epochs.charters.after(epoch) {
-            self.peers.charters.told(now, to, charter.membership.epoch);
-            self.say(Target::One(to), Message::Charter(charter.clone()), out);
+        for certificate in self.epochs.certificates.after(epoch) {
+            self.peers.epoch_certificates.record_sent(now, to, certificate.membership.epoch);
+            self.say(Target::One(to), Message::EpochCertificate(certificate.clone()), out);
         }
     }
 }
@@ -428,16 +441,20 @@ mod tests {
     #[test]
     fn who_comes_out_of_an_epoch_by_a_state_gives_its_word_to_those_who_wait_there() {
         let keys = Keyring::new(key(2), (1..=4).map(|node| (NodeId(node), key(node).public())));
-        let (cluster, anchor, state, options) = Default::default();
+        let (cluster, start_epoch, state, options) = Default::default();
         let (group, me, members) = (GROUP_ONE, NodeId(2), (1..=4).map(NodeId).collect());
-        let setup = Setup { cluster, group, me, members, boot: 1, options, keys, anchor, state };
+        let setup = Setup { cluster, group, me, members, boot: 1, options, keys, start_epoch, state };
         let (mut replica, mut out) = (Pbft::new(setup, Instant::ZERO), Outbox::default());
         out.enter(GROUP_ONE);
         let Options { window, checkpoint_every, .. } = Options::default();
-        let amendment =
-            Amendment { cluster: ClusterId::default(), window, checkpoint_every, membership: membership(1) };
+        let reconfig = ReconfigRequest {
+            cluster: ClusterId::default(),
+            window,
+            checkpoint_every,
+            membership: membership(1),
+        };
         let mut members = Members::default();
-        assert!(members.amend(Slot(1), &amendment.encode()));
+        assert!(members.reconfigure(Slot(1), &reconfig.encode()));
         let boundary = members.next().expect("it is to come").0;
         assert!(members.reach(boundary));
         let vote = Vote { slot: boundary, digest: Digest([7; 32]) };
@@ -446,12 +463,12 @@ mod tests {
         out.sends.clear();
         let message = Message::Status(Status::at(View(0), boundary));
         replica.step(Instant::ZERO, Input::Receive { from: NodeId(3), message }, &mut out);
-        let word = out.sends.iter().find_map(|send| match &send.message {
-            Any::Pbft(Message::Succession(word)) => Some(*word),
+        let statement = out.sends.iter().find_map(|send| match &send.message {
+            Any::Pbft(Message::EpochVote(statement)) => Some(*statement),
             _ => None,
         });
-        let word = word.expect("it is told");
-        assert_eq!((word.epoch, word.vote, word.members), (1, vote, membership(1).digest()));
-        assert!(replica.keys.verify(NodeId(2), &word.signed(GROUP_ONE), &word.signature));
+        let statement = statement.expect("it is told");
+        assert_eq!((statement.epoch, statement.vote, statement.members), (1, vote, membership(1).digest()));
+        assert!(replica.keys.verify(NodeId(2), &statement.signed(GROUP_ONE), &statement.signature));
     }
 }

@@ -30,10 +30,11 @@ use super::view_change::is_change_sane;
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Digest, GroupId, Instant, NodeId, NodeSet, Slot, SortedMap, SortedSet, View};
 use crate::crypto::{Cosignature, Keyring, Signature};
-use crate::protocol::bft::{Conviction, Quorum};
+use crate::protocol::bft::{FaultProof, Quorum};
 use crate::protocol::{FaultKind, Outbox, Target};
 use crate::wire::pbft::{
-    Accusation, Begun, Change, Message, Proof, Succession, Vote, Words, signed_checkpoint, signed_proposals,
+    Accusation, Begun, Change, EpochVote, Message, Proof, SignedProposals, Vote, signed_checkpoint,
+    signed_proposals,
 };
 use std::hash::{Hash, Hasher};
 
@@ -56,7 +57,7 @@ pub(crate) struct Rules<'a> {
 
 impl Rules<'_> {
     /// Whether the words convict whom they are said to convict.
-    pub fn convict(&self, accusation: &Accusation) -> bool {
+    pub fn proves_fault(&self, accusation: &Accusation) -> bool {
         let &Accusation { group, accused: node, ref proof, ref cosignatures } = accusation;
         if group != self.group {
             return false;
@@ -70,9 +71,9 @@ impl Rules<'_> {
         };
         match proof {
             Proof::Proposals(one, other) => {
-                let signed = |words: &Words| {
-                    let signed = signed_proposals(self.group, words.view, &words.votes);
-                    self.verify(node, &signed, &words.signature, &words.cosignature)
+                let signed = |proposals: &SignedProposals| {
+                    let signed = signed_proposals(self.group, proposals.view, &proposals.votes);
+                    self.verify(node, &signed, &proposals.signature, &proposals.cosignature)
                 };
                 // So many can be compared with each other while somebody waits.
                 let are_few = one.votes.len().max(other.votes.len()) <= PROPOSALS_MAX;
@@ -107,7 +108,7 @@ impl Rules<'_> {
                     && choose(&changes, self.quorum, self.window).is_some();
                 self.verify(node, &view.signed(self.group), &view.signature, &view.cosignature) && !begins
             }
-            Proof::Checkpoint { word: (vote, signature), digest, others } => {
+            Proof::Checkpoint { signed_vote: (vote, signature), digest, others } => {
                 let truth = Vote { digest: *digest, ..*vote };
                 // The nodes rise, so they are as many as there are signatures.
                 vote.digest != *digest
@@ -119,8 +120,10 @@ impl Rules<'_> {
                 let signed = |at, begun: &Begun| bare(at, node, begun.signed(self.group), &begun.signature);
                 one.view == other.view && one.digest != other.digest && signed(0, one) && signed(1, other)
             }
-            Proof::Successions(one, other) => {
-                let signed = |at, word: &Succession| bare(at, node, word.signed(self.group), &word.signature);
+            Proof::EpochVotes(one, other) => {
+                let signed = |at, statement: &EpochVote| {
+                    bare(at, node, statement.signed(self.group), &statement.signature)
+                };
                 let differ = (one.vote, one.members) != (other.vote, other.members);
                 one.epoch == other.epoch && differ && signed(0, one) && signed(1, other)
             }
@@ -146,7 +149,7 @@ fn claim(from: NodeId, accusation: &Accusation) -> (NodeId, NodeId, &'static str
 }
 
 /// A slot to which both assign, and not the same.
-fn clash(one: &Words, other: &Words) -> Option<Slot> {
+fn clash(one: &SignedProposals, other: &SignedProposals) -> Option<Slot> {
     let differs = |a: &&Vote| other.votes.iter().any(|b| a.slot == b.slot && a.digest != b.digest);
     one.votes.iter().find(differs).map(|vote| vote.slot)
 }
@@ -155,7 +158,7 @@ fn clash(one: &Words, other: &Words) -> Option<Slot> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
     proofs: SortedMap<(NodeId, &'static str), Body>,
-    convicts: NodeSet,
+    proven_faulty: NodeSet,
     /// Who has lied to this replica as a primary, in a way that it cannot prove to others. A life long, or until they have other keys.
     distrusted: NodeSet,
     /// Who has accused others without proof: it is not listened to again. Costs a liar's accusations one check of signatures.
@@ -168,12 +171,12 @@ pub(super) struct Evidence {
     heard: NodeSet,
     /// What was judged of the present primary's own words: of each kind one in a view, for it may go on for ever with what looks like proof
     /// and is none.
-    judged: SortedSet<Judged>,
+    checked: SortedSet<ProofKind>,
 }
 
 /// What a primary may be judged by in its view.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-pub(super) enum Judged {
+pub(super) enum ProofKind {
     /// Two of its assignments that contradict each other, both said here.
     Proposals,
     /// Another new-view than the one that the view began with.
@@ -186,11 +189,13 @@ impl Evidence {
         if *signature == Signature::NONE {
             return Body::EMPTY;
         }
-        Body::new(Words { view, votes: votes.to_vec(), signature: *signature, cosignature }.encode())
+        Body::new(
+            SignedProposals { view, votes: votes.to_vec(), signature: *signature, cosignature }.encode(),
+        )
     }
     /// Whether there is proof against this replica.
-    pub fn convicts(&self, node: NodeId) -> bool {
-        self.convicts.contains(node)
+    pub fn is_proven_faulty(&self, node: NodeId) -> bool {
+        self.proven_faulty.contains(node)
     }
     /// All of it: who, of what, by which bytes.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &'static str, &Body)> {
@@ -201,10 +206,10 @@ impl Evidence {
         self.distrusted.contains(node)
     }
     fn against(&self, node: NodeId) -> Option<&Body> {
-        self.all().find(|(convict, ..)| *convict == node).map(|(.., body)| body)
+        self.all().find(|(accused, ..)| *accused == node).map(|(.., body)| body)
     }
     fn keep(&mut self, accusation: &Accusation, body: Body) {
-        self.convicts.insert(accusation.accused);
+        self.proven_faulty.insert(accusation.accused);
         self.proofs.insert((accusation.accused, accusation.proof.name()), body);
     }
     fn has(&self, accusation: &Accusation) -> bool {
@@ -213,26 +218,26 @@ impl Evidence {
     /// These have other keys now, or are here no more: what they did was done by somebody else.
     pub fn forgive(&mut self, nodes: NodeSet) {
         nodes.iter().for_each(|node| {
-            self.convicts.remove(node);
+            self.proven_faulty.remove(node);
             self.distrusted.remove(node);
             self.slanderers.remove(node);
         });
         self.proofs.retain(|(node, _), _| !nodes.contains(*node));
         self.untimely.clear();
     }
-    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
-    pub fn outline(&self, to: &mut impl Hasher) {
-        (self.convicts.0, self.distrusted.0, self.slanderers.0, &self.untimely).hash(to);
-        (self.shown.0, self.heard.0, &self.judged).hash(to);
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        (self.proven_faulty.0, self.distrusted.0, self.slanderers.0, &self.untimely).hash(to);
+        (self.shown.0, self.heard.0, &self.checked).hash(to);
     }
     /// Another view begins.
     pub fn leave_view(&mut self) {
         (self.shown, self.heard) = Default::default();
-        self.judged.clear();
+        self.checked.clear();
     }
     /// Whether the primary's words are to be judged by this. Once a view.
-    pub fn may_judge(&mut self, what: Judged) -> bool {
-        self.judged.insert(what)
+    pub fn try_begin_check(&mut self, what: ProofKind) -> bool {
+        self.checked.insert(what)
     }
 }
 
@@ -255,13 +260,14 @@ impl Pbft {
         let before = self.slots.get(vote.slot).map(|place| place.said.clone()).unwrap_or_default();
         let are_signed = !before.is_empty() && !said.is_empty();
         if are_signed
-            && self.evidence.may_judge(Judged::Proposals)
-            && let (Some(one), Some(other)) = (Words::decode(before.bytes()), Words::decode(said.bytes()))
+            && self.evidence.try_begin_check(ProofKind::Proposals)
+            && let (Some(one), Some(other)) =
+                (SignedProposals::decode(before.bytes()), SignedProposals::decode(said.bytes()))
         {
-            self.convict(primary, Proof::Proposals(one, other), out);
+            self.accuse(primary, Proof::Proposals(one, other), out);
         }
         // Both were said here: who cannot be convicted of it has signed one of them badly, or not at all.
-        if !self.evidence.convicts(primary) {
+        if !self.evidence.is_proven_faulty(primary) {
             self.distrust(primary, FaultKind::BadSignature, out);
         }
     }
@@ -269,20 +275,20 @@ impl Pbft {
     /// A backup says that the primary assigned something else to a slot than it did here: one of the two lies. What the primary signed
     /// here, shown to that backup, convicts the primary if it is the one (a primary that tells each half of the group another story
     /// shows nobody both).
-    pub(super) fn show_words(&mut self, to: NodeId, vote: Vote, out: &mut Outbox) {
+    pub(super) fn show_proposals(&mut self, to: NodeId, vote: Vote, out: &mut Outbox) {
         let Some(place) = self.slots.get(vote.slot) else { return };
         if place.assigned.is_none_or(|digest| digest == vote.digest) {
             return;
         }
-        let (said, voices) = (place.said.clone(), place.prepares.count(vote.digest));
-        if self.quorum.weak() <= voices {
-            self.was_told_apart(vote, out);
+        let (said, prepares) = (place.said.clone(), place.prepares.count(vote.digest));
+        if self.quorum.weak() <= prepares {
+            self.on_conflicting_assignment(vote, out);
         }
-        if self.evidence.shown.contains(to) || self.evidence.convicts(self.primary()) {
+        if self.evidence.shown.contains(to) || self.evidence.is_proven_faulty(self.primary()) {
             return;
         }
         let message = match &self.new_view {
-            _ if !said.is_empty() => Message::Shown { words: said },
+            _ if !said.is_empty() => Message::Shown { proposals: said },
             // The view began with it.
             Some(new_view) if vote.slot <= self.begun => Message::NewView(new_view.clone()),
             _ => return,
@@ -293,19 +299,19 @@ impl Pbft {
     }
 
     /// `f + 1` replicas have accepted something else than was assigned here. One of them is correct, and this primary has assigned it that.
-    pub(super) fn was_told_apart(&mut self, vote: Vote, out: &mut Outbox) {
+    pub(super) fn on_conflicting_assignment(&mut self, vote: Vote, out: &mut Outbox) {
         if self.begun < vote.slot && !self.is_primary() {
             self.distrust(self.primary(), FaultKind::Equivocates { view: self.view, slot: vote.slot }, out);
         }
     }
 
-    pub(super) fn on_shown(&mut self, now: Instant, from: NodeId, words: &Body, out: &mut Outbox) {
+    pub(super) fn on_shown(&mut self, now: Instant, from: NodeId, proposals: &Body, out: &mut Outbox) {
         let primary = self.primary();
         if !self.active || self.evidence.heard.contains(from) {
             return;
         }
-        let Some(shown) = Words::decode(words.bytes())
-            .filter(|words| words.view == self.view && words.votes.len() <= PROPOSALS_MAX)
+        let Some(shown) = SignedProposals::decode(proposals.bytes())
+            .filter(|proposals| proposals.view == self.view && proposals.votes.len() <= PROPOSALS_MAX)
         else {
             return;
         };
@@ -316,14 +322,14 @@ impl Pbft {
             return self.on_signed(primary, &shown, out);
         }
         self.evidence.heard.insert(from);
-        if self.evidence.convicts(primary) {
+        if self.evidence.is_proven_faulty(primary) {
             return;
         }
         let own = |vote: &Vote| {
             let place = self.slots.get(vote.slot)?;
             (place.assigned? != vote.digest).then(|| place.said.clone())
         };
-        let own = shown.votes.iter().find_map(own).and_then(|said| Words::decode(said.bytes()));
+        let own = shown.votes.iter().find_map(own).and_then(|said| SignedProposals::decode(said.bytes()));
         if let Some(own) = own {
             self.confront(primary, own, shown, out);
         }
@@ -331,11 +337,11 @@ impl Pbft {
 
     /// Two assignments that contradict each other, the first of which was said here: either they convict the primary, or one of them is not
     /// signed.
-    fn confront(&mut self, primary: NodeId, own: Words, other: Words, out: &mut Outbox) {
+    fn confront(&mut self, primary: NodeId, own: SignedProposals, other: SignedProposals, out: &mut Outbox) {
         let (signed, signature) = (signed_proposals(self.group, own.view, &own.votes), own.signature);
         let cosignature = own.cosignature.clone();
-        self.convict(primary, Proof::Proposals(own, other), out);
-        if !self.evidence.convicts(primary)
+        self.accuse(primary, Proof::Proposals(own, other), out);
+        if !self.evidence.is_proven_faulty(primary)
             && !self.keys.verify_both(primary, &signed, &signature, &cosignature)
         {
             self.distrust(primary, FaultKind::BadSignature, out);
@@ -368,25 +374,25 @@ impl Pbft {
         let dice = Digest::of(&self.keys.sign(&now.0.to_le_bytes()).0);
         let thrown =
             dice.0.chunks(8).map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
-        let holds = |words: Words| {
-            let signed = signed_proposals(self.group, words.view, &words.votes);
-            self.keys.verify_both(primary, &signed, &words.signature, &words.cosignature)
+        let holds = |proposals: SignedProposals| {
+            let signed = signed_proposals(self.group, proposals.view, &proposals.votes);
+            self.keys.verify_both(primary, &signed, &proposals.signature, &proposals.cosignature)
         };
         // An ML-DSA verification costs several times as much, and one a round still finds a primary that signs badly.
         let thrown = thrown.take(if self.keys.is_post_quantum() { 1 } else { usize::MAX });
         let mut looked_at = thrown.filter_map(|die: u64| said().nth((die % count) as usize));
-        if !looked_at.all(|said| Words::decode(said.bytes()).is_some_and(holds)) {
+        if !looked_at.all(|said| SignedProposals::decode(said.bytes()).is_some_and(holds)) {
             self.distrust(primary, FaultKind::BadSignature, out);
         }
     }
 
     /// Keeps a proof if it is one, and tells the others.
-    pub(super) fn convict(&mut self, accused: NodeId, proof: Proof, out: &mut Outbox) {
-        self.convict_with(accused, proof, Vec::new(), out);
+    pub(super) fn accuse(&mut self, accused: NodeId, proof: Proof, out: &mut Outbox) {
+        self.accuse_with(accused, proof, Vec::new(), out);
     }
 
     /// The same for a proof with bare signatures. In a classical cluster, `cosignatures` are all empty.
-    pub(super) fn convict_with(
+    pub(super) fn accuse_with(
         &mut self,
         accused: NodeId,
         proof: Proof,
@@ -395,7 +401,7 @@ impl Pbft {
     ) {
         cosignatures.retain(|cosignature| !cosignature.is_none());
         let accusation = Accusation { group: self.group, accused, proof, cosignatures };
-        if !self.evidence.has(&accusation) && self.rules().convict(&accusation) {
+        if !self.evidence.has(&accusation) && self.rules().proves_fault(&accusation) {
             let body = Body::new(accusation.encode());
             self.keep_proof(&accusation, body, out);
         }
@@ -404,7 +410,7 @@ impl Pbft {
     fn keep_proof(&mut self, accusation: &Accusation, body: Body, out: &mut Outbox) {
         self.evidence.keep(accusation, body.clone());
         let (accused, kind) = (accusation.accused, accusation.proof.name());
-        out.convict(Conviction { group: self.group, accused, kind, proof: body.clone() });
+        out.report_proof(FaultProof { group: self.group, accused, kind, proof: body.clone() });
         // The own word may be among the voices: it is said when it is written.
         self.say(Target::Others, Message::Accuse { proof: body }, out);
     }
@@ -418,8 +424,8 @@ impl Pbft {
             Some(accusation)
                 if self.evidence.has(&accusation)
                     || self.evidence.untimely.contains(&claim(from, &accusation))
-                    || !self.may_judge(&accusation.proof) => {}
-            Some(accusation) if self.rules().convict(&accusation) => {
+                    || !self.is_checkable(&accusation.proof) => {}
+            Some(accusation) if self.rules().proves_fault(&accusation) => {
                 self.keep_proof(&accusation, body, out);
             }
             // Words of another epoch are judged by its keys.
@@ -435,7 +441,7 @@ impl Pbft {
 
     /// What an honest primary began a view with may look false to other members, by other keys and quorums. Two words that contradict each
     /// other do so in every epoch.
-    fn may_judge(&self, proof: &Proof) -> bool {
+    fn is_checkable(&self, proof: &Proof) -> bool {
         !matches!(proof, Proof::NewView(_)) || self.is_of_this_epoch(proof)
     }
 
@@ -449,7 +455,7 @@ impl Pbft {
     /// Proof that was kept on disk, before the first step. What convicts nobody (any more) is left out.
     pub(crate) fn recall(&mut self, proof: &Body) {
         if let Some(accusation) = Accusation::decode(proof.bytes())
-            && self.rules().convict(&accusation)
+            && self.rules().proves_fault(&accusation)
         {
             self.evidence.keep(&accusation, proof.clone());
         }
@@ -457,19 +463,19 @@ impl Pbft {
 
     /// Whether this replica leaves the views of `node`. Proof against more than `f` says that the group's assumption does not hold; then
     /// nobody is left out, for else nobody might be left.
-    pub(super) fn shuns(&self, node: NodeId) -> bool {
-        self.evidence.convicts(node) && self.evidence.convicts.len() <= self.quorum.f()
+    pub(super) fn skips_views_of(&self, node: NodeId) -> bool {
+        self.evidence.is_proven_faulty(node) && self.evidence.proven_faulty.len() <= self.quorum.f()
     }
 
     /// The next view from `view` on whose primary is not convicted.
     pub(super) fn fit_view(&self, view: View) -> View {
         let views = (0..self.members.len() as u64).map(|ahead| View(view.0 + ahead));
-        views.into_iter().find(|view| !self.shuns(self.primary_of(*view))).unwrap_or(view)
+        views.into_iter().find(|view| !self.skips_views_of(self.primary_of(*view))).unwrap_or(view)
     }
 
     /// Leaves the view of a primary that stands convicted.
-    pub(super) fn shun(&mut self, now: Instant, out: &mut Outbox) {
-        if self.shuns(self.primary()) {
+    pub(super) fn leave_faulty_view(&mut self, now: Instant, out: &mut Outbox) {
+        if self.skips_views_of(self.primary()) {
             self.leave(now, self.view.next(), out);
         }
     }
@@ -477,7 +483,7 @@ impl Pbft {
     /// A peer whose link was lost may not have heard what convicts others.
     pub(super) fn accuse_again(&mut self, now: Instant, to: NodeId, out: &mut Outbox) {
         let pause = self.options.status_every;
-        if !self.evidence.convicts.is_empty() && self.peers.may_tell(now, to, Long::Proof, pause) {
+        if !self.evidence.proven_faulty.is_empty() && self.peers.may_tell(now, to, Long::Proof, pause) {
             for (.., proof) in self.evidence.all() {
                 out.send(Target::One(to), Message::Accuse { proof: proof.clone() });
             }
@@ -487,7 +493,7 @@ impl Pbft {
     /// A replica follows a primary that it would not follow if it knew.
     pub(super) fn warn(&mut self, now: Instant, node: NodeId, view: View, out: &mut Outbox) {
         let primary = self.primary_of(view);
-        if self.shuns(primary)
+        if self.skips_views_of(primary)
             && let Some(proof) = self.evidence.against(primary)
             && self.peers.may_tell(now, node, Long::Proof, self.options.status_every)
         {

@@ -19,7 +19,7 @@ const GROWTH: usize = 8;
 
 /// Consecutive slots, ending at the newest executed one.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Past {
+pub(super) struct ExecutedSlots {
     /// The newest slot. Zero while nothing is here.
     last: Slot,
     digests: VecDeque<Digest>,
@@ -31,17 +31,24 @@ pub(super) struct Past {
     grown: usize,
 }
 
-impl Past {
-    /// The next slot was executed. Of digests the newest `entries_max` stay and all above `floor`, where the log begins: as many as it has
+impl ExecutedSlots {
+    /// The next slot was executed. Of digests the newest `entries_max` stay and all above `compacted`, where the log begins: as many as it has
     /// places for. Of values so many stay that their bodies have no more than `bytes_max`, and at first fewer.
-    pub fn push(&mut self, digest: Digest, entry: Entry, floor: Slot, entries_max: usize, bytes_max: usize) {
+    pub fn push(
+        &mut self,
+        digest: Digest,
+        entry: Entry,
+        compacted: Slot,
+        entries_max: usize,
+        bytes_max: usize,
+    ) {
         assert!(self.digests.is_empty() || self.last.next() == entry.slot);
         self.last = entry.slot;
         self.bytes += entry.body.len();
         self.grown = self.grown.saturating_add(entry.body.len() / GROWTH);
         self.digests.push_back(digest);
         self.entries.push_back(entry);
-        while entries_max < self.digests.len() && self.first().is_some_and(|first| first <= floor) {
+        while entries_max < self.digests.len() && self.first().is_some_and(|first| first <= compacted) {
             if self.digests.len() == self.entries.len() {
                 self.shed();
             }
@@ -67,7 +74,7 @@ impl Past {
     }
     /// The state came whole from others.
     pub fn clear(&mut self) {
-        *self = Past::default();
+        *self = ExecutedSlots::default();
     }
     /// The first slot of which the digest is here.
     pub fn first(&self) -> Option<Slot> {
@@ -129,7 +136,7 @@ mod tests {
 
     #[test]
     fn values_leave_memory_before_their_digests_do() {
-        let mut past = Past::default();
+        let mut past = ExecutedSlots::default();
         assert_eq!((past.first(), past.from(Slot(1)).count()), (None, 0));
         for slot in 5..=14 {
             let entry = Entry { slot: Slot(slot), body: Body::new(vec![1; 10].into()), ..Entry::default() };
@@ -155,7 +162,7 @@ mod tests {
     }
     #[test]
     fn the_room_for_values_grows_by_an_eighth_of_what_is_executed() {
-        let (mut past, body) = (Past::default(), Body::new(vec![1; 1 << 20].into()));
+        let (mut past, body) = (ExecutedSlots::default(), Body::new(vec![1; 1 << 20].into()));
         let mut mebibytes_after = |slots: std::ops::RangeInclusive<u64>| {
             for slot in slots {
                 let entry = Entry { slot: Slot(slot), body: body.clone(), ..Entry::default() };
@@ -167,11 +174,11 @@ mod tests {
     }
     #[test]
     fn digests_stay_for_as_long_as_the_log_has_their_values() {
-        let mut past = Past::default();
-        let mut push = |slots: std::ops::RangeInclusive<u64>, floor| {
+        let mut past = ExecutedSlots::default();
+        let mut push = |slots: std::ops::RangeInclusive<u64>, compacted| {
             for slot in slots {
                 let entry = Entry { slot: Slot(slot), ..Entry::default() };
-                past.push(Digest([slot as u8; 32]), entry, Slot(floor), 6, 25);
+                past.push(Digest([slot as u8; 32]), entry, Slot(compacted), 6, 25);
             }
             (past.first(), past.digests.len())
         };

@@ -46,9 +46,9 @@ impl Turns {
         }
     }
     /// Whether `node` gets no slot while another gets one after another, by a primary that must have heard of its batch within so long.
-    pub fn pass_over(&self, node: NodeId, told: Instant, hears_within: Duration) -> bool {
+    pub fn pass_over(&self, node: NodeId, relayed_at: Instant, hears_within: Duration) -> bool {
         let last = self.served.get(&node).map_or(Instant::ZERO, |served| served.last);
-        let since = told.max(last).after(hears_within);
+        let since = relayed_at.max(last).after(hears_within);
         let is_other = |other: NodeId| other != node && other != NOBODY;
         self.served.iter().any(|(other, served)| is_other(*other) && since < served.turns[0])
     }

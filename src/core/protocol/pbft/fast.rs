@@ -17,7 +17,7 @@
 //! After waiting in vain, a replica does not wait again until all have voted in time on two to eight slots. These need not be consecutive,
 //! because under load some replica is always late now and then.
 
-use super::lazy_votes::LEISURE;
+use super::lazy_votes::DEFERRAL_MAX;
 use super::slots::Place;
 use super::{Pbft, Vote};
 use crate::base::{Instant, Latency, Slot};
@@ -103,8 +103,8 @@ impl Fast {
     fn fail(&mut self) {
         (self.streak, self.needed) = (0, STREAK_MAX.min(2 * self.needed));
     }
-    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
-    pub fn outline(&self, to: &mut impl Hasher) {
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         self.held.iter().for_each(|(slot, _)| slot.hash(to));
         (self.streak, self.needed).hash(to);
     }
@@ -164,8 +164,8 @@ impl Pbft {
             return self.is_primary().then_some(so_far.max(HOLD_MIN));
         }
         let (round, awaited) = (self.fast.round.usual().max(so_far), place.awaited());
-        // Whom nobody waits for is told later, by each in its own time (`leisure`).
-        Some(if awaited.is_empty() || awaited.contains(self.me) { round } else { round + LEISURE })
+        // Whom nobody waits for is told later, by each in its own time (`deferred`).
+        Some(if awaited.is_empty() || awaited.contains(self.me) { round } else { round + DEFERRAL_MAX })
     }
 
     /// Commits that were held back for long enough are said.

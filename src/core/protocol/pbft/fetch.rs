@@ -213,7 +213,7 @@ impl Pbft {
             }
             let is_known = place.knows(vote.digest);
             // A view begins with all its values at hand or not at all.
-            if !wanted && !self.has_room_for(vote.slot, entry.body.len()) {
+            if !wanted && !self.has_space_for(vote.slot, entry.body.len()) {
                 continue;
             }
             learned |= !is_known;

@@ -15,23 +15,23 @@
 //! primary do not count either: a correct backup relays whatever it receives, and a Byzantine origin can make all of it arrive too late.
 
 use super::Pbft;
-use super::peers::Word;
+use super::peers::PeerStatus;
 use crate::base::{Instant, NodeId, NodeSet, Slot, SortedMap, View};
 use crate::protocol::{FaultKind, Outbox};
 use crate::wire::Entry;
-use crate::wire::pbft::{Ballot, Message, Phase};
+use crate::wire::pbft::{MacVotes, Message, Phase};
 use std::time::Duration;
 
 /// For so long a member is barred.
-pub const BAR: Duration = Duration::from_secs(3);
+pub const BLOCK_TIME: Duration = Duration::from_secs(3);
 /// For so long after that it is not wanted as primary.
 const DISTRUST: Duration = Duration::from_secs(10);
 /// Who floods again within that time is barred for longer: each return costs a flood, and all that it has missed.
-const BAR_AGAIN: Duration = Duration::from_secs(8);
+const REPEAT_BLOCK_TIME: Duration = Duration::from_secs(8);
 /// Waste is summed over so much time.
 const SPAN: Duration = Duration::from_secs(1);
 /// So much anybody may waste in it, and so many times what a correct replica does beside that.
-const WASTE_MAX: usize = 256;
+const USELESS_MAX: usize = 256;
 const TIMES_MAX: usize = 8;
 /// A link that was silent may deliver the waste of that time at once, of this many spans at most.
 const SILENT_SPANS_MAX: u64 = 30;
@@ -45,10 +45,10 @@ const SLOTS_APART_MAX: u64 = 1 << 15;
 /// What one member has said.
 #[derive(Clone, Debug, Default)]
 struct Account {
-    waste: usize,
+    useless: usize,
     /// The newest that it has accepted, committed, executed and made a checkpoint of.
     newest: [(View, Slot); 4],
-    barred_until: Instant,
+    blocked_until: Instant,
     heard: Option<Instant>,
     /// The waste that its last silence excuses, and until when.
     backlog: (usize, Instant),
@@ -56,13 +56,13 @@ struct Account {
 
 impl Account {
     fn hear(&mut self, now: Instant, executed: Slot) {
-        let spans = match self.heard.replace(now).map(|at| at.max(self.barred_until)) {
+        let spans = match self.heard.replace(now).map(|at| at.max(self.blocked_until)) {
             Some(before) if before.after(SPAN) <= now => now.since(before).as_secs() / SPAN.as_secs(),
             // The group has been at work, and this replica cannot tell for how long it has not heard the member.
             None if Slot(0) < executed => SILENT_SPANS_MAX,
             _ => return,
         };
-        self.backlog = (WASTE_MAX * spans.min(SILENT_SPANS_MAX) as usize, now.after(SPAN));
+        self.backlog = (USELESS_MAX * spans.min(SILENT_SPANS_MAX) as usize, now.after(SPAN));
     }
 }
 
@@ -90,18 +90,18 @@ impl Floods {
     fn renew(&mut self, now: Instant) {
         if SPAN <= now.since(self.since) {
             (self.since, self.asked) = (now, self.asked / 2);
-            self.accounts.values_mut().for_each(|account| account.waste = 0);
+            self.accounts.values_mut().for_each(|account| account.useless = 0);
         }
     }
     /// Bars of long ago are held against nobody.
     pub fn forgive(&mut self, now: Instant) {
-        let is_recent = |node: &NodeId| now < self.accounts[node].barred_until.after(DISTRUST);
+        let is_recent = |node: &NodeId| now < self.accounts[node].blocked_until.after(DISTRUST);
         self.distrusted = self.distrusted.iter().filter(is_recent).collect();
     }
     /// Bars a member, and says until when.
-    fn bar(&mut self, now: Instant, node: NodeId) -> Instant {
-        let until = now.after(if self.distrusted.insert(node) { BAR } else { BAR_AGAIN });
-        self.accounts.entry(node).or_default().barred_until = until;
+    fn block(&mut self, now: Instant, node: NodeId) -> Instant {
+        let until = now.after(if self.distrusted.insert(node) { BLOCK_TIME } else { REPEAT_BLOCK_TIME });
+        self.accounts.entry(node).or_default().blocked_until = until;
         until
     }
     /// Counts waste. Whether that makes it a flood.
@@ -112,9 +112,9 @@ impl Floods {
             account.backlog.0 -= weight;
             return false;
         }
-        account.waste += weight;
-        let Some(surplus) = account.waste.checked_sub(WASTE_MAX + self.asked) else { return false };
-        let is_alike = |other: &&Account| now < other.barred_until || surplus <= TIMES_MAX * other.waste;
+        account.useless += weight;
+        let Some(surplus) = account.useless.checked_sub(USELESS_MAX + self.asked) else { return false };
+        let is_alike = |other: &&Account| now < other.blocked_until || surplus <= TIMES_MAX * other.useless;
         0 < surplus && self.accounts.values().filter(is_alike).count() <= faulty
     }
 }
@@ -124,7 +124,7 @@ fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
     let (phase, view, votes) = match message {
         Message::Prepare { view, votes } => (Phase::Prepare, view, votes),
         Message::Commit { view, votes } => (Phase::Commit, view, votes),
-        Message::Ballot(Ballot { phase, view, votes, .. }) => (*phase, view, votes),
+        Message::MacVotes(MacVotes { phase, view, votes, .. }) => (*phase, view, votes),
         Message::Status(status) | Message::Idle { status, .. } => return Some((2, own, status.executed)),
         Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. } => {
             return Some((3, own, vote.slot));
@@ -142,15 +142,15 @@ fn weight(message: &Message) -> usize {
             size_of_val(&votes[..]) + entries.iter().map(of_entry).sum::<usize>()
         }
         Message::Have { entries } => entries.iter().map(of_entry).sum(),
-        Message::Ballot(ballot) => size_of_val(&ballot.macs[..]),
+        Message::MacVotes(mac_votes) => size_of_val(&mac_votes.macs[..]),
         Message::Collected(collected) => size_of_val(&collected.certificates[..]),
         Message::Prepare { votes, .. } | Message::Commit { votes, .. } | Message::Want { votes } => {
             size_of_val(&votes[..])
         }
         Message::Request { batch } => batch.body.len(),
-        Message::Piece { body, .. }
-        | Message::PieceWant { ranges: body, .. }
-        | Message::Shown { words: body }
+        Message::Chunk { body, .. }
+        | Message::ChunkRequest { ranges: body, .. }
+        | Message::Shown { proposals: body }
         | Message::Accuse { proof: body } => body.len(),
         Message::ViewChange(change) => size_of_val(&change.accepted[..]),
         Message::NewView(view) => view.changes.iter().map(|change| size_of_val(&change.accepted[..])).sum(),
@@ -169,7 +169,7 @@ impl Pbft {
     /// Takes a member's message, unless it is barred, and bars it if that was one too many.
     pub(super) fn weigh(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let account = self.floods.accounts.entry(from).or_default();
-        if now < account.barred_until {
+        if now < account.blocked_until {
             return;
         }
         account.hear(now, self.executed);
@@ -182,25 +182,29 @@ impl Pbft {
         }
         let (weight, before) = (weight(&message), self.effects(out));
         self.on_message(now, from, message, out);
-        let is_waste = self.effects(out) == before && self.can_tell_waste(now);
-        if is_waste && self.floods.charge(now, from, weight, self.quorum.f()) {
-            let until = self.floods.bar(now, from);
+        let is_useless = self.effects(out) == before && self.can_count_useless(now);
+        if is_useless && self.floods.charge(now, from, weight, self.quorum.f()) {
+            let until = self.floods.block(now, from);
             out.fault(from, FaultKind::Floods { until });
         }
     }
 
     /// Who is behind cannot, in slots or by an epoch, nor who has too few others to compare with: after a start links come up one by one.
-    fn can_tell_waste(&self, now: Instant) -> bool {
-        let is_level = |word: &Word| self.is_fresh(now, word) && word.executed <= self.executed;
-        let level = self.peers.words().filter(|(_, word)| is_level(word)).count();
-        self.quorum.strong() <= level + 1 && !self.is_transferring() && self.boundary() != Some(self.executed)
+    fn can_count_useless(&self, now: Instant) -> bool {
+        let is_in_sync = |status: &PeerStatus| self.is_fresh(now, status) && status.executed <= self.executed;
+        let in_sync = self.peers.statuses().filter(|(_, status)| is_in_sync(status)).count();
+        self.quorum.strong() <= in_sync + 1
+            && !self.is_transferring()
+            && self.boundary() != Some(self.executed)
     }
 
     /// What has other bounds: a primary is judged by what it gets done (`pace`), and each origin has its share (`requests`).
     fn is_due(&self, now: Instant, from: NodeId, message: &Message) -> bool {
         let (former, left) = self.floods.former;
         let leads = |node| {
-            self.leader() == Some(node) || self.primary() == node || (former == node && now.since(left) < BAR)
+            self.leader() == Some(node)
+                || self.primary() == node
+                || (former == node && now.since(left) < BLOCK_TIME)
         };
         match message {
             Message::PrePrepare { .. } | Message::Collected(_) | Message::Shown { .. } => leads(from),

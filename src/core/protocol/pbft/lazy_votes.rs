@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// For so long at most somebody is not told of a vote: about twenty lone commands take that. One who is waited for and does not reply keeps its
 /// client waiting for so long, once or twice.
-pub const LEISURE: Duration = bft::DEFERRAL_MAX;
+pub const DEFERRAL_MAX: Duration = bft::DEFERRAL_MAX;
 /// Nor of more votes than these.
 const VOTES_MAX: usize = 32;
 /// Everybody is told with the first vote in each span of so many milliseconds of the primary's stamps. So all backups choose the same slot,
@@ -31,29 +31,29 @@ const BEAT_MS: u64 = 4;
 
 /// What some have not been told of.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leisure {
+pub(super) struct DeferredVotes {
     votes: Vec<Vote>,
     /// The replicas that have been sent all of `votes`.
-    told: NodeSet,
+    sent_to: NodeSet,
     /// While collector: that all have voted, and for whom.
-    untold: Vec<(NodeId, Collected)>,
+    unsent: Vec<(NodeId, Collected)>,
     since: Instant,
     /// No commit was heard of a later slot: that spares looking for one after each burst.
     pub committed: Slot,
     /// Origin and floor of the newest batch whose signature or tag held here. To be accepted is not enough: what can have no effect is, whoever
-    /// has made it up (`tags`).
-    pub floor: (Origin, u64),
+    /// has made it up (`client_macs`).
+    pub min_pending: (Origin, u64),
 }
 
-impl Leisure {
+impl DeferredVotes {
     /// Another view asks for other votes.
     pub fn leave_view(&mut self) {
         self.votes.clear();
-        self.untold.clear();
+        self.unsent.clear();
     }
     /// Returns when the deferred votes must be sent to everyone, if there are any.
     pub fn deadline(&self) -> Option<Instant> {
-        (!self.votes.is_empty() || !self.untold.is_empty()).then(|| self.since.after(LEISURE))
+        (!self.votes.is_empty() || !self.unsent.is_empty()).then(|| self.since.after(DEFERRAL_MAX))
     }
     /// Passes votes on, now or later. What they prove others have written, and the own vote was counted when that was durable.
     pub fn tell(&mut self, now: Instant, to: NodeId, awaited: NodeSet, what: Collected, out: &mut Outbox) {
@@ -61,11 +61,11 @@ impl Leisure {
             return out.send(Target::One(to), Message::Collected(what));
         }
         self.since = now;
-        self.untold.push((to, what));
+        self.unsent.push((to, what));
     }
     /// Panics when an invariant does not hold.
     pub fn check(&self, is_primary: bool) {
-        assert!(is_primary || self.untold.is_empty());
+        assert!(is_primary || self.unsent.is_empty());
     }
 }
 
@@ -80,53 +80,53 @@ impl Place {
 impl Pbft {
     /// Says what was accepted here in this burst: now to those who have to know, to the others when it is time.
     pub(super) fn say_accepted(&mut self, now: Instant, out: &mut Outbox) {
-        let (votes, missed) = (&self.speech.prepares, &self.leisure.votes);
+        let (votes, missed) = (&self.pending_output.prepares, &self.deferred.votes);
         if votes.is_empty() && missed.is_empty() {
             return;
         }
         let (view, all) = (self.view, self.others().collect());
-        let to = if self.ends_leisure(now, votes) { all } else { self.awaited(votes, all) };
+        let to = if self.ends_deferral(now, votes) { all } else { self.awaited(votes, all) };
         if votes.is_empty() && to != all {
             return;
         }
-        for node in to.iter().filter(|node| !missed.is_empty() && !self.leisure.told.contains(*node)) {
+        for node in to.iter().filter(|node| !missed.is_empty() && !self.deferred.sent_to.contains(*node)) {
             self.say(Target::One(node), Message::Prepare { view, votes: missed.clone() }, out);
         }
         if to == all {
-            self.leisure.votes.clear();
+            self.deferred.votes.clear();
             return self.vote(Phase::Prepare, votes, out);
         }
         for node in to.iter() {
             self.say(Target::One(node), Message::Prepare { view, votes: votes.clone() }, out);
         }
         if missed.is_empty() {
-            self.leisure.since = now;
+            self.deferred.since = now;
         }
-        self.leisure.told = to;
-        self.leisure.votes.extend(votes);
+        self.deferred.sent_to = to;
+        self.deferred.votes.extend(votes);
     }
 
     /// Whether its origin has said, with a later batch, that it has its answer to this one.
     pub fn is_answered(&self, entry: &Entry) -> bool {
-        let (origin, floor) = self.leisure.floor;
-        origin == entry.origin && entry.sequence < floor
+        let (origin, min_pending) = self.deferred.min_pending;
+        origin == entry.origin && entry.sequence < min_pending
     }
 
     /// Whether everybody is told of everything now, with these votes or without any.
-    fn ends_leisure(&self, now: Instant, votes: &[Vote]) -> bool {
-        let missed = &self.leisure.votes;
+    fn ends_deferral(&self, now: Instant, votes: &[Vote]) -> bool {
+        let missed = &self.deferred.votes;
         let spans_beats = |(first, last)| self.beat_of(first) != self.beat_of(last);
-        self.leisure.deadline().is_some_and(|at| at <= now)
+        self.deferred.deadline().is_some_and(|at| at <= now)
             || missed.first().zip(votes.last()).is_some_and(spans_beats)
             || VOTES_MAX < missed.len() + votes.len()
-            || !self.speech.commits.is_empty()
+            || !self.pending_output.commits.is_empty()
             || self.collects_votes()
-            || !(self.options.leisure && self.is_fast())
+            || !(self.options.defers_votes && self.is_fast())
             || missed.iter().any(|vote| self.is_being_committed(vote))
     }
     fn is_being_committed(&self, vote: &Vote) -> bool {
         let has_commit = |place: &Place| place.commits.count(vote.digest) != 0;
-        vote.slot <= self.leisure.committed && self.slots.get(vote.slot).is_some_and(has_commit)
+        vote.slot <= self.deferred.committed && self.slots.get(vote.slot).is_some_and(has_commit)
     }
     fn beat_of(&self, vote: &Vote) -> Option<u64> {
         Some(self.slots.get(vote.slot)?.value(vote.digest)?.entry.stamp.0 / BEAT_MS)
@@ -135,7 +135,7 @@ impl Pbft {
     /// Who has to know at once of what this collector passes on: everybody, unless that is the decision of the only slot that was under way.
     pub(super) fn awaited_of_collector(&self, passed_on: &[(Phase, Vote)]) -> NodeSet {
         let all = self.others().collect();
-        let is_alone = |slot| slot == self.executed && slot == self.assigned && self.options.leisure;
+        let is_alone = |slot| slot == self.executed && slot == self.assigned && self.options.defers_votes;
         let is_decided = |slot| self.slots.get(slot).is_some_and(|place| place.by_all);
         match passed_on {
             [(_, vote)] if is_alone(vote.slot) && is_decided(vote.slot) => self.awaited(&[*vote], all),
@@ -143,9 +143,9 @@ impl Pbft {
         }
     }
     /// Passes on what nobody has waited for, when it is time or the next pre-prepare, which leaves `after` this ticket, takes it along.
-    pub(super) fn tell_untold(&mut self, now: Instant, after: Ticket, out: &mut Outbox) {
-        if !self.speech.fresh.is_empty() || self.leisure.deadline().is_some_and(|at| at <= now) {
-            for (to, collected) in std::mem::take(&mut self.leisure.untold) {
+    pub(super) fn flush_unsent(&mut self, now: Instant, after: Ticket, out: &mut Outbox) {
+        if !self.pending_output.fresh.is_empty() || self.deferred.deadline().is_some_and(|at| at <= now) {
+            for (to, collected) in std::mem::take(&mut self.deferred.unsent) {
                 out.send_after(after, Target::One(to), Message::Collected(collected));
             }
         }

@@ -11,9 +11,9 @@
 //! - `fast`: a value that all have accepted needs no commits. `lazy_votes`: who need not know that at once. `collect`: votes by way of the
 //!   primary, where replicas are many.
 //! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
-//! - `checked`: signatures that somebody has looked at before. `tags`: batches of native clients that nobody has signed.
+//! - `checked`: signatures that somebody has looked at before. `client_macs`: batches of native clients that nobody has signed.
 //! - `performance`: what a primary that is slow is held against, `fairness`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
-//!   `stamps`: whether its time is believable.
+//!   `timestamps`: whether its time is believable.
 //! - `checkpoint`: equal states become stable, and what lies below is forgotten (4.2, 4.3).
 //! - `view_change`, `new_view`: another primary, and what its view begins with (4.5, figure 4).
 //! - `executed`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
@@ -21,7 +21,7 @@
 //! - `quiescence`: an idle group stops its status messages.
 //! - `epochs`: members come and go, keys change.
 //! - `evidence`: signed words that contradict each other. `attacks`: what a replica that lies would say, for tests.
-//! - `recover`: a start from what was stored. `status`: what others see of a replica. `outline`: what a model checker compares.
+//! - `recover`: a start from what was stored. `status`: what others see of a replica. `state_hash`: what a model checker compares.
 //!
 //! # What waits for durability
 //! Everything that speaks of a slot or a view, but an `early_pre_prepare` pre-prepare, which is no vote. Own votes are counted when they are durable.
@@ -33,6 +33,7 @@ mod by_slot;
 mod catch_up;
 mod checked;
 mod checkpoint;
+mod client_macs;
 mod collect;
 mod deliver;
 mod early_pre_prepare;
@@ -47,7 +48,6 @@ mod lazy_votes;
 pub mod new_view;
 mod normal;
 pub(crate) mod options;
-mod outline;
 mod output;
 mod peers;
 mod performance;
@@ -60,40 +60,41 @@ mod schedule;
 mod settings;
 mod signing;
 pub mod slots;
-mod stamps;
+mod state_hash;
 pub(crate) mod status;
-mod tags;
 mod timeouts;
+mod timestamps;
 mod transfer;
 mod view_change;
 
-pub use epochs::Anchor;
+pub use epochs::StartEpoch;
 pub(crate) use evidence::Rules;
-pub use floods::BAR;
-pub use lazy_votes::LEISURE;
+pub use floods::BLOCK_TIME;
+pub use lazy_votes::DEFERRAL_MAX;
 pub use options::Options;
 pub use recover::{Replay, Setup};
 pub use settings::{Settings, Sizes};
-pub(super) use timeouts::Patience;
+pub(super) use timeouts::ViewTimeout;
 
 use crate::base::{Digest, GroupId, Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Ticket, View};
 use crate::crypto::{Check, ClusterId, Keyring};
 use crate::protocol::bft::Quorum;
-use crate::protocol::{Input, Outbox, Protocol, RefusalKind, Room, Target};
+use crate::protocol::{Input, LogSpace, Outbox, Protocol, RefusalKind, Target};
 use crate::wire::Entry;
 use crate::wire::pbft::{Message, Phase, Proposal, SharedView, Status, Vote};
 use checkpoint::Checkpoints;
+use client_macs::ClientMacs;
 use collect::Collecting;
 use deliver::Delivery;
 use early_pre_prepare::Early;
 use epochs::Epochs;
 use evidence::Evidence;
-use executed::Past;
+use executed::ExecutedSlots;
 use fast::Fast;
 use floods::Floods;
-use lazy_votes::Leisure;
-use output::Speech;
-use peers::{Peers, Word};
+use lazy_votes::DeferredVotes;
+use output::PendingOutput;
+use peers::{PeerStatus, Peers};
 use performance::Pace;
 use quiescence::Quiescence;
 use requests::Requests;
@@ -101,7 +102,6 @@ use schedule::Schedule;
 use signing::Signing;
 use slots::Slots;
 use std::collections::VecDeque;
-use tags::Tags;
 use transfer::Transfer;
 use view_change::Changing;
 
@@ -144,7 +144,7 @@ pub struct Pbft {
     executed: Slot,
     /// The timestamp of the entry at `executed`.
     stamp: Stamp,
-    past: Past,
+    past: ExecutedSlots,
     delivery: Delivery,
     /// Errands to the log for values that have left memory, and for whom: at most one each, this replica's own store among them. With what it
     /// asked for, if not for all that is decided.
@@ -160,22 +160,22 @@ pub struct Pbft {
     /// While primary: the last slot assigned.
     assigned: Slot,
     /// While primary: the last stamp assigned.
-    assigned_stamp: Stamp,
+    assigned_timestamp: Stamp,
     /// While primary: what will be assigned when its turn comes.
     schedule: Schedule,
     /// What this primary has assigned takes long.
     is_slow: bool,
     early: Early,
-    speech: Speech,
+    pending_output: PendingOutput,
     signing: Signing,
     collecting: Collecting,
     fast: Fast,
-    leisure: Leisure,
+    deferred: DeferredVotes,
     /// Own words on their way to the disk. Invariant: tickets rise.
     unspoken: VecDeque<(Ticket, Spoken)>,
 
     requests: Requests,
-    tags: Tags,
+    client_macs: ClientMacs,
     checkpoints: Checkpoints,
     changing: Changing,
     pace: Pace,
@@ -196,11 +196,11 @@ pub struct Pbft {
     pub(super) checks: Vec<Check>,
     /// The wall clock, as last told.
     clock: Stamp,
-    log_time: stamps::LogTime,
+    log_time: timestamps::LogTime,
     /// Since when this replica is going down in order, in this view.
     draining: Option<Instant>,
     /// What the own log has room for, and when the own view was left for want of it last.
-    room: Room,
+    log_space: LogSpace,
     passed_on_at: Option<Instant>,
     /// When it last left one because an operator wished it.
     handed_over_at: Option<Instant>,
@@ -225,10 +225,10 @@ impl Protocol for Pbft {
                 }
             }
             // However a member has sent it, it may be part of a flood.
-            Input::Heard { from, batch } if from != self.me && self.members.contains(&from) => {
+            Input::Request { from, batch } if from != self.me && self.members.contains(&from) => {
                 self.receive(now, from, Message::Request { batch }, out);
             }
-            Input::Heard { from, batch } => self.heard(now, from, batch, out),
+            Input::Request { from, batch } => self.on_request(now, from, batch, out),
             Input::Clock { clock } => self.set_clock(now, clock),
             Input::Read { id } => self.read(now, id, out),
             Input::Durable { ticket } => self.durable(now, ticket, out),
@@ -240,8 +240,8 @@ impl Protocol for Pbft {
                 None => self.fetched(job, found, out),
             },
             Input::Snapshotted { slot, bytes } => self.snapshotted(slot, bytes, out),
-            Input::Installed { slot, stamp, head, .. } => {
-                self.installed(now, (slot, stamp), &head, out);
+            Input::Installed { slot, stamp, meta, .. } => {
+                self.installed(now, (slot, stamp), &meta, out);
             }
             Input::Rewound { slot, next } => self.transfer.download.rewound(now, slot, next, out),
             Input::Wanted { slot, ranges } => self.transfer.download.wanted(now, slot, ranges, out),
@@ -262,7 +262,7 @@ impl Protocol for Pbft {
             self.quiescence.wake();
             return self.execute(now, out);
         }
-        self.shun(now, out);
+        self.leave_faulty_view(now, out);
         self.resign(now, out);
         self.accept_risen(now, out);
         self.hold_no_longer(now, out);
@@ -294,8 +294,8 @@ impl Protocol for Pbft {
         assert_eq!((self.slots.fence, self.view.epoch()), (self.boundary(), self.epochs.number));
         self.past.check(self.executed);
         self.delivery.check();
-        assert!(self.is_primary() || (self.schedule.len() == 0 && self.speech.fresh.is_empty()));
-        self.leisure.check(self.is_primary());
+        assert!(self.is_primary() || (self.schedule.len() == 0 && self.pending_output.fresh.is_empty()));
+        self.deferred.check(self.is_primary());
         assert!(self.is_primary() || (self.collecting.passes_on.is_empty() && self.signing.is_done()));
         self.schedule.check();
         assert!(self.unspoken.iter().zip(self.unspoken.iter().skip(1)).all(|(a, b)| a.0 <= b.0));
@@ -311,8 +311,9 @@ impl Pbft {
         let hope = self.changing.hopes_until.filter(|_| self.primary() == self.me);
         let changing = self.changing.deadline;
         let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
-        let (told, round) = (self.leisure.deadline(), self.schedule.rounds.deadline());
-        let all = [self.late_at(), self.impatient_at(), changing, hope, held, told, show, signs, round];
+        let (deferred, round) = (self.deferred.deadline(), self.schedule.rounds.deadline());
+        let all =
+            [self.late_at(), self.primary_timeout_at(), changing, hope, held, deferred, show, signs, round];
         all.into_iter().flatten().min()
     }
 
@@ -320,9 +321,11 @@ impl Pbft {
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let is_peer = from != self.me && self.members.contains(&from) && self.is_member();
         let message = match message {
-            Message::Charter(charter) if !is_peer => return self.on_charter(now, charter, out),
+            Message::EpochCertificate(certificate) if !is_peer => {
+                return self.on_epoch_certificate(now, certificate, out);
+            }
             Message::Status(Status { view, .. }) if view.epoch() < self.epochs.number && !is_peer => {
-                return self.show_charters(now, from, view.epoch(), out);
+                return self.serve_epoch_certificates(now, from, view.epoch(), out);
             }
             message => message,
         };
@@ -337,16 +340,16 @@ impl Pbft {
             Message::PrePrepare { view, proposals, signature } => {
                 self.on_pre_prepare(now, from, view, proposals, signature, out);
             }
-            Message::Shown { words } => self.on_shown(now, from, &words, out),
+            Message::Shown { proposals } => self.on_shown(now, from, &proposals, out),
             Message::Accuse { proof } => self.on_accuse(from, proof, out),
-            Message::Succession(word) => self.on_succession(from, (word, Default::default()), out),
-            Message::CosignedSuccession(word, cosignature) => {
-                self.on_succession(from, (word, cosignature), out)
+            Message::EpochVote(statement) => self.on_epoch_vote(from, (statement, Default::default()), out),
+            Message::CosignedEpochVote(statement, cosignature) => {
+                self.on_epoch_vote(from, (statement, cosignature), out)
             }
-            Message::Charter(charter) => self.on_charter(now, charter, out),
+            Message::EpochCertificate(certificate) => self.on_epoch_certificate(now, certificate, out),
             Message::Prepare { view, votes } => self.on_votes(now, from, Phase::Prepare, view, &votes, out),
             Message::Commit { view, votes } => self.on_votes(now, from, Phase::Commit, view, &votes, out),
-            Message::Ballot(ballot) => self.on_ballot(now, from, ballot, out),
+            Message::MacVotes(mac_votes) => self.on_mac_votes(now, from, mac_votes, out),
             Message::Collected(collected) => self.on_collected(now, from, collected, out),
             Message::Checkpoint { vote, signature, kept } => {
                 self.on_checkpoint(from, vote, signature.into(), kept, out);
@@ -358,19 +361,19 @@ impl Pbft {
             Message::NewView(view) => self.on_new_view(now, view, out),
             Message::Status(status) => {
                 self.quiescence.forget(from);
-                self.on_status(now, from, Word::of(status, now), status.bodies, out);
+                self.on_status(now, from, PeerStatus::of(status, now), status.bodies, out);
             }
             Message::Idle { status, wants_reply } => self.on_idle(now, from, status, wants_reply, out),
             Message::Decided { entries, votes } => self.on_decided(now, from, entries, votes, out),
             Message::Want { votes } => self.on_want(from, votes, out),
             Message::Have { entries } => self.on_have(now, from, entries, out),
-            Message::Request { batch } => self.heard(now, from, batch, out),
-            Message::PieceWant { slot, offset, round, ranges } => {
-                self.on_piece_want(from, super::bft::PieceRequest { slot, offset, round, ranges }, out);
+            Message::Request { batch } => self.on_request(now, from, batch, out),
+            Message::ChunkRequest { slot, offset, round, ranges } => {
+                self.on_chunk_request(from, super::bft::ChunkRequest { slot, offset, round, ranges }, out);
             }
-            Message::Piece { round, slot, stamp, offset, total, body } => {
-                let piece = super::bft::Piece { round, slot, stamp, offset, total, body };
-                self.on_piece(now, from, piece, out);
+            Message::Chunk { round, slot, stamp, offset, total, body } => {
+                let chunk = super::bft::Chunk { round, slot, stamp, offset, total, body };
+                self.on_chunk(now, from, chunk, out);
             }
         }
     }
@@ -428,7 +431,7 @@ impl Pbft {
             }
             Spoken::Checkpoint { vote } => {
                 self.count_checkpoint(self.me, vote, out);
-                self.judge_checkpoint(vote.slot, out);
+                self.check_checkpoint_votes(vote.slot, out);
                 self.succeed(vote, out);
             }
             // Of a view that was left meanwhile: what was written still stands in P and Q.
@@ -440,8 +443,8 @@ impl Pbft {
         if self.changing.deadline.is_some_and(|at| at <= now) {
             self.leave(now, self.view.next(), out);
         }
-        if self.impatient_at().is_some_and(|at| at <= now) {
-            self.lose_patience(now, out);
+        if self.primary_timeout_at().is_some_and(|at| at <= now) {
+            self.on_primary_timeout(now, out);
         }
         if self.changing.hopes_until.is_some_and(|at| at <= now) {
             self.changing.hopes_until = None;
@@ -451,10 +454,10 @@ impl Pbft {
             self.show_requests(now, out);
         }
         if self.peers.status_at() <= now {
-            self.judge_view(now);
+            self.check_performance(now);
             self.look_for_heir(now);
             self.follow_stranded(now, out);
-            self.suspect_tags(now);
+            self.suspect_mac_clients(now);
             self.look_at_signatures(now, out);
             if !self.announce_idle(now, out) {
                 self.say_status(now, out);

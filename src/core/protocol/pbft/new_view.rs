@@ -90,10 +90,10 @@ fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> 
 /// can have been decided either. Rising.
 fn checkpoints(changes: &[&Change], quorum: Quorum) -> Vec<Vote> {
     let all = changes.iter().flat_map(|change| &change.checkpoints);
-    let vouched =
+    let attested =
         |vote: &&Vote| quorum.weak() <= changes.iter().filter(|c| c.checkpoints.contains(vote)).count();
     let reached = |vote: &&Vote| quorum.strong() <= changes.iter().filter(|c| c.stable <= vote.slot).count();
-    let mut all: Vec<Vote> = all.filter(vouched).filter(reached).copied().collect();
+    let mut all: Vec<Vote> = all.filter(attested).filter(reached).copied().collect();
     all.arrange();
     all.dedup();
     all
@@ -119,13 +119,13 @@ fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
         canary::on(Canary::OlderPreparedWins) || quorum.strong() <= changes.iter().filter(agrees).count()
     };
     // A2: "f+1 messages have an element of Q for n with the same digest and at least that view".
-    let vouched = |(view, digest): &(View, Digest)| {
+    let attested = |(view, digest): &(View, Digest)| {
         let accepted = |change: &&&Change| {
             change.accepted_at(slot).iter().any(|a| a.vote.digest == *digest && *view <= a.view)
         };
         canary::on(Canary::FabricatedPrepared) || quorum.weak() <= changes.iter().filter(accepted).count()
     };
-    let prepared = claims.iter().find(|claim| unopposed(claim) && vouched(claim)).copied();
+    let prepared = claims.iter().find(|claim| unopposed(claim) && attested(claim)).copied();
     let accepted = accepted_last(changes, quorum, slot);
     // B: "2f+1 messages have no entry for n": no quorum has committed to anything there. Nor to what was overtaken: a correct replica
     // has accepted something else in a later view. Without that, a value could stand in the way for ever of which nobody tells any more
@@ -155,8 +155,8 @@ fn accepted_last(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<(Vie
     let mut said: Vec<(Digest, Reverse<View>)> = said.map(|a| (a.vote.digest, Reverse(a.view))).collect();
     said.arrange();
     let of_value = said.chunk_by(|one, next| one.0 == next.0);
-    let vouched = of_value.filter_map(|same| same.get(quorum.weak() - 1));
-    vouched.map(|(digest, Reverse(view))| (*view, *digest)).max()
+    let attested = of_value.filter_map(|same| same.get(quorum.weak() - 1));
+    attested.map(|(digest, Reverse(view))| (*view, *digest)).max()
 }
 
 #[cfg(test)]
@@ -313,12 +313,12 @@ mod tests {
     #[test]
     fn a_fourth_view_change_may_allow_an_older_start_which_alone_makes_nothing_stable() {
         let all = [1, 2, 3, 4].map(|slot| (slot, 5, 1));
-        let lies = [1, 2, 3, 4].map(|slot| (slot, 9, 1));
-        let [mut ahead, one, other, mut liar] =
-            [(1, all), (2, all), (3, all), (4, lies)].map(|(node, said)| change(node, 0, &said, &said));
+        let false_votes = [1, 2, 3, 4].map(|slot| (slot, 9, 1));
+        let [mut ahead, one, other, mut forged] = [(1, all), (2, all), (3, all), (4, false_votes)]
+            .map(|(node, said)| change(node, 0, &said, &said));
         ahead.checkpoints.push(vote(4, 4));
-        liar.checkpoints.push(vote(4, 4));
-        let mut changes = vec![ahead, one, liar];
+        forged.checkpoints.push(vote(4, 4));
+        let mut changes = vec![ahead, one, forged];
         assert_eq!(chosen(&changes).map(|c| (c.checkpoint, c.values)), Some((vote(4, 4), vec![])));
         let three: Vec<&Change> = changes.iter().collect();
         assert_eq!(oldest(&three, Quorum::most(4)), Some(Slot(0)));

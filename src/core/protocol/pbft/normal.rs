@@ -7,9 +7,9 @@ use crate::base::{Body, Digest, Instant, NodeId, NodeSet, Origin, Slot, Term, Vi
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::report_bad_request;
-use crate::protocol::{FaultKind, Outbox, RefusalKind, Room};
+use crate::protocol::{FaultKind, LogSpace, Outbox, RefusalKind};
 use crate::wire::compaction;
-use crate::wire::members::Amendment;
+use crate::wire::members::ReconfigRequest;
 use crate::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
 use crate::wire::{Batch, Entry, EntryKind};
 
@@ -30,12 +30,12 @@ impl Pbft {
             return Err(RefusalKind::Overloaded);
         }
         // Whoever proposes a batch is its origin: what a client's tag vouches for, it vouches for here.
-        let is_by_tags = self.is_by_tags(&batch);
+        let is_mac_only = self.is_mac_only(&batch);
         if self.wants_signature(&batch) {
             return Err(RefusalKind::Unsigned);
         }
         // A batch without commands and without an origin carries the stamp alone.
-        let is_authentic = batch == Batch::default() || is_by_tags || self.is_authentic(&batch);
+        let is_authentic = batch == Batch::default() || is_mac_only || self.is_authentic(&batch);
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
             // Whoever sent it could make no other replica believe it: nothing is assigned to it, and nobody waits for it (B11).
             self.requests.forged(now, batch.origin.node, batch.origin.node);
@@ -48,7 +48,7 @@ impl Pbft {
     /// Lines up a batch that is authentic for a slot, while primary.
     pub(super) fn assign(&mut self, batch: Batch) -> Admitted {
         let is_empty = batch == Batch::default();
-        if !is_empty && self.room == Room::None {
+        if !is_empty && self.log_space == LogSpace::None {
             return Err(RefusalKind::Overloaded);
         }
         // So `f` liars that keep theirs full leave as much to the others.
@@ -71,7 +71,7 @@ impl Pbft {
     fn newest_max(&self) -> Option<Slot> {
         let newest_max =
             if self.requests.are_modest() { Slot(u64::MAX) } else { self.executed.max(self.slots.base()) };
-        (self.room != Room::None).then_some(newest_max)
+        (self.log_space != LogSpace::None).then_some(newest_max)
     }
 
     /// The next slot for whoever is next, if there is room in the window: "the primary does not assign beyond H".
@@ -83,15 +83,15 @@ impl Pbft {
             return None;
         }
         let batch = self.schedule.next(slot, newest_max)?;
-        let stamp = self.assigned_stamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
+        let stamp = self.assigned_timestamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
         let memory_mib_max = if is_empty { 0 } else { self.options.memory_mib_max };
-        let Batch { origin, sequence, floor, body, signature, macs, awaited, .. } = batch;
+        let Batch { origin, sequence, min_pending, body, signature, macs, awaited, .. } = batch;
         let term = Term::ZERO;
-        let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
+        let entry = Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
         self.requests.assigned(&entry);
-        (self.assigned, self.assigned_stamp) = (slot, stamp);
+        (self.assigned, self.assigned_timestamp) = (slot, stamp);
         Some(Proposal { entry, signature, macs, awaited, early: self.assign_early() })
     }
 
@@ -104,7 +104,7 @@ impl Pbft {
         self.under_way_max() < bytes && may_wait && !is_alone
     }
     /// While no more than so many bytes are under way, a correct primary has room for as many more of any origin, however slow its disk is.
-    pub(super) fn sure_room(&self) -> usize {
+    pub(super) fn guaranteed_bytes(&self) -> usize {
         self.options.open_bytes_max.min(SLOW_BYTES_MAX) / self.quorum.weak() / 2
     }
     /// Most bytes of bodies that are to be under way now.
@@ -116,9 +116,9 @@ impl Pbft {
     /// Whether what this primary has assigned takes so long that its view may be left for it.
     pub(super) fn see_own_pace(&mut self, now: Instant) {
         let oldest = || self.slots.above(self.executed).find(|(_, place)| place.accepted);
-        let patience = self.changing.patience.span() / 4;
+        let timeout = self.changing.timeout.span() / 4;
         self.is_slow =
-            self.is_primary() && oldest().is_some_and(|(_, place)| patience <= now.since(place.since));
+            self.is_primary() && oldest().is_some_and(|(_, place)| timeout <= now.since(place.since));
     }
 
     /// Whether its origin signed it. The own batches need no check.
@@ -133,20 +133,20 @@ impl Pbft {
         }
         let newest_max = self.newest_max();
         // The second bound keeps the wait well below the one at which backups complain (`pace`).
-        let hold_max = (3 * self.peers.slots_take()).min(self.changing.patience.span() / 8);
+        let hold_max = (3 * self.peers.slots_take()).min(self.changing.timeout.span() / 8);
         while let Some(proposal) = self.next_proposal(newest_max) {
             let Entry { origin, body, .. } = &proposal.entry;
             self.schedule.rounds.assigned(now, origin.node, body.len(), hold_max);
             let vote = Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) };
-            let is_tagged = pbft::batch_of(&proposal).is_some_and(|batch| self.is_by_tags(&batch));
+            let is_mac_only = pbft::batch_of(&proposal).is_some_and(|batch| self.is_mac_only(&batch));
             let place = self.slots.at(vote.slot);
-            (place.assigned, place.tagged) = (Some(vote.digest), is_tagged);
-            self.leisure.floor = (proposal.entry.origin, proposal.entry.floor);
+            (place.assigned, place.mac_only) = (Some(vote.digest), is_mac_only);
+            self.deferred.min_pending = (proposal.entry.origin, proposal.entry.min_pending);
             self.accept(now, vote, Some(proposal.clone()), out);
             if proposal.early {
-                self.speech.prepares.push(vote);
+                self.pending_output.prepares.push(vote);
             }
-            self.speech.fresh.push(proposal);
+            self.pending_output.fresh.push(proposal);
             if self.signs_later() {
                 self.sign_later(now, vote);
             }
@@ -256,11 +256,11 @@ impl Pbft {
             }
             return;
         }
-        if !self.has_room_for(vote.slot, proposal.entry.body.len()) {
+        if !self.has_space_for(vote.slot, proposal.entry.body.len()) {
             // As if it were lost: told again once this replica has executed more, or by others when it is decided.
             return;
         }
-        if let Err(fault) = self.judge(&proposal) {
+        if let Err(fault) = self.validate_proposal(&proposal) {
             out.fault(from, fault);
             return;
         }
@@ -284,24 +284,24 @@ impl Pbft {
         if self.executed < vote.slot {
             self.requests.assigned(&proposal.entry);
         }
-        let by_tags = pbft::batch_of(&proposal).filter(|batch| self.is_by_tags(batch));
-        self.slots.at(vote.slot).tagged = by_tags.is_some();
-        if by_tags.is_some_and(|batch| !self.is_tagged(&batch)) {
+        let mac_only = pbft::batch_of(&proposal).filter(|batch| self.is_mac_only(batch));
+        self.slots.at(vote.slot).mac_only = mac_only.is_some();
+        if mac_only.is_some_and(|batch| !self.has_valid_mac(&batch)) {
             return self.doubt(now, vote, proposal, out);
         }
-        self.leisure.floor = (proposal.entry.origin, proposal.entry.floor);
+        self.deferred.min_pending = (proposal.entry.origin, proposal.entry.min_pending);
         self.accept(now, vote, Some(proposal), out);
     }
 
     /// Whether so many bytes more may be held for a slot that is not executed. What is executed next always may, for nothing else makes
     /// room; and what is executed does not stay.
-    pub(super) fn has_room_for(&self, slot: Slot, bytes: usize) -> bool {
+    pub(super) fn has_space_for(&self, slot: Slot, bytes: usize) -> bool {
         let most = OPEN_OF_BACKUP * self.options.open_bytes_max;
         slot <= self.executed.next() || self.slots.bytes() + bytes <= most
     }
 
     /// Whether the value may stand at its slot: authentic (B17), and its stamp believable.
-    fn judge(&self, proposal: &Proposal) -> Result<(), FaultKind> {
+    fn validate_proposal(&self, proposal: &Proposal) -> Result<(), FaultKind> {
         let entry = &proposal.entry;
         if entry.term != Term::ZERO {
             return Err(FaultKind::Disordered { slot: entry.slot });
@@ -309,11 +309,11 @@ impl Pbft {
         if entry.kind == EntryKind::Batch && entry.memory_mib_max != self.options.memory_mib_max {
             return Err(FaultKind::OtherBound { slot: entry.slot });
         }
-        self.judge_stamp(entry)?;
+        self.validate_timestamp(entry)?;
         match pbft::batch_of(proposal) {
             Some(batch)
                 if !canary::on(Canary::UnauthenticatedBatch)
-                    && !self.is_by_tags(&batch)
+                    && !self.is_mac_only(&batch)
                     && !self.is_signed(&batch) =>
             {
                 Err(FaultKind::BadSignature)
@@ -328,7 +328,8 @@ impl Pbft {
     /// As `is_authentic`, for a batch that somebody else says is ours.
     pub(super) fn is_signed(&self, batch: &Batch) -> bool {
         if batch.origin.node == OPERATOR {
-            return self.is_amendment(batch) && Amendment::is_signed(batch, self.group, &self.keys);
+            return self.is_valid_reconfig(batch)
+                && ReconfigRequest::is_signed(batch, self.group, &self.keys);
         }
         self.has_signed(batch.origin.node, &pbft::signed_batch(self.group, batch), &batch.signature)
     }
@@ -342,7 +343,7 @@ impl Pbft {
         if let Some(proposal) = proposal {
             self.slots.keep(vote, proposal, true);
         }
-        let has_room = self.slots.bytes() <= self.sure_room();
+        let has_space = self.slots.bytes() <= self.guaranteed_bytes();
         let place = self.slots.at(vote.slot);
         assert_eq!(place.assigned, Some(vote.digest));
         assert!(!place.accepted);
@@ -351,7 +352,7 @@ impl Pbft {
             return;
         }
         (place.accepted, place.since) = (true, now);
-        place.is_turn = has_room && place.committed.is_none();
+        place.is_turn = has_space && place.committed.is_none();
         place.accept(vote.digest, view);
         if is_prepared {
             place.prepares.add(primary, vote.digest);
@@ -367,7 +368,7 @@ impl Pbft {
         let ticket = self.note(note, out);
         self.unspoken.push_back((ticket, Spoken::Accepted { view, vote }));
         if !is_primary {
-            self.speech.prepares.push(vote);
+            self.pending_output.prepares.push(vote);
         }
         if vote.slot <= self.executed {
             self.slots.pass(vote.slot);
@@ -433,12 +434,12 @@ impl Pbft {
             }
         }
         if phase == Phase::Commit {
-            self.leisure.committed = self.leisure.committed.max(vote.slot);
+            self.deferred.committed = self.deferred.committed.max(vote.slot);
             self.commit_too(now, vote, out);
             return self.check_committed(now, vote.slot, out);
         }
         if place.assigned != Some(vote.digest) {
-            voters.iter().for_each(|voter| self.show_words(voter, vote, out));
+            voters.iter().for_each(|voter| self.show_proposals(voter, vote, out));
         }
         self.reconsider(vote.slot, out);
         self.check_prepared(now, vote.slot, out);
@@ -481,7 +482,7 @@ impl Pbft {
         self.counted(Phase::Prepare, vote);
         let ticket = self.note(Note::Prepared { view, vote }, out);
         self.unspoken.push_back((ticket, Spoken::Prepared { view, vote }));
-        self.speech.commits.push(vote);
+        self.pending_output.commits.push(vote);
     }
 
     /// A quorum's commits are enough, whatever this replica has seen of the prepares: at least f + 1 of them are correct ones' that
@@ -492,13 +493,13 @@ impl Pbft {
         if let Some(digest) = place.commits.agreed(strong) {
             let vote = Vote { slot, digest };
             if place.assigned.is_some_and(|assigned| assigned != digest) {
-                self.was_told_apart(vote, out);
+                self.on_conflicting_assignment(vote, out);
             }
             self.slots.at(slot).counted = true;
             self.counted(Phase::Commit, vote);
             self.commit(now, vote, out);
             let is_here = self.slots.get(slot).is_some_and(|place| place.knows(digest));
-            if !is_here && self.room != Room::None {
+            if !is_here && self.log_space != LogSpace::None {
                 self.want(vec![vote], None, out);
             }
         }
@@ -578,19 +579,19 @@ impl Pbft {
         let (waits, waited) = self.requests.executed(now, &entry);
         self.pace.executed(waits, waited);
         if self.active && digest != NULL {
-            self.changing.patience.succeed(now);
+            self.changing.timeout.succeed(now);
         }
         self.answer_reads(&entry, out);
         // A stamp never falls, also where a value of an earlier view stands behind one of a later view.
         let mut applied = Entry { stamp: self.stamp, ..entry.clone() };
         if entry.origin.lane == READ_LANE {
-            let (kind, origin, sequence, floor) = (EntryKind::Empty, Origin::default(), 0, 0);
-            applied = Entry { kind, origin, sequence, floor, body: Body::EMPTY, ..applied };
+            let (kind, origin, sequence, min_pending) = (EntryKind::Empty, Origin::default(), 0, 0);
+            applied = Entry { kind, origin, sequence, min_pending, body: Body::EMPTY, ..applied };
         }
         self.delivery.push(applied, is_shed.then_some(digest));
         self.heed(now, &entry);
         let (entries_max, bytes_max) = (self.options.cache_entries_max, self.past_bytes_max());
-        self.past.push(digest, entry, self.checkpoints.floor, entries_max, bytes_max);
+        self.past.push(digest, entry, self.checkpoints.compacted, entries_max, bytes_max);
         if is_shed {
             self.past.shed_all();
         }

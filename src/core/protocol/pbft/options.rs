@@ -19,7 +19,7 @@ use crate::protocol::bft::{Quorum, SNAPSHOT_BYTES_MIN, SNAPSHOT_EVERY};
 use crate::wire::pbft::{Change, NewView};
 use std::time::Duration;
 
-/// The time per member by which [`Options::patient`] scales `stall_after`.
+/// The time per member by which [`Options::scaled_for`] scales `stall_after`.
 const STALL_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// Times and limits of a group.
@@ -61,14 +61,14 @@ pub struct Options {
     pub sign_pause: Duration,
     /// A pre-prepare need not wait for the primary's disk (`early`). Costs the primary a prepare, and its view when it restarts.
     pub early_pre_prepares: bool,
-    /// Native clients may vouch for a batch by a tag for each replica instead of a signature (`tags`). Spares both sides the signature.
-    pub client_tags: bool,
+    /// Native clients may vouch for a batch by a tag for each replica instead of a signature (`client_macs`). Spares both sides the signature.
+    pub client_macs: bool,
     /// From so many members on votes go by way of the primary (`collect`). Costs two more hops a batch; spares 2 n^2 - 5 n messages.
     pub collect_from: usize,
     /// What all have accepted is decided without commits (`fast`). Costs a short wait when one of them falls silent.
     pub fast_path: bool,
-    /// Whoever is not waited for may be told of votes later (`leisure`). Not where clients read beside the log, for they ask everybody.
-    pub leisure: bool,
+    /// Whoever is not waited for may be told of votes later (`defers_votes`). Not where clients read beside the log, for they ask everybody.
+    pub defers_votes: bool,
     /// Most proposals in one pre-prepare.
     pub proposals_max: usize,
     /// Most bytes of bodies in one message, but at least one body.
@@ -85,7 +85,7 @@ pub struct Options {
     /// their way to the store, after a start others than these. Costs that much memory, or twice as much.
     pub cache_bytes_max: usize,
     /// Most bytes of one piece of a snapshot.
-    pub piece_bytes_max: usize,
+    pub chunk_bytes_max: usize,
     /// Most bytes of a new-view, which is one record of the log.
     pub new_view_bytes_max: usize,
     /// Whether the group's keys are post-quantum, so that a new-view needs space for cosignatures.
@@ -110,17 +110,17 @@ impl Default for Options {
             sign_pre_prepares: true,
             sign_pause: Duration::ZERO,
             early_pre_prepares: false,
-            client_tags: false,
+            client_macs: false,
             collect_from: usize::MAX,
             fast_path: true,
-            leisure: true,
+            defers_votes: true,
             proposals_max: 64,
             message_bytes_max: 256 << 10,
             origin_batches_max: 512,
             open_bytes_max: 256 << 20,
             cache_entries_max: 16 << 10,
             cache_bytes_max: 32 << 20,
-            piece_bytes_max: 128 << 10,
+            chunk_bytes_max: 128 << 10,
             new_view_bytes_max: NEW_VIEW_BYTES_MAX,
             post_quantum: false,
         }
@@ -173,7 +173,7 @@ impl Options {
     /// The same with a standstill that suits so many members. All of them ask all others then, and are answered, which must not
     /// be the next standstill.
     #[must_use]
-    pub(crate) fn patient(mut self, members: usize) -> Options {
+    pub(crate) fn scaled_for(mut self, members: usize) -> Options {
         let most = self.status_every.min(self.request_timeout / 4);
         self.stall_after = self.stall_after.max(most.min(STALL_PER_MEMBER * members as u32));
         self
@@ -187,7 +187,7 @@ impl Options {
         assert!(Duration::ZERO < self.request_timeout && self.request_timeout <= self.request_timeout_max);
         assert!(Duration::ZERO < self.stall_after && self.stall_after <= self.status_every);
         assert!((1..=PROPOSALS_MAX).contains(&self.proposals_max) && 1 <= self.message_bytes_max);
-        assert!(1 <= self.origin_batches_max && 1 <= self.piece_bytes_max);
+        assert!(1 <= self.origin_batches_max && 1 <= self.chunk_bytes_max);
     }
 }
 
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn many_members_bear_a_longer_standstill_but_ask_long_before_they_suspect_their_primary() {
-        let stall_ms = |members| Options::default().patient(members).stall_after.as_millis();
+        let stall_ms = |members| Options::default().scaled_for(members).stall_after.as_millis();
         assert_eq!([1, 4, 16, NODES_MAX].map(stall_ms), [30, 30, 80, 100]);
     }
 

@@ -12,7 +12,7 @@ use crate::wire::pbft::{Note, Phase};
 
 /// What waits to be said and written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Speech {
+pub(super) struct PendingOutput {
     /// Assignments, while primary. All are early, or none.
     pub fresh: Vec<Proposal>,
     pub prepares: Vec<Vote>,
@@ -22,7 +22,7 @@ pub(super) struct Speech {
     late_since: Instant,
 }
 
-impl Speech {
+impl PendingOutput {
     /// The view that it was about has been left.
     pub fn leave_view(&mut self) {
         self.fresh.clear();
@@ -50,41 +50,42 @@ impl Pbft {
     }
     /// Writes something for which nobody waits: with whatever is written next, or after a while.
     pub(super) fn note_late(&mut self, now: Instant, note: Note) {
-        if self.speech.late.is_empty() {
-            self.speech.late_since = now;
+        if self.pending_output.late.is_empty() {
+            self.pending_output.late_since = now;
         }
-        self.speech.late.push(note);
+        self.pending_output.late.push(note);
     }
     /// What was noted before must stand before what is written now: a checkpoint's record never behind a hole.
     pub(super) fn write_late(&mut self, out: &mut Outbox) {
-        for note in self.speech.late.drain(..) {
+        for note in self.pending_output.late.drain(..) {
             out.append(Record::Pbft { group: self.group, note });
         }
     }
     /// When what waits to be written waits no longer.
     pub(super) fn late_at(&self) -> Option<Instant> {
-        (!self.speech.late.is_empty()).then(|| self.speech.late_since.after(self.options.note_pause))
+        (!self.pending_output.late.is_empty())
+            .then(|| self.pending_output.late_since.after(self.options.note_pause))
     }
 
     /// Ends the burst: its assignments and votes, one message a kind.
     pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
-        let is_early = self.speech.fresh.first().is_some_and(|proposal| proposal.early);
+        let is_early = self.pending_output.fresh.first().is_some_and(|proposal| proposal.early);
         let after = if is_early { Ticket::ZERO } else { out.last_ticket() };
-        self.tell_untold(now, after, out);
-        if !self.speech.fresh.is_empty() {
-            let mut fresh = std::mem::take(&mut self.speech.fresh);
+        self.flush_unsent(now, after, out);
+        if !self.pending_output.fresh.is_empty() {
+            let mut fresh = std::mem::take(&mut self.pending_output.fresh);
             for message in self.pre_prepares(fresh.drain(..), self.signs_at_once()) {
                 out.send_after(after, Target::Others, message);
             }
-            self.speech.fresh = fresh;
+            self.pending_output.fresh = fresh;
         }
         self.sign_assigned(now, out);
         self.say_accepted(now, out);
-        if !self.speech.commits.is_empty() {
-            self.vote(Phase::Commit, &self.speech.commits, out);
+        if !self.pending_output.commits.is_empty() {
+            self.vote(Phase::Commit, &self.pending_output.commits, out);
         }
-        self.speech.prepares.clear();
-        self.speech.commits.clear();
+        self.pending_output.prepares.clear();
+        self.pending_output.commits.clear();
         self.pass_on(now, out);
         if self.late_at().is_some_and(|at| at <= now) {
             self.write_late(out);
@@ -112,9 +113,9 @@ mod tests {
     fn backup(options: Options) -> (Pbft, Outbox) {
         let keys = Keyring::new(key(2), (1..=4).map(|node| (NodeId(node), key(node).public())));
         let members = (1..=4).map(NodeId).collect();
-        let (cluster, anchor, state) = Default::default();
+        let (cluster, start_epoch, state) = Default::default();
         let (group, me, boot) = (GROUP_ONE, NodeId(2), 1);
-        let setup = Setup { cluster, group, me, members, boot, options, keys, anchor, state };
+        let setup = Setup { cluster, group, me, members, boot, options, keys, start_epoch, state };
         let mut out = Outbox::default();
         out.enter(GROUP_ONE);
         (Pbft::new(setup, Instant::ZERO), out)
@@ -200,6 +201,6 @@ mod tests {
         decide(&mut backup, 2, &mut out);
         backup.settle(Instant::ZERO.after(PAUSE), &mut out);
         assert_eq!(out.records.iter().map(is_decision).collect::<Vec<_>>(), [true]);
-        assert!(backup.speech.is_silent());
+        assert!(backup.pending_output.is_silent());
     }
 }

@@ -16,7 +16,7 @@ const SPARED: u32 = 64;
 
 /// Where a replica says it stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Word {
+pub(super) struct PeerStatus {
     pub view: View,
     pub active: bool,
     pub stable: Slot,
@@ -28,7 +28,7 @@ pub(super) struct Word {
     /// It asks for nothing: slots come to their end there.
     pub moves: bool,
     /// Whose votes do not convince it, as this view's primary passed them on.
-    pub spoilt: NodeSet,
+    pub bad_macs: NodeSet,
     /// It was more than a window behind this replica then, or behind its stable snapshot.
     pub lags: bool,
     /// When this status was received.
@@ -37,11 +37,11 @@ pub(super) struct Word {
     pub since: Instant,
 }
 
-impl Word {
+impl PeerStatus {
     /// What was heard just now.
-    pub fn of(status: Status, now: Instant) -> Word {
-        let Status { view, active, stable, executed, complains, directly, moves, spoilt, .. } = status;
-        Word {
+    pub fn of(status: Status, now: Instant) -> PeerStatus {
+        let Status { view, active, stable, executed, complains, directly, moves, bad_macs, .. } = status;
+        PeerStatus {
             view,
             active,
             stable,
@@ -49,7 +49,7 @@ impl Word {
             complains,
             directly,
             moves,
-            spoilt,
+            bad_macs,
             lags: false,
             heard: now,
             since: now,
@@ -87,15 +87,15 @@ pub(super) enum Turn {
 
 /// Up to where each was told something that rises, and when last.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Upto<T>(SortedMap<NodeId, (T, Instant)>);
+pub(super) struct SentWatermarks<T>(SortedMap<NodeId, (T, Instant)>);
 
-impl<T: Copy + Ord> Upto<T> {
+impl<T: Copy + Ord> SentWatermarks<T> {
     /// Whether this one is told what begins here: beyond what it was told before at once, the same again only after a pause.
     pub fn may_tell(&self, now: Instant, to: NodeId, from: T, pause: Duration) -> bool {
         self.0.get(&to).is_none_or(|(upto, at)| *upto < from || pause <= now.since(*at))
     }
     /// It was told what ends here.
-    pub fn told(&mut self, now: Instant, to: NodeId, upto: T) {
+    pub fn record_sent(&mut self, now: Instant, to: NodeId, upto: T) {
         let before = self.0.get(&to).map_or(upto, |(upto, _)| *upto);
         self.0.insert(to, (upto.max(before), now));
     }
@@ -107,20 +107,20 @@ const BELIEVED_TIMES: u32 = 2;
 /// What is known of the others.
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
-    words: SortedMap<NodeId, Word>,
+    statuses: SortedMap<NodeId, PeerStatus>,
     answered: SortedMap<NodeId, Instant>,
     /// The last slot of the answer to each, if more was decided than fits an answer, and whether it has asked for the rest.
     cut_short: SortedMap<NodeId, (Slot, bool)>,
     /// When each was told something long last.
-    told: SortedMap<(NodeId, Long), Instant>,
+    sent_at: SortedMap<(NodeId, Long), Instant>,
     /// Decided values, by slot.
-    pub values: Upto<Slot>,
+    pub values: SentWatermarks<Slot>,
     /// Own prepares on what is open, by slot.
-    pub prepares: Upto<Slot>,
+    pub prepares: SentWatermarks<Slot>,
     /// Own commits on what is open, by slot.
-    pub commits: Upto<Slot>,
+    pub commits: SentWatermarks<Slot>,
     /// How epochs began, by their numbers.
-    pub charters: Upto<u64>,
+    pub epoch_certificates: SentWatermarks<u64>,
     /// Values that each has asked for by their digests and got since the last own status: no more than there are here.
     given: SortedMap<NodeId, SortedSet<Vote>>,
     /// The regular status is due.
@@ -153,17 +153,17 @@ pub(super) struct Peers {
 impl Peers {
     /// Nobody has been heard. A standstill is borne for as long as slots take, and for `least` to `most`.
     pub fn new(now: Instant, least: Duration, most: Duration) -> Peers {
-        let (words, answered, disbelieved) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
-        let (told, given) = (SortedMap::new(), SortedMap::new());
+        let (statuses, answered, disbelieved) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
+        let (sent_at, given) = (SortedMap::new(), SortedMap::new());
         let (beat_at, moved_at, executed_at, disbelieved_at) = (now, now, now, now);
         Peers {
-            words,
+            statuses,
             answered,
-            told,
-            values: Upto::default(),
-            prepares: Upto::default(),
-            commits: Upto::default(),
-            charters: Upto::default(),
+            sent_at,
+            values: SentWatermarks::default(),
+            prepares: SentWatermarks::default(),
+            commits: SentWatermarks::default(),
+            epoch_certificates: SentWatermarks::default(),
             given,
             beat_at,
             stands: false,
@@ -181,25 +181,25 @@ impl Peers {
         }
     }
     /// Somebody says where it stands. Gives back the word, with the time since which it stands still.
-    pub fn hear(&mut self, from: NodeId, mut word: Word) -> Word {
-        if let Some(before) = self.word(from).filter(|before| before.executed == word.executed) {
-            word.since = before.since;
+    pub fn hear(&mut self, from: NodeId, mut status: PeerStatus) -> PeerStatus {
+        if let Some(before) = self.status(from).filter(|before| before.executed == status.executed) {
+            status.since = before.since;
         }
-        self.words.insert(from, word);
-        word
+        self.statuses.insert(from, status);
+        status
     }
     /// Where one stands, as it says.
-    pub fn word(&self, node: NodeId) -> Option<Word> {
-        self.words.get(&node).copied()
+    pub fn status(&self, node: NodeId) -> Option<PeerStatus> {
+        self.statuses.get(&node).copied()
     }
     /// Whether one wants votes from their voters.
     pub fn wants_directly(&self, node: NodeId) -> bool {
-        self.words.get(&node).is_some_and(|word| word.directly)
+        self.statuses.get(&node).is_some_and(|status| status.directly)
     }
     /// Whose votes do not convince one in this view when this primary passes them on.
-    pub fn spoilt_for(&self, node: NodeId, view: View) -> NodeSet {
-        let word = self.words.get(&node).filter(|word| word.view == view);
-        word.map_or(NodeSet::default(), |word| word.spoilt)
+    pub fn bad_macs_for(&self, node: NodeId, view: View) -> NodeSet {
+        let status = self.statuses.get(&node).filter(|status| status.view == view);
+        status.map_or(NodeSet::default(), |status| status.bad_macs)
     }
     /// Something was executed here, accepted at that time if it was.
     pub fn progressed(&mut self, now: Instant, accepted: Option<Instant>) {
@@ -242,10 +242,10 @@ impl Peers {
     }
     /// These peers are silent by agreement, so their last status is still current.
     pub fn refresh(&mut self, now: Instant, peers: NodeSet) {
-        self.words
+        self.statuses
             .iter_mut()
             .filter(|(node, _)| peers.contains(**node))
-            .for_each(|(_, word)| word.heard = now);
+            .for_each(|(_, status)| status.heard = now);
     }
     /// Restarts the status timer after quiescence.
     pub fn resume(&mut self, at: Instant) {
@@ -290,21 +290,21 @@ impl Peers {
         }
     }
     /// The highest slot that at least one correct replica calls stable.
-    pub fn vouched_stable(&self, weak: usize) -> Slot {
-        let mut said: Vec<Slot> = self.words.values().map(|word| word.stable).collect();
+    pub fn attested_stable(&self, weak: usize) -> Slot {
+        let mut said: Vec<Slot> = self.statuses.values().map(|status| status.stable).collect();
         said.arrange_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied().unwrap_or(Slot::ZERO)
     }
     /// Whether somebody says that it has executed more than `executed`, who was not disbelieved within this time.
     pub fn is_ahead(&self, now: Instant, pause: Duration, executed: Slot) -> bool {
         let is_over = pause <= now.since(self.disbelieved_at);
-        let is_news = |(node, word): (&NodeId, &Word)| match self.disbelieved.get(node) {
+        let is_news = |(node, status): (&NodeId, &PeerStatus)| match self.disbelieved.get(node) {
             Some((before, times)) if !is_over => {
-                *times < BELIEVED_TIMES && executed.max(*before) < word.executed
+                *times < BELIEVED_TIMES && executed.max(*before) < status.executed
             }
-            _ => executed < word.executed,
+            _ => executed < status.executed,
         };
-        self.words.iter().any(is_news)
+        self.statuses.iter().any(is_news)
     }
     /// A view is left because of what they say: for a while the same claim shall not end the next ones as well, nor one that has shrunk
     /// meanwhile, nor one that rises each time. Not for ever: if it was true, and a liar led the next view astray, this replica would stay
@@ -314,34 +314,34 @@ impl Peers {
             self.disbelieved.clear();
         }
         self.disbelieved_at = now;
-        for (node, word) in self.words.iter().filter(|(_, word)| executed < word.executed) {
+        for (node, status) in self.statuses.iter().filter(|(_, status)| executed < status.executed) {
             let (before, times) = self.disbelieved.entry(*node).or_default();
-            (*before, *times) = (word.executed.max(*before), *times + 1);
+            (*before, *times) = (status.executed.max(*before), *times + 1);
         }
     }
     /// The highest view that at least one correct replica says has begun.
-    pub fn vouched_view(&self, weak: usize) -> Option<View> {
-        let mut said: Vec<View> = self.words.values().filter(|w| w.active).map(|w| w.view).collect();
+    pub fn attested_view(&self, weak: usize) -> Option<View> {
+        let mut said: Vec<View> = self.statuses.values().filter(|w| w.active).map(|w| w.view).collect();
         said.arrange_by(|a, b| b.cmp(a));
         said.get(weak - 1).copied()
     }
     /// Another epoch: only words of these count.
     pub fn retain(&mut self, members: NodeSet) {
-        self.words.retain(|node, _| members.contains(*node));
+        self.statuses.retain(|node, _| members.contains(*node));
         self.answered.retain(|node, _| members.contains(*node));
         self.disbelieved.retain(|node, _| members.contains(*node));
         self.vain.retain(|node, _| members.contains(*node));
-        self.told.retain(|(node, _), _| members.contains(*node));
+        self.sent_at.retain(|(node, _), _| members.contains(*node));
         self.values.0.retain(|node, _| members.contains(*node));
         self.prepares.0.retain(|node, _| members.contains(*node));
         self.commits.0.retain(|node, _| members.contains(*node));
         // Who is no member asks for them, too.
-        self.charters.0.clear();
+        self.epoch_certificates.0.clear();
         self.given.retain(|node, _| members.contains(*node));
     }
     /// Another view: what there is to tell of its beginning is something else.
     pub fn leave_view(&mut self) {
-        self.told.retain(|(_, what), _| *what == Long::Proof);
+        self.sent_at.retain(|(_, what), _| *what == Long::Proof);
         self.prepares.0.clear();
         self.commits.0.clear();
     }
@@ -369,11 +369,11 @@ impl Peers {
     }
     /// This one is told something long.
     pub fn tell(&mut self, now: Instant, to: NodeId, what: Long) {
-        self.told.insert((to, what), now);
+        self.sent_at.insert((to, what), now);
     }
     /// Whether it is told that now: not if it was within the pause.
     pub fn may_tell(&mut self, now: Instant, to: NodeId, what: Long, pause: Duration) -> bool {
-        let may = self.told.get(&(to, what)).is_none_or(|at| pause <= now.since(*at));
+        let may = self.sent_at.get(&(to, what)).is_none_or(|at| pause <= now.since(*at));
         if may {
             self.tell(now, to, what);
         }
@@ -388,8 +388,8 @@ impl Peers {
         self.given.entry(to).or_default().extend(values);
     }
     /// Where each stands, as it says.
-    pub fn words(&self) -> impl Iterator<Item = (NodeId, Word)> {
-        self.words.iter().map(|(node, word)| (*node, *word))
+    pub fn statuses(&self) -> impl Iterator<Item = (NodeId, PeerStatus)> {
+        self.statuses.iter().map(|(node, status)| (*node, *status))
     }
 }
 
@@ -409,11 +409,11 @@ mod tests {
         let (mut peers, now) = (peers(), Instant::ZERO);
         let may = |peers: &Peers, at: Instant, slot| peers.values.may_tell(at, PEER, Slot(slot), PAUSE);
         assert!(may(&peers, now, 1));
-        peers.values.told(now, PEER, Slot(8));
+        peers.values.record_sent(now, PEER, Slot(8));
         assert!(!may(&peers, now, 1) && !may(&peers, now, 8) && may(&peers, now, 9));
         let later = now.after(PAUSE);
         assert!(may(&peers, later, 1));
-        peers.values.told(later, PEER, Slot(4));
+        peers.values.record_sent(later, PEER, Slot(4));
         assert!(!may(&peers, later, 5), "it was told up to the eighth");
         assert!(peers.values.may_tell(later, NodeId(3), Slot(1), PAUSE));
     }
@@ -447,7 +447,7 @@ mod tests {
     fn who_is_ahead_is_believed_twice_in_a_while() {
         let (mut peers, long) = (peers(), 10 * PAUSE);
         let says = |peers: &mut Peers, slot| {
-            peers.hear(PEER, Word { executed: Slot(slot), ..Word::default() });
+            peers.hear(PEER, PeerStatus { executed: Slot(slot), ..PeerStatus::default() });
         };
         let is_ahead = |peers: &Peers, at| peers.is_ahead(at, long, Slot(5));
         says(&mut peers, 9);
@@ -475,10 +475,10 @@ mod tests {
         assert!(peers.may_tell(now, NodeId(3), Long::Change, PAUSE));
         assert!(peers.may_tell(now.after(PAUSE), PEER, Long::Change, PAUSE));
         peers.leave_view();
-        let told =
+        let allowed =
             [Long::Change, Long::NewView, Long::Proof].map(|what| peers.may_tell(now, PEER, what, PAUSE));
-        assert_eq!(told, [true, true, false], "who is convicted stays it");
+        assert_eq!(allowed, [true, true, false], "who is convicted stays it");
         peers.retain(NodeSet::default());
-        assert!(peers.told.is_empty());
+        assert!(peers.sent_at.is_empty());
     }
 }

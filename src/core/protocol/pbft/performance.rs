@@ -22,8 +22,8 @@
 //! primary cannot predict, it therefore sends a batch to all replicas as a sample.
 
 use super::Pbft;
-use super::peers::{CALM, Word};
-use super::stamps::Lag;
+use super::peers::{CALM, PeerStatus};
+use super::timestamps::Lag;
 use crate::base::{Instant, NodeId};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::{Outbox, Target};
@@ -87,7 +87,7 @@ pub(super) struct Pace {
     blamed: usize,
     /// How the time of this view keeps up.
     pub lag: Lag,
-    /// See [`Lead::excuse_silence`](crate::protocol::Lead::excuse_silence).
+    /// See [`ProtocolExt::excuse_silence`](crate::protocol::ProtocolExt::excuse_silence).
     pub excused_until: Instant,
 }
 
@@ -142,24 +142,24 @@ impl Pace {
         self.period.waited += waited;
     }
     /// Ends a period, if one is over, and judges it, in a group that endures `f` liars.
-    pub fn judge(&mut self, now: Instant, patience: Duration, f: usize) {
+    pub fn evaluate(&mut self, now: Instant, timeout: Duration, f: usize) {
         if now.since(self.period_at) < PERIOD {
             return;
         }
         self.waits(now, self.waits_since.is_some());
         self.period_at = now;
         let period = std::mem::take(&mut self.period);
-        if now.since(self.view_at) < GRACE.max(GRACE_FACTOR * patience) {
+        if now.since(self.view_at) < GRACE.max(GRACE_FACTOR * timeout) {
             return;
         }
-        match period.figures().and_then(|now| self.blame(now, patience, f)) {
+        match period.figures().and_then(|now| self.blame(now, timeout, f)) {
             Some(blame) => (self.slow, self.blame) = (self.slow + 1, blame),
             None => self.slow = 0,
         }
         self.view.add(period);
     }
     /// What is to blame, if these figures are bad.
-    fn blame(&self, (rate, wait): (u64, Duration), patience: Duration, f: usize) -> Option<Blame> {
+    fn blame(&self, (rate, wait): (u64, Duration), timeout: Duration, f: usize) -> Option<Blame> {
         let known = || self.before.iter().copied().chain(self.view.figures());
         let fastest = known().map(|(rate, _)| rate).max().unwrap_or(0);
         let shortest = known().map(|(_, wait)| wait).min().unwrap_or(Duration::MAX);
@@ -167,10 +167,10 @@ impl Pace {
         // What is far from the time-out is not worth a change of views; what always is close to it has nothing to be held against.
         // Of `f + 1` primaries one is correct: until so many have led, there may be nobody to compare with.
         let (longest, blame) = match self.before.len() < f {
-            true => (patience / 4, Blame::Primary),
-            false => (patience / 2, Blame::Timeout),
+            true => (timeout / 4, Blame::Primary),
+            false => (timeout / 2, Blame::Timeout),
         };
-        let is_slower = is_slower && patience / 8 < wait;
+        let is_slower = is_slower && timeout / 8 < wait;
         is_slower.then_some(Blame::Primary).or((longest < wait).then_some(blame))
     }
     /// Whether the primary has been slow for long enough.
@@ -198,8 +198,8 @@ impl Pbft {
             // A primary has nothing to hold against itself, but it may be one of those that cannot follow.
             return self.active && (self.falls_behind || self.is_late);
         }
-        let is_liar = self.evidence.distrusts(self.primary());
-        is_liar
+        let is_distrusted = self.evidence.distrusts(self.primary());
+        is_distrusted
             || self.signing.complains()
             || self.pace.complains()
             || self.pace.lag.complains()
@@ -209,7 +209,7 @@ impl Pbft {
     }
     /// A primary that works hears of what it is told within so long, and assigns it, unless much else is on the way to it.
     pub(super) fn hears_within(&self) -> Duration {
-        (2 * self.peers.slots_take()).max(self.changing.patience.span() / 8)
+        (2 * self.peers.slots_take()).max(self.changing.timeout.span() / 8)
     }
 
     /// For how long a claim that has ended a view ends no other.
@@ -218,13 +218,13 @@ impl Pbft {
     }
 
     /// Holds the primary against what it and others were able to do, and this replica against the rest of the group.
-    pub(super) fn judge_view(&mut self, now: Instant) {
+    pub(super) fn check_performance(&mut self, now: Instant) {
         self.floods.forgive(now);
         if !self.stands() {
-            self.changing.patience.rest(now);
+            self.changing.timeout.rest(now);
         }
-        let patience = self.changing.patience.span();
-        self.pace.judge(now, patience, self.quorum.f());
+        let timeout = self.changing.timeout.span();
+        self.pace.evaluate(now, timeout, self.quorum.f());
         self.forget_unfairness(now);
         // A decision that one correct replica alone can tell of is believed only when a view has agreed on it anew. That takes its time:
         // a view that is left before would be followed by one that is left as well.
@@ -232,13 +232,13 @@ impl Pbft {
         let is_alone = !self.is_behind();
         let is_ahead = self.peers.is_ahead(now, self.disbelief(), self.executed);
         // Where `f + 1` are ahead they tell of it, or give a state, unless all but one of them lie.
-        let is_kept_waiting = STUCK_FACTOR * patience <= still && !self.transfer.is_coming();
-        self.falls_behind = (patience <= still && is_alone && is_ahead) || (is_kept_waiting && !is_alone);
+        let is_kept_waiting = STUCK_FACTOR * timeout <= still && !self.transfer.is_coming();
+        self.falls_behind = (timeout <= still && is_alone && is_ahead) || (is_kept_waiting && !is_alone);
     }
 
     /// How long a request waits here before others hear of it: early enough for a primary that has not, else it would be left for that.
     pub(super) fn shown_after(&self) -> Duration {
-        self.changing.patience.span() / 4
+        self.changing.timeout.span() / 4
     }
     /// When the requests that wait are looked after.
     pub(super) fn show_at(&self) -> Option<Instant> {
@@ -270,7 +270,7 @@ impl Pbft {
             for batch in self.requests.relay(me, now, after, hears_within) {
                 out.send(Target::One(self.primary()), Message::Request { batch });
             }
-            self.judge_turns(now, out);
+            self.check_fairness(now, out);
         } else if let Some(leader) = self.leader().filter(|_| self.quiescence.is_allowed()) {
             // Only this replica may hold a batch whose origin has crashed, and it would keep the group awake for ever.
             for batch in self.requests.relay(me, now, after, hears_within) {
@@ -280,13 +280,13 @@ impl Pbft {
     }
 
     /// Complains of a primary that passes somebody over, if it is found so twice in a row.
-    fn judge_turns(&mut self, now: Instant, out: &mut Outbox) {
-        let seems = self.requests.is_passed_over(self.hears_within(), self.sure_room());
+    fn check_fairness(&mut self, now: Instant, out: &mut Outbox) {
+        let seems = self.requests.is_passed_over(self.hears_within(), self.guaranteed_bytes());
         if !(std::mem::replace(&mut self.seems_unfair, seems) && seems) {
             return;
         }
         let is_news = self.unfair_at.replace(now).is_none();
-        self.judge_view(now);
+        self.check_performance(now);
         self.consider_complaints(now, out);
         if is_news && self.active {
             self.say_status(now, out);
@@ -294,21 +294,21 @@ impl Pbft {
     }
     /// Others who are told of the same find so a little later; what was long ago must not end a view together with somebody else's complaint.
     fn forget_unfairness(&mut self, now: Instant) {
-        let patience = self.changing.patience.span();
-        self.unfair_at = self.unfair_at.filter(|at| now.since(*at) <= patience);
+        let timeout = self.changing.timeout.span();
+        self.unfair_at = self.unfair_at.filter(|at| now.since(*at) <= timeout);
     }
 
     /// Whether whoever said this may be expected to be there still.
-    pub(super) fn is_fresh(&self, now: Instant, word: &Word) -> bool {
-        now.since(word.heard) <= 2 * CALM * self.options.status_every
+    pub(super) fn is_fresh(&self, now: Instant, status: &PeerStatus) -> bool {
+        now.since(status.heard) <= 2 * CALM * self.options.status_every
     }
 
-    /// When `lose_patience` is due.
-    pub(super) fn impatient_at(&self) -> Option<Instant> {
+    /// When `on_primary_timeout` is due.
+    pub(super) fn primary_timeout_at(&self) -> Option<Instant> {
         let suspicion = self.suspicion_at().map(|at| at.max(self.pace.excused_until));
         match self.is_late {
             false => suspicion,
-            true => suspicion.filter(|_| self.is_primary()).map(|at| at.after(self.changing.patience.span())),
+            true => suspicion.filter(|_| self.is_primary()).map(|at| at.after(self.changing.timeout.span())),
         }
     }
 
@@ -316,7 +316,7 @@ impl Pbft {
     /// for a pause of its own, would be slow until the others change their view, and the group would endure one fault less. A primary's
     /// leaving takes all along: it goes when its assignments have come to no end for as long again, for then nobody takes them, and nobody
     /// else need know that they are waited for.
-    pub(super) fn lose_patience(&mut self, now: Instant, out: &mut Outbox) {
+    pub(super) fn on_primary_timeout(&mut self, now: Instant, out: &mut Outbox) {
         if self.is_late {
             return self.leave(now, self.view.next(), out);
         }
@@ -330,11 +330,11 @@ impl Pbft {
     /// Nobody waits here for too long any more, or is passed over: an old complaint must not end the view together with somebody else's new
     /// one.
     pub(super) fn relent(&mut self, now: Instant, out: &mut Outbox) {
-        let is_patient = self.is_late && self.suspicion_at().is_none_or(|at| now < at);
+        let is_timely = self.is_late && self.suspicion_at().is_none_or(|at| now < at);
         let was_unfair = self.unfair_at.is_some();
         self.forget_unfairness(now);
-        self.is_late &= !is_patient;
-        if is_patient || (was_unfair && self.unfair_at.is_none()) {
+        self.is_late &= !is_timely;
+        if is_timely || (was_unfair && self.unfair_at.is_none()) {
             self.say_status(now, out);
         }
     }
@@ -346,13 +346,13 @@ impl Pbft {
             return;
         }
         self.forget_unfairness(now);
-        let voices = |(node, word): &(NodeId, Word)| {
-            let is_of_now = word.view.epoch() == self.epochs.number;
+        let has_complaint = |(node, status): &(NodeId, PeerStatus)| {
+            let is_of_now = status.view.epoch() == self.epochs.number;
             let is_unhappy =
-                (self.view < word.view && is_of_now) || (word.view == self.view && word.complains);
-            *node != self.me && is_unhappy && self.is_fresh(now, word)
+                (self.view < status.view && is_of_now) || (status.view == self.view && status.complains);
+            *node != self.me && is_unhappy && self.is_fresh(now, status)
         };
-        let others = self.peers.words().filter(voices).count();
+        let others = self.peers.statuses().filter(has_complaint).count();
         if self.complains() && self.quorum.weak() <= others + 1 {
             if self.falls_behind {
                 self.peers.disbelieve(now, self.disbelief(), self.executed);
@@ -374,7 +374,7 @@ mod tests {
         for second in from..from + seconds {
             pace.waits(Instant(second * SECOND), true);
             (0..rate).for_each(|_| pace.executed(1, wait));
-            pace.judge(Instant((second + 1) * SECOND), TIMEOUT, 1);
+            pace.evaluate(Instant((second + 1) * SECOND), TIMEOUT, 1);
         }
     }
 
@@ -427,7 +427,7 @@ mod tests {
         replica.is_late = is_late;
         [1, 2].map(|second| {
             replica.leave(Instant(second * SECOND), replica.view.next(), &mut Outbox::default());
-            replica.changing.patience.span()
+            replica.changing.timeout.span()
         })
     }
 
@@ -469,7 +469,7 @@ mod tests {
         load(&mut pace, 0, 6, 1_000, Duration::from_millis(5));
         for second in 7..20 {
             pace.waits(Instant(second * SECOND), false);
-            pace.judge(Instant(second * SECOND), TIMEOUT, 1);
+            pace.evaluate(Instant(second * SECOND), TIMEOUT, 1);
         }
         assert!(!pace.complains());
     }

@@ -14,11 +14,11 @@
 //! last stable checkpoint, because a view change must report those slots; that is up to 511 slots. It also keeps a 32-byte digest for each
 //! of the last 16,384 slots.
 
-use super::peers::Word;
+use super::peers::PeerStatus;
 use super::{Pbft, set};
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, NodeId, NodeSet, Slot, View};
-use crate::protocol::{Input, Outbox, QUIESCE_AFTER, Room, Target};
+use crate::protocol::{Input, LogSpace, Outbox, QUIESCE_AFTER, Target};
 use crate::wire::pbft::{Message, Status};
 
 /// What replicas compare to find that they are level.
@@ -31,8 +31,13 @@ struct Position {
 }
 
 impl Position {
-    fn of(word: Word) -> Position {
-        Position { view: word.view, active: word.active, stable: word.stable, executed: word.executed }
+    fn of(status: PeerStatus) -> Position {
+        Position {
+            view: status.view,
+            active: status.active,
+            stable: status.stable,
+            executed: status.executed,
+        }
     }
     /// Whether a replica here lacks something that one at `other` has.
     fn trails(self, other: Position) -> bool {
@@ -41,7 +46,7 @@ impl Position {
             || self.view.epoch() < other.view.epoch();
         lacks_view || self.stable < other.stable || self.executed < other.executed
     }
-    fn is_level_with(self, other: Position) -> bool {
+    fn is_in_sync_with(self, other: Position) -> bool {
         !self.trails(other) && !other.trails(self)
     }
 }
@@ -51,10 +56,10 @@ impl Position {
 pub(super) struct Quiescence {
     /// The nodes with a live link, members or not.
     linked: Option<NodeSet>,
-    /// The own position when `level` was last valid.
+    /// The own position when `in_sync` was last valid.
     position: Position,
     /// The members that have reported being idle and level with `position`, and nothing else since.
-    level: NodeSet,
+    in_sync: NodeSet,
     /// The replica stays awake until then, because of a request.
     busy_until: Instant,
     /// This replica has announced that it is idle, and has had no work since.
@@ -68,17 +73,17 @@ pub(super) struct Quiescence {
 impl Quiescence {
     pub(super) fn set_links(&mut self, linked: NodeSet) {
         self.linked = Some(linked);
-        self.level = self.level.and(linked);
+        self.in_sync = self.in_sync.and(linked);
     }
     pub(super) fn is_allowed(&self) -> bool {
         self.linked.is_some()
     }
-    pub(super) fn is_level(&self, peer: NodeId) -> bool {
-        self.level.contains(peer)
+    pub(super) fn is_in_sync(&self, peer: NodeId) -> bool {
+        self.in_sync.contains(peer)
     }
     /// `peer` is awake, or may have restarted.
     pub(super) fn forget(&mut self, peer: NodeId) {
-        self.level.remove(peer);
+        self.in_sync.remove(peer);
     }
     pub(super) fn wake(&mut self) {
         (self.is_idle, self.is_quiescent) = (false, false);
@@ -98,17 +103,17 @@ impl Pbft {
             return;
         }
         if self.quiescence.is_idle {
-            self.peers.refresh(now, self.quiescence.level);
+            self.peers.refresh(now, self.quiescence.in_sync);
         }
         if std::mem::take(&mut self.quiescence.is_quiescent) {
             // What the status timer would have done meanwhile.
-            self.changing.patience.rest(now);
+            self.changing.timeout.rest(now);
             self.floods.forgive(now);
             self.peers.resume(now.after(self.options.status_every));
         }
         match input {
             Input::Propose { .. }
-            | Input::Heard { .. }
+            | Input::Request { .. }
             | Input::Read { .. }
             | Input::Wake
             | Input::Transfer { .. } => {
@@ -128,7 +133,8 @@ impl Pbft {
         self.track_position();
         let (linked, position) = (self.linked_members(), self.position());
         // Only an ordinary status asks for missing values.
-        let is_ahead = |peer| self.peers.word(peer).is_some_and(|word| position.trails(Position::of(word)));
+        let is_ahead =
+            |peer| self.peers.status(peer).is_some_and(|status| position.trails(Position::of(status)));
         if now < self.quiescence.busy_until || self.has_work() || linked.iter().any(is_ahead) {
             self.quiescence.is_idle = false;
             return false;
@@ -138,7 +144,7 @@ impl Pbft {
         self.floods.asks(now, 1);
         self.peers.beat(now, self.options.status_every);
         for peer in linked.iter() {
-            let wants_reply = !self.quiescence.is_level(peer);
+            let wants_reply = !self.quiescence.is_in_sync(peer);
             if wants_reply || !was_idle {
                 self.send_idle(peer, wants_reply, out);
             }
@@ -155,20 +161,20 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         self.track_position();
-        let word = Word::of(status, now);
-        if !Position::of(word).is_level_with(self.position())
-            || word.complains
+        let reported = PeerStatus::of(status, now);
+        if !Position::of(reported).is_in_sync_with(self.position())
+            || reported.complains
             || !self.linked_members().contains(from)
         {
             self.quiescence.forget(from);
-            return self.on_status(now, from, word, false, out);
+            return self.on_status(now, from, reported, false, out);
         }
-        self.quiescence.level.insert(from);
+        self.quiescence.in_sync.insert(from);
         if !self.quiescence.is_idle {
             // It may be idle only because it has missed the slots that are open here.
-            return self.on_status(now, from, word, false, out);
+            return self.on_status(now, from, reported, false, out);
         }
-        self.peers.hear(from, word);
+        self.peers.hear(from, reported);
         if wants_reply {
             self.send_idle(from, false, out);
         }
@@ -186,11 +192,12 @@ impl Pbft {
         }
         self.track_position();
         self.quiescence.is_idle = self.quiescence.is_idle && !self.has_work();
-        let level = self.quiescence.level;
-        let is_level = || {
-            self.linked_members() == level || (canary::on(Canary::QuiescesOnOneReport) && !level.is_empty())
+        let in_sync = self.quiescence.in_sync;
+        let is_in_sync = || {
+            self.linked_members() == in_sync
+                || (canary::on(Canary::QuiescesOnOneReport) && !in_sync.is_empty())
         };
-        let is_quiescent = self.quiescence.is_idle && is_level();
+        let is_quiescent = self.quiescence.is_idle && is_in_sync();
         if std::mem::replace(&mut self.quiescence.is_quiescent, is_quiescent) && !is_quiescent {
             // A full disk wakes the replica without an input.
             self.peers.resume(now.after(self.options.status_every));
@@ -213,7 +220,7 @@ impl Pbft {
     fn track_position(&mut self) {
         let position = self.position();
         if std::mem::replace(&mut self.quiescence.position, position) != position {
-            (self.quiescence.level, self.quiescence.is_idle) = (NodeSet::default(), false);
+            (self.quiescence.in_sync, self.quiescence.is_idle) = (NodeSet::default(), false);
         }
     }
 
@@ -233,12 +240,12 @@ impl Pbft {
             || self.awaits_peers()
             || self.work_deadline().is_some()
             || self.draining.is_some()
-            || (self.is_primary() && self.room != Room::Enough)
+            || (self.is_primary() && self.log_space != LogSpace::Enough)
     }
 
     fn awaits_host(&self) -> bool {
         !self.unspoken.is_empty()
-            || !self.speech.is_silent()
+            || !self.pending_output.is_silent()
             || !self.delivery.is_done()
             || !self.reading.is_empty()
             || self.checkpoints.awaits_digest()
@@ -257,7 +264,7 @@ impl Pbft {
 
     /// Whether this replica is among `f + 1` that have left their view, which is enough for the rest to follow.
     fn is_changing_with_others(&self) -> bool {
-        let has_left = |peer: &NodeId| self.peers.word(*peer).is_none_or(|word| !word.active);
+        let has_left = |peer: &NodeId| self.peers.status(*peer).is_none_or(|status| !status.active);
         !self.active && self.quorum.weak() <= 1 + self.linked_members().iter().filter(has_left).count()
     }
 
@@ -266,7 +273,7 @@ impl Pbft {
         self.past.shrink();
         self.slots.shrink();
         self.delivery.shrink();
-        self.speech.shrink();
+        self.pending_output.shrink();
         self.requests.shrink();
         self.peers.shrink();
         self.unspoken.shrink_to_fit();
@@ -277,12 +284,12 @@ impl Pbft {
     }
 
     pub(super) fn check_quiescence(&self) {
-        let Quiescence { linked, level, is_idle, is_quiescent, .. } = self.quiescence;
-        assert!(!is_quiescent || (self.linked_members() == level && is_idle));
+        let Quiescence { linked, in_sync, is_idle, is_quiescent, .. } = self.quiescence;
+        assert!(!is_quiescent || (self.linked_members() == in_sync && is_idle));
         assert!(!is_quiescent || (self.requests.len() == 0 && self.work_deadline().is_none()));
         assert!(!is_quiescent || !self.awaits_host(), "a quiescent replica gets no `Durable`");
         assert!(linked.is_some() || !is_idle);
-        assert!(level.without(linked.unwrap_or_default()).is_empty());
-        assert!(!level.contains(self.me));
+        assert!(in_sync.without(linked.unwrap_or_default()).is_empty());
+        assert!(!in_sync.contains(self.me));
     }
 }

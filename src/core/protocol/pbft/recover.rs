@@ -6,23 +6,23 @@ mod takeover;
 
 use super::Pbft;
 use super::checkpoint::{Checkpoints, EMPTY};
+use super::client_macs::ClientMacs;
 use super::collect::Collecting;
 use super::deliver::Delivery;
 use super::early_pre_prepare::Early;
-use super::epochs::{Anchor, Epochs};
+use super::epochs::{Epochs, StartEpoch};
 use super::evidence::Evidence;
-use super::executed::Past;
+use super::executed::ExecutedSlots;
 use super::fast::Fast;
-use super::lazy_votes::Leisure;
+use super::lazy_votes::DeferredVotes;
 use super::new_view::{choose, is_certified};
 use super::options::Options;
-use super::output::Speech;
+use super::output::PendingOutput;
 use super::peers::Peers;
 use super::performance::Pace;
 use super::requests::Requests;
 use super::schedule::Schedule;
 use super::slots::{Place, Slots};
-use super::tags::Tags;
 use super::transfer::Transfer;
 use super::view_change::Changing;
 use crate::base::canary::{self, Canary};
@@ -31,7 +31,7 @@ use crate::base::{
 };
 use crate::crypto::sign::OPERATOR;
 use crate::crypto::{ClusterId, Keyring};
-use crate::protocol::{Hole, Outbox, Room};
+use crate::protocol::{LogSpace, Outbox, RecoveryError};
 use crate::wire::members::{Members, Membership};
 use crate::wire::pbft::{Change, EpochCertificate, NULL, Note, Proposal, SharedView, Vote, digest};
 use crate::wire::{Entry, Record};
@@ -49,7 +49,7 @@ pub struct Setup {
     /// All replicas of the group as it is configured.
     pub members: NodeSet,
     /// The epoch in which these are the members.
-    pub anchor: Anchor,
+    pub start_epoch: StartEpoch,
     /// What the newest snapshot's state says of members.
     pub state: Members,
     /// This life of the node: numbers its reads.
@@ -63,7 +63,7 @@ pub struct Setup {
 /// What the notes add up to, as they are read.
 #[derive(Clone)]
 pub struct Replay {
-    floor: Slot,
+    compacted: Slot,
     view: View,
     active: bool,
     proof: Body,
@@ -76,7 +76,7 @@ pub struct Replay {
     /// The newest state that a quorum is known to have come to.
     passed: Vote,
     /// How the epochs began that were entered, as bytes; rising.
-    charters: Vec<Body>,
+    epoch_certificates: Vec<Body>,
     /// Slots whose decided values are in memory, in the order of their decisions.
     decided: VecDeque<Slot>,
     /// Most bytes of values in memory, beside those that are not decided.
@@ -88,7 +88,7 @@ impl Replay {
     /// Nothing has been read yet.
     pub fn new(options: &Options) -> Replay {
         Replay {
-            floor: Slot::ZERO,
+            compacted: Slot::ZERO,
             view: View::ZERO,
             active: true,
             proof: Body::EMPTY,
@@ -97,7 +97,7 @@ impl Replay {
             states: SortedMap::new(),
             stable: EMPTY,
             passed: EMPTY,
-            charters: Vec::new(),
+            epoch_certificates: Vec::new(),
             decided: VecDeque::new(),
             bytes_max: options.cache_bytes_max,
             leader_offset: 0,
@@ -112,10 +112,10 @@ impl Replay {
     }
 
     /// Takes the next record, in the order of their writing.
-    pub fn record(&mut self, record: Record) -> Result<(), Hole> {
+    pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
-            Record::Floor { slot, .. } => {
-                self.floor = self.floor.max(slot);
+            Record::Compaction { slot, .. } => {
+                self.compacted = self.compacted.max(slot);
                 self.forget(slot);
             }
             Record::Pbft { note, .. } => self.note(note),
@@ -126,7 +126,7 @@ impl Replay {
             | Record::HoneyBadger { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => {
-                return Err(Hole::OtherProtocol);
+                return Err(RecoveryError::OtherProtocol);
             }
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Replay {
                 let vote = self.keep(entry);
                 self.decided_is(vote);
             }
-            Note::Epoch { charter, .. } => self.charters.push(charter),
+            Note::Epoch { certificate, .. } => self.epoch_certificates.push(certificate),
             Note::Passed { vote } => self.passed = vote,
             Note::Checkpoint { vote, stable, kept } => {
                 self.states.insert(vote.slot, (vote.digest, kept));
@@ -197,7 +197,7 @@ impl Replay {
 
     /// Those of states that this replica has called its own. `snapshot` is the newest that it has whole.
     fn checkpoints(&mut self, snapshot: Slot, period: u64) -> Checkpoints {
-        let mut checkpoints = Checkpoints::new(self.stable, snapshot, self.floor);
+        let mut checkpoints = Checkpoints::new(self.stable, snapshot, self.compacted);
         for (slot, (digest, kept)) in std::mem::take(&mut self.states) {
             checkpoints.know(Vote { slot, digest }, Stamp::ZERO);
             if kept {
@@ -240,27 +240,31 @@ impl Pbft {
         now: Instant,
         snapshot: (Slot, Stamp),
         mut replay: Replay,
-    ) -> Result<Pbft, Hole> {
-        if snapshot.0 < replay.floor {
-            return Err(Hole::Snapshot { floor: replay.floor, snapshot: snapshot.0 });
+    ) -> Result<Pbft, RecoveryError> {
+        if snapshot.0 < replay.compacted {
+            return Err(RecoveryError::Snapshot { compacted: replay.compacted, snapshot: snapshot.0 });
         }
-        let hole = Hole::View { view: replay.view };
-        let charters: Option<Vec<EpochCertificate>> =
-            replay.charters.iter().map(|charter| EpochCertificate::decode(charter.bytes())).collect();
-        let charters = charters.ok_or(hole)?;
+        let hole = RecoveryError::View { view: replay.view };
+        let certificates: Option<Vec<EpochCertificate>> = replay
+            .epoch_certificates
+            .iter()
+            .map(|certificate| EpochCertificate::decode(certificate.bytes()))
+            .collect();
+        let certificates = certificates.ok_or(hole)?;
         // Not the last one: a crash may have ended the writing of those that a floor passed, of which the present epoch's comes last.
-        let newest = charters.iter().max_by_key(|charter| charter.membership.epoch);
-        let of_log = newest.map(|charter| (charter.vote, charter.membership.clone()));
+        let newest = certificates.iter().max_by_key(|certificate| certificate.membership.epoch);
+        let of_log = newest.map(|certificate| (certificate.vote, certificate.membership.clone()));
         // Beyond its last slot only the next epoch goes on; and its charter leaves the log only when it lies below the window.
         let passed = setup.state.now().filter(|(since, _)| *since < snapshot.0);
         let of_state = passed.map(|(slot, members)| (Vote { slot: *slot, digest: NULL }, members.clone()));
-        let later = [of_log, of_state].into_iter().flatten().filter(|one| setup.anchor.epoch < one.1.epoch);
+        let later =
+            [of_log, of_state].into_iter().flatten().filter(|one| setup.start_epoch.epoch < one.1.epoch);
         let entered = later.max_by_key(|(vote, members)| (members.epoch, vote.digest));
-        let number = entered.as_ref().map_or(setup.anchor.epoch, |(_, members)| members.epoch);
+        let number = entered.as_ref().map_or(setup.start_epoch.epoch, |(_, members)| members.epoch);
         replay.enter(number);
         let (proof, active, passed) = (replay.proof.clone(), replay.active, replay.passed);
         let mut pbft = Pbft::start(setup, now, snapshot, replay);
-        pbft.resume_epoch(now, entered, charters);
+        pbft.resume_epoch(now, entered, certificates);
         pbft.rebase(passed);
         let mut begun = Vec::new();
         if active && !proof.is_empty() {
@@ -295,13 +299,13 @@ impl Pbft {
         &mut self,
         now: Instant,
         entered: Option<(Vote, Membership)>,
-        charters: Vec<EpochCertificate>,
+        certificates: Vec<EpochCertificate>,
     ) {
         if let Some((base, membership)) = entered {
             self.take_on(&membership);
             (self.epochs.number, self.epochs.base) = (membership.epoch, base);
         }
-        charters.into_iter().for_each(|charter| self.epochs.keep(charter));
+        certificates.into_iter().for_each(|certificate| self.epochs.keep(certificate));
         self.epochs.waits_since = self.boundary().map(|_| now);
         self.fence();
         if self.epochs.base.digest != NULL {
@@ -317,7 +321,7 @@ impl Pbft {
     }
 
     fn start(setup: Setup, now: Instant, (slot, stamp): (Slot, Stamp), mut replay: Replay) -> Pbft {
-        let Setup { cluster, group, me, members, anchor, state, boot, options, keys } = setup;
+        let Setup { cluster, group, me, members, start_epoch, state, boot, options, keys } = setup;
         options.check();
         let members: Vec<NodeId> = members.iter().collect();
         let quorum = options.quorum(members.len());
@@ -334,7 +338,7 @@ impl Pbft {
             boot,
             quorum,
             keys,
-            epochs: Epochs::new(anchor, state),
+            epochs: Epochs::new(start_epoch, state),
             view: replay.view,
             active: replay.active,
             slots: replay.slots,
@@ -348,18 +352,18 @@ impl Pbft {
             begun: Slot::ZERO,
             bound: Slot::ZERO,
             assigned: Slot::ZERO,
-            assigned_stamp: stamp,
+            assigned_timestamp: stamp,
             schedule: Schedule::default(),
             is_slow: false,
             early: Early::Unused,
-            speech: Speech::default(),
+            pending_output: PendingOutput::default(),
             signing: Default::default(),
             collecting: Collecting::new(now),
             fast: Fast::new(options.stall_after),
-            leisure: Leisure::default(),
+            deferred: DeferredVotes::default(),
             unspoken: VecDeque::new(),
             requests: Requests::default(),
-            tags: Tags::default(),
+            client_macs: ClientMacs::default(),
             changing: Changing::new(now, &options),
             pace: Pace::new(now),
             falls_behind: false,
@@ -375,7 +379,7 @@ impl Pbft {
             log_time: Default::default(),
             floods: Default::default(),
             draining: None,
-            room: Room::Enough,
+            log_space: LogSpace::Enough,
             passed_on_at: None,
             handed_over_at: None,
             ahead: Vec::new(),
@@ -408,9 +412,9 @@ impl Pbft {
             if place.prepared {
                 place.commits.add(me, digest);
             }
-            let stamp = place.value(digest).map_or(Stamp::ZERO, |proposal| proposal.entry.stamp);
+            let timestamp = place.value(digest).map_or(Stamp::ZERO, |proposal| proposal.entry.stamp);
             self.assigned = self.assigned.max(slot);
-            self.assigned_stamp = self.assigned_stamp.max(stamp);
+            self.assigned_timestamp = self.assigned_timestamp.max(timestamp);
         }
         self.assigned = self.assigned.max(self.slots.base());
     }
@@ -428,9 +432,9 @@ impl Pbft {
                 );
                 place.assigned = Some(vote.digest);
             }
-            let stamp = place.value(vote.digest).map_or(Stamp::ZERO, |proposal| proposal.entry.stamp);
+            let timestamp = place.value(vote.digest).map_or(Stamp::ZERO, |proposal| proposal.entry.stamp);
             self.assigned = self.assigned.max(vote.slot);
-            self.assigned_stamp = self.assigned_stamp.max(stamp);
+            self.assigned_timestamp = self.assigned_timestamp.max(timestamp);
         }
     }
 
@@ -481,9 +485,9 @@ impl Replay {
         }
     }
     /// A stable snapshot holds what lies at and below.
-    fn forget(&mut self, floor: Slot) {
-        self.said = self.said.split_off(&floor.next());
-        self.slots.forget(floor);
+    fn forget(&mut self, up_to: Slot) {
+        self.said = self.said.split_off(&up_to.next());
+        self.slots.forget(up_to);
     }
 
     /// Rebuilds the window above the snapshot at `slot`.
@@ -508,11 +512,11 @@ impl Replay {
     }
 
     /// What others may still want of these slots.
-    fn past(&self, decided: VecDeque<(Digest, Entry)>, options: &Options) -> Past {
-        let mut past = Past::default();
+    fn past(&self, decided: VecDeque<(Digest, Entry)>, options: &Options) -> ExecutedSlots {
+        let mut past = ExecutedSlots::default();
         for (digest, entry) in decided {
             let is_shed = self.slots.get(entry.slot).is_some_and(|place| place.is_shed(digest));
-            past.push(digest, entry, self.floor, options.cache_entries_max, options.cache_bytes_max);
+            past.push(digest, entry, self.compacted, options.cache_entries_max, options.cache_bytes_max);
             if is_shed {
                 past.shed_all();
             }

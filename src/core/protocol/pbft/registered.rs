@@ -3,7 +3,7 @@
 // A method that calls its own name reaches the inherent method.
 #![deny(unconditional_recursion)]
 
-use super::{Anchor, Options, Pbft, Replay, Rules, Setup};
+use super::{Options, Pbft, Replay, Rules, Setup, StartEpoch};
 use crate::base::{Body, GroupId, Instant, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Check, Keyring, Signed, SigningKey};
 use crate::protocol::bft::{
@@ -13,8 +13,8 @@ use crate::protocol::bft::{
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, Outbox, ReadOrdering, Reconfiguration,
-    Room, Standing, StateTransfer, Submission, Unfit, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LogSpace, Outbox, ReadOrdering, ReconfigError,
+    Reconfiguration, RecoveryError, ReplicationStatus, StateTransfer, Submission, ext,
 };
 use crate::wire::members::Membership;
 use crate::wire::pbft::{self, Accusation, Note, Status};
@@ -49,10 +49,10 @@ impl Registered for Pbft {
     fn begin_replay(settings: &Settings) -> Replay {
         Replay::new(&Options::from_settings(settings)).with_leader_offset(settings.leader_offset)
     }
-    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
         replay.record(record)
     }
-    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Pbft, Hole> {
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Pbft, RecoveryError> {
         let Startup { cluster, group, me, boot, now, snapshot, certificates, .. } = startup;
         let EpochCertificate { vote, membership, .. } = certificates.last().expect("it is never empty");
         let setup = Setup {
@@ -60,7 +60,7 @@ impl Registered for Pbft {
             group,
             me,
             members: membership.nodes(),
-            anchor: Anchor { epoch: membership.epoch, base: *vote },
+            start_epoch: StartEpoch { epoch: membership.epoch, base: *vote },
             state: startup.snapshot_members,
             boot,
             options: Options {
@@ -141,14 +141,14 @@ impl Registered for Pbft {
             };
             let keys = &Keyring::checking(membership.signing_keys()).with_delegates(&settings.regions);
             Rules { group: chain.group(), members, keys, quorum, window, checkpoint_every }
-                .convict(&accusation)
+                .proves_fault(&accusation)
         }))
     }
     fn certificate_request(epoch: u64) -> Option<Message> {
         Some(pbft::Message::Status(Status::at(View::first_of(epoch), Slot::ZERO)).into())
     }
     fn certificate_in(message: &Message) -> Option<EpochCertificate> {
-        if let Message::Pbft(pbft::Message::Charter(certificate)) = message {
+        if let Message::Pbft(pbft::Message::EpochCertificate(certificate)) = message {
             Some(certificate.clone())
         } else {
             None
@@ -156,34 +156,34 @@ impl Registered for Pbft {
     }
 }
 
-impl lead::Status for Pbft {
+impl ext::Status for Pbft {
     fn last(&self) -> Slot {
         self.last()
     }
     fn commit(&self) -> Slot {
         self.executed()
     }
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> ConsensusStatus {
         self.standing()
     }
     fn is_quiescent(&self) -> bool {
         self.is_quiescent()
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
+    fn followers(&self) -> Vec<ReplicationStatus> {
         self.followers()
     }
 }
 
-impl lead::Control for Pbft {
+impl ext::Control for Pbft {
     fn excuse_silence(&mut self, until: Instant) {
         self.pace.excused_until = until;
     }
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.set_log_space(log_space);
     }
     fn set_timeout(&mut self, timeout: std::time::Duration) {
         self.options.request_timeout = timeout.min(self.options.request_timeout_max);
-        self.changing.patience.set_usual(self.options.request_timeout);
+        self.changing.timeout.set_usual(self.options.request_timeout);
     }
     fn log_decisions(&mut self, out: &mut Outbox) {
         self.write_late(out);
@@ -196,7 +196,7 @@ impl lead::Control for Pbft {
     }
 }
 
-impl lead::Leadership for Pbft {
+impl ext::Leadership for Pbft {
     fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
@@ -209,12 +209,12 @@ impl lead::Leadership for Pbft {
     fn take_failed_primaries(&mut self) -> crate::base::NodeSet {
         std::mem::take(&mut self.changing.failed)
     }
-    fn is_watched(&self) -> bool {
+    fn is_byzantine_tolerant(&self) -> bool {
         true
     }
 }
 
-impl lead::Reconfigurable for Pbft {
+impl ext::Reconfigurable for Pbft {
     fn members(&self) -> Option<NodeSet> {
         Some(self.member_set())
     }
@@ -227,20 +227,20 @@ impl lead::Reconfigurable for Pbft {
     fn coming(&self) -> Option<&Membership> {
         self.coming()
     }
-    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
-        self.judge_amendment(request)
+    fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
+        self.validate_reconfig(request)
     }
-    fn charters(&self) -> Vec<EpochCertificate> {
-        self.charters().cloned().collect()
+    fn epoch_certificates(&self) -> Vec<EpochCertificate> {
+        self.epoch_certificates().cloned().collect()
     }
     fn hold(&mut self, key: SigningKey) {
         self.hold(key);
     }
 }
 
-impl lead::Signing for Pbft {
-    fn vouch(&self, batch: &mut Batch) {
-        self.vouch(batch);
+impl ext::Signing for Pbft {
+    fn sign_batch(&self, batch: &mut Batch) {
+        self.sign_batch(batch);
     }
     fn checked(&mut self, checks: Vec<Check>) {
         self.checks = checks;
@@ -250,7 +250,7 @@ impl lead::Signing for Pbft {
     }
 }
 
-impl lead::Evidence for Pbft {
+impl ext::Evidence for Pbft {
     fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> {
         self.proofs().map(|(node, kind, proof)| (node, kind, proof.clone())).collect()
     }

@@ -34,9 +34,9 @@ use crate::base::{Instant, NodeId, Origin, Slot, SortedMap, SortedSet};
 use crate::crypto::Signature;
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::bft::report_bad_request;
-use crate::protocol::{Outbox, RefusalKind, Refused, Room, Target};
+use crate::protocol::{LogSpace, Outbox, RefusalKind, Refused, Target};
 use crate::wire::pbft::{Message, signed_batch};
-use crate::wire::sequence::{Verdict, judge};
+use crate::wire::sequence::{Verdict, classify};
 use crate::wire::{Batch, Entry};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
@@ -44,9 +44,9 @@ use std::ops::Bound;
 use std::time::Duration;
 
 /// Most batches of one node that are kept.
-const HEARD_MAX: usize = 512;
+const PENDING_MAX: usize = 512;
 /// The limit on the total size of those batches, in bytes.
-const HEARD_BYTES_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 /// So many of them are watched. The time of another begins when one of those before it is gone.
 const WATCHED_MAX: usize = 8;
 
@@ -72,46 +72,46 @@ const READS_MAX: usize = 256;
 
 /// A batch that somebody is waiting for.
 #[derive(Clone, Debug)]
-struct Heard {
+struct Pending {
     batch: Batch,
     /// Since when it is watched, if it is.
     at: Option<Instant>,
     /// When this view's primary was told of it from here.
-    told: Option<Instant>,
+    relayed_at: Option<Instant>,
     /// When the other replicas were told of it last.
     shared: Option<Instant>,
 }
 
-impl Heard {
+impl Pending {
     /// Whether it is watched for so long.
     fn waits(&self, now: Instant, after: Duration) -> bool {
         self.at.is_some_and(|at| after <= now.since(at))
     }
     /// Whether others get slots instead, although the primary knows of it: for certain, or if its origin has told it.
     fn is_passed_over(&self, turns: &Turns, hears_within: Duration) -> bool {
-        let told = self.told.or(self.at);
-        told.is_some_and(|told| turns.pass_over(self.batch.origin.node, told, hears_within))
+        let relayed_at = self.relayed_at.or(self.at);
+        relayed_at.is_some_and(|relayed_at| turns.pass_over(self.batch.origin.node, relayed_at, hears_within))
     }
 }
 
 /// Those of them that others have not been told of for four times as long as they wait before: they may have missed it. Counts as told.
-/// `told`: what goes with them.
+/// `relayed`: what goes with them.
 fn tell<'q>(
-    waiting: impl Iterator<Item = &'q mut Heard>,
+    waiting: impl Iterator<Item = &'q mut Pending>,
     now: Instant,
     after: Duration,
-    told: &mut Vec<Batch>,
+    relayed: &mut Vec<Batch>,
 ) {
-    let is_new = |heard: &&mut Heard| heard.shared.is_none_or(|at| 4 * after <= now.since(at));
-    let mut bytes: usize = told.iter().map(|batch| batch.body.len()).sum();
-    for heard in waiting.filter(is_new).take(SHARED_MAX) {
+    let is_new = |pending: &&mut Pending| pending.shared.is_none_or(|at| 4 * after <= now.since(at));
+    let mut bytes: usize = relayed.iter().map(|batch| batch.body.len()).sum();
+    for pending in waiting.filter(is_new).take(SHARED_MAX) {
         if SHARED_BYTES_MAX <= bytes {
             return;
         }
-        bytes += heard.batch.body.len();
-        heard.shared = Some(now);
-        heard.told.get_or_insert(now);
-        told.push(heard.batch.clone());
+        bytes += pending.batch.body.len();
+        pending.shared = Some(now);
+        pending.relayed_at.get_or_insert(now);
+        relayed.push(pending.batch.clone());
     }
 }
 
@@ -125,7 +125,7 @@ const NO_SLOT: Slot = Slot(u64::MAX);
 #[derive(Clone, Debug, Default)]
 struct Queue {
     /// In the order in which they were heard of.
-    heard: VecDeque<Heard>,
+    pending: VecDeque<Pending>,
     bytes: usize,
     /// Assigned in this view, or about to be, and not executed, with their bytes, and the sum of these.
     assigned: SortedMap<Assigned, usize>,
@@ -157,13 +157,13 @@ pub(super) struct Requests {
 }
 
 fn key(entry: &Entry) -> Assigned {
-    (entry.origin.lane, entry.origin.boot, entry.sequence, entry.floor, entry.slot)
+    (entry.origin.lane, entry.origin.boot, entry.sequence, entry.min_pending, entry.slot)
 }
 
 /// Under the batch's floor or a later one, which counts in more cases.
 fn is_assigned(assigned: &SortedMap<Assigned, usize>, batch: &Batch) -> bool {
-    let at = |floor, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, floor, slot);
-    assigned.range(at(batch.floor, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
+    let at = |min_pending, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, min_pending, slot);
+    assigned.range(at(batch.min_pending, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
 }
 
 impl Queue {
@@ -182,8 +182,8 @@ impl Queue {
         self.assigned_bytes = self.assigned_bytes + bytes - before;
     }
     fn assign(&mut self, entry: &Entry) {
-        let (lane, boot, sequence, floor, _) = key(entry);
-        let waited = self.assigned.remove(&(lane, boot, sequence, floor, NO_SLOT));
+        let (lane, boot, sequence, min_pending, _) = key(entry);
+        let waited = self.assigned.remove(&(lane, boot, sequence, min_pending, NO_SLOT));
         self.assigned_bytes -= waited.unwrap_or(0);
         self.admit(key(entry), entry.body.len());
     }
@@ -195,16 +195,16 @@ impl Queue {
     /// Watches as many as are to be, from now on those that were not. Whoever asks for more than any correct origin does gets one slot at a
     /// time (`schedule`), so its second waits for the first.
     fn watch(&mut self, now: Instant) {
-        let most = if MODEST_MAX < self.heard.len() { 1 } else { WATCHED_MAX };
-        self.heard.iter_mut().take(most).for_each(|heard| _ = heard.at.get_or_insert(now));
+        let most = if MODEST_MAX < self.pending.len() { 1 } else { WATCHED_MAX };
+        self.pending.iter_mut().take(most).for_each(|pending| _ = pending.at.get_or_insert(now));
     }
     /// What an executed batch settles: itself, what its origin had given up before it, and what an earlier life had wanted. How many of the
     /// watched were waited for, and for how long together.
     fn forget(&mut self, now: Instant, entry: &Entry) -> (u64, Duration) {
         let (origin, bytes) = (entry.origin, &mut self.bytes);
         let (mut waits, mut waited) = (0, Duration::ZERO);
-        self.heard.retain(|Heard { batch, at, .. }| {
-            let given_up = batch.sequence < entry.floor || batch.sequence == entry.sequence;
+        self.pending.retain(|Pending { batch, at, .. }| {
+            let given_up = batch.sequence < entry.min_pending || batch.sequence == entry.sequence;
             let older = batch.origin.lane == origin.lane && batch.origin.boot < origin.boot;
             let settled = older || (batch.origin == origin && given_up);
             if settled {
@@ -223,7 +223,7 @@ impl Requests {
     /// Frees unused capacity. An emptied map keeps its last node.
     pub fn shrink(&mut self) {
         for queue in self.queues.values_mut() {
-            queue.heard.shrink_to_fit();
+            queue.pending.shrink_to_fit();
             queue.assigned = std::mem::take(&mut queue.assigned).into_iter().collect();
         }
     }
@@ -232,23 +232,23 @@ impl Requests {
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))
     }
     /// Whether just this waits here, signed. Under a lower floor than its client has said since, it takes effect in fewer cases.
-    pub fn has_heard(&self, batch: &Batch) -> bool {
-        let is_same = |Heard { batch: known, .. }: &Heard| {
+    pub fn is_pending(&self, batch: &Batch) -> bool {
+        let is_same = |Pending { batch: known, .. }: &Pending| {
             (known.origin, known.sequence) == (batch.origin, batch.sequence)
-                && batch.floor <= known.floor
+                && batch.min_pending <= known.min_pending
                 && known.body.digest() == batch.body.digest()
         };
-        self.queues.get(&batch.origin.node).is_some_and(|queue| queue.heard.iter().any(is_same))
+        self.queues.get(&batch.origin.node).is_some_and(|queue| queue.pending.iter().any(is_same))
     }
     /// Whether as much of this origin waits here as may.
     pub fn is_full(&self, origin: Origin) -> bool {
-        let is_full = |queue: &Queue| HEARD_MAX <= queue.heard.len();
+        let is_full = |queue: &Queue| PENDING_MAX <= queue.pending.len();
         origin.lane != READ_LANE && self.queues.get(&origin.node).is_some_and(is_full)
     }
     /// Whether the batch would be kept here. Asked before anybody looks at its signature, which costs more.
     pub fn is_news(&self, batch: &Batch) -> bool {
         let is_done = self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_done(batch));
-        !is_done && !self.is_full(batch.origin) && !self.has_heard(batch)
+        !is_done && !self.is_full(batch.origin) && !self.is_pending(batch)
     }
     /// Whether a primary has to look at a batch that is news, and that `from` passes on. Not if it has a slot. A marker that was executed gets
     /// another, but one in a `pause`: whoever replays them all would fill the share of their origin.
@@ -322,7 +322,7 @@ impl Requests {
     pub fn admitted(&mut self, batch: &Batch) {
         let Origin { node, lane, boot } = batch.origin;
         if batch.origin != Origin::default() {
-            let key = (lane, boot, batch.sequence, batch.floor, NO_SLOT);
+            let key = (lane, boot, batch.sequence, batch.min_pending, NO_SLOT);
             self.queues.entry(node).or_default().admit(key, batch.body.len());
         }
     }
@@ -337,7 +337,7 @@ impl Requests {
     pub fn leave_view(&mut self) {
         for queue in self.queues.values_mut() {
             queue.retain_assigned(|_| false);
-            queue.heard.iter_mut().for_each(|heard| heard.told = None);
+            queue.pending.iter_mut().for_each(|pending| pending.relayed_at = None);
         }
         self.turns = Turns::default();
     }
@@ -356,7 +356,7 @@ impl Requests {
         if node != OPERATOR
             && newest.0 <= boot
             && queue.recalled_at.get(&lane).is_none_or(|slot| *slot < entry.slot)
-            && judge(last, entry.sequence, entry.floor) == Verdict::Applied
+            && classify(last, entry.sequence, entry.min_pending) == Verdict::Applied
         {
             *newest = (boot, entry.sequence);
         }
@@ -370,9 +370,9 @@ impl Requests {
         self.queues.values_mut().for_each(|queue| queue.retain_assigned(|(.., slot)| executed < *slot));
     }
     /// The state came whole from others: what was waited for may be in it. Whoever still waits asks again.
-    pub fn forget_heard(&mut self) {
+    pub fn clear_pending(&mut self) {
         self.queues.values_mut().for_each(|queue| {
-            queue.heard.clear();
+            queue.pending.clear();
             queue.bytes = 0;
         });
     }
@@ -382,7 +382,7 @@ impl Requests {
         self.forgers.clear();
         self.rekeyed = (0..=u8::MAX).map(NodeId).filter(|node| is_stale(*node)).collect();
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| self.rekeyed.contains(node)) {
-            queue.heard.clear();
+            queue.pending.clear();
             queue.bytes = 0;
         }
     }
@@ -392,7 +392,7 @@ impl Requests {
     }
     /// Whether a batch of this node waits, or stands in a slot that is not executed.
     pub fn hears(&self, node: NodeId) -> bool {
-        let is_under_way = |queue: &Queue| !queue.heard.is_empty() || !queue.assigned.is_empty();
+        let is_under_way = |queue: &Queue| !queue.pending.is_empty() || !queue.assigned.is_empty();
         self.queues.get(&node).is_some_and(is_under_way)
     }
     /// Somebody waits for this batch. Whether that is news.
@@ -401,12 +401,13 @@ impl Requests {
         if queue.is_settled(&batch) {
             return false;
         }
-        let same =
-            |heard: &&mut Heard| heard.batch.origin == batch.origin && heard.batch.sequence == batch.sequence;
-        if let Some(known) = queue.heard.iter_mut().find(same) {
+        let same = |pending: &&mut Pending| {
+            pending.batch.origin == batch.origin && pending.batch.sequence == batch.sequence
+        };
+        if let Some(known) = queue.pending.iter_mut().find(same) {
             // Its origin has given up an earlier one: it goes again with a higher floor, and its time goes on. A liar's other commands
             // under the same number are not listened to.
-            if known.batch.floor < batch.floor && known.batch.body.len() == batch.body.len() {
+            if known.batch.min_pending < batch.min_pending && known.batch.body.len() == batch.body.len() {
                 known.batch = batch;
             }
             return false;
@@ -414,75 +415,85 @@ impl Requests {
         // A marker of reads stands for those before it too. The first stays beside it: reads overlap, and each has a time of its own.
         if batch.origin.lane == READ_LANE {
             let mut first = true;
-            queue.heard.retain(|heard| heard.batch.origin != batch.origin || std::mem::take(&mut first));
+            queue
+                .pending
+                .retain(|pending| pending.batch.origin != batch.origin || std::mem::take(&mut first));
             // Those of a liar are not empty.
-            queue.bytes = queue.heard.iter().map(|heard| heard.batch.body.len()).sum();
+            queue.bytes = queue.pending.iter().map(|pending| pending.batch.body.len()).sum();
         }
         let bytes = queue.bytes + batch.body.len();
-        if HEARD_MAX <= queue.heard.len() || HEARD_BYTES_MAX < bytes {
+        if PENDING_MAX <= queue.pending.len() || PENDING_BYTES_MAX < bytes {
             return false;
         }
         queue.bytes = bytes;
-        queue.heard.push_back(Heard { batch, at: None, told: None, shared: None });
+        queue.pending.push_back(Pending { batch, at: None, relayed_at: None, shared: None });
         queue.watch(now);
         true
     }
     /// The primary is told of what was heard last of this node.
-    fn told_of_newest(&mut self, now: Instant, node: NodeId) {
-        let newest = self.queues.get_mut(&node).and_then(|queue| queue.heard.back_mut());
-        newest.expect("it was heard").told = Some(now);
+    fn mark_newest_relayed(&mut self, now: Instant, node: NodeId) {
+        let newest = self.queues.get_mut(&node).and_then(|queue| queue.pending.back_mut());
+        newest.expect("it was heard").relayed_at = Some(now);
     }
     /// The link to the primary came up anew: it may have heard of nothing.
     pub fn untell(&mut self) {
-        let all = self.queues.values_mut().flat_map(|queue| &mut queue.heard);
-        all.for_each(|heard| (heard.told, heard.shared) = (None, None));
+        let all = self.queues.values_mut().flat_map(|queue| &mut queue.pending);
+        all.for_each(|pending| (pending.relayed_at, pending.shared) = (None, None));
     }
-    /// Whether the primary passes somebody over of whose batch it was told from here, and which is no longer than it always has `room` for.
-    pub fn is_passed_over(&self, hears_within: Duration, room: usize) -> bool {
+    /// Whether the primary passes somebody over of whose batch it was told from here, and which is no longer than it always has `bytes_max` for.
+    pub fn is_passed_over(&self, hears_within: Duration, bytes_max: usize) -> bool {
         let over = |queue: &Queue| {
-            let is_told = |heard: &&Heard| heard.told.is_some() && heard.batch.origin.lane != READ_LANE;
-            let mut told = queue.heard.iter().take(WATCHED_MAX).filter(is_told);
-            let fits = |heard: &&Heard| heard.batch.body.len() <= room && heard.batch.origin.node != OPERATOR;
-            told.next().filter(fits).is_some_and(|heard| heard.is_passed_over(&self.turns, hears_within))
+            let is_relayed =
+                |pending: &&Pending| pending.relayed_at.is_some() && pending.batch.origin.lane != READ_LANE;
+            let mut relayed = queue.pending.iter().take(WATCHED_MAX).filter(is_relayed);
+            let fits = |pending: &&Pending| {
+                pending.batch.body.len() <= bytes_max && pending.batch.origin.node != OPERATOR
+            };
+            relayed
+                .next()
+                .filter(fits)
+                .is_some_and(|pending| pending.is_passed_over(&self.turns, hears_within))
         };
         self.queues.values().any(over)
     }
     /// Batches of node `me` that have waited for so long, or seem to be passed over, so that others should hear of them.
     pub fn share(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
-        let Some(Queue { heard, assigned, .. }) = self.queues.get_mut(&me) else { return Vec::new() };
-        let is_passed_over = |heard: &Heard| {
-            !is_assigned(assigned, &heard.batch) && heard.is_passed_over(&self.turns, hears_within)
+        let Some(Queue { pending, assigned, .. }) = self.queues.get_mut(&me) else { return Vec::new() };
+        let is_passed_over = |pending: &Pending| {
+            !is_assigned(assigned, &pending.batch) && pending.is_passed_over(&self.turns, hears_within)
         };
-        let waits = |heard: &&mut Heard| heard.waits(now, after) || is_passed_over(heard);
-        let ordered = heard.iter_mut().filter(|heard| heard.batch.origin.lane != READ_LANE);
-        let mut told = Vec::new();
-        tell(ordered.filter(waits), now, after, &mut told);
-        told
+        let waits = |pending: &&mut Pending| pending.waits(now, after) || is_passed_over(pending);
+        let ordered = pending.iter_mut().filter(|pending| pending.batch.origin.lane != READ_LANE);
+        let mut relayed = Vec::new();
+        tell(ordered.filter(waits), now, after, &mut relayed);
+        relayed
     }
     /// The read markers of node `me` that have waited for so long.
     pub fn share_markers(&mut self, me: NodeId, now: Instant, after: Duration) -> Vec<Batch> {
-        let (heard, mut told) = (self.queues.get_mut(&me).map(|queue| &mut queue.heard), Vec::new());
-        let is_due = |heard: &&mut Heard| heard.batch.origin.lane == READ_LANE && heard.waits(now, after);
-        tell(heard.into_iter().flatten().filter(is_due), now, after, &mut told);
-        told
+        let (pending, mut relayed) = (self.queues.get_mut(&me).map(|queue| &mut queue.pending), Vec::new());
+        let is_due =
+            |pending: &&mut Pending| pending.batch.origin.lane == READ_LANE && pending.waits(now, after);
+        tell(pending.into_iter().flatten().filter(is_due), now, after, &mut relayed);
+        relayed
     }
     /// Batches of others that have waited for so long without a slot, or seem to be passed over: their origin told everybody, and perhaps
     /// could not tell the primary. Not at once: most often it did, and what is long would come to the primary from each backup.
     pub fn relay(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
-        let (turns, mut told) = (&self.turns, Vec::new());
-        let waits = |heard: &Heard| heard.waits(now, after) || heard.is_passed_over(turns, hears_within);
+        let (turns, mut relayed) = (&self.turns, Vec::new());
+        let waits =
+            |pending: &Pending| pending.waits(now, after) || pending.is_passed_over(turns, hears_within);
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| **node != me && **node != OPERATOR) {
-            let Queue { heard, assigned, .. } = queue;
-            let open = heard.iter_mut().filter(|heard| !is_assigned(assigned, &heard.batch));
-            tell(open.filter(|heard| waits(heard)), now, after, &mut told);
+            let Queue { pending, assigned, .. } = queue;
+            let open = pending.iter_mut().filter(|pending| !is_assigned(assigned, &pending.batch));
+            tell(open.filter(|pending| waits(pending)), now, after, &mut relayed);
         }
-        told
+        relayed
     }
     /// Whether something of the batch's origin waits here without a slot.
     fn has_unassigned(&self, origin: Origin) -> bool {
         let queue = self.queues.get(&origin.node);
         queue.is_some_and(|queue| {
-            let mut waiting = queue.heard.iter().map(|heard| &heard.batch);
+            let mut waiting = queue.pending.iter().map(|pending| &pending.batch);
             let is_open = |batch: &Batch| !is_assigned(&queue.assigned, batch) && !queue.is_settled(batch);
             waiting.any(|batch| batch.origin == origin && is_open(batch))
         })
@@ -490,8 +501,8 @@ impl Requests {
     /// Since when the oldest of them waits.
     pub fn oldest(&self) -> Option<Instant> {
         let of = |queue: &Queue| match canary::on(Canary::AnyProgressResetsTheWatch) {
-            true => queue.heard.iter().rev().find_map(|heard| heard.at),
-            false => queue.heard.front().and_then(|heard| heard.at),
+            true => queue.pending.iter().rev().find_map(|pending| pending.at),
+            false => queue.pending.front().and_then(|pending| pending.at),
         };
         self.queues.values().filter_map(of).min()
     }
@@ -499,8 +510,8 @@ impl Requests {
     /// turn was `last` comes last, or there might never be room for others.
     pub fn unassigned(&self, batches_max: usize, last: NodeId) -> Vec<Batch> {
         let of_node = |queue: &Queue| {
-            let heard = queue.heard.iter().map(|heard| &heard.batch);
-            let open = heard.filter(|batch| !is_assigned(&queue.assigned, batch));
+            let pending = queue.pending.iter().map(|pending| &pending.batch);
+            let open = pending.filter(|batch| !is_assigned(&queue.assigned, batch));
             open.take(batches_max.saturating_sub(queue.assigned.len())).cloned().collect::<Vec<Batch>>()
         };
         let next = self.queues.range((Bound::Excluded(last), Bound::Unbounded));
@@ -511,28 +522,32 @@ impl Requests {
     }
     /// Whether there may be more than that.
     pub fn is_short(&self, batches_max: usize) -> bool {
-        self.queues.values().any(|queue| batches_max <= queue.assigned.len() && !queue.heard.is_empty())
+        self.queues.values().any(|queue| batches_max <= queue.assigned.len() && !queue.pending.is_empty())
     }
-    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
-    pub fn outline(&self, to: &mut impl Hasher) {
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         for (node, queue) in &self.queues {
-            (node, queue.assigned.len(), queue.heard.len()).hash(to);
+            (node, queue.assigned.len(), queue.pending.len()).hash(to);
             queue.assigned.keys().for_each(|assigned| assigned.hash(to));
             queue.executed.hash(to);
-            let heard = |heard: &Heard| (heard.batch.origin, heard.batch.sequence, heard.batch.floor);
-            queue.heard.iter().map(heard).for_each(|batch| batch.hash(to));
+            let pending =
+                |pending: &Pending| (pending.batch.origin, pending.batch.sequence, pending.batch.min_pending);
+            queue.pending.iter().map(pending).for_each(|batch| batch.hash(to));
         }
         self.reads.hash(to);
     }
     /// Returns the number of waiting batches.
     pub fn len(&self) -> usize {
-        self.queues.values().map(|queue| queue.heard.len()).sum()
+        self.queues.values().map(|queue| queue.pending.len()).sum()
     }
     /// Panics when an invariant does not hold.
     pub fn check(&self) {
         for queue in self.queues.values() {
-            assert_eq!(queue.bytes, queue.heard.iter().map(|heard| heard.batch.body.len()).sum::<usize>());
-            assert!(queue.heard.len() <= HEARD_MAX && queue.bytes <= HEARD_BYTES_MAX);
+            assert_eq!(
+                queue.bytes,
+                queue.pending.iter().map(|pending| pending.batch.body.len()).sum::<usize>()
+            );
+            assert!(queue.pending.len() <= PENDING_MAX && queue.bytes <= PENDING_BYTES_MAX);
             assert_eq!(queue.assigned_bytes, queue.assigned.values().sum::<usize>());
         }
     }
@@ -541,12 +556,12 @@ impl Requests {
 impl Pbft {
     /// The own route has sent a batch to the primary, or somebody tells of one that waits: "if the client does not receive replies soon
     /// enough, it broadcasts the request to all replicas ... the replica relays the request to the primary" (TOCS 2002, 4.2).
-    pub(super) fn heard(&mut self, now: Instant, from: NodeId, batch: Batch, out: &mut Outbox) {
-        let is_void = batch.origin.node == OPERATOR && !self.is_amendment(&batch);
+    pub(super) fn on_request(&mut self, now: Instant, from: NodeId, batch: Batch, out: &mut Outbox) {
+        let is_void = batch.origin.node == OPERATOR && !self.is_valid_reconfig(&batch);
         if !self.is_member() || is_void {
             return;
         }
-        if from == batch.origin.node && self.is_by_tags(&batch) {
+        if from == batch.origin.node && self.is_mac_only(&batch) {
             // Nobody watches the primary because of that: what it does not get, the client sends again, to all and signed.
             if self.is_primary() && !self.must_sign(batch.origin.node) {
                 let _: Admitted = self.assign(batch);
@@ -588,7 +603,7 @@ impl Pbft {
         let is_others = self.members.contains(&batch.origin.node) && batch.origin.node != self.me;
         // A member tells others of what has waited for a while. What a client tells everybody the primary has most often heard (`relay`).
         if self.requests.hear(now, batch.clone()) && is_others && self.active {
-            self.requests.told_of_newest(now, batch.origin.node);
+            self.requests.mark_newest_relayed(now, batch.origin.node);
             out.send(Target::One(self.primary()), Message::Request { batch });
         }
     }
@@ -597,7 +612,7 @@ impl Pbft {
     /// replica until it is executed, and if its origin sent it again at once, a slow group would be slower for that. What nobody has signed
     /// is not kept, nor what a full disk has no room for. Nothing overtakes what waits: it would take no effect.
     pub(super) fn order(&mut self, now: Instant, batch: Batch) -> Admitted {
-        let may_wait = batch.signature != Signature::NONE && self.room != Room::None;
+        let may_wait = batch.signature != Signature::NONE && self.log_space != LogSpace::None;
         if !(may_wait && self.requests.has_unassigned(batch.origin)) {
             let ordered = self.assign(batch.clone());
             if ordered != Err(RefusalKind::Overloaded) || !may_wait {
@@ -607,14 +622,14 @@ impl Pbft {
         if self.requests.hear(now, batch.clone()) {
             self.requests.refused_at = KEPT_NOW;
         }
-        Err(if self.requests.has_heard(&batch) { RefusalKind::Void } else { RefusalKind::Overloaded })
+        Err(if self.requests.is_pending(&batch) { RefusalKind::Void } else { RefusalKind::Overloaded })
     }
 
     /// Orders what was kept when there is room for it. Before anything new is heard: a node that always uses all of its share would else
     /// keep a few of its batches back, and have the view left for them.
     pub(super) fn order_kept(&mut self, now: Instant, out: &mut Outbox) {
         if self.requests.refused_at.is_some_and(|at| at != self.executed) {
-            self.order_heard();
+            self.order_pending();
             self.pump(now, out);
         }
     }
@@ -632,7 +647,7 @@ impl Pbft {
             self.requests.reads.pop_first();
         }
         let origin = Origin { node: self.me, lane: READ_LANE, boot: self.boot };
-        let mut batch = Batch { origin, sequence: id, floor: id, ..Batch::default() };
+        let mut batch = Batch { origin, sequence: id, min_pending: id, ..Batch::default() };
         batch.signature = self.keys.sign(&signed_batch(self.group, &batch));
         if self.is_primary() {
             // What is kept is on its way.
@@ -676,10 +691,10 @@ impl Pbft {
             self.slots.above(self.executed).filter(|(_, place)| place.accepted || place.doubted);
         let assigned = unexecuted.next().map(|(_, place)| place.since);
         // A primary whose own assignments come to no end has no quorum in this view, and makes room for one who may.
-        let heard = if self.is_primary() { None } else { self.requests.oldest() };
-        let oldest = [heard, assigned].into_iter().flatten().min();
+        let pending = if self.is_primary() { None } else { self.requests.oldest() };
+        let oldest = [pending, assigned].into_iter().flatten().min();
         let oldest = oldest.map(|at| at.max(self.delivery.lagged_at));
-        let late = oldest.map(|at| self.changing.patience.ends(at, self.changing.entered));
+        let late = oldest.map(|at| self.changing.timeout.ends(at, self.changing.entered));
         [late, self.boundary_suspicion_at()].into_iter().flatten().min()
     }
 }
@@ -691,16 +706,16 @@ mod tests {
 
     fn batch(node: u8, sequence: u64) -> Batch {
         let origin = Origin { node: NodeId(node), lane: 0, boot: 1 };
-        Batch { origin, sequence, floor: 1, body: Body::new(vec![node].into()), ..Batch::default() }
+        Batch { origin, sequence, min_pending: 1, body: Body::new(vec![node].into()), ..Batch::default() }
     }
     fn entry(slot: u64, batch: &Batch) -> Entry {
-        let Batch { origin, sequence, floor, ref body, .. } = *batch;
-        Entry { slot: Slot(slot), origin, sequence, floor, body: body.clone(), ..Entry::default() }
+        let Batch { origin, sequence, min_pending, ref body, .. } = *batch;
+        Entry { slot: Slot(slot), origin, sequence, min_pending, body: body.clone(), ..Entry::default() }
     }
 
     fn marker(sequence: u64) -> Batch {
         let origin = Origin { node: NodeId(1), lane: READ_LANE, boot: 1 };
-        Batch { origin, sequence, floor: sequence, ..Batch::default() }
+        Batch { origin, sequence, min_pending: sequence, ..Batch::default() }
     }
 
     #[test]
@@ -751,8 +766,9 @@ mod tests {
         let (mut replica, now) = (super::super::checked::tests::replica(), Instant::ZERO);
         let mut out = Outbox::default();
         out.enter(crate::base::GROUP_ONE);
-        let kept = (1..=HEARD_MAX as u64).filter(|sequence| replica.requests.hear(now, batch(2, *sequence)));
-        assert_eq!(kept.count(), HEARD_MAX);
+        let kept =
+            (1..=PENDING_MAX as u64).filter(|sequence| replica.requests.hear(now, batch(2, *sequence)));
+        assert_eq!(kept.count(), PENDING_MAX);
         let unsigned = Batch { signature: Signature([7; 64]), ..batch(2, 1000) };
         assert_eq!(replica.propose(now, unsigned.clone(), &mut out), Err(RefusalKind::Overloaded));
         assert!(!replica.requests.is_forger(now, NodeId(2)));
@@ -773,7 +789,7 @@ mod tests {
         }
         assert_eq!(requests.oldest(), Some(Instant(5)), "since the first was executed");
         let last = 2 * most;
-        let given_up = Entry { floor: last, ..entry(last, &batch(1, last)) };
+        let given_up = Entry { min_pending: last, ..entry(last, &batch(1, last)) };
         assert_eq!(requests.executed(Instant(20), &given_up).0, most, "those that were watched");
         assert_eq!((requests.len(), requests.oldest()), (0, None));
     }
@@ -822,10 +838,10 @@ mod tests {
         serve(&mut requests, 28..40);
         assert!(requests.is_passed_over(WITHIN, 9));
         assert!(!requests.is_passed_over(WITHIN, 0), "there is no room for it");
-        let told = requests.clone();
+        let relayed = requests.clone();
         requests.untell();
         assert!(!requests.is_passed_over(WITHIN, 9), "the link was lost, and perhaps what was told");
-        requests = told;
+        requests = relayed;
         requests.leave_view();
         assert!(!requests.is_passed_over(WITHIN, 9), "another view, another primary");
         let (waits, waited) = requests.executed(Instant(7), &entry(50, &victim));

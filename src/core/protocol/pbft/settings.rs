@@ -81,16 +81,16 @@ impl Options {
         Options {
             faulty_max: Some(settings.quorum.f()),
             sign_pre_prepares: own.sign_pre_prepares,
-            client_tags: settings.client_macs,
+            client_macs: settings.client_macs,
             // Relayed votes carry MACs with keys from X25519, which a quantum computer could forge.
             collect_from: if own.post_quantum { usize::MAX } else { own.collect_from },
             fast_path: own.fast_path,
-            leisure: !settings.fast_reads,
+            defers_votes: !settings.fast_reads,
             clock_skew_max_ms: settings.clock_skew_max.as_millis() as u64,
             memory_mib_max: settings.memory_mib_max,
             request_timeout: own.request_timeout,
             request_timeout_max: default.request_timeout_max.max(8 * own.request_timeout),
-            piece_bytes_max: settings.snapshot_chunk_bytes,
+            chunk_bytes_max: settings.snapshot_chunk_bytes,
             new_view_bytes_max: own.new_view_bytes_max,
             note_pause: NOTE_PAUSE,
             sign_pause: if own.post_quantum { SIGN_PAUSE_POST_QUANTUM } else { SIGN_PAUSE },
@@ -99,7 +99,7 @@ impl Options {
             early_pre_prepares: settings.is_durable,
             ..default
         }
-        .patient(settings.quorum.n())
+        .scaled_for(settings.quorum.n())
         .fitted(settings.quorum)
     }
 }

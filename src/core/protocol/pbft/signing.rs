@@ -14,7 +14,7 @@ use super::slots::Place;
 use crate::base::{Body, Instant, NodeId, Slot};
 use crate::crypto::Signature;
 use crate::protocol::{Outbox, Target};
-use crate::wire::pbft::{Message, Vote, Words, signed_proposals};
+use crate::wire::pbft::{Message, SignedProposals, Vote, signed_proposals};
 
 /// A backup complains when its primary owes it signatures and has sent none for so many times `Options::status_every`.
 const OWED_MAX: u32 = 8;
@@ -84,8 +84,8 @@ impl Pbft {
     }
     fn say_signed(&self, to: Target, votes: Vec<Vote>, out: &mut Outbox) {
         let (signature, cosignature) = self.keys.sign_both(&signed_proposals(self.group, self.view, &votes));
-        let words = Words { view: self.view, votes, signature, cosignature };
-        self.say(to, Message::Shown { words: Body::new(words.encode()) }, out);
+        let proposals = SignedProposals { view: self.view, votes, signature, cosignature };
+        self.say(to, Message::Shown { proposals: Body::new(proposals.encode()) }, out);
     }
 
     /// Asks the primary for signatures that should have come.
@@ -95,7 +95,7 @@ impl Pbft {
             place.accepted && place.said.is_empty() && late <= now.since(place.since)
         };
         // What others call stable the primary may have forgotten.
-        let since = self.begun.max(self.peers.vouched_stable(self.quorum.weak()));
+        let since = self.begun.max(self.peers.attested_stable(self.quorum.weak()));
         let owed = self.slots.above(since).filter(is_owed).take(PROPOSALS_MAX);
         let owed = owed.filter_map(|(slot, place)| Some(Vote { slot, digest: place.assigned? }));
         let (view, votes, signature) = (self.view, owed.collect::<Vec<_>>(), Signature::NONE);
@@ -106,11 +106,12 @@ impl Pbft {
         if votes.is_empty() {
             return;
         }
-        let words = Body::new(Words { view, votes, signature, cosignature: Default::default() }.encode());
-        self.say(Target::One(self.primary()), Message::Shown { words }, out);
+        let proposals =
+            Body::new(SignedProposals { view, votes, signature, cosignature: Default::default() }.encode());
+        self.say(Target::One(self.primary()), Message::Shown { proposals }, out);
     }
     /// A backup lacks this primary's signature for these.
-    pub(super) fn sign_again(&mut self, now: Instant, to: NodeId, asked: &Words, out: &mut Outbox) {
+    pub(super) fn sign_again(&mut self, now: Instant, to: NodeId, asked: &SignedProposals, out: &mut Outbox) {
         let is_own = |vote: &&Vote| {
             let place = self.slots.get(vote.slot);
             place.is_some_and(|place| place.accepted && place.assigned == Some(vote.digest))
@@ -123,7 +124,7 @@ impl Pbft {
     }
 
     /// The primary's signature for what it has assigned. Whoever says that it was assigned something else is shown it.
-    pub(super) fn on_signed(&mut self, primary: NodeId, signed: &Words, out: &mut Outbox) {
+    pub(super) fn on_signed(&mut self, primary: NodeId, signed: &SignedProposals, out: &mut Outbox) {
         // A copy: the message shares its memory with all that came with it.
         let said =
             self.evidence.said(signed.view, &signed.votes, &signed.signature, signed.cosignature.clone());
@@ -148,7 +149,7 @@ impl Pbft {
             }
         }
         for (node, vote) in others {
-            self.show_words(node, vote, out);
+            self.show_proposals(node, vote, out);
         }
     }
 }

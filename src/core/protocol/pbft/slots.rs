@@ -73,8 +73,8 @@ impl Tally {
         let others = self.votes.iter().filter(move |(other, _)| *other != digest);
         others.flat_map(|(other, nodes)| nodes.iter().map(|node| (node, *other)))
     }
-    /// See `Pbft::outline`: who says what, in whatever order they said it.
-    pub(crate) fn outline(&self, to: &mut impl Hasher) {
+    /// See `Pbft::hash_state`: who says what, in whatever order they said it.
+    pub(crate) fn hash_state(&self, to: &mut impl Hasher) {
         let mut votes: Vec<(Digest, u64)> =
             self.votes.iter().map(|(digest, nodes)| (*digest, nodes.0)).collect();
         votes.arrange();
@@ -125,11 +125,11 @@ pub struct Place {
     /// What was accepted here, each with the last view: this slot's elements of Q.
     pub q: Few<(Digest, View)>,
     /// While primary: votes that were given to this replica to pass on, with their tags.
-    pub ballots: Vec<Kept>,
+    pub mac_votes: Vec<Kept>,
     /// The primary's signed words that assigned it (`evidence`).
     pub said: Body,
-    /// Its batch was assigned in this view on the strength of its client's tags (`tags`).
-    pub tagged: bool,
+    /// Its batch was assigned in this view on the strength of its client's tags (`client_macs`).
+    pub mac_only: bool,
     /// This replica has no reason yet to believe that batch.
     pub doubted: bool,
     /// Its state is known here, or comes back from the log: of its stored values only digest, origin and stamp are still in memory.
@@ -174,10 +174,10 @@ impl Place {
         self.values.push((digest, proposal));
     }
     /// Keeps a vote that is to be passed on: the first of each voter in each phase, which is the one that counts.
-    pub(crate) fn keep_ballot(&mut self, ballot: Kept) {
-        let is_same = |kept: &Kept| (kept.phase, kept.from) == (ballot.phase, ballot.from);
-        if !self.ballots.iter().any(is_same) {
-            self.ballots.push(ballot);
+    pub(crate) fn keep_mac_vote(&mut self, mac_votes: Kept) {
+        let is_same = |kept: &Kept| (kept.phase, kept.from) == (mac_votes.phase, mac_votes.from);
+        if !self.mac_votes.iter().any(is_same) {
+            self.mac_votes.push(mac_votes);
         }
     }
     /// Bytes of the bodies that are here.
@@ -230,16 +230,16 @@ impl Place {
     }
     /// Whose tags the slot waits for, if it does.
     pub(crate) fn held_up_by(&self) -> Option<NodeId> {
-        let waits = self.tagged && !self.prepared && self.committed.is_none();
+        let waits = self.mac_only && !self.prepared && self.committed.is_none();
         let digest = self.assigned.filter(|_| waits)?;
         self.value(digest).map(|proposal| proposal.entry.origin.node)
     }
     /// Another view begins: what was said in the last one counts no longer.
     fn leave_view(&mut self) {
         (self.assigned, self.accepted, self.prepared) = (None, false, false);
-        (self.by_all, self.tagged, self.doubted) = (false, false, false);
+        (self.by_all, self.mac_only, self.doubted) = (false, false, false);
         (self.said, self.is_unanimous) = (Body::EMPTY, false);
-        self.ballots.clear();
+        self.mac_votes.clear();
         if !canary::on(Canary::VotesOutliveTheirView) {
             (self.prepares, self.commits) = (Tally::default(), Tally::default());
         }
@@ -291,7 +291,7 @@ impl Slots {
     }
     /// Other members, other quorums: who said what is decided is to say it again. What `f + 1` of the last epoch had to say, fewer may have
     /// to in this one, and liars who have left must not be among them.
-    pub fn forget_voices(&mut self) {
+    pub fn clear_votes(&mut self) {
         self.places.iter_mut().for_each(|(_, place)| place.decided = Tally::default());
     }
     /// Whether the slot belongs to this epoch or an earlier one, as far as is known.
@@ -317,7 +317,7 @@ impl Slots {
         place.keep(vote.digest, proposal, wanted);
         self.bytes = self.bytes + place.bytes() - before;
     }
-    /// The state at this slot is known here. What its values were `Past` remembers for a while, and then the log.
+    /// The state at this slot is known here. What its values were `ExecutedSlots` remembers for a while, and then the log.
     pub fn pass(&mut self, slot: Slot) {
         if let Some(place) = self.places.get_mut(slot) {
             let before = place.bytes();
@@ -335,7 +335,7 @@ impl Slots {
         self.places.shrink();
         let mut copy = Body::EMPTY;
         for (_, place) in self.places.iter_mut() {
-            place.ballots.shrink_to_fit();
+            place.mac_votes.shrink_to_fit();
             // Consecutive slots share one signature.
             if copy.digest() != place.said.digest() {
                 copy = place.said.detached();
@@ -431,7 +431,7 @@ impl Slots {
         for (_, place) in self.iter() {
             assert!(!place.prepared || place.accepted);
             assert!(!place.accepted || place.assigned.is_some_and(|d| place.knows(d)));
-            assert!(!place.doubted || (place.tagged && !place.accepted));
+            assert!(!place.doubted || (place.mac_only && !place.accepted));
             assert!(place.values.len() <= VALUES_MAX && place.q.len() <= VALUES_MAX);
         }
     }

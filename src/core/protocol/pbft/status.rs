@@ -4,7 +4,7 @@ use super::requests::KEPT_NOW;
 use super::{NodeId, Options, Pbft, Proposal, Quorum, Slot, View};
 use crate::base::Body;
 use crate::crypto::sign::OPERATOR;
-use crate::protocol::{Cause, FollowerStanding, Room, Standing};
+use crate::protocol::{Cause, ConsensusStatus, LogSpace, ReplicationStatus};
 use crate::wire::Batch;
 use crate::wire::pbft::{NewView, Vote, signed_batch};
 
@@ -22,7 +22,7 @@ impl Pbft {
         if self.active {
             return Some(self.primary()).filter(|primary| *primary != self.me || self.draining.is_none());
         }
-        let view = self.peers.vouched_view(self.quorum.weak())?;
+        let view = self.peers.attested_view(self.quorum.weak())?;
         [view, self.view, self.view.next()]
             .map(|view| self.primary_of(view))
             .into_iter()
@@ -92,20 +92,20 @@ impl Pbft {
         self.draining.is_some() && (is_led || self.changing.is_deserted || self.members.len() == 1)
     }
     /// What the own log has room for.
-    pub fn set_room(&mut self, room: Room) {
-        self.room = room;
-        if room == Room::Enough {
+    pub fn set_log_space(&mut self, log_space: LogSpace) {
+        self.log_space = log_space;
+        if log_space == LogSpace::Enough {
             self.passed_on_at = None;
             self.requests.refused_at = KEPT_NOW;
         }
     }
     /// Signs a batch of this node's clients, so that every replica can check it.
-    pub fn vouch(&self, batch: &mut Batch) {
+    pub fn sign_batch(&self, batch: &mut Batch) {
         batch.signature = self.keys.sign(&signed_batch(self.group, batch));
     }
     /// The few figures that every protocol has.
-    pub fn standing(&self) -> Standing {
-        Standing {
+    pub fn standing(&self) -> ConsensusStatus {
+        ConsensusStatus {
             leader: self.leader(),
             term: self.view.0,
             commit: self.executed,
@@ -116,19 +116,19 @@ impl Pbft {
         }
     }
     /// How far the others say they are.
-    pub fn followers(&self) -> Vec<FollowerStanding> {
-        let one = |(id, word): (NodeId, super::peers::Word)| {
-            let mode = if self.evidence.convicts(id) {
+    pub fn followers(&self) -> Vec<ReplicationStatus> {
+        let one = |(id, status): (NodeId, super::peers::PeerStatus)| {
+            let mode = if self.evidence.is_proven_faulty(id) {
                 "convicted"
-            } else if self.quiescence.is_level(id) {
+            } else if self.quiescence.is_in_sync(id) {
                 "quiescent"
-            } else if word.active && word.view == self.view {
+            } else if status.active && status.view == self.view {
                 "active"
             } else {
                 "other view"
             };
-            FollowerStanding { id, matched: word.executed, heard: word.heard, mode }
+            ReplicationStatus { id, matched: status.executed, heard: status.heard, mode }
         };
-        self.peers.words().map(one).collect()
+        self.peers.statuses().map(one).collect()
     }
 }

@@ -23,7 +23,7 @@ const LASTING: u32 = 8;
 
 /// The time-out of views.
 #[derive(Clone, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct ViewTimeout {
     /// Invariant: `usual <= span <= longest`.
     span: Duration,
     usual: Duration,
@@ -40,11 +40,20 @@ pub(crate) struct Patience {
     change: Duration,
 }
 
-impl Patience {
+impl ViewTimeout {
     /// The usual one, between which and the longest it stays.
-    pub fn new(now: Instant, usual: Duration, longest: Duration) -> Patience {
+    pub fn new(now: Instant, usual: Duration, longest: Duration) -> ViewTimeout {
         let (left, change) = (None, Duration::ZERO);
-        Patience { span: usual, usual, longest, proven: usual, is_fruitful: true, since: now, left, change }
+        ViewTimeout {
+            span: usual,
+            usual,
+            longest,
+            proven: usual,
+            is_fruitful: true,
+            since: now,
+            left,
+            change,
+        }
     }
     /// Replaces the usual timeout, which must not exceed the longest. What was doubled stays until it is taken back.
     pub fn set_usual(&mut self, usual: Duration) {
@@ -66,7 +75,7 @@ impl Patience {
     }
     /// The first view of an epoch has nothing to be impatient about yet.
     pub fn renew(&mut self, now: Instant) {
-        *self = Patience::new(now, self.usual, self.longest);
+        *self = ViewTimeout::new(now, self.usual, self.longest);
     }
     /// The view does its work.
     pub fn succeed(&mut self, now: Instant) {
@@ -117,77 +126,77 @@ mod tests {
     fn at(ms: u64) -> Instant {
         Instant::ZERO.after(Duration::from_millis(ms))
     }
-    fn patience() -> Patience {
-        Patience::new(Instant::ZERO, USUAL, 16 * USUAL)
+    fn timeout() -> ViewTimeout {
+        ViewTimeout::new(Instant::ZERO, USUAL, 16 * USUAL)
     }
 
     #[test]
     fn a_view_has_as_much_longer_as_the_change_to_it_took_but_at_most_twice_as_long() {
-        let mut patience = patience();
-        assert_eq!(patience.ends(at(0), at(0)), at(400));
-        patience.fail(at(10_000));
-        patience.begin(at(10_100));
-        patience.succeed(at(10_200));
-        assert_eq!(patience.ends(at(9_000), at(10_100)), at(10_100 + 100 + 400));
-        assert_eq!(patience.ends(at(11_000), at(10_100)), at(11_400), "what came later has waited no longer");
-        patience.fail(at(20_000));
-        patience.begin(at(25_000));
-        assert_eq!(patience.ends(at(9_000), at(25_000)), at(25_000 + 2 * 400));
-        patience.begin(at(26_000));
-        assert_eq!(patience.ends(at(9_000), at(26_000)), at(26_400), "it left no view for this one");
+        let mut timeout = timeout();
+        assert_eq!(timeout.ends(at(0), at(0)), at(400));
+        timeout.fail(at(10_000));
+        timeout.begin(at(10_100));
+        timeout.succeed(at(10_200));
+        assert_eq!(timeout.ends(at(9_000), at(10_100)), at(10_100 + 100 + 400));
+        assert_eq!(timeout.ends(at(11_000), at(10_100)), at(11_400), "what came later has waited no longer");
+        timeout.fail(at(20_000));
+        timeout.begin(at(25_000));
+        assert_eq!(timeout.ends(at(9_000), at(25_000)), at(25_000 + 2 * 400));
+        timeout.begin(at(26_000));
+        assert_eq!(timeout.ends(at(9_000), at(26_000)), at(26_400), "it left no view for this one");
     }
 
     #[test]
     fn views_that_execute_something_and_are_left_at_once_lengthen_it_too() {
-        let mut patience = patience();
+        let mut timeout = timeout();
         for view in 1..=6 {
-            patience.succeed(at(view * 1000));
-            patience.fail(at(view * 1000));
-            patience.begin(at(view * 1000));
+            timeout.succeed(at(view * 1000));
+            timeout.fail(at(view * 1000));
+            timeout.begin(at(view * 1000));
         }
-        assert_eq!(patience.span(), 16 * USUAL);
+        assert_eq!(timeout.span(), 16 * USUAL);
     }
 
     #[test]
     fn a_view_that_has_worked_for_long_lengthens_nothing() {
-        let mut patience = patience();
-        patience.succeed(at(3_200));
-        patience.fail(at(3_200));
-        assert_eq!(patience.span(), USUAL);
-        patience.fail(at(3_600));
-        assert_eq!(patience.span(), 2 * USUAL, "and this one brought nothing");
+        let mut timeout = timeout();
+        timeout.succeed(at(3_200));
+        timeout.fail(at(3_200));
+        assert_eq!(timeout.span(), USUAL);
+        timeout.fail(at(3_600));
+        assert_eq!(timeout.span(), 2 * USUAL, "and this one brought nothing");
     }
 
     #[test]
     fn an_idle_view_takes_back_what_no_value_has_proven() {
-        let mut patience = patience();
-        patience.fail(at(0));
-        patience.begin(at(0));
-        patience.succeed(at(1));
-        (0..2).for_each(|_| patience.fail(at(1_000)));
-        patience.begin(at(1_000));
-        assert_eq!(patience.span(), 8 * USUAL);
-        patience.rest(at(1_000 + 8 * 3_200));
-        assert_eq!(patience.span(), 4 * USUAL);
-        patience.rest(at(100_000));
-        assert_eq!(patience.span(), 2 * USUAL, "so long a value may take");
-        patience.fail(at(100_000));
-        assert_eq!(patience.span(), 2 * USUAL, "this view was good");
+        let mut timeout = timeout();
+        timeout.fail(at(0));
+        timeout.begin(at(0));
+        timeout.succeed(at(1));
+        (0..2).for_each(|_| timeout.fail(at(1_000)));
+        timeout.begin(at(1_000));
+        assert_eq!(timeout.span(), 8 * USUAL);
+        timeout.rest(at(1_000 + 8 * 3_200));
+        assert_eq!(timeout.span(), 4 * USUAL);
+        timeout.rest(at(100_000));
+        assert_eq!(timeout.span(), 2 * USUAL, "so long a value may take");
+        timeout.fail(at(100_000));
+        assert_eq!(timeout.span(), 2 * USUAL, "this view was good");
     }
 
     #[test]
     fn it_comes_back_by_halves_while_a_view_works() {
-        let mut patience = patience();
-        (0..2).for_each(|_| patience.fail(at(1_000)));
-        patience.begin(at(1_000));
-        assert_eq!(patience.span(), 4 * USUAL);
-        patience.succeed(at(1_000 + 8 * 1_600 - 1));
-        assert_eq!(patience.span(), 4 * USUAL);
-        patience.succeed(at(1_000 + 8 * 1_600));
-        assert_eq!(patience.span(), 2 * USUAL);
-        patience.succeed(at(1_000 + 8 * 1_600 + 8 * 800));
-        assert_eq!(patience.span(), USUAL);
-        patience.fail(at(1_000 + 8 * 1_600 + 8 * 800 + 1));
-        assert_eq!(patience.span(), 2 * USUAL, "it was taken back too far");
+        let mut timeout = timeout();
+        (0..2).for_each(|_| timeout.fail(at(1_000)));
+        timeout.begin(at(1_000));
+        assert_eq!(timeout.span(), 4 * USUAL);
+        timeout.succeed(at(1_000 + 8 * 1_600 - 1));
+        assert_eq!(timeout.span(), 4 * USUAL);
+        timeout.succeed(at(1_000 + 8 * 1_600));
+        assert_eq!(timeout.span(), 2 * USUAL);
+        timeout.succeed(at(1_000 + 8 * 1_600 + 8 * 800));
+        assert_eq!(timeout.span(), USUAL);
+        timeout.fail(at(1_000 + 8 * 1_600 + 8 * 800 + 1));
+        assert_eq!(timeout.span(), 2 * USUAL, "it was taken back too far");
     }
 }

@@ -6,9 +6,9 @@
 use super::{Pbft, Spoken};
 use crate::base::{Instant, JobId, NodeId, Slot, Stamp, Term};
 use crate::protocol::bft::pipeline::REQUESTS_MAX;
-use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, TransferMessages, Uploads, sort_offers};
+use crate::protocol::bft::{Chunk, ChunkRequest, Download, Offer, TransferMessages, Uploads, sort_offers};
 use crate::protocol::{Fetched, Outbox, Target};
-use crate::wire::hop::StateHead;
+use crate::wire::hop::SnapshotMeta;
 use crate::wire::pbft::{Message, Vote};
 
 /// Transfers under way.
@@ -26,11 +26,11 @@ impl Transfer {
 }
 
 impl TransferMessages for Message {
-    fn request(PieceRequest { slot, offset, round, ranges }: PieceRequest) -> crate::wire::Message {
-        Message::PieceWant { slot, offset, round, ranges }.into()
+    fn request(ChunkRequest { slot, offset, round, ranges }: ChunkRequest) -> crate::wire::Message {
+        Message::ChunkRequest { slot, offset, round, ranges }.into()
     }
-    fn piece(Piece { round, slot, stamp, offset, total, body }: Piece) -> crate::wire::Message {
-        Message::Piece { round, slot, stamp, offset, total, body }.into()
+    fn chunk(Chunk { round, slot, stamp, offset, total, body }: Chunk) -> crate::wire::Message {
+        Message::Chunk { round, slot, stamp, offset, total, body }.into()
     }
 }
 
@@ -38,10 +38,14 @@ impl Pbft {
     /// States above the executed slot that `f + 1` have signed, a correct one among them, and who can be asked for them: the newest first.
     fn certified(&self) -> Vec<Offer> {
         let said: Vec<(Vote, NodeId)> = self.checkpoints.said_above(self.executed).collect();
-        let voices = |vote: &Vote| said.iter().filter(|(other, _)| other == vote).count();
+        let votes_for = |vote: &Vote| said.iter().filter(|(other, _)| other == vote).count();
         let offer = |(state, source)| Offer { state, term: Term::ZERO, source };
-        let mut certified: Vec<Offer> =
-            said.iter().filter(|(vote, _)| self.quorum.weak() <= voices(vote)).copied().map(offer).collect();
+        let mut certified: Vec<Offer> = said
+            .iter()
+            .filter(|(vote, _)| self.quorum.weak() <= votes_for(vote))
+            .copied()
+            .map(offer)
+            .collect();
         // The charter of the epoch certifies the state that it begins above, whoever has it.
         let base = self.epochs.base;
         if self.executed < base.slot {
@@ -53,7 +57,7 @@ impl Pbft {
 
     /// Begins a transfer when values alone do not help, and goes on with one that stands still.
     pub(super) fn consider_transfer(&mut self, now: Instant, out: &mut Outbox) {
-        let patience = 4 * self.options.status_every;
+        let timeout = 4 * self.options.status_every;
         match self.transfer.download.target() {
             Some(target) if target.slot <= self.executed => {
                 self.floods.asks(now, REQUESTS_MAX);
@@ -61,9 +65,9 @@ impl Pbft {
             }
             Some(_) => {
                 let offers = self.certified();
-                self.transfer.download.retry(now, (patience, self.quorum.weak()), &offers, out);
+                self.transfer.download.retry(now, (timeout, self.quorum.weak()), &offers, out);
             }
-            None if patience <= now.since(self.peers.executed_at) => {
+            None if timeout <= now.since(self.peers.executed_at) => {
                 let offers = self.certified();
                 self.transfer.download.choose_source(now, None, &offers, out);
             }
@@ -77,24 +81,24 @@ impl Pbft {
         self.transfer.download.poisoned(now, slot, &offers, out);
     }
 
-    pub(super) fn on_piece_want(&mut self, from: NodeId, request: PieceRequest, out: &mut Outbox) {
+    pub(super) fn on_chunk_request(&mut self, from: NodeId, request: ChunkRequest, out: &mut Outbox) {
         if let Some(request) = self.transfer.uploads.admit(from, request) {
             let job = self.job();
-            self.transfer.uploads.read(job, from, request, self.options.piece_bytes_max, out);
+            self.transfer.uploads.read(job, from, request, self.options.chunk_bytes_max, out);
         }
     }
 
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         let newest = self.shippable().unwrap_or_default();
         if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, newest, out) {
-            self.on_piece_want(from, next, out);
+            self.on_chunk_request(from, next, out);
         }
     }
 
-    pub(super) fn on_piece(&mut self, now: Instant, from: NodeId, piece: Piece, out: &mut Outbox) {
-        if self.transfer.download.expects(from, &piece) {
-            let offers = if piece.body.is_empty() { self.certified() } else { Vec::new() };
-            self.transfer.download.receive(now, piece, &offers, out);
+    pub(super) fn on_chunk(&mut self, now: Instant, from: NodeId, chunk: Chunk, out: &mut Outbox) {
+        if self.transfer.download.expects(from, &chunk) {
+            let offers = if chunk.body.is_empty() { self.certified() } else { Vec::new() };
+            self.transfer.download.receive(now, chunk, &offers, out);
         }
     }
 
@@ -105,7 +109,7 @@ impl Pbft {
         &mut self,
         now: Instant,
         (slot, stamp): (Slot, Stamp),
-        head: &StateHead,
+        meta: &SnapshotMeta,
         out: &mut Outbox,
     ) {
         self.delivery.applied(slot);
@@ -120,23 +124,23 @@ impl Pbft {
         self.peers.progressed(now, None);
         self.past.clear();
         self.slots.pass_all(slot);
-        self.requests.forget_heard();
+        self.requests.clear_pending();
         self.requests.pass(slot);
         // This replica may have missed the slot at which a position changed its holder.
-        let members = crate::wire::members::Members::decode(head.members.bytes()).unwrap_or_default();
+        let members = crate::wire::members::Members::decode(meta.members.bytes()).unwrap_or_default();
         for id in members.now().iter().flat_map(|(_, now)| &now.wide_ids) {
             self.requests.forget_executed(id.position());
         }
-        head.settled.iter().for_each(|(origin, last)| self.requests.recall(*origin, *last));
+        meta.settled.iter().for_each(|(origin, last)| self.requests.recall(*origin, *last));
         self.checkpoints.know(vote, stamp);
         self.checkpoints.keep(slot, self.options.snapshot_every);
-        self.learn_members(now, vote, &head.members, out);
+        self.learn_members(now, vote, &meta.members, out);
         (self.checkpoints.snapshot, self.checkpoints.asked_snapshot) = (slot, slot);
-        let vouched = self.peers.vouched_stable(self.quorum.weak());
-        let stable = slot <= vouched.max(self.epochs.base.slot).max(self.checkpoints.stable.slot);
+        let attested = self.peers.attested_stable(self.quorum.weak());
+        let stable = slot <= attested.max(self.epochs.base.slot).max(self.checkpoints.stable.slot);
         let ticket = self.note_checkpoint(vote, stable, out);
         if stable {
-            self.raise_floor(slot, stamp, out);
+            self.advance_compaction(slot, stamp, out);
             if self.checkpoints.stable.slot < slot {
                 self.stabilize(vote, out);
             }

@@ -20,17 +20,17 @@
 //! as usual.
 
 use super::early_pre_prepare::Early;
-use super::evidence::Judged;
+use super::evidence::ProofKind;
 use super::new_view::{self, Choice, choose, is_certified};
 use super::options::{change_bytes_max, checkpoints_max};
 use super::peers::Long;
 use super::performance::Blame;
 use super::slots::VALUES_MAX;
-use super::timeouts::Patience;
+use super::timeouts::ViewTimeout;
 use super::{NUMBER_MAX, Options, Pbft};
 use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Instant, NodeId, Slot, SortedMap, SortedSet, View};
-use crate::protocol::{FaultKind, Outbox, RefusalKind, Room, Target};
+use crate::protocol::{FaultKind, LogSpace, Outbox, RefusalKind, Target};
 use crate::wire::pbft::{Change, Message, NULL, NewView, Note, Proof, SharedView, Vote};
 use std::cmp::Reverse;
 use std::hash::{Hash, Hasher};
@@ -53,26 +53,26 @@ pub(super) struct Changing {
     /// Values that the own view waits for; rising.
     missing: Vec<Vote>,
     /// How long requests and new views are waited for now.
-    pub patience: Patience,
+    pub timeout: ViewTimeout,
     /// When the present view began here.
     pub entered: Instant,
     /// Views that this replica has asked for since its start.
     pub count: u64,
-    /// See `Lead::take_failed_primaries`.
+    /// See `ProtocolExt::take_failed_primaries`.
     pub failed: crate::base::NodeSet,
 }
 
 impl Changing {
     /// No change under way.
     pub fn new(now: Instant, options: &Options) -> Changing {
-        let patience = Patience::new(now, options.request_timeout, options.request_timeout_max);
+        let timeout = ViewTimeout::new(now, options.request_timeout, options.request_timeout_max);
         let (changes, missing) = (SortedMap::new(), Vec::new());
         Changing {
             changes,
             deadline: None,
             hopes_until: None,
             missing,
-            patience,
+            timeout,
             entered: now,
             count: 0,
             failed: Default::default(),
@@ -82,7 +82,7 @@ impl Changing {
     /// An epoch begins with its first view.
     pub fn begin_epoch(&mut self, now: Instant) {
         (self.entered, self.deadline, self.hopes_until) = (now, None, None);
-        self.patience.renew(now);
+        self.timeout.renew(now);
     }
     /// A view-change known from before a restart.
     pub fn restore(&mut self, own: Change) {
@@ -96,8 +96,8 @@ impl Changing {
     pub fn waits(&self) -> (bool, bool) {
         (self.deadline.is_some(), self.hopes_until.is_some())
     }
-    /// Hashes this part of the abstract state that the model checker compares (`Pbft::outline`).
-    pub fn outline(&self, to: &mut impl Hasher) {
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         self.changes.values().for_each(|change| (change.node, change.view, change.signature.0).hash(to));
     }
     /// Panics when an invariant does not hold.
@@ -114,11 +114,11 @@ impl Pbft {
         let to = self.fit_view(to);
         let is_in_time = !self.is_late && self.changing.deadline.is_none_or(|at| now < at);
         match self.pace.leave_view(self.quorum.f()) {
-            _ if self.has_primary_flooded() && is_in_time => self.changing.patience.end(now),
+            _ if self.has_primary_flooded() && is_in_time => self.changing.timeout.end(now),
             // A longer time-out would only give the next slow primary more time. But if it has run out as well, it may be too short.
-            Some(Blame::Primary) if !self.is_late => self.changing.patience.end(now),
-            Some(Blame::Timeout) => self.changing.patience.lengthen(now),
-            _ => self.changing.patience.fail(now),
+            Some(Blame::Primary) if !self.is_late => self.changing.timeout.end(now),
+            Some(Blame::Timeout) => self.changing.timeout.lengthen(now),
+            _ => self.changing.timeout.fail(now),
         }
         self.changing.count += 1;
         let primary = self.primary();
@@ -172,8 +172,8 @@ impl Pbft {
         (self.is_late, self.seems_unfair, self.unfair_at) = (false, false, None);
         self.schedule.leave_view();
         self.early = Early::Unused;
-        self.speech.leave_view();
-        self.leisure.leave_view();
+        self.pending_output.leave_view();
+        self.deferred.leave_view();
         self.signing.leave_view();
         self.collecting.leave_view();
         self.fast.leave_view();
@@ -204,7 +204,7 @@ impl Pbft {
         }
         if let Some(known) = known.filter(|known| known.view == change.view) {
             let (one, other) = (Box::new(known.clone()), Box::new(change));
-            self.convict(node, Proof::Changes(one, other), out);
+            self.accuse(node, Proof::Changes(one, other), out);
             out.fault(node, FaultKind::Equivocates { view: self.view, slot: Slot::ZERO });
             return;
         }
@@ -223,7 +223,7 @@ impl Pbft {
     pub(super) fn resign(&mut self, now: Instant, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         let passes_on =
-            self.room != Room::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
+            self.log_space != LogSpace::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
         let resigns = self.draining.is_some() || self.early == Early::Forgotten || passes_on;
         if resigns && self.is_primary() && 1 < self.members.len() {
             self.passed_on_at = Some(now);
@@ -251,7 +251,7 @@ impl Pbft {
             return;
         }
         let heir = self.heir();
-        let is_there = self.peers.word(heir).is_some_and(|word| self.is_fresh(now, &word));
+        let is_there = self.peers.status(heir).is_some_and(|status| self.is_fresh(now, &status));
         if self.is_primary() && is_there && to.is_none_or(|to| to == heir) {
             self.handed_over_at = Some(now);
             self.leave(now, self.view.next(), out);
@@ -265,8 +265,12 @@ impl Pbft {
         }
         let next = self.fit_view(self.view.next());
         // One that lags could not vote in that view either.
-        let is_awaited = self.peers.words().any(|(node, word)| {
-            word.view == next && !word.active && !word.lags && self.is_fresh(now, &word) && !self.shuns(node)
+        let is_awaited = self.peers.statuses().any(|(node, status)| {
+            status.view == next
+                && !status.active
+                && !status.lags
+                && self.is_fresh(now, &status)
+                && !self.skips_views_of(node)
         });
         if is_awaited {
             self.hand_over(now, None, out);
@@ -302,9 +306,9 @@ impl Pbft {
             return;
         }
         if self.changing.deadline.is_none() {
-            let patience = self.changing.patience.span();
-            self.changing.deadline = Some(now.after(patience));
-            self.changing.hopes_until = Some(now.after(patience / 2));
+            let timeout = self.changing.timeout.span();
+            self.changing.deadline = Some(now.after(timeout));
+            self.changing.hopes_until = Some(now.after(timeout / 2));
         }
         self.try_begin(now, None, out);
     }
@@ -339,11 +343,11 @@ impl Pbft {
         // It stands for the own prepare of what the view begins with, so it waits for those records too.
         self.say(Target::Others, Message::NewView(new_view), out);
         self.say_status(now, out);
-        self.order_heard();
+        self.order_pending();
     }
 
     /// The primary orders what it has heard of, as far as there is room.
-    pub(super) fn order_heard(&mut self) {
+    pub(super) fn order_pending(&mut self) {
         let mut full = SortedSet::new();
         if !self.is_primary() {
             return;
@@ -419,7 +423,7 @@ impl Pbft {
             || view < self.view
             || (has_begun && self.new_view.as_ref().is_some_and(|known| known.changes == new_view.changes))
             || primary == self.me
-            || self.shuns(primary)
+            || self.skips_views_of(primary)
         {
             return;
         }
@@ -434,7 +438,7 @@ impl Pbft {
         }
         if has_begun {
             // Its primary tells others that it began otherwise, and may convict itself by that.
-            if self.evidence.may_judge(Judged::NewView) {
+            if self.evidence.try_begin_check(ProofKind::NewView) {
                 let (proof, cosignatures) = match &self.new_view {
                     Some(known) => (
                         Proof::NewViews(known.begun(), new_view.begun()),
@@ -442,7 +446,7 @@ impl Pbft {
                     ),
                     None => (Proof::NewView(Box::new(new_view.into_inner())), Vec::new()),
                 };
-                self.convict_with(primary, proof, cosignatures, out);
+                self.accuse_with(primary, proof, cosignatures, out);
             }
             return;
         }
@@ -458,7 +462,7 @@ impl Pbft {
         };
         let Some(choice) = choice else {
             out.fault(primary, FaultKind::BadNewView { view });
-            self.convict(primary, Proof::NewView(Box::new(new_view.into_inner())), out);
+            self.accuse(primary, Proof::NewView(Box::new(new_view.into_inner())), out);
             // Of a later view too it is proof. But whoever left for one liar's word would go wherever that wants, and alone.
             if view == self.view {
                 self.leave(now, view.next(), out);
@@ -479,7 +483,7 @@ impl Pbft {
         (self.changing.deadline, self.changing.hopes_until) = (None, None);
         self.changing.entered = now;
         self.changing.missing.clear();
-        self.changing.patience.begin(now);
+        self.changing.timeout.begin(now);
         self.falls_behind = false;
         self.pace.begin(now, self.members.len());
         let view = self.view;
@@ -489,7 +493,7 @@ impl Pbft {
         self.begun = values.last().map_or(checkpoint.slot, |vote| vote.slot);
         self.bound = self.begun.min(self.slots.high());
         self.assigned = self.begun.max(self.slots.base());
-        self.assigned_stamp = self.stamp;
+        self.assigned_timestamp = self.stamp;
         self.assign_begun(now, values, out);
     }
 
@@ -518,7 +522,7 @@ impl Pbft {
                 if self.executed < vote.slot {
                     self.requests.assigned(&proposal.entry);
                 }
-                self.assigned_stamp = self.assigned_stamp.max(proposal.entry.stamp);
+                self.assigned_timestamp = self.assigned_timestamp.max(proposal.entry.stamp);
             }
             if self.slots.contains(vote.slot) {
                 self.accept(now, vote, None, out);

@@ -59,12 +59,12 @@ impl Raft {
         }
         // What was matched once in this term stays so: a late, shorter append changes nothing.
         self.verified = self.verified.max(end);
-        if canary::on(Canary::CutMatchingSuffix) && self.commit <= end && end < self.tail.last() {
+        if canary::on(Canary::CutMatchingSuffix) && self.commit <= end && end < self.log.last() {
             self.cut(end.next());
             self.verified = end;
         }
         if canary::on(Canary::CommitUnverified) {
-            self.verified = self.verified.max(commit.min(self.tail.last()));
+            self.verified = self.verified.max(commit.min(self.log.last()));
         }
         if self.verified < commit {
             self.placement.restart_wait();
@@ -98,12 +98,12 @@ impl Raft {
         let is_leader = self.accept_leader(now, from, term, out);
         if is_leader {
             if canary::on(Canary::HeartbeatVouches) {
-                self.verified = self.tail.last();
+                self.verified = self.log.last();
             }
             self.commit_to(commit.min(self.verified), out);
             self.round_echoed = self.round_echoed.max(round);
             self.credited = commit;
-            if self.tail.last() < commit {
+            if self.log.last() < commit {
                 self.report_loss(from, out);
             }
             self.report_holdings(from, true, out);
@@ -136,15 +136,15 @@ impl Raft {
 
     /// What to say if the log does not agree at `prev_slot`: "if a follower does not have prev in its log, it refuses" (3.5).
     fn conflict(&self, prev_slot: Slot, prev_term: Term) -> Option<AppendOutcome> {
-        match self.tail.term_at(prev_slot) {
+        match self.log.term_at(prev_slot) {
             Some(term) if term == prev_term => return None,
             // What has left the log is committed, and so agrees with every later leader.
-            None if prev_slot < self.tail.floor().slot => return None,
+            None if prev_slot < self.log.compacted().slot => return None,
             _ => (),
         }
         // Back over a term at a time (3.5): nothing above the hint can agree.
-        let slot = self.tail.back_to(prev_slot, prev_term).max(self.commit);
-        let term = self.tail.term_at(slot).expect("from the floor to the last");
+        let slot = self.log.back_to(prev_slot, prev_term).max(self.commit);
+        let term = self.log.term_at(slot).expect("from the floor to the last");
         Some(AppendOutcome::Conflict { prev_slot, slot, term })
     }
 
@@ -153,10 +153,10 @@ impl Raft {
     fn take_entries(&mut self, from: NodeId, entries: Vec<Entry>, out: &mut Outbox) -> bool {
         for entry in entries {
             let slot = entry.slot;
-            if slot <= self.tail.floor().slot {
+            if slot <= self.log.compacted().slot {
                 continue;
             }
-            match self.tail.term_at(slot) {
+            match self.log.term_at(slot) {
                 Some(term) if term == entry.term => continue,
                 Some(_) if slot <= self.commit && !canary::on(Canary::ConflictCutsCommitted) => {
                     out.fault(from, FaultKind::RewritesCommitted { slot, commit: self.commit });
@@ -170,7 +170,7 @@ impl Raft {
                 Some(_) => self.cut(slot),
                 None => (),
             }
-            if entry.stamp < self.tail.last_mark().stamp || entry.term < self.tail.last_mark().term {
+            if entry.stamp < self.log.last_mark().stamp || entry.term < self.log.last_mark().term {
                 out.fault(from, FaultKind::Disordered { slot });
                 return false;
             }
@@ -181,7 +181,7 @@ impl Raft {
 
     /// The entries from `slot` on do not agree with the leader's.
     fn cut(&mut self, slot: Slot) {
-        self.tail.cut(slot);
+        self.log.cut(slot);
         self.writes.cut(slot);
         if self.configurations.cut(slot) {
             self.configuration_changed();
@@ -229,13 +229,13 @@ fn first_disorder(prev: (Slot, Term), leader: Term, entries: &[Entry]) -> Option
     if leader < term {
         return Some(slot);
     }
-    let mut stamp = entries.first().map_or_else(Default::default, |e| e.stamp);
+    let mut timestamp = entries.first().map_or_else(Default::default, |e| e.stamp);
     for entry in entries {
         slot = slot.next();
-        if entry.slot != slot || entry.term < term || leader < entry.term || entry.stamp < stamp {
+        if entry.slot != slot || entry.term < term || leader < entry.term || entry.stamp < timestamp {
             return Some(slot);
         }
-        (term, stamp) = (entry.term, entry.stamp);
+        (term, timestamp) = (entry.term, entry.stamp);
     }
     None
 }

@@ -25,12 +25,12 @@ impl Raft {
         assert_eq!(self.role, Role::Leader);
         self.recount = false;
         let candidate = self.held_by_quorum();
-        if canary::on(Canary::CommitScanStops) && self.tail.term_at(self.commit.next()) != Some(self.term) {
+        if canary::on(Canary::CommitScanStops) && self.log.term_at(self.commit.next()) != Some(self.term) {
             return;
         }
         // Figure 8: an older term's entry on a majority may still be replaced. It commits with the first of the own term above
         // it, and terms do not fall, so nothing below `candidate` need be looked at.
-        let is_own = self.tail.term_at(candidate) == Some(self.term) || canary::on(Canary::CommitOlderTerm);
+        let is_own = self.log.term_at(candidate) == Some(self.term) || canary::on(Canary::CommitOlderTerm);
         if self.commit < candidate && is_own {
             self.commit_to(candidate, out);
         }
@@ -40,8 +40,8 @@ impl Raft {
     /// (10.2.1), else it could commit, crash, forget, and be led by one that never had it.
     fn held_by_quorum(&self) -> Slot {
         let own = match () {
-            _ if canary::on(Canary::CountOwnUndurable) => self.tail.last(),
-            _ if canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty() => self.tail.last(),
+            _ if canary::on(Canary::CountOwnUndurable) => self.log.last(),
+            _ if canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty() => self.log.last(),
             _ => self.writes.slot(),
         };
         self.quorum_value(own, |p| p.matched)
@@ -49,7 +49,7 @@ impl Raft {
 
     /// Decides everything up to `slot`. The commit index only rises, whatever is said.
     pub(super) fn commit_to(&mut self, slot: Slot, out: &mut Outbox) {
-        assert!(slot <= self.verified && self.verified <= self.tail.last());
+        assert!(slot <= self.verified && self.verified <= self.log.last());
         self.commit = if canary::on(Canary::CommitFalls) { slot } else { self.commit.max(slot) };
         if self.configurations.commit(self.commit) {
             self.configuration_changed();
@@ -63,7 +63,7 @@ impl Raft {
             (self.delivered, self.applied) = (self.commit, self.commit);
         }
         while self.delivered < self.commit {
-            let Some(entry) = self.tail.get(self.delivered.next()).cloned() else {
+            let Some(entry) = self.log.get(self.delivered.next()).cloned() else {
                 return self.fetch_decided(out);
             };
             self.hand_to_store(entry, out);
@@ -102,7 +102,7 @@ impl Raft {
         for entry in decided {
             let is_next = entry.slot == self.delivered.next();
             assert!(
-                is_next && self.tail.term_at(entry.slot) == Some(entry.term),
+                is_next && self.log.term_at(entry.slot) == Some(entry.term),
                 "the disk holds what was written"
             );
             self.hand_to_store(entry, out);

@@ -4,7 +4,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{NodeSet, Slot};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::configuration::Configuration;
-use crate::wire::members::{Amendment, Membership};
+use crate::wire::members::{Membership, ReconfigRequest};
 use crate::wire::{Entry, EntryKind};
 
 /// The newest configuration known to be committed, and the one after it in the log.
@@ -22,11 +22,11 @@ pub(super) struct Configurations {
 
 impl Configurations {
     /// The configurations of a replica before its first entry. An anchor is a later, committed membership, or the initial one.
-    pub fn new(initial: NodeSet, anchor: Option<Membership>) -> Configurations {
-        let is_ahead_of_log = anchor.as_ref().is_some_and(|anchor| 0 < anchor.epoch);
-        let anchor = anchor.filter(|anchor| is_ahead_of_log || !anchor.witnesses.is_empty());
-        let anchor = anchor.map(|it| Configuration::new(Slot::ZERO, it));
-        let committed = anchor.unwrap_or_else(|| Configuration::initial(initial));
+    pub fn new(initial: NodeSet, start: Option<Membership>) -> Configurations {
+        let is_ahead_of_log = start.as_ref().is_some_and(|start| 0 < start.epoch);
+        let start = start.filter(|start| is_ahead_of_log || !start.witnesses.is_empty());
+        let start = start.map(|it| Configuration::new(Slot::ZERO, it));
+        let committed = start.unwrap_or_else(|| Configuration::initial(initial));
         Configurations { committed, pending: None, is_ahead_of_log }
     }
     pub fn committed(&self) -> &Configuration {
@@ -54,8 +54,8 @@ impl Configurations {
         if entry.origin.node != OPERATOR || entry.kind != EntryKind::Batch {
             return false;
         }
-        let Some(amendment) = Amendment::decode(entry.body.bytes()) else { return false };
-        self.push(Configuration::new(entry.slot, amendment.membership));
+        let Some(reconfig) = ReconfigRequest::decode(entry.body.bytes()) else { return false };
+        self.push(Configuration::new(entry.slot, reconfig.membership));
         true
     }
     fn push(&mut self, next: Configuration) {

@@ -52,7 +52,7 @@ impl Raft {
     fn may_defer(&self) -> bool {
         let is_large = |len: usize| self.options.append_bytes_max.div_ceil(LARGE_PART) <= len;
         let is_loaded = self.deferred.is_some()
-            || self.tail.get(self.tail.last()).is_some_and(|entry| is_large(entry.body.len()));
+            || self.log.get(self.log.last()).is_some_and(|entry| is_large(entry.body.len()));
         is_loaded
             && self.configurations.pending().is_none()
             && self.request.is_none()
@@ -81,10 +81,10 @@ impl Raft {
 
     /// Whether a follower lacks the entries from `next` on, and they are few and not of its own clients.
     fn can_wait(&self, follower: NodeId, next: Slot) -> bool {
-        let (last, mut bytes) = (self.tail.last(), 0);
+        let (last, mut bytes) = (self.log.last(), 0);
         let is_few = next <= last && last.0 - next.0 < self.options.max_log_entries_per_append as u64;
         is_few
-            && (next.0..=last.0).map(|slot| self.tail.get(Slot(slot))).all(|entry| {
+            && (next.0..=last.0).map(|slot| self.log.get(Slot(slot))).all(|entry| {
                 entry.is_some_and(|entry| {
                     bytes += entry.body.len();
                     entry.origin.node != follower && bytes < BACKLOG_APPENDS * self.options.append_bytes_max

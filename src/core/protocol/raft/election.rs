@@ -15,7 +15,7 @@ impl Raft {
     pub(super) fn arm_election(&mut self, now: Instant) {
         let (min, max) = (self.options.election_min, self.options.election_max);
         let spread = (max - min).as_nanos() as u64;
-        self.patience = min + Duration::from_nanos(self.prng.below(spread));
+        self.election_timeout = min + Duration::from_nanos(self.prng.below(spread));
         self.restart_election_timer(now);
     }
 
@@ -85,14 +85,14 @@ impl Raft {
     }
 
     fn vote_message(&self, term: Term, pre: bool, transfer: bool) -> Message {
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         Message::Vote { term, last_slot: last.slot, last_term: last.term, pre, transfer }
     }
 
     /// "If the logs have last entries with different terms, then the log with the later term is more up-to-date. If the logs end
     /// with the same term, then whichever log is longer is more up-to-date" (3.6.1).
     fn is_up_to_date(&self, theirs: (Term, Slot)) -> bool {
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         match () {
             _ if !self.may_vote() => false,
             _ if self.abstains() && theirs < self.lacked => false,
@@ -192,7 +192,7 @@ impl Raft {
         self.leader = Some(self.me);
         self.staging = None;
         self.quiescence.hear_leader();
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         self.add_followers(Progress::new);
         self.begin_witnessing();
         self.transfer.begin_term(self.is_witness());
@@ -229,12 +229,12 @@ impl Raft {
         term: Term,
         message: &Message,
     ) -> bool {
-        use Message::{AppendReply, HeartbeatReply, PieceReply, ReadIndex, Signal, VoteReply};
+        use Message::{AppendReply, ChunkReply, HeartbeatReply, ReadIndex, Signal, VoteReply};
         let is_from_follower = matches!(
             message,
             AppendReply { .. }
                 | HeartbeatReply { .. }
-                | PieceReply { .. }
+                | ChunkReply { .. }
                 | ReadIndex { .. }
                 | Signal { .. }
                 | VoteReply { granted: false, .. }

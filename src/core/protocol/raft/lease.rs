@@ -73,7 +73,7 @@ impl Lease {
 
 /// The follower's side.
 impl Raft {
-    /// See [`Lead::allow_leases`](crate::protocol::Lead::allow_leases).
+    /// See [`ProtocolExt::allow_leases`](crate::protocol::ProtocolExt::allow_leases).
     pub(super) fn start_promising(&mut self, now: Instant) {
         self.reads.lease.is_allowed = true;
         if self.term != Term::ZERO && !canary::on(Canary::LeasePromiseForgotten) {
@@ -156,13 +156,13 @@ impl Raft {
         }
     }
 
-    /// See [`Lead::needs_read_clock`](crate::protocol::Lead::needs_read_clock).
+    /// See [`ProtocolExt::needs_read_clock`](crate::protocol::ProtocolExt::needs_read_clock).
     #[inline]
     pub(super) fn has_lease_work(&self) -> bool {
         self.reads.lease.held.is_some() || self.reads.lease.requested.is_some()
     }
 
-    /// See [`Lead::serve_leased`](crate::protocol::Lead::serve_leased).
+    /// See [`ProtocolExt::serve_leased`](crate::protocol::ProtocolExt::serve_leased).
     pub(super) fn use_lease(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
         let Some(mut held) = self.reads.lease.held.take() else { return };
         let clock = clock.filter(|_| self.reads.lease.forfeited != self.term);

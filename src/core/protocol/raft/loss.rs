@@ -24,7 +24,7 @@ impl Raft {
     /// The log does not hold what `leader` credits it with.
     pub(super) fn report_loss(&mut self, leader: NodeId, out: &mut Outbox) {
         self.lacked = (self.term, self.lacked.1.max(std::mem::take(&mut self.credited)));
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: last.slot, term: last.term };
         self.reply(Target::One(leader), Message::AppendReply { term: self.term, outcome, round: 0 }, out);
     }

@@ -5,7 +5,7 @@
 //! feature level 3.
 //!
 //! A leader notices a failed voter only after a timeout. So it appends a joint configuration only when a quorum of it has answered after
-//! the request arrived, and otherwise drops the request at that timeout. The host repeats a request until its epoch is committed or `judge`
+//! the request arrived, and otherwise drops the request at that timeout. The host repeats a request until its epoch is committed or `validate_reconfig`
 //! refuses.
 //!
 //! A new replica starts with an empty log and accepts a leader that it does not know. It votes only once a configuration lists it with its
@@ -22,8 +22,8 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Instant, NodeId, NodeSet, Slot, Term};
 use crate::limits::NODES_MAX;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::{Outbox, Unfit};
-use crate::wire::members::{Amendment, Membership};
+use crate::protocol::{Outbox, ReconfigError};
+use crate::wire::members::{Membership, ReconfigRequest};
 use crate::wire::raft::{Message, Signal};
 use crate::wire::{Batch, Entry, EntryKind};
 
@@ -107,20 +107,20 @@ impl Raft {
     pub(super) fn may_campaign(&self) -> bool {
         let voters = self.configurations.latest().voters().or(self.configurations.committed().voters());
         // A witness without entries has nothing that a voter with data could lack.
-        let is_needed = !self.is_witness() || self.tail.floor().slot < self.tail.last();
+        let is_needed = !self.is_witness() || self.log.compacted().slot < self.log.last();
         voters.contains(self.me) && self.may_vote() && is_needed
     }
 
     /// Whether to process a message from outside the known configurations. The own log may lack the sender's addition (4.1), so a
     /// leader is heard, and a candidate whose log is ahead. A removed member is neither, and so cannot raise the term (4.2.3).
     pub(super) fn hears_non_member(&self, from: NodeId, message: &Message) -> bool {
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         let is_position = (1..=NODES_MAX).contains(&usize::from(from.0));
         let is_heard = match *message {
             _ if canary::on(Canary::RemovedMemberDisrupts) => true,
             Message::Append { .. }
             | Message::Heartbeat { .. }
-            | Message::Piece { .. }
+            | Message::Chunk { .. }
             | Message::Marker { .. }
             | Message::Signal {
                 signal: Signal::Quiesce { .. } | Signal::Lease { .. } | Signal::Welcome { .. },
@@ -156,29 +156,29 @@ impl Raft {
 /// Validation of a request.
 impl Raft {
     /// Why this replica would not append an operator's request now.
-    pub fn judge(&self, request: &Batch) -> Result<(), Unfit> {
+    pub fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
         let membership = Configuration::requested(self.cluster, request)?;
         if self.role != Role::Leader {
-            return Err(Unfit::NotLeader { leader: self.leader });
+            return Err(ReconfigError::NotLeader { leader: self.leader });
         }
         let now = self.configurations.pending().unwrap_or(self.configurations.committed());
         let is_changing = self.configurations.pending().is_some() || !now.outgoing.is_empty();
         if is_changing && !canary::on(Canary::TwoPendingChanges) {
-            return Err(Unfit::UnderWay { boundary: now.slot });
+            return Err(ReconfigError::UnderWay { boundary: now.slot });
         }
         if self.request.is_some() {
-            return Err(Unfit::UnderWay { boundary: self.tail.last() });
+            return Err(ReconfigError::UnderWay { boundary: self.log.last() });
         }
-        let has_committed = self.tail.term_at(self.commit) == Some(self.term);
+        let has_committed = self.log.term_at(self.commit) == Some(self.term);
         if self.transfer.is_under_way() || !(has_committed || canary::on(Canary::ChangeBeforeOwnCommit)) {
-            return Err(Unfit::LeaderChanging);
+            return Err(ReconfigError::LeaderChanging);
         }
-        now.check_succession(&membership)?;
+        now.check_successor(&membership)?;
         self.check_progress(now, &Configuration::new(Slot::ZERO, membership))
     }
 
     /// Whether the group could commit, and would still tolerate a failure, after the change.
-    fn check_progress(&self, now: &Configuration, next: &Configuration) -> Result<(), Unfit> {
+    fn check_progress(&self, now: &Configuration, next: &Configuration) -> Result<(), ReconfigError> {
         let reachable = self.with_followers(|p| self.is_reachable(p));
         let promoted = next.incoming.without(now.incoming);
         let is_checked = |p: &&Progress| promoted.contains(p.id) && !canary::on(Canary::PromotedBehind);
@@ -188,16 +188,16 @@ impl Raft {
             let lag_max = if is_witness { u64::MAX } else { self.options.catch_up_entries_max as u64 };
             let needed = now.slot.max(Slot(self.commit.0.saturating_sub(lag_max)));
             if !self.answers(p) {
-                return Err(Unfit::Unreachable { node: p.id });
+                return Err(ReconfigError::Unreachable { node: p.id });
             }
             if p.matched < needed || matches!(p.mode, Mode::Snapshot(_)) {
-                return Err(Unfit::Behind { node: p.id, matched: p.matched, needed });
+                return Err(ReconfigError::Behind { node: p.id, matched: p.matched, needed });
             }
         }
         for set in next.voter_sets() {
             let (reachable, voters, needed) = (set.and(reachable).len(), set.len(), set.len() / 2 + 1);
             if reachable < needed && !canary::on(Canary::ChangeBeforeOwnCommit) {
-                return Err(Unfit::Quorum { reachable, voters, needed });
+                return Err(ReconfigError::Quorum { reachable, voters, needed });
             }
         }
         if next.incoming == now.incoming { Ok(()) } else { self.check_witnessed_entries(next) }
@@ -217,8 +217,9 @@ impl Raft {
 impl Raft {
     /// Takes an operator's request if it is fit.
     pub(super) fn reconfigure(&mut self, batch: Batch, out: &mut Outbox) {
-        let amendment = Amendment::decode(batch.body.bytes()).filter(|_| self.judge(&batch).is_ok());
-        let Some(Amendment { membership: next, .. }) = amendment else { return };
+        let reconfig =
+            ReconfigRequest::decode(batch.body.bytes()).filter(|_| self.validate_reconfig(&batch).is_ok());
+        let Some(ReconfigRequest { membership: next, .. }) = reconfig else { return };
         if !next.is_joint() {
             self.append_request(batch, out);
         } else if canary::on(Canary::ChangeBeforeOwnCommit)
@@ -241,23 +242,26 @@ impl Raft {
             it.configuration.is_quorum(it.heard) && !self.lacks_committed_entries(&it.configuration)
         });
         if let Some(request) = self.request.take_if(|_| is_ready)
-            && self.judge(&request.batch).is_ok()
+            && self.validate_reconfig(&request.batch).is_ok()
         {
             self.append_request(request.batch, out);
         }
     }
 
     fn append_configuration(&mut self, membership: Membership, out: &mut Outbox) {
-        self.append_request(Amendment::immediate(self.cluster, membership).batch(1), out);
+        self.append_request(ReconfigRequest::immediate(self.cluster, membership).batch(1), out);
     }
 
     fn append_request(&mut self, request: Batch, out: &mut Outbox) {
         // The position of a departing member may be taken again.
         self.drop_departed();
-        let Batch { origin, sequence, floor, body, .. } = request;
-        let (last, term, kind) = (self.tail.last_mark(), self.term, EntryKind::Batch);
+        let Batch { origin, sequence, min_pending, body, .. } = request;
+        let (last, term, kind) = (self.log.last_mark(), self.term, EntryKind::Batch);
         let (slot, stamp) = (last.slot.next(), last.stamp);
-        self.append(Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max: 0, body }, out);
+        self.append(
+            Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max: 0, body },
+            out,
+        );
         self.verified = slot;
     }
 
@@ -280,7 +284,7 @@ impl Raft {
     /// Starts to track the members that `peers` lacks.
     pub(super) fn add_followers(&mut self, progress: fn(NodeId, Slot, Instant) -> Progress) {
         for id in self.members().without(self.with_followers(|_| true)).iter() {
-            let mut p = progress(id, self.tail.last().next(), self.now);
+            let mut p = progress(id, self.log.last().next(), self.now);
             p.is_witness = self.is_witness_peer(id);
             self.peers.push(p);
         }

@@ -3,7 +3,7 @@
 //! [`Raft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
 //! never reads a clock. One file a concern:
 //!
-//! - `tail`, `writes`: the log in memory, and how far it is durable.
+//! - `log_cache`, `writes`: the log in memory, and how far it is durable.
 //! - `election`, `transfer`: who leads (3.4, 4.2.3, 6.2, 9.6, 3.10).
 //! - `append`: what a follower does with a leader's entries (3.5).
 //! - `replication`, `progress`: how a leader brings entries to followers (3.5, 10.2.1).
@@ -16,7 +16,7 @@
 //! - `placement`: leadership returns to the preferred member.
 //! - `recover`: a start from what was stored (3.8).
 //! - `registered`: the entry in the registry.
-//! - `outline`: what a model checker compares.
+//! - `state_hash`: what a model checker compares.
 //!
 //! # What waits for durability
 //! Requests and answers of votes, and acknowledgements of entries, leave after the write they speak of; a leader counts its own copy
@@ -28,10 +28,10 @@ mod configuration;
 mod deferral;
 mod election;
 mod lease;
+pub(crate) mod log_cache;
 mod loss;
 mod membership;
 pub(crate) mod options;
-mod outline;
 mod pacing;
 mod placement;
 mod progress;
@@ -42,8 +42,8 @@ mod registered;
 mod replication;
 mod shipping;
 mod snapshot;
+mod state_hash;
 pub(crate) mod status;
-pub(crate) mod tail;
 mod transfer;
 mod witness;
 mod writes;
@@ -51,10 +51,10 @@ mod writes;
 #[cfg(test)]
 mod tests;
 
+pub use log_cache::Mark;
 pub use options::Options;
 pub use recover::{Base, Replay, Setup};
 pub use status::Status;
-pub use tail::Mark;
 
 use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Stamp, Term};
@@ -67,12 +67,12 @@ use crate::wire::{Batch, Entry, EntryKind, Record};
 use append::Acknowledgement;
 use commit::CatchUp;
 use configuration::Configurations;
+use log_cache::LogCache;
 use progress::Progress;
 use quiescence::Quiescence;
 use read::Reads;
 use shipping::Staging;
 use std::time::Duration;
-use tail::Tail;
 use transfer::Transfer;
 use witness::{Holdings, Witnessing};
 use writes::Writes;
@@ -102,10 +102,10 @@ pub struct Raft {
     generation: u32,
     /// See `Entry::memory_mib_max`.
     memory_mib_max: u32,
-    /// See `Lead::trim_log`.
+    /// See `ProtocolExt::trim_log`.
     trimmed: Slot,
     /// The next snapshot logs the floor even if it stays. After a start, the log on disk may still hold entries below it.
-    owes_floor: bool,
+    owes_compaction: bool,
     cluster: ClusterId,
     configurations: Configurations,
     prng: Prng,
@@ -126,9 +126,9 @@ pub struct Raft {
     /// Why there was no leader last, or an election. For operators: nothing is decided by it.
     cause: Cause,
 
-    tail: Tail,
+    log: LogCache,
     writes: Writes,
-    /// Invariant: at most `tail.last()`. Rises.
+    /// Invariant: at most `log_cache.last()`. Rises.
     commit: Slot,
     /// What the store was handed. Behind `commit` only while what is between has to be fetched from disk.
     delivered: Slot,
@@ -147,7 +147,7 @@ pub struct Raft {
     /// Running while not leader: the leader has been silent for too long.
     election_at: Instant,
     /// The time-out drawn last.
-    patience: Duration,
+    election_timeout: Duration,
     /// The configured `Options::election_min`. No promise is longer, because a restart knows no other duration.
     promise_max: Duration,
     /// When the present leader was heard last.
@@ -195,7 +195,7 @@ impl Protocol for Raft {
         self.now = now;
         self.pay_reset(out);
         match input {
-            Input::Heard { batch, .. } if batch.origin.node == OPERATOR => {
+            Input::Request { batch, .. } if batch.origin.node == OPERATOR => {
                 self.reconfigure(batch, out);
                 self.note_request(now);
             }
@@ -220,8 +220,8 @@ impl Protocol for Raft {
             Input::Applied { slot } => self.note_applied(slot),
             Input::Fetched { job, found } => self.fetched(now, job, found, out),
             Input::Snapshotted { slot, bytes } => self.snapshotted(now, slot, bytes, out),
-            Input::Installed { slot, term, stamp, head, .. } => {
-                self.installed(Mark { slot, term, stamp }, &head.members, out);
+            Input::Installed { slot, term, stamp, meta, .. } => {
+                self.installed(Mark { slot, term, stamp }, &meta.members, out);
                 // Its configuration may give a replica without a leader a reason to campaign.
                 self.wake(now);
             }
@@ -229,7 +229,7 @@ impl Protocol for Raft {
             // A leader is trusted, and sends whole snapshots.
             Input::Wanted { .. } | Input::Poisoned { .. } => (),
             // A leader is trusted here, and its stamps are.
-            Input::Heard { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
+            Input::Request { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
             Input::Lost { peer } => {
                 self.note_reconnection(now, peer);
                 self.lost(peer, out);
@@ -285,18 +285,18 @@ impl Protocol for Raft {
     }
 
     fn check(&self) {
-        self.tail.check();
-        self.writes.check(self.tail.last());
-        assert!(self.tail.floor().slot <= self.applied && self.applied <= self.delivered);
+        self.log.check();
+        self.writes.check(self.log.last());
+        assert!(self.log.compacted().slot <= self.applied && self.applied <= self.delivered);
         assert!(self.delivered <= self.commit);
-        assert!(self.commit <= self.verified && self.verified <= self.tail.last());
-        assert!(self.tail.last_mark().term <= self.term);
+        assert!(self.commit <= self.verified && self.verified <= self.log.last());
+        assert!(self.log.last_mark().term <= self.term);
         assert_eq!(self.role == Role::Leader, self.leader == Some(self.me));
         assert!(self.role == Role::Leader || self.peers.is_empty());
-        assert!(self.configurations.pending().is_none_or(|pending| pending.slot <= self.tail.last()));
+        assert!(self.configurations.pending().is_none_or(|pending| pending.slot <= self.log.last()));
         assert!(self.role == Role::Follower || self.role == Role::PreCandidate || self.vote == Some(self.me));
         assert!(self.role != Role::Leader || self.staging.is_none());
-        self.peers.iter().for_each(|peer| peer.check(self.tail.last()));
+        self.peers.iter().for_each(|peer| peer.check(self.log.last()));
         self.reads.check(self.role);
         self.check_quiescence();
     }
@@ -369,13 +369,13 @@ impl Raft {
                     self.on_heartbeat_reply(now, from, round, lags);
                 }
             }
-            Message::Piece { term, slot, slot_term, stamp, offset, total, body } => {
+            Message::Chunk { term, slot, slot_term, stamp, offset, total, body } => {
                 let mark = Mark { slot, term: slot_term, stamp };
-                self.on_piece(now, from, term, mark, offset, total, body, out);
+                self.on_chunk(now, from, term, mark, offset, total, body, out);
             }
-            Message::PieceReply { term, slot, next, installed } => {
+            Message::ChunkReply { term, slot, next, installed } => {
                 if self.role == Role::Leader && term == self.term {
-                    self.on_piece_reply(now, from, slot, next, installed, out);
+                    self.on_chunk_reply(now, from, slot, next, installed, out);
                 }
             }
             Message::Marker { term, slot, slot_term, stamp, members } => {
@@ -450,7 +450,7 @@ impl Raft {
         let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
         let is_configuration = self.configurations.append(&entry);
         self.holdings.iter_mut().for_each(|holdings| holdings.add(&entry));
-        self.tail.push(entry);
+        self.log.push(entry);
         self.writes.entry(ticket, slot);
         if is_configuration {
             self.configuration_changed();
@@ -459,7 +459,7 @@ impl Raft {
 
     /// "The leader appends the command to its log as a new entry" (3.5).
     fn propose(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
-        let last = self.tail.last_mark();
+        let last = self.log.last_mark();
         let refusal = if self.role != Role::Leader {
             Some(RefusalKind::NotLeader { leader: self.leader })
         } else if self.transfer.is_under_way() {
@@ -469,7 +469,7 @@ impl Raft {
         {
             Some(RefusalKind::Overloaded)
         } else if batch.origin.node == OPERATOR {
-            // A configuration must pass `judge`.
+            // A configuration must pass `validate_reconfig`.
             Some(RefusalKind::Void)
         } else {
             None
@@ -481,10 +481,10 @@ impl Raft {
         // A batch without commands and without an origin carries the stamp alone.
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
-        let Batch { origin, sequence, floor, body, .. } = batch;
+        let Batch { origin, sequence, min_pending, body, .. } = batch;
         let (slot, stamp) = (last.slot.next(), last.stamp.max(clock));
         let (term, memory_mib_max) = (self.term, self.memory_mib_max);
-        let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
+        let entry = Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
         self.append(entry, out);
         self.verified = slot;
     }
@@ -502,7 +502,7 @@ impl Raft {
             }
             Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
                 if self.leader.is_some() && now < self.pacing.excused_until {
-                    self.election_at = self.pacing.excused_until.after(self.patience);
+                    self.election_at = self.pacing.excused_until.after(self.election_timeout);
                 } else if !self.defer_election(now) && !self.park(now, out) {
                     self.stand(now, out);
                 }
@@ -535,8 +535,8 @@ impl Raft {
         self.peers[peer].fetch = None;
         match found {
             Fetched::Entries(entries) => self.send_fetched(peer, entries, out),
-            Fetched::Piece { slot, term, stamp, offset, total, body } => {
-                self.send_piece(peer, Mark { slot, term, stamp }, offset, total, body, out);
+            Fetched::Chunk { slot, term, stamp, offset, total, body } => {
+                self.send_chunk(peer, Mark { slot, term, stamp }, offset, total, body, out);
             }
             Fetched::Gone => self.peers[peer].ship(now),
         }
@@ -548,14 +548,14 @@ impl Raft {
         let Options { cache_entries_max, cache_bytes_max, .. } = self.options;
         let Options { unapplied_entries_max, unapplied_bytes_max, .. } = self.options;
         let durable = self.writes.slot();
-        self.tail.evict(self.applied.min(durable), cache_entries_max, cache_bytes_max);
-        self.tail.evict(durable, unapplied_entries_max, unapplied_bytes_max);
+        self.log.evict(self.applied.min(durable), cache_entries_max, cache_bytes_max);
+        self.log.evict(durable, unapplied_entries_max, unapplied_bytes_max);
         // Only a leader has followers to serve. Memory that is freed early is also reused while it is still in the processor's cache.
         const UNNEEDED_BYTES_MAX: usize = 512 << 10;
-        if UNNEEDED_BYTES_MAX < self.tail.bytes() {
+        if UNNEEDED_BYTES_MAX < self.log.bytes() {
             let followers = self.peers.iter().filter(|_| self.is_leader());
             let unneeded = followers.map(|peer| peer.matched).fold(self.applied.min(durable), Slot::min);
-            self.tail.evict(unneeded, cache_entries_max, UNNEEDED_BYTES_MAX);
+            self.log.evict(unneeded, cache_entries_max, UNNEEDED_BYTES_MAX);
         }
     }
 
@@ -584,8 +584,8 @@ fn term_of(message: &Message) -> Term {
         | Message::AppendReply { term, .. }
         | Message::Heartbeat { term, .. }
         | Message::HeartbeatReply { term, .. }
-        | Message::Piece { term, .. }
-        | Message::PieceReply { term, .. }
+        | Message::Chunk { term, .. }
+        | Message::ChunkReply { term, .. }
         | Message::Marker { term, .. }
         | Message::ReadIndex { term, .. }
         | Message::ReadIndexReply { term, .. }
@@ -598,7 +598,7 @@ fn term_of(message: &Message) -> Term {
 fn is_sane(message: &Message) -> bool {
     let numbers = match message {
         Message::Append { prev_slot, entries, .. } => [prev_slot.0, entries.len() as u64, 0],
-        Message::Piece { slot, offset, total, .. } => [slot.0, *offset, *total],
+        Message::Chunk { slot, offset, total, .. } => [slot.0, *offset, *total],
         Message::Marker { slot, .. } => [slot.0, 0, 0],
         _ => [0; 3],
     };

@@ -21,7 +21,7 @@ impl Raft {
     #[inline]
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
         let factor = self.pacing.factor(now);
-        let timeout = self.patience + self.reluctance();
+        let timeout = self.election_timeout + self.reluctance();
         self.election_at = now.after(if factor == 1 { timeout } else { timeout * factor });
         self.pacing.is_deferred = false;
     }
@@ -55,7 +55,7 @@ impl Raft {
             Some(preferred) if self.is_linked(preferred) => Preference::Linked,
             _ => Preference::Nobody,
         };
-        let delay = self.pacing.defer(preference, self.patience, &self.options, &mut self.prng);
+        let delay = self.pacing.defer(preference, self.election_timeout, &self.options, &mut self.prng);
         let at = now.after(delay + self.reluctance());
         self.election_at = if may_postpone { at } else { self.election_at.min(at) };
     }
@@ -63,7 +63,7 @@ impl Raft {
     /// A request waits, so the group no longer defers to others.
     pub(super) fn hasten_election(&mut self, now: Instant) {
         if std::mem::take(&mut self.pacing.is_deferred) {
-            self.election_at = self.election_at.min(now.after(self.patience));
+            self.election_at = self.election_at.min(now.after(self.election_timeout));
         }
     }
 
@@ -71,7 +71,7 @@ impl Raft {
     pub(super) fn yield_to_candidate(&mut self, now: Instant) {
         // Only once: a candidate that can never win must not hold this replica back for good.
         if std::mem::take(&mut self.pacing.is_deferred) {
-            self.election_at = self.election_at.max(now.after(self.patience));
+            self.election_at = self.election_at.max(now.after(self.election_timeout));
         }
     }
 

@@ -25,7 +25,7 @@ pub enum Mode {
 pub struct Kept {
     /// All entries above this slot are retained.
     pub above: Slot,
-    /// For as long as the log has not grown to this, by the count of `Tail::grown`.
+    /// For as long as the log has not grown to this, by the count of `LogCache::grown`.
     pub until: u64,
 }
 
@@ -55,7 +55,7 @@ pub struct Progress {
     /// The newest round that was sent to it.
     pub round_sent: u64,
     /// The newest commit index that was sent to it.
-    pub told: Slot,
+    pub commit_sent: Slot,
     /// While it takes a snapshot, and until it has come up to the log's end: what it will need next stays in the log.
     pub keeps: Option<Kept>,
     /// It waits for the commit index to reach this slot: its clients or its reads do.
@@ -83,7 +83,7 @@ impl Progress {
             heard: now,
             round: 0,
             round_sent: 0,
-            told: Slot::ZERO,
+            commit_sent: Slot::ZERO,
             keeps: None,
             wanted: Slot::ZERO,
             is_witness: false,
@@ -106,8 +106,8 @@ impl Progress {
     }
 
     /// Whether it waits for news of a commit index that rose to `commit`.
-    pub fn is_untold(&self, commit: Slot) -> bool {
-        self.told < self.wanted && self.told < commit
+    pub fn awaits_commit(&self, commit: Slot) -> bool {
+        self.commit_sent < self.wanted && self.commit_sent < commit
     }
 
     /// Appends under way.
@@ -116,7 +116,7 @@ impl Progress {
     }
 
     /// Whether another append with entries may be sent.
-    pub fn has_room(&self, appends_max: usize, bytes_max: usize) -> bool {
+    pub fn has_space(&self, appends_max: usize, bytes_max: usize) -> bool {
         self.inflight.len() < appends_max && self.inflight_bytes < bytes_max
     }
 
@@ -142,10 +142,10 @@ impl Progress {
         }
     }
 
-    /// What must stay in the log for it, when all below `floor` could leave: the last slot that it does not need. It must be heard, and
+    /// What must stay in the log for it, when all below `up_to` could leave: the last slot that it does not need. It must be heard, and
     /// what it needs must not have become dearer than another snapshot.
-    pub fn needs_above(&mut self, floor: Slot, grown: u64, is_heard: bool) -> Option<Slot> {
-        self.keeps = self.keeps.filter(|kept| is_heard && grown <= kept.until && self.matched < floor);
+    pub fn needs_above(&mut self, up_to: Slot, grown: u64, is_heard: bool) -> Option<Slot> {
+        self.keeps = self.keeps.filter(|kept| is_heard && grown <= kept.until && self.matched < up_to);
         self.keeps.map(|kept| kept.above.max(self.matched))
     }
 
@@ -183,14 +183,14 @@ impl Progress {
     }
 
     /// Everything but times and names of errands.
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         let mode = match &self.mode {
             Mode::Probe { asked } => (0, u64::from(*asked), self.has_refused.into()),
             Mode::Replicate => (1, 0, 0),
-            Mode::Snapshot(shipping) => shipping.outline(),
+            Mode::Snapshot(shipping) => shipping.abstract_state(),
         };
         (self.id, self.matched, self.next, mode, self.fetch.is_some()).hash(to);
-        (self.round, self.round_sent, self.told, self.wanted).hash(to);
+        (self.round, self.round_sent, self.commit_sent, self.wanted).hash(to);
         self.inflight.iter().for_each(|(slot, bytes)| (slot, bytes).hash(to));
     }
 

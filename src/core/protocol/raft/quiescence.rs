@@ -259,7 +259,7 @@ impl Raft {
         let Some(linked) = self.linked else { return };
         let is_idle = !self.quiescence.is_busy(now)
             && self.has_linked_majority()
-            && self.commit == self.tail.last()
+            && self.commit == self.log.last()
             && self.request.is_none()
             && self.departure_ends.is_none()
             && self.reads.is_empty()
@@ -301,8 +301,8 @@ impl Raft {
         if p.mode != Mode::Replicate || p.matched < commit {
             return false;
         }
-        if beat || p.is_untold(commit) {
-            p.told = commit;
+        if beat || p.awaits_commit(commit) {
+            p.commit_sent = commit;
             self.signal(id, Signal::Quiesce { commit, pinned: self.is_pinned() }, out);
         }
         true
@@ -312,8 +312,8 @@ impl Raft {
         let Some(peer) = self.peer(from) else { return };
         let p = &mut self.peers[peer];
         p.heard = now;
-        let is_level = p.mode == Mode::Replicate && p.matched == commit && commit == self.tail.last();
-        if is_level && self.quiescence.is_idle && self.is_linked(from) {
+        let is_in_sync = p.mode == Mode::Replicate && p.matched == commit && commit == self.log.last();
+        if is_in_sync && self.quiescence.is_idle && self.is_linked(from) {
             self.quiescence.quiesced.insert(from);
         }
     }
@@ -333,7 +333,7 @@ impl Raft {
         let agrees = term == self.term
             && self.leader == Some(from)
             && self.is_linked(from)
-            && (self.verified, self.tail.last()) == (commit, commit)
+            && (self.verified, self.log.last()) == (commit, commit)
             && !self.quiescence.is_busy(now)
             && !self.transfer.is_draining();
         if !agrees {
@@ -403,8 +403,8 @@ impl Raft {
 
     /// Even a small body can keep a whole receive buffer alive, so none stays. The log has them all.
     fn release_memory(&mut self) {
-        self.tail.evict(self.writes.slot(), EMPTY_ENTRIES_MAX, 0);
-        self.tail.shrink();
+        self.log.evict(self.writes.slot(), EMPTY_ENTRIES_MAX, 0);
+        self.log.shrink();
         self.writes.shrink();
         self.reads.shrink();
         self.peers.iter_mut().for_each(|p| p.shrink());
@@ -426,7 +426,7 @@ impl Raft {
         match self.leader {
             Some(leader) => {
                 assert!(self.is_linked(leader), "a follower without a timer has a link to its leader");
-                assert_eq!(self.commit, self.tail.last());
+                assert_eq!(self.commit, self.log.last());
             }
             None => {
                 let has_proxy = proxy.is_some_and(|proxy| self.is_linked(proxy));

@@ -73,7 +73,7 @@ impl Reads {
         assert!(self.fresh.is_empty() && self.asked.is_empty());
     }
     /// Hashes the pending reads into the abstract state that the model checker compares.
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         (self.round, self.waiting.len(), self.fresh.len(), self.asked.len()).hash(to);
         self.rounds.iter().for_each(|round| (round.number, round.slot, round.askers.len()).hash(to));
     }
@@ -139,7 +139,7 @@ impl Raft {
     /// "If the leader has not yet marked an entry from its current term committed, it waits until it has done so" (6.4): until then
     /// it may not know the newest commit index.
     pub(super) fn knows_commit(&self) -> bool {
-        self.tail.term_at(self.commit) == Some(self.term) || canary::on(Canary::ReadBeforeOwnCommit)
+        self.log.term_at(self.commit) == Some(self.term) || canary::on(Canary::ReadBeforeOwnCommit)
     }
 
     /// Near the end of the burst: one round for all that wait.

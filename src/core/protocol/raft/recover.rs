@@ -2,9 +2,9 @@
 
 use super::commit::CatchUp;
 use super::configuration::Configurations;
+use super::log_cache::{LogCache, Mark};
 use super::options::Options;
 use super::read::Reads;
-use super::tail::{Mark, Tail};
 use super::transfer::Transfer;
 use super::witness::Holdings;
 use super::writes::Writes;
@@ -13,7 +13,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Term};
 use crate::crypto::ClusterId;
 use crate::protocol::configuration::Configuration;
-use crate::protocol::{Cause, Hole};
+use crate::protocol::{Cause, RecoveryError};
 use crate::wire::members::{Members, Membership};
 use crate::wire::{Entry, Record};
 
@@ -39,7 +39,7 @@ pub struct Base {
     pub generation: u32,
     /// A committed membership that a joining replica starts with, at every start. It skips older ones, and does not vote until its log
     /// has reached this one.
-    pub anchor: Option<Membership>,
+    pub start_membership: Option<Membership>,
     /// The membership state in the snapshot.
     pub snapshot: Members,
 }
@@ -51,9 +51,9 @@ pub struct Replay {
     term: Term,
     vote: Option<NodeId>,
     /// The log as far as it was read. Its floor is what comes before the first entry, with a term as soon as a record tells it.
-    tail: Tail,
+    log: LogCache,
     /// The newest record of a floor.
-    floor: Option<Mark>,
+    compacted: Option<Mark>,
     configurations: Configurations,
     /// The log has a marker, so it is a witness's.
     is_witness: bool,
@@ -68,8 +68,8 @@ impl Replay {
         Replay {
             term: Term::ZERO,
             vote: None,
-            tail: Tail::new(Mark::ZERO),
-            floor: None,
+            log: LogCache::new(Mark::ZERO),
+            compacted: None,
             configurations: Configurations::default(),
             is_witness: false,
             holdings: Holdings::default(),
@@ -79,16 +79,18 @@ impl Replay {
     }
 
     /// Takes the next record.
-    pub fn record(&mut self, record: Record) -> Result<(), Hole> {
+    pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Vote { term, vote, .. } => {
                 assert!(self.term <= term, "terms are written in rising order");
                 (self.term, self.vote) = (term, vote.filter(|_| !canary::on(Canary::VoteForgotten)));
             }
             Record::Entry { entry, .. } => return self.entry(entry),
-            Record::Floor { slot, term, stamp, reset, .. } => self.raise(Mark { slot, term, stamp }, reset),
+            Record::Compaction { slot, term, stamp, reset, .. } => {
+                self.raise(Mark { slot, term, stamp }, reset)
+            }
             Record::Marker { slot, term, stamp, reset, members, .. } => {
-                let state = Members::decode(members.bytes()).ok_or(Hole::OtherProtocol)?;
+                let state = Members::decode(members.bytes()).ok_or(RecoveryError::OtherProtocol)?;
                 self.raise(Mark { slot, term, stamp }, reset);
                 Configuration::of_state(&state).into_iter().for_each(|it| self.configurations.adopt(it));
                 self.is_witness = true;
@@ -98,66 +100,67 @@ impl Replay {
             | Record::HoneyBadger { .. }
             | Record::Catalog { .. }
             | Record::Drop { .. } => {
-                return Err(Hole::OtherProtocol);
+                return Err(RecoveryError::OtherProtocol);
             }
         }
         Ok(())
     }
 
     fn raise(&mut self, mark: Mark, reset: bool) {
-        self.floor = Some(mark);
+        self.compacted = Some(mark);
         self.holdings.release(mark.slot, reset);
-        if reset || self.tail.last() < mark.slot {
+        if reset || self.log.last() < mark.slot {
             self.configurations.cut(Slot::ZERO);
-            self.tail.reset(mark);
-        } else if self.tail.floor().slot <= mark.slot {
-            self.tail.compact_to(mark);
+            self.log.reset(mark);
+        } else if self.log.compacted().slot <= mark.slot {
+            self.log.compact_to(mark);
         }
     }
 
     /// "Cuts every entry at its slot and above, then appends."
-    fn entry(&mut self, entry: Entry) -> Result<(), Hole> {
+    fn entry(&mut self, entry: Entry) -> Result<(), RecoveryError> {
         // What lay between a floor and the first entry has left the log for a later floor, of which it is yet to be told.
-        let begins = self.is_void() && entry.slot != self.tail.last().next();
-        if begins || entry.slot <= self.tail.floor().slot {
-            self.tail.reset(Mark { slot: entry.slot.prev(), ..Mark::ZERO });
-        } else if entry.slot <= self.tail.last() {
-            self.tail.cut(entry.slot);
-        } else if entry.slot != self.tail.last().next() {
-            return Err(Hole::Entries { expected: self.tail.last().next(), found: entry.slot });
+        let begins = self.is_void() && entry.slot != self.log.last().next();
+        if begins || entry.slot <= self.log.compacted().slot {
+            self.log.reset(Mark { slot: entry.slot.prev(), ..Mark::ZERO });
+        } else if entry.slot <= self.log.last() {
+            self.log.cut(entry.slot);
+        } else if entry.slot != self.log.last().next() {
+            return Err(RecoveryError::Entries { expected: self.log.last().next(), found: entry.slot });
         }
         self.configurations.cut(entry.slot);
         self.configurations.append(&entry);
         self.holdings.add(&entry);
-        self.tail.push(entry);
-        self.tail.evict(self.tail.last(), self.entries_max, self.bytes_max);
+        self.log.push(entry);
+        self.log.evict(self.log.last(), self.entries_max, self.bytes_max);
         Ok(())
     }
 
     /// Puts the log on top of the newest durable snapshot. True if they agree; else nothing of the log stays, and it owes a reset.
-    fn join(&mut self, snapshot: Mark) -> Result<bool, Hole> {
-        if let Some(floor) = self.floor.filter(|floor| snapshot.slot < floor.slot) {
-            return Err(Hole::Snapshot { floor: floor.slot, snapshot: snapshot.slot });
+    fn join(&mut self, snapshot: Mark) -> Result<bool, RecoveryError> {
+        if let Some(compacted) = self.compacted.filter(|compacted| snapshot.slot < compacted.slot) {
+            return Err(RecoveryError::Snapshot { compacted: compacted.slot, snapshot: snapshot.slot });
         }
-        let before = self.tail.floor();
+        let before = self.log.compacted();
         // An entry that comes first tells nothing of the term before it.
-        let is_known = before.slot == Slot::ZERO || self.floor.is_some_and(|floor| floor.slot == before.slot);
+        let is_known = before.slot == Slot::ZERO
+            || self.compacted.is_some_and(|compacted| compacted.slot == before.slot);
         let first = if is_known { before.slot } else { before.slot.next() };
         if snapshot.slot < first && !self.is_void() {
-            return Err(Hole::Entries { expected: snapshot.slot.next(), found: before.slot.next() });
+            return Err(RecoveryError::Entries { expected: snapshot.slot.next(), found: before.slot.next() });
         }
-        let agrees = self.tail.term_at(snapshot.slot) == Some(snapshot.term);
+        let agrees = self.log.term_at(snapshot.slot) == Some(snapshot.term);
         if agrees {
-            self.tail.compact_to(snapshot);
+            self.log.compact_to(snapshot);
         } else {
-            self.tail.reset(snapshot);
+            self.log.reset(snapshot);
             self.configurations.cut(Slot::ZERO);
         }
         Ok(agrees)
     }
 
     fn is_void(&self) -> bool {
-        self.tail.floor().slot == self.tail.last()
+        self.log.compacted().slot == self.log.last()
     }
 }
 
@@ -171,7 +174,12 @@ impl Raft {
 
     /// A replica as it was when its node went down. `snapshot` is the newest durable one (`Mark::ZERO` if there is none); `replay` was
     /// told all that the log still holds: what is at and below the snapshot too, since that tells whether the log agrees with it.
-    pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<Raft, Hole> {
+    pub fn recover(
+        setup: Setup,
+        now: Instant,
+        snapshot: Mark,
+        replay: Replay,
+    ) -> Result<Raft, RecoveryError> {
         Raft::recover_from(setup, now, snapshot, replay, Base::default())
     }
 
@@ -182,18 +190,19 @@ impl Raft {
         snapshot: Mark,
         mut replay: Replay,
         base: Base,
-    ) -> Result<Raft, Hole> {
+    ) -> Result<Raft, RecoveryError> {
         // A witness's marker stands for a snapshot.
-        let snapshot = replay.floor.filter(|_| replay.is_witness).unwrap_or(snapshot);
+        let snapshot = replay.compacted.filter(|_| replay.is_witness).unwrap_or(snapshot);
         // A crash may have come between the snapshot and what the log says of it: what follows in the log is not known to follow it.
         let owes_reset = !replay.join(snapshot)?;
         // A snapshot may be durable before the term of its last entry: no vote of that term has left then.
         if replay.term < snapshot.term {
             (replay.term, replay.vote) = (snapshot.term, None);
         }
-        let mut known = Configurations::new(setup.members, base.anchor);
-        let anchor = known.committed();
-        replay.is_witness |= anchor.lists(setup.me, base.generation) && anchor.witnesses.contains(setup.me);
+        let mut known = Configurations::new(setup.members, base.start_membership);
+        let configuration = known.committed();
+        replay.is_witness |=
+            configuration.lists(setup.me, base.generation) && configuration.witnesses.contains(setup.me);
         Configuration::of_state(&base.snapshot).into_iter().for_each(|committed| known.adopt(committed));
         known.extend(replay.configurations);
         known.commit(snapshot.slot);
@@ -211,14 +220,14 @@ impl Raft {
         let mut prng = Prng::from_seed(seed);
         // Half of the numbers are left to count on from there.
         let first_question = prng.next_u64() >> 1;
-        let Replay { term, vote, tail, configurations, is_witness, holdings, .. } = replay;
+        let Replay { term, vote, log, configurations, is_witness, holdings, .. } = replay;
         let mut raft = Raft {
             me,
             cluster: ClusterId::default(),
             generation: 0,
             memory_mib_max: 0,
             trimmed: Slot::ZERO,
-            owes_floor: false,
+            owes_compaction: false,
             configurations,
             now,
             term,
@@ -228,8 +237,8 @@ impl Raft {
             votes: NodeSet::default(),
             elections: 0,
             cause: Cause::Start,
-            writes: Writes::new(tail.last()),
-            tail,
+            writes: Writes::new(log.last()),
+            log,
             commit: snapshot.slot,
             delivered: snapshot.slot,
             catch_up: CatchUp::default(),
@@ -239,7 +248,7 @@ impl Raft {
             credited: Slot::ZERO,
             lacked: (Term::ZERO, Slot::ZERO),
             election_at: now,
-            patience: options.election_min,
+            election_timeout: options.election_min,
             promise_max: options.election_min,
             heard: None,
             deferred: None,

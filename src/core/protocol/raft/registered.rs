@@ -10,8 +10,9 @@ use crate::protocol::bft::Vote;
 use crate::protocol::registered::{Registered, Startup};
 use crate::protocol::registry::Settings;
 use crate::protocol::{
-    Capabilities, Communication, FaultModel, FollowerStanding, Hole, LeaseCounts, Outbox, ReadClock,
-    ReadOrdering, Reconfiguration, Room, Standing, StateTransfer, Submission, Unfit, lead,
+    Capabilities, Communication, ConsensusStatus, FaultModel, LeaseCounts, LogSpace, Outbox, ReadClock,
+    ReadOrdering, ReconfigError, Reconfiguration, RecoveryError, ReplicationStatus, StateTransfer,
+    Submission, ext,
 };
 use crate::wire::members::Membership;
 use crate::wire::{Batch, Entry, Message, Record, raft};
@@ -38,14 +39,15 @@ impl Registered for Raft {
     fn begin_replay(settings: &Settings) -> Replay {
         Replay::new(&settings.raft)
     }
-    fn replay(replay: &mut Replay, record: Record) -> Result<(), Hole> {
+    fn replay(replay: &mut Replay, record: Record) -> Result<(), RecoveryError> {
         replay.record(record)
     }
-    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Raft, Hole> {
+    fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Raft, RecoveryError> {
         let Startup { cluster, me, members, now, snapshot, snapshot_members, mut certificates, seed, .. } =
             startup;
-        let anchor = certificates.pop().map(|certificate| certificate.membership);
-        let base = Base { cluster, generation: startup.generation, anchor, snapshot: snapshot_members };
+        let start_membership = certificates.pop().map(|certificate| certificate.membership);
+        let base =
+            Base { cluster, generation: startup.generation, start_membership, snapshot: snapshot_members };
         let setup = Setup { me, members, options: settings.raft.clone(), seed: seed() };
         let mark = Mark { slot: snapshot.slot, term: snapshot.term, stamp: snapshot.stamp };
         let raft = Raft::recover_from(setup, now, mark, replay, base)?;
@@ -57,22 +59,22 @@ impl Registered for Raft {
     }
 }
 
-impl lead::Status for Raft {
+impl ext::Status for Raft {
     fn last(&self) -> Slot {
         self.last()
     }
     fn commit(&self) -> Slot {
         self.commit()
     }
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> ConsensusStatus {
         self.standing()
     }
     fn is_quiescent(&self) -> bool {
         self.is_quiescent()
     }
-    fn followers(&self) -> Vec<FollowerStanding> {
+    fn followers(&self) -> Vec<ReplicationStatus> {
         let standing =
-            |Follower { id, matched, heard, mode, .. }| FollowerStanding { id, matched, heard, mode };
+            |Follower { id, matched, heard, mode, .. }| ReplicationStatus { id, matched, heard, mode };
         self.status().followers.into_iter().map(standing).collect()
     }
     fn has_lost_entries(&self) -> bool {
@@ -80,25 +82,25 @@ impl lead::Status for Raft {
     }
 }
 
-impl lead::Control for Raft {
+impl ext::Control for Raft {
     fn excuse_silence(&mut self, until: Instant) {
         self.pacing.excused_until = until;
     }
     fn announce_commit(&mut self) {
         self.peers.iter_mut().for_each(|peer| peer.wanted = peer.wanted.max(self.commit));
     }
-    fn set_room(&mut self, room: Room) {
-        self.set_room(room);
+    fn set_log_space(&mut self, log_space: LogSpace) {
+        self.set_log_space(log_space);
     }
     fn set_timeout(&mut self, timeout: std::time::Duration) {
         self.options.set_election_timeout(timeout);
-        self.patience = timeout + self.draw(timeout);
+        self.election_timeout = timeout + self.draw(timeout);
     }
     fn set_eligible(&mut self, is_eligible: bool) {
         self.set_eligible(is_eligible);
     }
     fn trim_log(&mut self, through: Slot) {
-        (self.trimmed, self.owes_floor) = (through, true);
+        (self.trimmed, self.owes_compaction) = (through, true);
     }
     fn is_transferring(&self) -> bool {
         self.is_transferring()
@@ -108,7 +110,7 @@ impl lead::Control for Raft {
     }
 }
 
-impl lead::Leadership for Raft {
+impl ext::Leadership for Raft {
     fn leader(&self) -> Option<NodeId> {
         self.leader()
     }
@@ -117,7 +119,7 @@ impl lead::Leadership for Raft {
     }
 }
 
-impl lead::Reconfigurable for Raft {
+impl ext::Reconfigurable for Raft {
     fn members(&self) -> Option<NodeSet> {
         Some(self.members())
     }
@@ -130,15 +132,15 @@ impl lead::Reconfigurable for Raft {
     fn coming(&self) -> Option<&Membership> {
         self.pending_membership().map(|(_, membership)| membership)
     }
-    fn judge(&self, request: &Batch) -> Result<(), Unfit> {
-        self.judge(request)
+    fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
+        self.validate_reconfig(request)
     }
     fn is_witness(&self) -> bool {
         self.is_witness()
     }
 }
 
-impl lead::Leases for Raft {
+impl ext::Leases for Raft {
     fn allow_leases(&mut self, now: Instant) -> bool {
         self.start_promising(now);
         true

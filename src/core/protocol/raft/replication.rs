@@ -40,8 +40,8 @@ impl Raft {
             }
             let sent = self.feed(now, peer, bytes.filter(|_| gets_entries), out);
             let p = &self.peers[peer];
-            let waits =
-                p.round_sent < self.reads.round() || (p.is_untold(self.commit) && self.commit <= p.matched);
+            let waits = p.round_sent < self.reads.round()
+                || (p.awaits_commit(self.commit) && self.commit <= p.matched);
             // A heartbeat leaves even when the window is full, and ahead of what is in it: no amount of data may cost a leader its
             // followers.
             if beat || waits {
@@ -51,7 +51,7 @@ impl Raft {
             let p = &self.peers[peer];
             let is_probed = matches!(p.mode, Mode::Probe { .. });
             let is_unsure = beat && (is_probed || p.matched.next() < p.next);
-            if !sent && !matches!(p.mode, Mode::Snapshot(_)) && (is_unsure || p.is_untold(self.commit)) {
+            if !sent && !matches!(p.mode, Mode::Snapshot(_)) && (is_unsure || p.awaits_commit(self.commit)) {
                 self.send_empty(peer, out);
             }
         }
@@ -63,7 +63,7 @@ impl Raft {
         let p = &mut self.peers[peer];
         let commit = self.commit.min(p.matched);
         p.round_sent = round;
-        p.told = p.told.max(commit);
+        p.commit_sent = p.commit_sent.max(commit);
         out.send(Target::One(p.id), Message::Heartbeat { term, commit, round });
     }
 
@@ -71,15 +71,15 @@ impl Raft {
     fn feed(&mut self, now: Instant, peer: usize, bytes: Option<usize>, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
-            let (floor, last) = (self.tail.floor().slot, self.tail.last());
+            let (compacted, last) = (self.log.compacted().slot, self.log.last());
             let p = &mut self.peers[peer];
             match &mut p.mode {
                 Mode::Snapshot(_) => {
-                    self.fetch_piece(peer, out);
+                    self.fetch_chunk(peer, out);
                     return sent;
                 }
                 // The entry before `next` has left the log: nobody can say any more whether it agrees.
-                _ if p.next <= floor && !canary::on(Canary::CompactionForgetsFollower) => p.ship(now),
+                _ if p.next <= compacted && !canary::on(Canary::CompactionForgetsFollower) => p.ship(now),
                 Mode::Probe { asked: true } => return sent,
                 Mode::Probe { asked } => {
                     *asked = true;
@@ -87,14 +87,15 @@ impl Raft {
                     return true;
                 }
                 Mode::Replicate => {
-                    let has_room = p.has_room(self.options.window_appends_max, self.options.window_bytes_max);
-                    let Some(bytes) = bytes.filter(|_| p.next <= last && has_room) else { return sent };
-                    if p.next <= self.tail.base() {
+                    let has_space =
+                        p.has_space(self.options.window_appends_max, self.options.window_bytes_max);
+                    let Some(bytes) = bytes.filter(|_| p.next <= last && has_space) else { return sent };
+                    if p.next <= self.log.base() {
                         self.fetch_entries(peer, out);
                         return sent;
                     }
                     let count = self.options.max_log_entries_per_append;
-                    let entries = self.tail.slice(self.peers[peer].next, count, bytes);
+                    let entries = self.log.slice(self.peers[peer].next, count, bytes);
                     self.send_entries(peer, entries, out);
                     sent = true;
                 }
@@ -122,10 +123,10 @@ impl Raft {
         let (commit, round) = (self.commit, self.reads.round());
         let prev_term = match prev_slot {
             Slot::ZERO => Default::default(),
-            slot => self.tail.term_at(slot).expect("at or above the floor"),
+            slot => self.log.term_at(slot).expect("at or above the floor"),
         };
         let p = &mut self.peers[peer];
-        (p.told, p.round_sent) = (commit, round);
+        (p.commit_sent, p.round_sent) = (commit, round);
         let message = Message::Append { term: self.term, prev_slot, prev_term, commit, entries, round };
         out.send(Target::One(p.id), message);
     }
@@ -144,10 +145,10 @@ impl Raft {
     pub(super) fn send_fetched(&mut self, peer: usize, entries: Vec<Entry>, out: &mut Outbox) {
         let p = &self.peers[peer];
         let fits =
-            entries.first().is_some_and(|first| first.slot == p.next && self.tail.floor().slot < p.next);
+            entries.first().is_some_and(|first| first.slot == p.next && self.log.compacted().slot < p.next);
         if fits && p.mode == Mode::Replicate {
             let consecutive = entries.iter().zip(p.next.0..).all(|(e, slot)| e.slot.0 == slot);
-            let known = entries.iter().all(|e| self.tail.term_at(e.slot) == Some(e.term));
+            let known = entries.iter().all(|e| self.log.term_at(e.slot) == Some(e.term));
             assert!(consecutive && known, "the disk holds what was written");
             self.send_entries(peer, entries, out);
         }
@@ -191,8 +192,8 @@ impl Raft {
         let Some(peer) = self.peer(from) else { return };
         self.peers[peer].hears(now, round);
         match outcome {
-            AppendOutcome::Matched { slot } if self.tail.last() < slot => {
-                out.fault(from, FaultKind::AcknowledgesUnsent { slot, last: self.tail.last() });
+            AppendOutcome::Matched { slot } if self.log.last() < slot => {
+                out.fault(from, FaultKind::AcknowledgesUnsent { slot, last: self.log.last() });
             }
             AppendOutcome::Matched { slot } => self.matched(now, peer, slot),
             AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot, .. } => self.on_loss(peer, slot),
@@ -207,8 +208,8 @@ impl Raft {
                 if is_news && p.matched < prev_slot {
                     let hint = slot.min(prev_slot.prev());
                     // Below the floor nothing is known: the follower needs a snapshot.
-                    let is_known = self.tail.floor().slot <= hint;
-                    let agrees = if is_known { self.tail.back_to(hint, term) } else { hint };
+                    let is_known = self.log.compacted().slot <= hint;
+                    let agrees = if is_known { self.log.back_to(hint, term) } else { hint };
                     let p = &mut self.peers[peer];
                     p.probe(agrees.max(p.matched).next());
                     p.has_refused = true;
@@ -221,8 +222,8 @@ impl Raft {
 
     /// The follower's log agrees, durably, up to `slot`; and up to where it was asked last, durably or not.
     pub(super) fn matched(&mut self, now: Instant, peer: usize, slot: Slot) {
-        assert!(slot <= self.tail.last());
-        let floor = self.tail.floor().slot;
+        assert!(slot <= self.log.last());
+        let compacted = self.log.compacted().slot;
         let p = &mut self.peers[peer];
         self.recount |= p.matched < slot;
         p.acknowledged(slot);
@@ -230,7 +231,7 @@ impl Raft {
             Mode::Replicate => (),
             Mode::Probe { .. } if p.has_refused && slot.next() < p.next => (),
             Mode::Probe { .. } => p.replicate(),
-            Mode::Snapshot(_) if floor <= p.matched => p.shipped(),
+            Mode::Snapshot(_) if compacted <= p.matched => p.shipped(),
             // The log has moved on while the snapshot travelled: a newer one follows.
             Mode::Snapshot(shipping) if shipping.is_over(p.matched) => p.ship(now),
             Mode::Snapshot(_) => (),

@@ -1,8 +1,8 @@
 //! How far a snapshot has come that goes over in pieces: at the leader, and at the follower that takes it in.
 
-use super::tail::Mark;
+use super::log_cache::Mark;
 use crate::base::{Instant, Slot};
-use crate::limits::PIECE_WINDOW_BYTES_FIRST;
+use crate::limits::CHUNK_WINDOW_BYTES_FIRST;
 use std::time::Duration;
 
 /// A snapshot on its way to a follower.
@@ -37,16 +37,16 @@ impl Shipping {
             rewound: None,
             moved: now,
             measured: (now, 0),
-            window: PIECE_WINDOW_BYTES_FIRST,
+            window: CHUNK_WINDOW_BYTES_FIRST,
         }
     }
-    /// Sets the window to what was acknowledged per `patience`. That exceeds a round trip, so it grows until the link is full.
-    pub(super) fn fit_window(&mut self, now: Instant, patience: Duration) {
+    /// Sets the window to what was acknowledged per `timeout`. That exceeds a round trip, so it grows until the link is full.
+    pub(super) fn fit_window(&mut self, now: Instant, timeout: Duration) {
         let (elapsed, bytes) =
             (now.since(self.measured.0), self.acknowledged.saturating_sub(self.measured.1));
-        if patience < elapsed {
-            self.window = PIECE_WINDOW_BYTES_FIRST
-                .max((u128::from(bytes) * patience.as_nanos() / elapsed.as_nanos()) as u64);
+        if timeout < elapsed {
+            self.window = CHUNK_WINDOW_BYTES_FIRST
+                .max((u128::from(bytes) * timeout.as_nanos() / elapsed.as_nanos()) as u64);
             self.measured = (now, self.acknowledged);
         }
     }
@@ -55,7 +55,7 @@ impl Shipping {
         self.window.min(limit)
     }
     /// How far it has come, in three numbers that are no mode's but this one's.
-    pub fn outline(&self) -> (u64, u64, u64) {
+    pub fn abstract_state(&self) -> (u64, u64, u64) {
         (2 + self.slot.map_or(0, |slot| slot.0), self.sent, self.acknowledged)
     }
     /// What was sent and not acknowledged is sent again. When all is acknowledged the last byte is, as a question: a follower that
@@ -68,7 +68,7 @@ impl Shipping {
         self.slot.is_some_and(|shipped| shipped <= slot)
     }
     /// Whether the window has room for another piece.
-    pub fn has_room(&self, window: u64) -> bool {
+    pub fn has_space(&self, window: u64) -> bool {
         self.slot.is_none() || (self.sent < self.total && self.under_way() < window)
     }
     /// Bytes that were sent and not acknowledged: they are memory until they have left.
@@ -109,7 +109,7 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Of which snapshot how much is here.
-    pub fn outline(&self) -> (Slot, u64) {
+    pub fn abstract_state(&self) -> (Slot, u64) {
         (self.mark.slot, self.next)
     }
 }

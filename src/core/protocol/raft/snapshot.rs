@@ -4,9 +4,9 @@
 //! follower would need one snapshot after another. It retains them only for a responsive follower, and up to the size of the snapshot or of
 //! its entry cache.
 
+use super::log_cache::Mark;
 use super::progress::{Kept, Mode, Progress};
 use super::shipping::Staging;
-use super::tail::Mark;
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, Slot, Term};
@@ -21,7 +21,7 @@ const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Mode {
     /// Bytes of a snapshot that were sent and not acknowledged.
-    fn pieces_under_way(&self) -> u64 {
+    fn chunks_in_flight(&self) -> u64 {
         if let Mode::Snapshot(shipping) = self { shipping.under_way() } else { 0 }
     }
 }
@@ -30,21 +30,21 @@ impl Mode {
 impl Raft {
     /// Asks for the next piece, one at a time. What is on its way to all followers is bounded too; one that has nothing on its way always
     /// gets a piece, lest some that do not answer keep the others from theirs.
-    pub(super) fn fetch_piece(&mut self, peer: usize, out: &mut Outbox) {
+    pub(super) fn fetch_chunk(&mut self, peer: usize, out: &mut Outbox) {
         let p = &self.peers[peer];
         let Mode::Snapshot(shipping) = &p.mode else { return };
         if self.is_witness() || p.is_witness {
             return;
         }
-        let of_all = || self.peers.iter().map(|p| p.mode.pieces_under_way()).sum::<u64>();
+        let of_all = || self.peers.iter().map(|p| p.mode.chunks_in_flight()).sum::<u64>();
         if p.fetch.is_none()
-            && shipping.has_room(shipping.window(self.options.piece_window_bytes_max))
-            && (shipping.under_way() == 0 || of_all() < self.options.pieces_bytes_max)
+            && shipping.has_space(shipping.window(self.options.chunk_window_bytes_max))
+            && (shipping.under_way() == 0 || of_all() < self.options.in_flight_chunk_bytes_max)
         {
-            let fetch = Fetch::Piece {
+            let fetch = Fetch::Chunk {
                 slot: shipping.slot,
                 offset: shipping.sent,
-                bytes: self.options.piece_bytes_max,
+                bytes: self.options.chunk_bytes_max,
             };
             let job = self.job();
             self.peers[peer].fetch = Some(job);
@@ -53,7 +53,7 @@ impl Raft {
     }
 
     /// A piece has come from disk.
-    pub(super) fn send_piece(
+    pub(super) fn send_chunk(
         &mut self,
         peer: usize,
         mark: Mark,
@@ -63,7 +63,7 @@ impl Raft {
         out: &mut Outbox,
     ) {
         let (term, worth) = (self.term, total.max(self.options.cache_bytes_max as u64));
-        let until = self.tail.grown() + worth;
+        let until = self.log.grown() + worth;
         let p = &mut self.peers[peer];
         let Mode::Snapshot(shipping) = &mut p.mode else { return };
         if shipping.slot.is_none() {
@@ -80,10 +80,10 @@ impl Raft {
         assert!(!body.is_empty() || total == 0, "a piece has content");
         shipping.sent += body.len() as u64;
         let Mark { slot, term: slot_term, stamp } = mark;
-        out.send(Target::One(p.id), Message::Piece { term, slot, slot_term, stamp, offset, total, body });
+        out.send(Target::One(p.id), Message::Chunk { term, slot, slot_term, stamp, offset, total, body });
     }
 
-    pub(super) fn on_piece_reply(
+    pub(super) fn on_chunk_reply(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -95,8 +95,8 @@ impl Raft {
         assert_eq!(self.role, Role::Leader);
         let Some(peer) = self.peer(from) else { return };
         self.peers[peer].heard = now;
-        if installed && self.tail.last() < slot {
-            out.fault(from, FaultKind::AcknowledgesUnsent { slot, last: self.tail.last() });
+        if installed && self.log.last() < slot {
+            out.fault(from, FaultKind::AcknowledgesUnsent { slot, last: self.log.last() });
         } else if installed {
             self.matched(now, peer, slot);
         } else if let Mode::Snapshot(shipping) = &mut self.peers[peer].mode
@@ -109,9 +109,9 @@ impl Raft {
 
     /// With a heartbeat: what has brought no answer for long is sent again.
     pub(super) fn rewind_stalled(&mut self, now: Instant, peer: usize) {
-        let (patience, p) = (self.options.election_min, &mut self.peers[peer]);
+        let (timeout, p) = (self.options.election_min, &mut self.peers[peer]);
         if let Mode::Snapshot(shipping) = &mut p.mode
-            && patience <= now.since(shipping.moved)
+            && timeout <= now.since(shipping.moved)
         {
             shipping.moved = now;
             shipping.rewind();
@@ -125,7 +125,7 @@ impl Raft {
 /// The follower's side of snapshot transfer.
 impl Raft {
     #[allow(clippy::too_many_arguments)]
-    pub(super) fn on_piece(
+    pub(super) fn on_chunk(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -137,7 +137,7 @@ impl Raft {
         out: &mut Outbox,
     ) {
         if !self.accept_leader(now, from, term, out) {
-            let message = Message::PieceReply { term: self.term, slot: mark.slot, next: 0, installed: false };
+            let message = Message::ChunkReply { term: self.term, slot: mark.slot, next: 0, installed: false };
             self.reply(Target::One(from), message, out);
             return;
         }
@@ -163,7 +163,7 @@ impl Raft {
             }
             staging.next
         });
-        let message = Message::PieceReply { term: self.term, slot: mark.slot, next, installed: false };
+        let message = Message::ChunkReply { term: self.term, slot: mark.slot, next, installed: false };
         self.reply(Target::One(from), message, out);
     }
 
@@ -178,7 +178,7 @@ impl Raft {
         staging.next = staging.next.min(next);
         let next = staging.next;
         if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
-            let message = Message::PieceReply { term: self.term, slot, next, installed: false };
+            let message = Message::ChunkReply { term: self.term, slot, next, installed: false };
             self.reply(Target::One(leader), message, out);
         }
     }
@@ -189,13 +189,13 @@ impl Raft {
         if self.commit < mark.slot || canary::on(Canary::SnapshotOverNewer) {
             // "If existing log entry has same index and term as snapshot's last included entry, retain log entries following it"
             // (5, figure 5.3); else the whole log is void.
-            let agrees = self.tail.term_at(mark.slot) == Some(mark.term);
+            let agrees = self.log.term_at(mark.slot) == Some(mark.term);
             assert!(agrees || self.role != Role::Leader, "a leader has every committed entry (3.6.3)");
             if agrees {
-                self.tail.compact(mark.slot);
+                self.log.compact(mark.slot);
                 self.writes.snapshot(mark.slot);
             } else {
-                self.tail.reset(mark);
+                self.log.reset(mark);
                 self.writes.reset(mark.slot);
                 self.configurations.cut(Slot::ZERO);
                 self.verified = mark.slot;
@@ -210,7 +210,7 @@ impl Raft {
             if canary::on(Canary::TermFromSnapshot) {
                 self.term = mark.term;
             }
-            self.write_floor(mark, !agrees, out);
+            self.log_compaction(mark, !agrees, out);
         }
         if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
             self.tell_installed(leader, mark.slot, out);
@@ -219,7 +219,7 @@ impl Raft {
 
     fn tell_installed(&self, leader: NodeId, slot: Slot, out: &mut Outbox) {
         assert!(slot <= self.commit);
-        let message = Message::PieceReply { term: self.term, slot, next: 0, installed: true };
+        let message = Message::ChunkReply { term: self.term, slot, next: 0, installed: true };
         out.send_after(out.last_ticket(), Target::One(leader), message);
     }
 }
@@ -236,40 +236,40 @@ impl Raft {
         self.note_applied(slot);
         self.writes.snapshot(slot);
         self.recount = true;
-        let usual = Slot(slot.0.saturating_sub(self.tail.scaled(self.options.trailing_entries, bytes)));
-        let floor = self.kept_above(now, usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1)))));
-        let rises = self.tail.floor().slot < floor;
+        let usual = Slot(slot.0.saturating_sub(self.log.scaled(self.options.trailing_entries, bytes)));
+        let up_to = self.kept_above(now, usual.max(self.trimmed.min(Slot(slot.0.saturating_sub(1)))));
+        let rises = self.log.compacted().slot < up_to;
         if rises {
-            self.tail.compact(floor);
+            self.log.compact(up_to);
         }
         // A reset that is owed voids the whole log, and must come first.
-        let is_owed = std::mem::take(&mut self.owes_floor) && !self.owes_reset;
-        if rises || is_owed && self.tail.floor().slot != Slot::ZERO {
-            self.write_floor(self.tail.floor(), false, out);
+        let is_owed = std::mem::take(&mut self.owes_compaction) && !self.owes_reset;
+        if rises || is_owed && self.log.compacted().slot != Slot::ZERO {
+            self.log_compaction(self.log.compacted(), false, out);
         }
     }
 
-    /// What may leave the log when all up to `floor` could: not what a follower will need that takes a snapshot now. Under steady writes
+    /// What may leave the log when all up to `up_to` could: not what a follower will need that takes a snapshot now. Under steady writes
     /// the log would else outrun it, and a newer snapshot would follow for ever. As much is kept for it as the snapshot has bytes, or
     /// as memory holds: who takes in snapshots faster than the log grows comes to the end of it.
-    fn kept_above(&mut self, now: Instant, floor: Slot) -> Slot {
+    fn kept_above(&mut self, now: Instant, up_to: Slot) -> Slot {
         if canary::on(Canary::FloorForgetsShipped) {
-            return floor;
+            return up_to;
         }
-        let (grown, patience) = (self.tail.grown(), self.options.election_max);
-        let needs = |p: &mut Progress| p.needs_above(floor, grown, now.since(p.heard) < patience);
-        self.peers.iter_mut().filter_map(needs).min().map_or(floor, |kept| kept.min(floor))
+        let (grown, timeout) = (self.log.grown(), self.options.election_max);
+        let needs = |p: &mut Progress| p.needs_above(up_to, grown, now.since(p.heard) < timeout);
+        self.peers.iter_mut().filter_map(needs).min().map_or(up_to, |kept| kept.min(up_to))
     }
 
     /// The log on disk does not fit the snapshot that this life began with: it is voided before anything is added to it.
     pub(super) fn pay_reset(&mut self, out: &mut Outbox) {
         if std::mem::take(&mut self.owes_reset) && !canary::on(Canary::ResetUnpaid) {
-            self.write_floor(self.tail.floor(), true, out);
+            self.log_compaction(self.log.compacted(), true, out);
         }
     }
 
-    fn write_floor(&self, mark: Mark, reset: bool, out: &mut Outbox) {
+    fn log_compaction(&self, mark: Mark, reset: bool, out: &mut Outbox) {
         let Mark { slot, term, stamp } = mark;
-        out.append(Record::Floor { group: out.group(), slot, term, stamp, reset });
+        out.append(Record::Compaction { group: out.group(), slot, term, stamp, reset });
     }
 }

@@ -3,7 +3,7 @@
 use super::progress::Mode;
 use super::{Raft, Role};
 use crate::base::{Instant, NodeId, Slot, Term};
-use crate::protocol::{Room, Standing};
+use crate::protocol::{ConsensusStatus, LogSpace};
 
 /// A copy of a replica's state, for reporting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Status {
     /// The newest entry.
     pub last: Slot,
     /// What has left the log.
-    pub floor: Slot,
+    pub compacted: Slot,
     /// Entries in memory.
     pub cached: usize,
     /// Elections stood in since the start.
@@ -80,21 +80,21 @@ impl Raft {
     }
     /// The newest entry.
     pub fn last(&self) -> Slot {
-        self.tail.last()
+        self.log.last()
     }
     /// Returns the last slot that is durable on this replica.
     pub fn durable(&self) -> Slot {
         self.writes.slot()
     }
     /// The log in memory.
-    pub fn tail(&self) -> &super::tail::Tail {
-        &self.tail
+    pub fn log(&self) -> &super::log_cache::LogCache {
+        &self.log
     }
     /// What the log has room for.
-    pub(crate) fn set_room(&mut self, room: Room) {
-        self.transfer.set_room(room, self.successors().len() as u8);
+    pub(crate) fn set_log_space(&mut self, log_space: LogSpace) {
+        self.transfer.set_log_space(log_space, self.successors().len() as u8);
     }
-    /// Whether this replica should lead (see `Lead::set_eligible`).
+    /// Whether this replica should lead (see `ProtocolExt::set_eligible`).
     pub(crate) fn set_eligible(&mut self, is_eligible: bool) {
         self.transfer.set_eligible(is_eligible);
     }
@@ -115,12 +115,12 @@ impl Raft {
         self.transfer.is_wished()
     }
     /// The few figures that every protocol has.
-    pub(crate) fn standing(&self) -> Standing {
-        Standing {
+    pub(crate) fn standing(&self) -> ConsensusStatus {
+        ConsensusStatus {
             leader: self.leader,
             term: self.term.0,
             commit: self.commit,
-            last: self.tail.last(),
+            last: self.log.last(),
             fast: 0,
             elections: self.elections,
             cause: self.cause,
@@ -149,9 +149,9 @@ impl Raft {
             commit: self.commit,
             applied: self.applied,
             durable: self.writes.slot(),
-            last: self.tail.last(),
-            floor: self.tail.floor().slot,
-            cached: self.tail.len(),
+            last: self.log.last(),
+            compacted: self.log.compacted().slot,
+            cached: self.log.len(),
             elections: self.elections,
             followers: followers.collect(),
         }

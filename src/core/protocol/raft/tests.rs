@@ -8,7 +8,7 @@ use super::*;
 #[cfg(feature = "canaries")]
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, GROUP_ONE, Origin, Ticket};
-use crate::protocol::{Fault, Fetch, Hole, Send, Target};
+use crate::protocol::{Fault, Fetch, RecoveryError, Send, Target};
 use crate::wire::raft::AppendOutcome;
 use bytes::Bytes;
 
@@ -99,14 +99,14 @@ impl Bed {
         self.out.commits.drain(..).map(|c| c.entry.slot.0).collect()
     }
     fn terms(&self) -> Vec<u64> {
-        (1..=self.raft.last().0).map(|s| self.raft.tail().term_at(Slot(s)).unwrap().0).collect()
+        (1..=self.raft.last().0).map(|s| self.raft.log().term_at(Slot(s)).unwrap().0).collect()
     }
 }
 
 fn batch(sequence: u64) -> Batch {
     let origin = Origin { node: A, lane: 0, boot: 1 };
     let body = Body::new(Bytes::from(sequence.to_le_bytes().to_vec()));
-    Batch { origin, sequence, floor: 1, body, ..Batch::default() }
+    Batch { origin, sequence, min_pending: 1, body, ..Batch::default() }
 }
 fn entry(term: u64, slot: u64) -> Entry {
     Entry { term: Term(term), slot: Slot(slot), stamp: Stamp(slot), ..Entry::default() }
@@ -116,9 +116,9 @@ fn append_message(term: u64, prev: (u64, u64), commit: u64, entries: Vec<Entry>)
     Message::Append { term: Term(term), prev_slot, prev_term, commit: Slot(commit), entries, round: 0 }
 }
 /// A piece of the snapshot at slot 3 of term 2.
-fn snapshot_piece(offset: u64, total: u64, body: &'static [u8]) -> Message {
+fn snapshot_chunk(offset: u64, total: u64, body: &'static [u8]) -> Message {
     let body = Body::new(Bytes::from_static(body));
-    Message::Piece { term: Term(2), slot: Slot(3), slot_term: Term(2), stamp: Stamp(3), offset, total, body }
+    Message::Chunk { term: Term(2), slot: Slot(3), slot_term: Term(2), stamp: Stamp(3), offset, total, body }
 }
 fn reply(term: u64, slot: u64) -> Message {
     Message::AppendReply { term: Term(term), outcome: AppendOutcome::Matched { slot: Slot(slot) }, round: 0 }
@@ -169,8 +169,8 @@ fn an_acknowledgement_waits_for_its_write_and_a_heartbeat_does_not() {
     let ticket = bed.out.last_ticket();
     assert_eq!(bed.sent(), [(Some(ticket), B, reply(1, 3))]);
     bed.append(1, (3, 1), 0, &[]);
-    let (told, sent) = (bed.sent(), [(None, B, reply(1, 1)), (Some(ticket), B, reply(1, 3))]);
-    assert_eq!(told, sent, "what is durable at once, the rest when it is");
+    let (actual, sent) = (bed.sent(), [(None, B, reply(1, 1)), (Some(ticket), B, reply(1, 3))]);
+    assert_eq!(actual, sent, "what is durable at once, the rest when it is");
     bed.durable();
     bed.append(1, (3, 1), 0, &[]);
     assert_eq!(bed.sent(), [(None, B, reply(1, 3))]);
@@ -341,7 +341,7 @@ fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
     bed.durable();
     bed.acknowledge(B, 10, 0);
     assert_eq!(bed.raft.commit(), Slot(10));
-    let entries: Vec<Entry> = (1..=10).map(|s| bed.raft.tail().get(Slot(s)).unwrap().clone()).collect();
+    let entries: Vec<Entry> = (1..=10).map(|s| bed.raft.log().get(Slot(s)).unwrap().clone()).collect();
     bed.input(Input::Applied { slot: Slot(9) });
     bed.clear();
     // C has lost everything but slot 3.
@@ -356,11 +356,11 @@ fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
     assert_eq!(bed.sent().iter().flat_map(|(_, _, m)| entries_of(m)).collect::<Vec<_>>(), [4, 5, 6]);
     let job = bed.out.ships.pop().unwrap().job;
     bed.input(Input::Snapshotted { slot: Slot(9), bytes: 5 });
-    assert!(matches!(bed.out.records.last(), Some(Record::Floor { slot: Slot(7), reset: false, .. })));
+    assert!(matches!(bed.out.records.last(), Some(Record::Compaction { slot: Slot(7), reset: false, .. })));
     bed.input(Input::Fetched { job, found: Fetched::Gone });
     let ship = bed.out.ships.pop().unwrap();
-    assert_eq!(ship.fetch, Fetch::Piece { slot: None, offset: 0, bytes: 256 << 10 });
-    let piece = Fetched::Piece {
+    assert_eq!(ship.fetch, Fetch::Chunk { slot: None, offset: 0, bytes: 256 << 10 });
+    let chunk = Fetched::Chunk {
         slot: Slot(9),
         term: Term(1),
         stamp: Stamp(8),
@@ -369,9 +369,9 @@ fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
         body: Body::new(Bytes::from_static(b"state")),
     };
     bed.clear();
-    bed.input(Input::Fetched { job: ship.job, found: piece });
-    assert!(matches!(bed.sent()[..], [(None, C, Message::Piece { slot: Slot(9), total: 5, .. })]));
-    bed.hear(C, Message::PieceReply { term: Term(1), slot: Slot(9), next: 5, installed: true });
+    bed.input(Input::Fetched { job: ship.job, found: chunk });
+    assert!(matches!(bed.sent()[..], [(None, C, Message::Chunk { slot: Slot(9), total: 5, .. })]));
+    bed.hear(C, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 5, installed: true });
     assert_eq!(bed.sent().iter().flat_map(|(_, _, m)| entries_of(m)).collect::<Vec<_>>(), [10]);
 }
 
@@ -384,17 +384,21 @@ fn the_snapshot_after_a_trim_logs_the_floor_even_if_it_stays() {
     bed.input(Input::Applied { slot: Slot(9) });
     bed.input(Input::Snapshotted { slot: Slot(9), bytes: 5 });
     bed.clear();
-    crate::protocol::lead::Control::trim_log(&mut bed.raft, Slot(7));
+    crate::protocol::ext::Control::trim_log(&mut bed.raft, Slot(7));
     (0..2).for_each(|_| bed.input(Input::Snapshotted { slot: Slot(9), bytes: 5 }));
-    assert!(matches!(bed.out.records[..], [Record::Floor { slot: Slot(7), reset: false, .. }]));
+    assert!(matches!(bed.out.records[..], [Record::Compaction { slot: Slot(7), reset: false, .. }]));
 }
 
 #[test]
 fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
     const D: NodeId = NodeId(4);
     const E: NodeId = NodeId(5);
-    let options =
-        Options { trailing_entries: 1, piece_bytes_max: 4, pieces_bytes_max: 4, ..Options::default() };
+    let options = Options {
+        trailing_entries: 1,
+        chunk_bytes_max: 4,
+        in_flight_chunk_bytes_max: 4,
+        ..Options::default()
+    };
     let mut bed = Bed::leader_of(5, options);
     (1..=9).for_each(|sequence| bed.propose(sequence));
     bed.durable();
@@ -410,7 +414,7 @@ fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
     }
     let asked = |bed: &mut Bed| -> Vec<_> {
         let offset =
-            |fetch| if let Fetch::Piece { offset, .. } = fetch { offset } else { panic!("{fetch:?}") };
+            |fetch| if let Fetch::Chunk { offset, .. } = fetch { offset } else { panic!("{fetch:?}") };
         bed.out.ships.drain(..).map(|ship| (ship.job, offset(ship.fetch))).collect()
     };
     let first = asked(&mut bed);
@@ -421,14 +425,14 @@ fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
         let (slot, term, stamp) = (Slot(9), Term(1), Stamp(8));
         bed.input(Input::Fetched {
             job,
-            found: Fetched::Piece { slot, term, stamp, offset, total: 12, body },
+            found: Fetched::Chunk { slot, term, stamp, offset, total: 12, body },
         });
     }
     let to: Vec<NodeId> =
-        bed.sent().into_iter().filter(|(.., m)| matches!(m, Message::Piece { .. })).map(|s| s.1).collect();
+        bed.sent().into_iter().filter(|(.., m)| matches!(m, Message::Chunk { .. })).map(|s| s.1).collect();
     assert_eq!(to, [D, E]);
     assert_eq!(asked(&mut bed), [], "four bytes are on their way to each");
-    bed.hear(E, Message::PieceReply { term: Term(1), slot: Slot(9), next: 4, installed: false });
+    bed.hear(E, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 4, installed: false });
     let more = asked(&mut bed);
     assert_eq!(
         more.iter().map(|(_, offset)| *offset).collect::<Vec<_>>(),
@@ -442,41 +446,41 @@ fn a_snapshot_replaces_a_log_that_disagrees_and_spares_one_that_agrees() {
     for (terms, reset) in [(vec![1, 1, 1, 1], true), (vec![1, 1, 2, 2], false)] {
         let mut bed = Bed::follower();
         bed.append(2, (0, 0), 1, &terms);
-        let piece = |offset, body: &'static [u8]| snapshot_piece(offset, 4, body);
-        bed.hear(B, piece(0, b"ab"));
-        bed.hear(B, piece(0, b"ab"));
-        bed.hear(B, piece(2, b"cd"));
+        let chunk = |offset, body: &'static [u8]| snapshot_chunk(offset, 4, body);
+        bed.hear(B, chunk(0, b"ab"));
+        bed.hear(B, chunk(0, b"ab"));
+        bed.hear(B, chunk(2, b"cd"));
         assert_eq!(bed.out.installs.iter().map(|i| i.offset).collect::<Vec<_>>(), [0, 2]);
         bed.input(Input::Installed {
             slot: Slot(3),
             term: Term(2),
             stamp: Stamp(3),
             bytes: 4,
-            head: Default::default(),
+            meta: Default::default(),
         });
-        let floor = bed.out.records.last();
-        assert!(matches!(floor, Some(Record::Floor { slot: Slot(3), reset: r, .. }) if *r == reset));
+        let record = bed.out.records.last();
+        assert!(matches!(record, Some(Record::Compaction { slot: Slot(3), reset: r, .. }) if *r == reset));
         assert_eq!((bed.raft.commit(), bed.raft.last()), (Slot(3), Slot(if reset { 3 } else { 4 })));
-        let (_, _, told) = bed.sent().pop().unwrap();
-        assert!(matches!(told, Message::PieceReply { slot: Slot(3), installed: true, .. }));
+        let (_, _, actual) = bed.sent().pop().unwrap();
+        assert!(matches!(actual, Message::ChunkReply { slot: Slot(3), installed: true, .. }));
     }
 }
 
 #[test]
 fn pieces_that_did_not_come_to_the_disk_are_asked_for_again() {
     let mut bed = Bed::follower();
-    let piece = |offset| snapshot_piece(offset, 6, b"ab");
-    [0, 2, 4].into_iter().for_each(|offset| bed.hear(B, piece(offset)));
+    let chunk = |offset| snapshot_chunk(offset, 6, b"ab");
+    [0, 2, 4].into_iter().for_each(|offset| bed.hear(B, chunk(offset)));
     bed.clear();
     for next in [2, 0] {
         bed.input(Input::Rewound { slot: Slot(9), next });
         bed.input(Input::Rewound { slot: Slot(3), next });
-        let asked = Message::PieceReply { term: Term(2), slot: Slot(3), next, installed: false };
+        let asked = Message::ChunkReply { term: Term(2), slot: Slot(3), next, installed: false };
         // Only the snapshot that is being staged is asked for.
         let sent: Vec<_> = bed.sent().into_iter().map(|(_, to, message)| (to, message)).collect();
         assert_eq!(sent, [(B, asked)]);
     }
-    [4, 0, 2, 4].into_iter().for_each(|offset| bed.hear(B, piece(offset)));
+    [4, 0, 2, 4].into_iter().for_each(|offset| bed.hear(B, chunk(offset)));
     assert_eq!(bed.out.installs.iter().map(|i| i.offset).collect::<Vec<_>>(), [0, 2, 4, 0, 2, 4]);
 }
 
@@ -488,7 +492,7 @@ fn records_are_replayed_into_the_state_that_wrote_them() {
     let vote = |term| Record::Vote { group, term: Term(term), vote: Some(B) };
     let e = |term, slot| Record::Entry { group, entry: entry(term, slot) };
     let mark = |slot, term| Mark { slot: Slot(slot), term: Term(term), stamp: Stamp(slot) };
-    let floor = |slot, term, reset| Record::Floor {
+    let compaction = |slot, term, reset| Record::Compaction {
         group,
         slot: Slot(slot),
         term: Term(term),
@@ -510,14 +514,19 @@ fn records_are_replayed_into_the_state_that_wrote_them() {
     assert_eq!((other.last(), other.term(), other.vote()), (Slot(2), Term(2), None));
     let mut out = Outbox::default();
     other.step(Instant::ZERO, Input::Timeout, &mut out);
-    assert!(matches!(out.records[0], Record::Floor { slot: Slot(2), reset: true, .. }));
-    let later =
-        recover(mark(2, 2), vec![vote(1), e(1, 1), e(1, 2), e(1, 3), floor(2, 2, true), vote(2), e(2, 3)]);
+    assert!(matches!(out.records[0], Record::Compaction { slot: Slot(2), reset: true, .. }));
+    let later = recover(
+        mark(2, 2),
+        vec![vote(1), e(1, 1), e(1, 2), e(1, 3), compaction(2, 2, true), vote(2), e(2, 3)],
+    );
     assert_eq!(later.unwrap().last(), Slot(3));
     // What cannot have been written is refused.
-    assert!(matches!(recover(mark(1, 1), vec![floor(2, 1, false)]), Err(Hole::Snapshot { .. })));
-    assert!(matches!(recover(mark(2, 1), vec![e(1, 3)]), Err(Hole::Entries { .. })));
-    assert!(matches!(recover(Mark::ZERO, vec![e(1, 1), e(1, 3)]), Err(Hole::Entries { .. })));
+    assert!(matches!(
+        recover(mark(1, 1), vec![compaction(2, 1, false)]),
+        Err(RecoveryError::Snapshot { .. })
+    ));
+    assert!(matches!(recover(mark(2, 1), vec![e(1, 3)]), Err(RecoveryError::Entries { .. })));
+    assert!(matches!(recover(Mark::ZERO, vec![e(1, 1), e(1, 3)]), Err(RecoveryError::Entries { .. })));
 }
 
 #[test]
@@ -563,7 +572,7 @@ fn nothing_that_a_peer_says_makes_a_core_fail() {
                     outcome: AppendOutcome::Conflict { prev_slot: Slot(n()), slot, term: Term(n()) },
                     round: n(),
                 },
-                Message::Piece {
+                Message::Chunk {
                     term: Term(n()),
                     slot,
                     slot_term: Term(n()),
@@ -572,7 +581,7 @@ fn nothing_that_a_peer_says_makes_a_core_fail() {
                     total: n(),
                     body,
                 },
-                Message::PieceReply { term: Term(n()), slot, next: n(), installed: flag },
+                Message::ChunkReply { term: Term(n()), slot, next: n(), installed: flag },
                 Message::ReadIndex { term: Term(n()), id: n() },
                 Message::ReadIndexReply { term: Term(n()), id: n(), slot: Some(slot) },
                 Message::TimeoutNow { term: Term(n()) },
@@ -614,7 +623,7 @@ impl Bed {
     fn fetches(&mut self) -> Vec<(JobId, u64, usize)> {
         let ships = self.out.ships.drain(..).map(|ship| match ship.fetch {
             Fetch::Entries { from, count, .. } => (ship.job, from.0, count),
-            Fetch::Piece { .. } | Fetch::Ranges { .. } => panic!("no snapshot is on its way"),
+            Fetch::Chunk { .. } | Fetch::Ranges { .. } => panic!("no snapshot is on its way"),
         });
         ships.collect()
     }
@@ -627,7 +636,7 @@ impl Bed {
 #[test]
 fn a_log_longer_than_memory_is_read_back_as_it_is_applied() {
     let mut bed = recovered(Mark::ZERO, &[1; 10]);
-    assert_eq!((bed.raft.tail().base(), bed.raft.last()), (Slot(8), Slot(10)));
+    assert_eq!((bed.raft.log().base(), bed.raft.last()), (Slot(8), Slot(10)));
     bed.append(1, (10, 1), 9, &[1]);
     let first = bed.fetches();
     assert_eq!(first.iter().map(|f| (f.1, f.2)).collect::<Vec<_>>(), [(1, 3)]);
@@ -663,7 +672,7 @@ fn a_leaders_snapshot_overtakes_what_is_read_back() {
         term: Term(1),
         stamp: Stamp(20),
         bytes: 1,
-        head: Default::default(),
+        meta: Default::default(),
     });
     bed.fetched(job, &[(1, 1), (1, 2), (1, 3)]);
     assert_eq!((bed.committed(), bed.fetches().len(), bed.raft.commit()), (vec![], 0, Slot(20)));
@@ -673,17 +682,17 @@ fn a_leaders_snapshot_overtakes_what_is_read_back() {
 fn entries_that_have_left_memory_are_cut_where_they_conflict() {
     let mut bed =
         recovered(Mark { slot: Slot(2), term: Term(1), stamp: Stamp(2) }, &[1, 1, 1, 2, 2, 2, 2, 3]);
-    assert_eq!((bed.raft.tail().base(), bed.raft.tail().floor().slot), (Slot(6), Slot(2)));
+    assert_eq!((bed.raft.log().base(), bed.raft.log().compacted().slot), (Slot(6), Slot(2)));
     bed.append(4, (3, 1), 3, &[4, 4]);
     assert_eq!((bed.raft.last(), bed.raft.commit()), (Slot(5), Slot(3)));
-    assert_eq!((3..=5).map(|s| bed.raft.tail().term_at(Slot(s)).unwrap().0).collect::<Vec<_>>(), [1, 4, 4]);
+    assert_eq!((3..=5).map(|s| bed.raft.log().term_at(Slot(s)).unwrap().0).collect::<Vec<_>>(), [1, 4, 4]);
     assert_eq!(bed.fetches().iter().map(|f| (f.1, f.2)).collect::<Vec<_>>(), [(3, 1)]);
 }
 
 #[test]
 fn what_left_the_log_before_its_first_entry_is_known_by_a_later_floor() {
     let (group, stamp, term) = (GROUP_ONE, Stamp(9), Term(1));
-    let floor = |slot| Record::Floor { group, slot: Slot(slot), term, stamp, reset: false };
+    let compaction = |slot| Record::Compaction { group, slot: Slot(slot), term, stamp, reset: false };
     let setup =
         || Setup { me: A, members: (1..=3).map(NodeId).collect(), options: Options::default(), seed: 1 };
     let snapshot = Mark { slot: Slot(6), term, stamp: Stamp(6) };
@@ -694,11 +703,11 @@ fn what_left_the_log_before_its_first_entry_is_known_by_a_later_floor() {
     };
     let e = |slot| Record::Entry { group, entry: entry(1, slot) };
     // The segment began when the floor was at 2; the entries up to 6 have left the log since.
-    assert_eq!(recover(&[floor(2), e(7), e(8), floor(6)]), Ok(Slot(8)));
-    assert_eq!(recover(&[floor(2), e(6), e(7), floor(5)]), Ok(Slot(7)));
-    let hole = Hole::Entries { expected: Slot(7), found: Slot(8) };
-    assert_eq!(recover(&[floor(2), e(8), floor(6)]), Err(hole));
-    assert!(matches!(recover(&[floor(2), e(7), floor(5)]), Err(Hole::Entries { .. })));
+    assert_eq!(recover(&[compaction(2), e(7), e(8), compaction(6)]), Ok(Slot(8)));
+    assert_eq!(recover(&[compaction(2), e(6), e(7), compaction(5)]), Ok(Slot(7)));
+    let hole = RecoveryError::Entries { expected: Slot(7), found: Slot(8) };
+    assert_eq!(recover(&[compaction(2), e(8), compaction(6)]), Err(hole));
+    assert!(matches!(recover(&[compaction(2), e(7), compaction(5)]), Err(RecoveryError::Entries { .. })));
 }
 
 #[test]
@@ -794,9 +803,9 @@ fn a_leader_sends_again_what_a_follower_has_lost() {
 #[test]
 fn fewer_large_entries_trail_a_snapshot() {
     for (bytes, trailing, behind_short) in [(8, 1000, 1000), (256 << 10, 1000, 125), (1 << 20, 250, 33)] {
-        let (mut tail, body) = (Tail::new(Mark::ZERO), Body::new(vec![0; bytes].into()));
-        (1..=1000).for_each(|slot| tail.push(Entry { body: body.clone(), ..entry(1, slot) }));
-        assert_eq!((tail.scaled(1000, 1 << 30), tail.scaled(1, 0)), (trailing, 1));
-        assert_eq!(tail.scaled(1000, 0), behind_short);
+        let (mut log, body) = (LogCache::new(Mark::ZERO), Body::new(vec![0; bytes].into()));
+        (1..=1000).for_each(|slot| log.push(Entry { body: body.clone(), ..entry(1, slot) }));
+        assert_eq!((log.scaled(1000, 1 << 30), log.scaled(1, 0)), (trailing, 1));
+        assert_eq!(log.scaled(1000, 0), behind_short);
     }
 }

@@ -1,12 +1,12 @@
 //! Handing leadership over (thesis 3.10): when the node is shut down in order, when its disk is full, when an operator wishes it,
 //! and when the leader is removed or is a witness.
 //!
-//! After `Lead::set_eligible(false)`, a leader asks each reachable voter with data once to take over, and keeps serving if none does. An
+//! After `ProtocolExt::set_eligible(false)`, a leader asks each reachable voter with data once to take over, and keeps serving if none does. An
 //! ineligible follower makes no claim, ignores `TimeoutNow` unless a witness sends it, and campaigns `election_max` later.
 
 use super::{Raft, Role};
 use crate::base::{Instant, NodeId, NodeSet, Term};
-use crate::protocol::{Cause, Outbox, Room, Target};
+use crate::protocol::{Cause, LogSpace, Outbox, Target};
 use crate::wire::raft::{Message, Signal};
 use std::cmp::Ordering;
 
@@ -16,8 +16,8 @@ pub(super) struct Transfer {
     /// The node goes down: it neither takes proposals nor stands for election any more.
     draining: bool,
     /// Somebody else is wished for as the leader. Only at the leader.
-    wish: Option<Wish>,
-    room: Room,
+    wish: Option<TransferRequest>,
+    log_space: LogSpace,
     /// The log has come to have less room: so many others are asked to lead instead. Once each, for theirs may have no more.
     offers: u8,
     /// Since when this leader is no longer a voter.
@@ -29,12 +29,12 @@ pub(super) struct Transfer {
     /// The members that this ineligible leader has asked to take over. Once each, because they may be ineligible too.
     asked: NodeSet,
     /// Who was told to stand for election, and when.
-    told: Option<(NodeId, Instant)>,
+    timeout_now_sent: Option<(NodeId, Instant)>,
 }
 
 /// A pending request to transfer leadership.
 #[derive(Clone, Copy, Debug)]
-struct Wish {
+struct TransferRequest {
     /// Which; `None` for whoever is furthest.
     to: Option<NodeId>,
     since: Instant,
@@ -46,20 +46,20 @@ impl Transfer {
     pub(super) fn drain(&mut self) {
         self.draining = true;
     }
-    pub(super) fn set_room(&mut self, room: Room, others: u8) {
-        match room.cmp(&self.room) {
+    pub(super) fn set_log_space(&mut self, log_space: LogSpace, others: u8) {
+        match log_space.cmp(&self.log_space) {
             Ordering::Less => self.offers = others,
             Ordering::Equal => (),
             Ordering::Greater => self.offers = 0,
         }
-        self.room = room;
+        self.log_space = log_space;
     }
     pub(super) fn begin_term(&mut self, is_witness: bool) {
         (self.is_witness, self.asked) = (is_witness, NodeSet::default());
     }
     pub(super) fn retire(&mut self, now: Instant) {
         if self.retired.is_none() {
-            (self.retired, self.wish, self.told) = (Some(now), None, None);
+            (self.retired, self.wish, self.timeout_now_sent) = (Some(now), None, None);
         }
     }
     pub(super) fn set_eligible(&mut self, is_eligible: bool) {
@@ -88,11 +88,11 @@ impl Transfer {
     }
     /// Whether this replica would keep leadership if it got it.
     pub(super) fn is_fit_to_lead(&self) -> bool {
-        !self.draining && !self.is_ineligible && self.room == Room::Enough
+        !self.draining && !self.is_ineligible && self.log_space == LogSpace::Enough
     }
     /// This replica no longer leads.
     pub(super) fn cease(&mut self) {
-        (self.wish, self.told, self.retired, self.is_witness) = (None, None, None, false);
+        (self.wish, self.timeout_now_sent, self.retired, self.is_witness) = (None, None, None, false);
     }
 }
 
@@ -101,8 +101,8 @@ impl Raft {
     pub(super) fn wish(&mut self, now: Instant, to: Option<NodeId>, is_operators: bool) {
         let successors = self.successors();
         if self.role == Role::Leader && to.map_or(!successors.is_empty(), |to| successors.contains(to)) {
-            self.transfer.wish = Some(Wish { to, since: now, is_operators });
-            self.transfer.told = None;
+            self.transfer.wish = Some(TransferRequest { to, since: now, is_operators });
+            self.transfer.timeout_now_sent = None;
         }
     }
 
@@ -131,29 +131,29 @@ impl Raft {
     /// Ends a leader's burst: "the prior leader sends a TimeoutNow request to the target server" once "the target server's log
     /// matches its own" (3.10). A target that does nothing with it is passed over for another after an election time-out.
     pub(super) fn hand_over(&mut self, now: Instant, out: &mut Outbox) {
-        self.give_up_wish(now);
+        self.abandon_transfer_request(now);
         if !self.transfer.is_wanted() {
             return;
         }
         // A removed leader waits for its last entries to commit, so that its clients get their replies. It cannot tell whether its
         // successor wins, because that one no longer talks to it.
         let is_overdue = self.transfer.retired.map(|since| self.options.election_max <= now.since(since));
-        if is_overdue == Some(false) && self.commit < self.tail.last() {
+        if is_overdue == Some(false) && self.commit < self.log.last() {
             return;
         }
         self.appoint_successor(now, out);
-        if is_overdue.is_some_and(|is_overdue| is_overdue || self.transfer.told.is_some()) {
+        if is_overdue.is_some_and(|is_overdue| is_overdue || self.transfer.timeout_now_sent.is_some()) {
             self.cause = Cause::HandedOver;
             self.follow(now, None, out);
         }
     }
 
     fn appoint_successor(&mut self, now: Instant, out: &mut Outbox) {
-        let (told, successors) = (self.transfer.told, self.successors());
-        if told.is_some_and(|(_, at)| now.since(at) < self.options.election_max) {
+        let (timeout_now_sent, successors) = (self.transfer.timeout_now_sent, self.successors());
+        if timeout_now_sent.is_some_and(|(_, at)| now.since(at) < self.options.election_max) {
             return;
         }
-        let last = self.tail.last();
+        let last = self.log.last();
         let alive = |heard: Instant| now.since(heard) < self.options.election_max;
         let wished = self.transfer.wish.and_then(|wish| wish.to);
         let fits = |id: NodeId| {
@@ -163,10 +163,11 @@ impl Raft {
         };
         let ready = self.peers.iter().filter(|p| p.matched == last && alive(p.heard) && fits(p.id));
         // Who was heard last; who has been told already comes last.
-        let target = ready.max_by_key(|p| (told.is_none_or(|(id, _)| id != p.id), p.heard)).map(|p| p.id);
+        let target =
+            ready.max_by_key(|p| (timeout_now_sent.is_none_or(|(id, _)| id != p.id), p.heard)).map(|p| p.id);
         if let Some(target) = target {
             self.forfeit_lease();
-            self.transfer.told = Some((target, now));
+            self.transfer.timeout_now_sent = Some((target, now));
             self.transfer.offers = self.transfer.offers.saturating_sub(1);
             let term = self.term;
             let pins = self.linked.is_some() && self.transfer.wish.is_some_and(|wish| wish.is_operators);
@@ -181,10 +182,10 @@ impl Raft {
 
     /// "If leadership transfer does not complete after about an election timeout, the prior leader aborts the transfer and resumes
     /// accepting client requests" (3.10).
-    fn give_up_wish(&mut self, now: Instant) {
-        let late = |wish: &mut Wish| self.options.election_max <= now.since(wish.since);
+    fn abandon_transfer_request(&mut self, now: Instant) {
+        let late = |wish: &mut TransferRequest| self.options.election_max <= now.since(wish.since);
         if self.transfer.wish.take_if(late).is_some() {
-            self.transfer.told = None;
+            self.transfer.timeout_now_sent = None;
         }
     }
 

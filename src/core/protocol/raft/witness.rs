@@ -12,13 +12,13 @@
 //! begins only when each of their quorums has a holder of every committed entry. The leader commits nothing while the request waits for
 //! that, because a distant voter would otherwise never reach the commit index under load.
 
+use super::log_cache::{ENTRY_OVERHEAD, Mark};
 use super::progress::Progress;
-use super::tail::{ENTRY_OVERHEAD, Mark};
 use super::{Raft, Role};
 use crate::base::canary::{self, Canary};
 use crate::base::{Body, Instant, NodeId, Slot, Term};
 use crate::protocol::configuration::Configuration;
-use crate::protocol::{FaultKind, Outbox, Target, Unfit};
+use crate::protocol::{FaultKind, Outbox, ReconfigError, Target};
 use crate::wire::members::Members;
 use crate::wire::raft::{AppendOutcome, Message, Signal};
 use crate::wire::{Entry, Record};
@@ -71,7 +71,7 @@ impl Raft {
     /// A new leader that needed a witness's vote probably needs its acknowledgements too.
     pub(super) fn begin_witnessing(&mut self) {
         let is_feeding = !self.is_quorum(self.votes.without(self.configurations.latest().witnesses));
-        self.witnessing = Witnessing { is_feeding, watched: None, marked: self.tail.last() };
+        self.witnessing = Witnessing { is_feeding, watched: None, marked: self.log.last() };
     }
 
     pub(super) fn is_witness_peer(&self, id: NodeId) -> bool {
@@ -91,7 +91,7 @@ impl Raft {
         if self.configurations.latest().witnesses.is_empty() {
             return;
         }
-        let (held, last) = (self.held_with_data(), self.tail.last());
+        let (held, last) = (self.held_with_data(), self.log.last());
         let witnessing = &mut self.witnessing;
         if let Some((slot, since)) = witnessing.watched {
             let is_late = self.options.heartbeat * STALL_HEARTBEATS <= now.since(since);
@@ -116,23 +116,23 @@ impl Raft {
 
     /// Sends a witness a marker if one is due. True if it is to get entries too.
     pub(super) fn mark_witness(&mut self, now: Instant, peer: usize, beat: bool, out: &mut Outbox) -> bool {
-        let (p, floor) = (&self.peers[peer], self.tail.floor());
+        let (p, compacted) = (&self.peers[peer], self.log.compacted());
         let (is_fed, committed) = (self.gets_entries(p), self.configurations.committed());
         // What was committed without the only witness is on a quorum of the voters with data, but maybe not of the new ones.
         let is_joint = !self.configurations.latest().outgoing.is_empty();
         let is_passed = (p.next <= self.commit && !is_joint) || canary::on(Canary::MarkerAtCommit);
         let slot = if is_passed { self.commit } else { self.held_with_data().min(self.commit) };
         // Entries that have left the log cannot be sent.
-        let slot = if p.next <= floor.slot { slot.max(floor.slot) } else { slot };
+        let slot = if p.next <= compacted.slot { slot.max(compacted.slot) } else { slot };
         let lacks = p.next <= slot;
-        let is_awaited = is_fed || p.next <= floor.slot.max(committed.slot) || self.quiescence.is_idle();
+        let is_awaited = is_fed || p.next <= compacted.slot.max(committed.slot) || self.quiescence.is_idle();
         let interval = self.options.heartbeat * MARKER_HEARTBEATS;
         let is_due = beat && p.marked.0 < slot && (p.is_full || interval <= now.since(p.marked.1));
-        if !(is_due || (lacks && is_awaited)) || slot < floor.slot {
+        if !(is_due || (lacks && is_awaited)) || slot < compacted.slot {
             return is_fed;
         }
-        let term = self.tail.term_at(slot).expect("from the floor to the commit index");
-        let stamp = self.tail.get(slot).map_or(floor.stamp, |entry| entry.stamp);
+        let term = self.log.term_at(slot).expect("from the floor to the commit index");
+        let stamp = self.log.get(slot).map_or(compacted.stamp, |entry| entry.stamp);
         let members = Body::new(committed.state().into());
         out.send(
             Target::One(p.id),
@@ -156,14 +156,14 @@ impl Raft {
     }
 
     /// Every quorum of `next` must include a voter that has the entries which a witness may have discarded.
-    pub(super) fn check_witnessed_entries(&self, next: &Configuration) -> Result<(), Unfit> {
+    pub(super) fn check_witnessed_entries(&self, next: &Configuration) -> Result<(), ReconfigError> {
         let (needed, witnesses) = (self.witnessing.marked, next.incoming.and(next.witnesses));
         let held = || self.holdings().chain([(self.me, self.writes.slot())]);
         let lacking = || held().filter(|(id, slot)| next.data_voters().contains(*id) && *slot < needed);
         let is_quorum = next.incoming.len() < 2 * (lacking().count() + witnesses.len());
         match lacking().max_by_key(|(_, slot)| *slot) {
             Some((node, matched)) if is_quorum && !witnesses.is_empty() => {
-                Err(Unfit::Behind { node, matched, needed })
+                Err(ReconfigError::Behind { node, matched, needed })
             }
             _ => Ok(()),
         }
@@ -203,11 +203,11 @@ impl Raft {
             return self.refuse_append(from, AppendOutcome::Stale, 0, out);
         }
         assert_eq!(self.role, Role::Follower);
-        let agrees = self.tail.term_at(mark.slot) == Some(mark.term);
-        if self.tail.floor().slot < mark.slot {
+        let agrees = self.log.term_at(mark.slot) == Some(mark.term);
+        if self.log.compacted().slot < mark.slot {
             let is_possible = mark.term <= term
                 && (agrees || self.verified < mark.slot)
-                && (self.is_witness() || self.tail.last() == Slot::ZERO);
+                && (self.is_witness() || self.log.last() == Slot::ZERO);
             let configuration = Members::decode(members.bytes()).as_ref().and_then(Configuration::of_state);
             let Some(configuration) = configuration.filter(|_| is_possible) else {
                 return out.fault(from, FaultKind::Disordered { slot: mark.slot });
@@ -229,11 +229,11 @@ impl Raft {
         let members = Body::new(self.configurations.committed().state().into());
         let ticket = out.append(Record::Marker { group: out.group(), slot, term, stamp, reset, members });
         if reset {
-            self.tail.reset(mark);
+            self.log.reset(mark);
             self.writes.cut(self.verified.next());
             self.writes.entry(ticket, slot);
         } else {
-            self.tail.compact(slot);
+            self.log.compact(slot);
         }
         self.holdings.get_or_insert_default().release(slot, reset);
         self.verified = self.verified.max(slot);

@@ -120,7 +120,7 @@ impl Writes {
     }
 
     /// What is under way, with tickets counted from the newest durable one.
-    pub fn outline(&self, to: &mut impl Hasher) {
+    pub fn hash_state(&self, to: &mut impl Hasher) {
         let from_now = |ticket: Ticket| ticket.0.saturating_sub(self.ticket.0);
         (self.slot, from_now(self.vote)).hash(to);
         self.runs.iter().for_each(|run| (from_now(run.ticket), run.slot, run.len).hash(to));

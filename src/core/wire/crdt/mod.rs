@@ -54,7 +54,7 @@ pub struct Packet(pub Body);
 
 impl Packet {
     /// Whether a replica that gets it from a peer writes it to its log.
-    pub(crate) fn takes_room(&self) -> bool {
+    pub(crate) fn needs_log_space(&self) -> bool {
         matches!(self.0.bytes().first(), Some(UPDATE..=CHANGES))
     }
 }
@@ -78,7 +78,7 @@ pub struct RequestId {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Nodes {
     /// Their distance from the root.
-    pub level: u8,
+    pub depth: u8,
     /// Their numbers within the level, rising.
     pub numbers: Vec<u16>,
 }
@@ -355,7 +355,7 @@ impl Writer {
             Scope::Since(total) => self.flag(true).number(*total),
         }
     }
-    fn nodes(&mut self, Nodes { level, numbers }: &Nodes) -> &mut Writer {
+    fn nodes(&mut self, Nodes { depth, numbers }: &Nodes) -> &mut Writer {
         let is_bitmap = LISTED_NODES_MAX < numbers.len();
         let mut bytes = Vec::new();
         if is_bitmap {
@@ -364,7 +364,7 @@ impl Writer {
         } else {
             numbers.iter().for_each(|number| bytes.put_u16_le(*number));
         }
-        self.byte(*level).flag(is_bitmap).bytes(&bytes)
+        self.byte(*depth).flag(is_bitmap).bytes(&bytes)
     }
 }
 
@@ -391,7 +391,7 @@ impl<'a> Reader<'a> {
         Some(RequestId { node: NodeId(self.byte()?), number: self.number()? })
     }
     fn nodes(&mut self) -> Option<Nodes> {
-        let (level, is_bitmap, bytes) = (self.byte()?, self.flag()?, self.bytes()?);
+        let (depth, is_bitmap, bytes) = (self.byte()?, self.flag()?, self.bytes()?);
         let is_set = |number: &u16| {
             bytes.get(usize::from(number / 8)).is_some_and(|byte| byte & (1 << (number % 8)) != 0)
         };
@@ -399,7 +399,7 @@ impl<'a> Reader<'a> {
             true => (0..=u16::MAX).filter(is_set).collect(),
             false => bytes.as_chunks().0.iter().map(|number| u16::from_le_bytes(*number)).collect(),
         };
-        numbers.is_sorted_by(|a, b| a < b).then_some(Nodes { level, numbers })
+        numbers.is_sorted_by(|a, b| a < b).then_some(Nodes { depth, numbers })
     }
 }
 
@@ -410,7 +410,7 @@ mod tests {
 
     fn samples() -> Vec<Message<'static>> {
         let vector = VersionVector::parse("1:5,3:2").expect("it is valid");
-        let (id, nodes) = (RequestId { node: NodeId(2), number: 9 }, Nodes { level: 1, numbers: vec![0, 7] });
+        let (id, nodes) = (RequestId { node: NodeId(2), number: 9 }, Nodes { depth: 1, numbers: vec![0, 7] });
         let (v, last, scope) = (|| vector.clone(), Dot { node: NodeId(3), counter: 4 }, Scope::Since(7));
         vec![
             Message::Status { vector: v(), acknowledged: 6, wants_reply: true },
@@ -455,7 +455,7 @@ mod tests {
 
     #[test]
     fn many_nodes_travel_as_a_bitmap() {
-        let nodes = Nodes { level: 4, numbers: (0..=u16::MAX).filter(|number| number % 7 != 0).collect() };
+        let nodes = Nodes { depth: 4, numbers: (0..=u16::MAX).filter(|number| number % 7 != 0).collect() };
         let message = Message::HashRequest(RequestId { node: NodeId(1), number: 1 }, nodes);
         let Packet(body) = message.packet();
         assert!(body.len() < BITMAP_BYTES + 32);

@@ -15,9 +15,9 @@
 //! The commands behind a blocking one are a backlog too. The end of the stream comes after them, so only reading them shows that the client
 //! has left and must get no element.
 
-use super::{Seat, WAITING_BYTES_MAX};
+use super::{Connection, WAITING_BYTES_MAX};
 use crate::options::Options;
-use crate::session::{Desk, Stop};
+use crate::session::{SessionContext, Stop};
 use quorate_core::base::Instant;
 use quorate_resp::parse::{Limits, Parsed};
 use quorate_runtime::config::units::{show_duration, show_size};
@@ -48,7 +48,7 @@ pub(crate) struct Backlog {
 pub(crate) struct Stall {
     sent: u64,
     since: Instant,
-    /// `Seat::received` in steps of [`PROGRESS_BYTES`], and when that last changed.
+    /// `Connection::received` in steps of [`PROGRESS_BYTES`], and when that last changed.
     input: (u64, Instant),
     /// Since when the backlog is full, and the length of the socket's send queue at that time.
     full: Option<(Instant, Option<u64>)>,
@@ -81,9 +81,9 @@ pub(crate) enum Verdict {
     Abandon(String),
 }
 
-impl Seat {
+impl Connection {
     /// Decides about a connection that is held because of its unread replies. `queued` asks for the length of its socket's send queue.
-    pub fn judge_stall(
+    pub fn check_stall(
         &mut self,
         now: Instant,
         options: &Options,
@@ -189,37 +189,38 @@ impl Seat {
     }
 
     /// One turn of a connection whose commands are rejected. `is_crowded`: incomplete commands of all connections exceed their limit.
-    pub fn reject(&mut self, desk: &mut Desk, is_crowded: bool) -> Stop {
-        if self.session.current.span.is_some() && !desk.has_room() {
+    pub fn reject(&mut self, context: &mut SessionContext, is_crowded: bool) -> Stop {
+        if self.session.current.span.is_some() && !context.has_space() {
             return Stop::Full;
         }
         let Some(mut has_reply) = self.session.probe_outcome(self.session.flow.answered()) else {
             return Stop::Waiting;
         };
-        self.session.end_blocking(desk, false);
+        self.session.end_blocking(context, false);
         // The first command is partly executed, so it cannot be discarded with the others.
         if let Some(span) = self.session.current.span.take() {
-            self.session.end_span(desk, *span, Some("OVERLOADED pipeline too long".into()));
+            self.session.end_span(context, *span, Some("OVERLOADED pipeline too long".into()));
             has_reply = true;
         }
         if has_reply
-            && let Ok(Parsed::Command { used }) = self.parser.parse(self.rest.bytes(), &desk.options.limits)
+            && let Ok(Parsed::Command { used }) =
+                self.parser.parse(self.rest.bytes(), &context.options.limits)
         {
             self.rest.consume(used);
         }
-        let has_more = self.discard(desk, is_crowded);
+        let has_more = self.discard(context, is_crowded);
         let (session, rejection) = (&mut self.session, self.rejection.as_mut().expect("the caller checked"));
         let is_answered = session.flow.answered() == session.output.planned;
         let unsent = session.flow.unsent();
-        if 0 < rejection.owed && is_answered && unsent < desk.options.unsent_bytes_max.min(1 << 20) {
-            if desk.plans_room <= desk.plans.len() {
+        if 0 < rejection.owed && is_answered && unsent < context.options.unsent_bytes_max.min(1 << 20) {
+            if context.plans_space <= context.plans.len() {
                 return Stop::Full;
             }
             let count = rejection.owed.min(REJECTIONS_MAX);
             for _ in 0..count {
-                session.error(desk, rejection.first.take().as_deref().unwrap_or(REJECTED));
+                session.error(context, rejection.first.take().as_deref().unwrap_or(REJECTED));
             }
-            desk.flush_replies();
+            context.flush_replies();
             rejection.owed -= count;
         } else if rejection.owed == 0 && is_answered && unsent == 0 && !has_more {
             (session.input.is_closing, session.input.is_malformed) =
@@ -230,10 +231,13 @@ impl Seat {
     }
 
     /// Counts and drops buffered commands. Returns whether whole commands may be left.
-    fn discard(&mut self, desk: &mut Desk, is_crowded: bool) -> bool {
+    fn discard(&mut self, context: &mut SessionContext, is_crowded: bool) -> bool {
         let rejection = self.rejection.as_mut().expect("the caller checked");
-        let limits =
-            if self.session.login.is_authenticated { &desk.options.limits } else { &Limits::UNAUTHENTICATED };
+        let limits = if self.session.login.is_authenticated {
+            &context.options.limits
+        } else {
+            &Limits::UNAUTHENTICATED
+        };
         for _ in 0..REJECTIONS_MAX {
             if rejection.is_lost {
                 self.rest.clear();
@@ -245,8 +249,8 @@ impl Seat {
                     // An empty line gets no reply.
                     let count = u64::from(0 < self.parser.count());
                     rejection.owed += count;
-                    desk.counters.refused_overload += count;
-                    desk.counters.commands += 1;
+                    context.counters.refused_overload += count;
+                    context.counters.commands += 1;
                     self.rest.consume(used);
                 }
                 Ok(Parsed::Partial { .. }) if !is_crowded || self.rest.is_empty() => {

@@ -20,12 +20,12 @@ const KEPT_BYTES_MAX: usize = 16 << 10;
 const LARGE_BYTES: usize = 2 << 20;
 
 /// The receiving side's state for one client connection.
-pub(crate) struct Seat {
+pub(crate) struct Connection {
     pub session: Session,
     pub parser: Parser,
     pub fd: Fd,
     /// Tells completions of this connection from those of an earlier one of the same seat.
-    pub life: u32,
+    pub generation: u32,
     pub rest: Rest,
     /// Why the last run ended.
     pub stop: Stop,
@@ -66,13 +66,13 @@ pub(crate) enum Hold {
     Unread,
 }
 
-impl Seat {
-    pub fn new(session: Session, fd: Fd, life: u32) -> Seat {
-        Seat {
+impl Connection {
+    pub fn new(session: Session, fd: Fd, generation: u32) -> Connection {
+        Connection {
             session,
             parser: Parser::new(),
             fd,
-            life,
+            generation,
             rest: Rest::default(),
             stop: Stop::Starved,
             answered: 0,

@@ -10,33 +10,33 @@ impl Take {
     /// Returns 1 if there was a request.
     #[inline]
     pub(super) fn answer_census(&mut self, driver: &mut dyn Driver) -> usize {
-        let request = self.desk.fronts.census().requested.get();
+        let request = self.context.front_ends.census().requested.get();
         usize::from(request != self.census && self.close_and_describe(request, driver))
     }
 
     /// Returns false if it has to wait for space among the plans.
     #[cold]
     fn close_and_describe(&mut self, request: u64, driver: &mut dyn Driver) -> bool {
-        let fronts = self.desk.fronts.clone();
-        let mut shard = lock(&fronts.census().shards[usize::from(self.desk.shard)]);
-        shard.options.take().into_iter().for_each(|new| self.desk.reload(new));
-        for index in 0..self.seats.len() {
-            let identity = self.desk.directory[index].as_mut().filter(|it| shard.killed.contains(&it.id));
-            if let Some((identity, seat)) =
-                identity.zip(self.seats[index].as_mut().filter(|seat| !seat.finished))
+        let front_ends = self.context.front_ends.clone();
+        let mut shard = lock(&front_ends.census().shards[usize::from(self.context.shard)]);
+        shard.options.take().into_iter().for_each(|new| self.context.reload(new));
+        for index in 0..self.connections.len() {
+            let identity = self.context.directory[index].as_mut().filter(|it| shard.killed.contains(&it.id));
+            if let Some((identity, conn)) =
+                identity.zip(self.connections[index].as_mut().filter(|conn| !conn.finished))
             {
-                if self.ports.plans.room() == 0 {
+                if self.ports.plans.space() == 0 {
                     return false;
                 }
-                (identity.is_killed, seat.ended) = (true, true);
+                (identity.is_killed, conn.ended) = (true, true);
                 self.finish(index as u32, Plan::Abandon);
                 self.follow_up(index as u32, driver);
             }
         }
         (shard.answered, shard.connections, shard.killed, self.census) =
-            (request, describe(&self.desk), Default::default(), request);
+            (request, describe(&self.context), Default::default(), request);
         drop(shard);
-        fronts.wake();
+        front_ends.wake();
         true
     }
 }

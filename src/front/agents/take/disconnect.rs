@@ -7,15 +7,15 @@ impl Take {
     /// As in a shutdown, the commands that have arrived are answered first.
     #[inline]
     pub(super) fn follow_disconnections(&mut self, driver: &mut dyn Driver) {
-        let count = self.desk.fronts.discovery().disconnections.get();
+        let count = self.context.front_ends.discovery().disconnections.get();
         if std::mem::replace(&mut self.disconnections, count) == count {
             return;
         }
-        for index in 0..self.seats.len() {
-            let Some(seat) = self.seats[index].as_mut() else { continue };
+        for index in 0..self.connections.len() {
+            let Some(conn) = self.connections[index].as_mut() else { continue };
             // Stale reads and queued writes need no quorum.
-            if self.desk.is_removed || !seat.session.partition.is_on {
-                seat.ended = true;
+            if self.context.is_removed || !conn.session.fallback.is_on {
+                conn.ended = true;
                 self.follow_up(index as u32, driver);
             }
         }

@@ -1,56 +1,56 @@
 //! What [`Take`] does with its mail from the hub: it runs the blocked connections that are woken, and plans the messages of subscribers.
 
 use super::Take;
-use crate::agents::connection::Seat;
+use crate::agents::connection::Connection;
 use crate::replies::plan::{Plan, Planned};
-use crate::session::{Desk, Stop};
+use crate::session::{SessionContext, Stop};
 use quorate_runtime::io::Driver;
 
 impl Take {
     /// Returns how much was done.
     #[inline]
     pub(super) fn follow_events(&mut self, driver: &mut dyn Driver) -> usize {
-        let Desk { fronts, shard, waiters, subscribers, now, .. } = &mut self.desk;
-        if let Some(mut mail) = fronts.hub().collect(*shard, subscribers.messages.is_empty()) {
+        let SessionContext { front_ends, shard, waiters, subscribers, now, .. } = &mut self.context;
+        if let Some(mut mail) = front_ends.hub().collect(*shard, subscribers.messages.is_empty()) {
             subscribers.messages.append(&mut mail.messages);
             if mail.has_lost_messages {
                 subscribers.fail_all();
             }
             mail.changed.into_iter().for_each(|hash| waiters.wake_readers(Some(hash)));
-            mail.called.into_iter().for_each(|seat| waiters.wake(seat));
+            mail.called.into_iter().for_each(|conn_id| waiters.wake(conn_id));
             if mail.has_lost_changes {
                 waiters.wake_readers(None);
             }
         }
         waiters.wake_due(*now);
         let woken = std::mem::take(&mut waiters.woken);
-        let is_parked = |seat: &Seat| seat.stop == Stop::Blocked && !seat.finished;
+        let is_parked = |conn: &Connection| conn.stop == Stop::Blocked && !conn.finished;
         for &index in &woken {
-            if self.seats[index as usize].as_ref().is_some_and(is_parked) {
+            if self.connections[index as usize].as_ref().is_some_and(is_parked) {
                 self.run(index, &[]);
                 self.follow_up(index, driver);
             }
         }
-        woken.len() + if self.desk.subscribers.is_idle() { 0 } else { self.deliver(driver) }
+        woken.len() + if self.context.subscribers.is_idle() { 0 } else { self.deliver(driver) }
     }
 
     #[inline(never)]
     fn deliver(&mut self, driver: &mut dyn Driver) -> usize {
-        let Desk { subscribers, directory, options, unsent, .. } = &mut self.desk;
+        let SessionContext { subscribers, directory, options, unsent, .. } = &mut self.context;
         // While the ring is full, further messages wait here once instead of once per subscriber.
         let mut done =
             if subscribers.ready.is_empty() { subscribers.deliver(directory, options, *unsent) } else { 0 };
-        while 0 < self.ports.plans.room()
-            && let Some((index, why)) = self.desk.subscribers.failed.pop_first()
+        while 0 < self.ports.plans.space()
+            && let Some((index, why)) = self.context.subscribers.failed.pop_first()
         {
-            self.desk.counters.connections_abandoned += 1;
+            self.context.counters.connections_abandoned += 1;
             self.warn(index, &format!("closed the subscriber's connection because {why}"));
             self.finish(index, Plan::Abandon);
             self.follow_up(index, driver);
             done += 1;
         }
-        while 0 < self.ports.plans.room()
-            && let Some(&index) = self.desk.subscribers.ready.first()
+        while 0 < self.ports.plans.space()
+            && let Some(&index) = self.context.subscribers.ready.first()
         {
             self.plan_messages(index);
             done += 1;
@@ -60,10 +60,10 @@ impl Take {
 
     /// Plans a subscriber's messages. If some remain the ring is full, so no reply can overtake them.
     pub(super) fn plan_messages(&mut self, index: u32) {
-        while 0 < self.ports.plans.room()
-            && let Some(plan) = self.desk.subscribers.next_plan(index)
+        while 0 < self.ports.plans.space()
+            && let Some(plan) = self.context.subscribers.next_plan(index)
         {
-            assert!(self.ports.plans.push(Planned { seat: index, plan }).is_ok(), "there was room");
+            assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "there was room");
         }
     }
 }

@@ -10,13 +10,13 @@ mod unauthenticated;
 mod users;
 
 use super::activity::{self, Activity};
-use super::connection::{Hold, Seat, Totals, Verdict};
+use super::connection::{Connection, Hold, Totals, Verdict};
 use crate::View;
 use crate::exchange::Dispatcher;
 use crate::options::Options;
 use crate::replies::plan::{Flow, Plan, Planned, Settled};
 use crate::session::fetch::{Fetcher, Fetching};
-use crate::session::{Desk, Identity, Session, Stop};
+use crate::session::{Identity, Session, SessionContext, Stop};
 use crate::shared::routes::Routes;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -25,7 +25,7 @@ use quorate_core::base::{Instant, Latest, ReadMode};
 use quorate_core::wire::hop::Demand;
 use quorate_runtime::io::driver::listen_for;
 use quorate_runtime::io::port::SharedPort;
-use quorate_runtime::io::unauthenticated::Strangers;
+use quorate_runtime::io::unauthenticated::Unauthenticated;
 use quorate_runtime::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report, latencies};
@@ -38,14 +38,14 @@ pub struct TakePorts {
     /// Reply plans, to `front::reply`.
     pub plans: Producer<Planned>,
     /// Client requests for the replica.
-    pub demands: Producer<Demand>,
+    pub requests: Producer<Demand>,
     /// The batches that `front::reply` has settled.
     pub settled: Settled,
 }
 
 /// The agent that accepts clients, parses their commands and submits batches.
 pub struct Take {
-    desk: Desk,
+    context: SessionContext,
     ports: TakePorts,
     dispatcher: Dispatcher,
     slot: u8,
@@ -54,10 +54,10 @@ pub struct Take {
     port: Option<SharedPort>,
     /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
     arrivals: VecDeque<Fd>,
-    seats: Vec<Option<Seat>>,
+    connections: Vec<Option<Connection>>,
     free: Vec<u32>,
     /// The seats that were not authenticated when they were taken, by client id.
-    strangers: Strangers<u32>,
+    unauthenticated: Unauthenticated<u32>,
     /// Number of seats taken.
     open: usize,
     /// This shard's part of `Facts::connections`.
@@ -69,7 +69,7 @@ pub struct Take {
     /// Seats that have a `fetcher`.
     streaming: Vec<u32>,
     /// Lives given so far.
-    lives: u32,
+    last_generation: u32,
     /// Bytes of all seats that are not yet commands, without backlogs.
     rest_bytes: usize,
     /// Bytes of all backlogs.
@@ -102,7 +102,7 @@ const LISTEN: u64 = u64::MAX;
 const LINGER: Duration = Duration::from_secs(1);
 /// Of sends to connections that are refused; the socket stands below.
 const REFUSAL: u64 = 1 << 63;
-const LIVES: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
+const GENERATION_MASK: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
 /// How often connections are looked for that do not read.
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
 /// Most warnings about clients that are logged per second.
@@ -113,22 +113,22 @@ impl Take {
     /// Listens once it is started.
     pub fn new(options: Options, view: View, ports: TakePorts) -> Take {
         Take {
-            desk: Desk::new(options, view),
+            context: SessionContext::new(options, view),
             ports,
             dispatcher: Dispatcher::alone(),
             slot: 0,
             listener: None,
             port: None,
             arrivals: VecDeque::new(),
-            seats: Vec::new(),
+            connections: Vec::new(),
             free: Vec::new(),
-            strangers: Strangers::default(),
+            unauthenticated: Unauthenticated::default(),
             open: 0,
             open_published: 0,
             is_drained: false,
             watched: Vec::new(),
             streaming: Vec::new(),
-            lives: 0,
+            last_generation: 0,
             rest_bytes: 0,
             backlog_bytes: 0,
             warnings: Vec::new(),
@@ -147,7 +147,8 @@ impl Take {
 
     /// Connects it to the exchange, through which it reaches every group of the node.
     pub fn dispatching(mut self, dispatcher: Dispatcher) -> Take {
-        self.desk.has_coordinator = dispatcher.identify(self.desk.view.node, self.desk.view.generation);
+        self.context.has_coordinator =
+            dispatcher.identify(self.context.view.node, self.context.view.incarnation);
         Take { dispatcher, ..self }
     }
 
@@ -158,12 +159,12 @@ impl Take {
 
     #[cfg(test)]
     pub(crate) fn groups(&self) -> &crate::session::groups::Groups {
-        &self.desk.groups
+        &self.context.groups
     }
 
     #[cfg(test)]
     pub(crate) fn hub(&self) -> crate::Hub {
-        self.desk.fronts.hub().clone()
+        self.context.front_ends.hub().clone()
     }
 
     #[cfg(test)]
@@ -171,25 +172,25 @@ impl Take {
         self.ports.settled.unsent.get()
     }
 
-    fn token(&self, index: u32, life: u32) -> Token {
-        Token { agent: self.slot, value: u64::from(life) << 32 | u64::from(index) }
+    fn token(&self, index: u32, generation: u32) -> Token {
+        Token { agent: self.slot, value: u64::from(generation) << 32 | u64::from(index) }
     }
 
     /// Makes it the front end of shard `shard`, which routes commands to the groups of `routes`. Without this it serves the one group
     /// that its [`View`] describes. The views of all shards must share one [`Facts`](crate::Facts).
     pub fn routing(mut self, routes: Latest<Routes>, shard: u8) -> Take {
-        self.desk.route_by(routes, shard);
+        self.context.route_by(routes, shard);
         self
     }
 
     // ---- connections come ---------------------------------------------------------------------------------------
 
     fn arrive(&mut self, fd: Fd, driver: &mut dyn Driver) {
-        if self.desk.draining {
+        if self.context.draining {
             return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
         }
         if !self.admit(driver) {
-            self.desk.counters.connections_refused += 1;
+            self.context.counters.connections_refused += 1;
             let token = Token { agent: self.slot, value: REFUSAL | u64::from(fd.0) };
             return driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(TOO_MANY)] }, token);
         }
@@ -197,52 +198,53 @@ impl Take {
     }
 
     /// Seats those who have come, as far as reply can hear of them.
-    fn seat_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
-        let mut seated = 0;
+    fn admit_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
+        let mut admitted = 0;
         while let Some((fd, _)) = self.port.as_ref().and_then(|port| port.take(driver)) {
             self.arrive(fd, driver);
         }
-        while !self.arrivals.is_empty() && 0 < self.ports.plans.room() {
+        while !self.arrivals.is_empty() && 0 < self.ports.plans.space() {
             if let Some(fd) = self.arrivals.pop_front() {
-                self.seat(fd, driver);
-                seated += 1;
+                self.open_connection(fd, driver);
+                admitted += 1;
             }
         }
-        seated
+        admitted
     }
 
-    fn seat(&mut self, fd: Fd, driver: &mut dyn Driver) {
+    fn open_connection(&mut self, fd: Fd, driver: &mut dyn Driver) {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.seats.push(None);
-            self.desk.directory.push(None);
-            self.seats.len() as u32 - 1
+            self.connections.push(None);
+            self.context.directory.push(None);
+            self.connections.len() as u32 - 1
         });
         let flow = Arc::new(Flow::default());
         let plan = Plan::Open { fd, flow: flow.clone() };
-        assert!(self.ports.plans.push(Planned { seat: index, plan }).is_ok(), "there was room");
-        self.desk.counters.connections += 1;
-        self.lives = (self.lives + 1) & LIVES;
+        assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "there was room");
+        self.context.counters.connections += 1;
+        self.last_generation = (self.last_generation + 1) & GENERATION_MASK;
         let place = index as usize;
-        self.desk.directory[place] = Some(Identity {
-            id: self.desk.fronts.next_id(),
+        self.context.directory[place] = Some(Identity {
+            id: self.context.front_ends.next_id(),
             peer: driver.peer_address(fd).unwrap_or_default(),
             local: driver.local_address(fd).unwrap_or_default(),
-            since: self.desk.now,
-            active: self.desk.now,
+            since: self.context.now,
+            active: self.context.now,
             ..Identity::default()
         });
         let mut session = Session::new(index, flow, false);
         if let Some(name) = driver.peer_name(fd) {
             session.set_certificate_user(name.as_bytes());
         }
-        session.follow_users(&mut self.desk);
+        session.follow_users(&mut self.context);
         if let Some(identity) =
-            self.desk.directory[place].as_ref().filter(|_| !session.login.is_authenticated)
+            self.context.directory[place].as_ref().filter(|_| !session.login.is_authenticated)
         {
-            self.strangers.insert(identity.id, &identity.peer, index);
-            session.login.unauthenticated = Some(self.desk.fronts.count_unauthenticated(self.desk.shard));
+            self.unauthenticated.insert(identity.id, &identity.peer, index);
+            session.login.unauthenticated =
+                Some(self.context.front_ends.count_unauthenticated(self.context.shard));
         }
-        self.seats[place] = Some(Seat::new(session, fd, self.lives));
+        self.connections[place] = Some(Connection::new(session, fd, self.last_generation));
         self.open += 1;
         self.follow_up(index, driver);
     }
@@ -251,31 +253,31 @@ impl Take {
 
     /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
     fn run(&mut self, index: u32, fresh: &[u8]) {
-        if !self.desk.subscribers.ready.is_empty() {
+        if !self.context.subscribers.ready.is_empty() {
             self.plan_messages(index);
         }
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        seat.session.input.is_ending = seat.ended;
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        conn.session.input.is_ending = conn.ended;
         // Before the run: an answer that comes meanwhile is news.
-        (seat.answered, seat.sent) = (seat.session.flow.answered(), seat.session.flow.sent());
-        self.desk.plans_room = self.ports.plans.room();
-        self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
-        let before = activity::totals(&self.desk.counters);
-        seat.stop = if seat.rejection.is_some() {
-            seat.rest.append(fresh);
-            let is_crowded = self.desk.options.partial_bytes_max < self.rest_bytes;
-            seat.reject(&mut self.desk, is_crowded)
-        } else if seat.rest.is_empty() {
-            let ran = seat.session.run(&mut seat.parser, &mut self.desk, fresh);
-            seat.rest.append(&fresh[ran.used..]);
+        (conn.answered, conn.sent) = (conn.session.flow.answered(), conn.session.flow.sent());
+        self.context.plans_space = self.ports.plans.space();
+        self.context.request_space = self.dispatcher.space(&mut self.ports.requests);
+        let before = activity::totals(&self.context.counters);
+        conn.stop = if conn.rejection.is_some() {
+            conn.rest.append(fresh);
+            let is_crowded = self.context.options.partial_bytes_max < self.rest_bytes;
+            conn.reject(&mut self.context, is_crowded)
+        } else if conn.rest.is_empty() {
+            let ran = conn.session.run(&mut conn.parser, &mut self.context, fresh);
+            conn.rest.append(&fresh[ran.used..]);
             ran.stop
         } else {
-            seat.rest.append(fresh);
-            let ran = seat.session.run(&mut seat.parser, &mut self.desk, seat.rest.bytes());
-            seat.rest.consume(ran.used);
+            conn.rest.append(fresh);
+            let ran = conn.session.run(&mut conn.parser, &mut self.context, conn.rest.bytes());
+            conn.rest.consume(ran.used);
             ran.stop
         };
-        self.activity.count(&self.desk, index as usize, before, fresh.len());
+        self.activity.count(&self.context, index as usize, before, fresh.len());
         self.recount(index);
         self.bound_rest(index);
         self.hand_plans(index);
@@ -283,52 +285,53 @@ impl Take {
 
     /// Unfinished commands of all connections together have a bound: whoever passes it is told so and closed.
     fn bound_rest(&mut self, index: u32) {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        let passed = self.desk.options.partial_bytes_max < self.rest_bytes && !seat.rest.is_empty();
-        let is_known = seat.session.login.is_authenticated;
-        if passed && is_known && seat.stop == Stop::Starved && self.evict_stranger() {
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        let passed = self.context.options.partial_bytes_max < self.rest_bytes && !conn.rest.is_empty();
+        let is_known = conn.session.login.is_authenticated;
+        if passed && is_known && conn.stop == Stop::Starved && self.evict_unauthenticated() {
             return;
         }
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        if passed && seat.stop == Stop::Starved && self.desk.plans.len() < self.desk.plans_room {
-            self.desk.counters.refused_overload += 1;
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        if passed && conn.stop == Stop::Starved && self.context.plans.len() < self.context.plans_space {
+            self.context.counters.refused_overload += 1;
             let error = format!(
                 "OVERLOADED incomplete commands of all clients use too much memory: more than {} bytes, a limit that follows \
                  client.bulk_bytes_max; send smaller commands, or fewer at once",
-                self.desk.options.partial_bytes_max
+                self.context.options.partial_bytes_max
             );
-            seat.session.give_up(&mut self.desk, &error);
-            self.desk.flush_replies();
+            conn.session.give_up(&mut self.context, &error);
+            self.context.flush_replies();
         }
-        if seat.session.input.is_malformed {
-            seat.linger.get_or_insert(self.desk.now.after(LINGER));
+        if conn.session.input.is_malformed {
+            conn.linger.get_or_insert(self.context.now.after(LINGER));
         }
-        if seat.session.input.is_closing {
-            seat.rest.clear();
+        if conn.session.input.is_closing {
+            conn.rest.clear();
             self.recount(index);
         }
     }
 
     /// Ends a connection that has begun a command and not said who it is: those who have come first.
-    fn evict_stranger(&mut self) -> bool {
-        let is_stranger =
-            |seat: &Seat| !seat.session.login.is_authenticated && !seat.finished && !seat.rest.is_empty();
-        let found = self.seats.iter().position(|seat| seat.as_ref().is_some_and(is_stranger));
-        let Some(index) = found.filter(|_| self.desk.plans.len() < self.ports.plans.room()) else {
+    fn evict_unauthenticated(&mut self) -> bool {
+        let is_unauthenticated = |conn: &Connection| {
+            !conn.session.login.is_authenticated && !conn.finished && !conn.rest.is_empty()
+        };
+        let found = self.connections.iter().position(|conn| conn.as_ref().is_some_and(is_unauthenticated));
+        let Some(index) = found.filter(|_| self.context.plans.len() < self.ports.plans.space()) else {
             return false;
         };
         self.finish(index as u32, Plan::Abandon);
-        let seat = self.seats[index].as_mut().expect("it was found");
-        if !std::mem::replace(&mut seat.watched, true) {
+        let conn = self.connections[index].as_mut().expect("it was found");
+        if !std::mem::replace(&mut conn.watched, true) {
             self.watched.push(index as u32);
         }
         true
     }
 
     fn hand_plans(&mut self, index: u32) {
-        for plan in self.desk.plans.drain(..) {
+        for plan in self.context.plans.drain(..) {
             assert!(
-                self.ports.plans.push(Planned { seat: index, plan }).is_ok(),
+                self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(),
                 "the session keeps to the room"
             );
         }
@@ -339,72 +342,74 @@ impl Take {
     /// After anything has happened to a seat: ends it, reads from it or not, has it watched or not.
     fn follow_up(&mut self, index: u32, driver: &mut dyn Driver) {
         let place = index as usize;
-        let Some(seat) = self.seats[place].as_mut() else { return };
-        if seat.session.flow.is_broken() && !seat.finished {
-            seat.ended = true;
+        let Some(conn) = self.connections[place].as_mut() else { return };
+        if conn.session.flow.is_broken() && !conn.finished {
+            conn.ended = true;
             self.finish(index, Plan::Abandon);
-        } else if seat.is_at_its_end(self.desk.now) && !seat.finished {
+        } else if conn.is_at_its_end(self.context.now) && !conn.finished {
             self.finish(index, Plan::Close);
         }
-        let Some(seat) = self.seats[place].as_mut() else { return };
-        let hold = seat.hold(&self.desk.options, self.ports.settled.unsent.get());
+        let Some(conn) = self.connections[place].as_mut() else { return };
+        let hold = conn.hold(&self.context.options, self.ports.settled.unsent.get());
         let reads = self.stall(index, hold, driver) || hold.is_none();
-        let Some(seat) = self.seats[place].as_mut() else { return };
-        let over = seat.ended || seat.finished;
-        let (token_life, fd) = (seat.life, seat.fd);
-        if !over && reads && !seat.receiving {
-            seat.receiving = true;
-            let token = self.token(index, token_life);
+        let Some(conn) = self.connections[place].as_mut() else { return };
+        let over = conn.ended || conn.finished;
+        let (token_generation, fd) = (conn.generation, conn.fd);
+        if !over && reads && !conn.receiving {
+            conn.receiving = true;
+            let token = self.token(index, token_generation);
             driver.submit(Op::Receive { fd }, token);
-        } else if (seat.ended || !reads) && !seat.finished && seat.receiving && !seat.stopping {
-            seat.stopping = true;
-            let token = self.token(index, token_life);
+        } else if (conn.ended || !reads) && !conn.finished && conn.receiving && !conn.stopping {
+            conn.stopping = true;
+            let token = self.token(index, token_generation);
             driver.submit(Op::StopReceive { fd }, token);
         }
-        let live = self.seats[place].as_ref().filter(|seat| !seat.finished);
-        let paused = live.and_then(|seat| seat.session.paused_until()).filter(|until| self.desk.now < *until);
-        if let Some(until) = live.and_then(|seat| seat.linger).or(paused) {
+        let live = self.connections[place].as_ref().filter(|conn| !conn.finished);
+        let paused =
+            live.and_then(|conn| conn.session.paused_until()).filter(|until| self.context.now < *until);
+        if let Some(until) = live.and_then(|conn| conn.linger).or(paused) {
             self.wake_by(until);
         }
-        if let Some(seat) = self.seats[place].as_mut()
-            && !seat.watched
-            && (seat.waits() || hold.is_some())
+        if let Some(conn) = self.connections[place].as_mut()
+            && !conn.watched
+            && (conn.waits() || hold.is_some())
         {
-            seat.watched = true;
+            conn.watched = true;
             self.watched.push(index);
         }
     }
 
     /// Plans the end of a connection; later, when the ring is full.
     fn finish(&mut self, index: u32, plan: Plan) {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        if self.ports.plans.push(Planned { seat: index, plan }).is_ok() {
-            seat.finished = true;
-            seat.session.release_quotas();
-            seat.session.end_blocking(&mut self.desk, false);
-            seat.session.unsubscribe_all(&mut self.desk);
-            self.desk.subscribers.failed.remove(&index);
-            seat.rest.clear();
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        if self.ports.plans.push(Planned { conn_id: index, plan }).is_ok() {
+            conn.finished = true;
+            conn.session.release_quotas();
+            conn.session.end_blocking(&mut self.context, false);
+            conn.session.unsubscribe_all(&mut self.context);
+            self.context.subscribers.failed.remove(&index);
+            conn.rest.clear();
             self.recount(index);
         }
     }
 
     /// Deals with a connection that does not read its replies, or is blocked (`backlog`). Returns whether to read from it despite its hold.
     fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return false };
-        if seat.finished || hold != Some(Hold::Unread) {
-            seat.end_stall();
-            let reads = hold.is_some() && seat.buffers_while_blocked(&self.desk.options, self.backlog_bytes);
+        let Some(conn) = self.connections[index as usize].as_mut() else { return false };
+        if conn.finished || hold != Some(Hold::Unread) {
+            conn.end_stall();
+            let reads =
+                hold.is_some() && conn.buffers_while_blocked(&self.context.options, self.backlog_bytes);
             if reads {
                 self.recount(index);
             }
             return reads;
         }
-        let (now, fd) = (self.desk.now, seat.fd);
+        let (now, fd) = (self.context.now, conn.fd);
         let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };
         // A rejected backlog is discarded before more is read.
-        let is_behind = seat.rejection.is_some() && matches!(seat.stop, Stop::Budget | Stop::Full);
-        match seat.judge_stall(now, &self.desk.options, totals, || driver.unacknowledged(fd)) {
+        let is_behind = conn.rejection.is_some() && matches!(conn.stop, Stop::Budget | Stop::Full);
+        match conn.check_stall(now, &self.context.options, totals, || driver.unacknowledged(fd)) {
             Verdict::Wait { until, reads } => {
                 self.wake_by(until);
                 self.recount(index);
@@ -414,8 +419,8 @@ impl Take {
                 self.warn(index, &format!("rejected the rest of a pipeline: {why}"));
                 self.wake_by(now);
             }
-            Verdict::Abandon(why) if 0 < self.ports.plans.room() => {
-                self.desk.counters.connections_abandoned += 1;
+            Verdict::Abandon(why) if 0 < self.ports.plans.space() => {
+                self.context.counters.connections_abandoned += 1;
                 self.warn(index, &format!("closed the connection because {why}"));
                 self.finish(index, Plan::Abandon);
             }
@@ -427,86 +432,88 @@ impl Take {
     fn warn(&mut self, index: u32, what: &str) {
         if self.warnings.len() == WARNINGS_MAX {
             self.warnings_dropped += 1;
-        } else if let Some(Identity { id, peer, .. }) = &self.desk.directory[index as usize] {
+        } else if let Some(Identity { id, peer, .. }) = &self.context.directory[index as usize] {
             self.warnings.push(format!("client {peer} (id {id}): {what}"));
         }
     }
 
     /// Brings the totals up to date after a seat's `rest` has changed.
     fn recount(&mut self, index: u32) {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        if seat.stop == Stop::Starved {
-            seat.backlog = None;
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        if conn.stop == Stop::Starved {
+            conn.backlog = None;
         }
-        let counted = if seat.backlog.is_some() { (0, seat.rest.len()) } else { (seat.rest.len(), 0) };
-        let before = std::mem::replace(&mut seat.counted, counted);
+        let counted = if conn.backlog.is_some() { (0, conn.rest.len()) } else { (conn.rest.len(), 0) };
+        let before = std::mem::replace(&mut conn.counted, counted);
         self.rest_bytes = self.rest_bytes + counted.0 - before.0;
         self.backlog_bytes = self.backlog_bytes + counted.1 - before.1;
     }
 
     /// Looks at the seats that wait for something. Returns how much was done.
     fn attend(&mut self, driver: &mut dyn Driver) -> usize {
-        let before = self.desk.counters.commands + self.desk.queued_parts;
+        let before = self.context.counters.commands + self.context.queued_parts;
         let mut freed = 0;
         for position in 0..self.watched.len() {
             let index = self.watched[position];
-            let Some(seat) = self.seats[index as usize].as_mut() else { continue };
-            if seat.finished && seat.session.flow.is_gone() {
-                seat.session.charge_replies(self.desk.now);
-                self.seats[index as usize] = None;
-                if let Some(identity) = self.desk.directory[index as usize].take() {
-                    self.strangers.remove(identity.id);
+            let Some(conn) = self.connections[index as usize].as_mut() else { continue };
+            if conn.finished && conn.session.flow.is_gone() {
+                conn.session.charge_replies(self.context.now);
+                self.connections[index as usize] = None;
+                if let Some(identity) = self.context.directory[index as usize].take() {
+                    self.unauthenticated.remove(identity.id);
                 }
                 self.free.push(index);
                 self.open -= 1;
-                self.desk.fronts.release();
+                self.context.front_ends.release();
                 freed += 1;
                 continue;
             }
-            let is_due = seat.stop == Stop::Waiting
-                && seat.session.paused_until().is_some_and(|until| until <= self.desk.now);
-            if !seat.finished && (seat.can_go_on() || is_due) {
+            let is_due = conn.stop == Stop::Waiting
+                && conn.session.paused_until().is_some_and(|until| until <= self.context.now);
+            if !conn.finished && (conn.can_go_on() || is_due) {
                 self.run(index, &[]);
             }
             // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
             self.follow_up(index, driver);
         }
-        let seats = &mut self.seats;
-        let (options, unsent) = (&self.desk.options, self.ports.settled.unsent.get());
+        let connections = &mut self.connections;
+        let (options, unsent) = (&self.context.options, self.ports.settled.unsent.get());
         self.watched.retain(|index| {
-            let Some(seat) = seats[*index as usize].as_mut() else { return false };
-            seat.watched = seat.waits() || seat.hold(options, unsent).is_some();
-            seat.watched
+            let Some(conn) = connections[*index as usize].as_mut() else { return false };
+            conn.watched = conn.waits() || conn.hold(options, unsent).is_some();
+            conn.watched
         });
-        (self.desk.counters.commands + self.desk.queued_parts - before) as usize + freed
+        (self.context.counters.commands + self.context.queued_parts - before) as usize + freed
     }
 
     /// Fetches large values for the connections that are being sent some. Returns how many commands it submitted.
     fn fetch_values(&mut self, driver: &mut dyn Driver) -> usize {
         for index in self.ports.settled.streaming.take() {
-            if let Some(seat) = self.seats[index as usize].as_mut().filter(|seat| seat.fetcher.is_none()) {
-                seat.fetcher = Some(Box::new(Fetcher::new(self.desk.now)));
+            if let Some(conn) =
+                self.connections[index as usize].as_mut().filter(|conn| conn.fetcher.is_none())
+            {
+                conn.fetcher = Some(Box::new(Fetcher::new(self.context.now)));
                 self.streaming.push(index);
             }
         }
         let (mut streaming, mut submitted) = (std::mem::take(&mut self.streaming), 0);
         streaming.retain(|&index| {
-            let Some(seat) = self.seats[index as usize].as_mut() else { return false };
-            let Some(fetcher) = &mut seat.fetcher else { return false };
-            self.desk.plans_room = self.ports.plans.room();
-            self.desk.demands_room = self.dispatcher.space(&mut self.ports.demands);
-            self.desk.groups.connection = index;
-            let fetching = fetcher.step(&mut self.desk, &seat.session.flow, seat.received);
-            submitted += self.desk.plans.len();
+            let Some(conn) = self.connections[index as usize].as_mut() else { return false };
+            let Some(fetcher) = &mut conn.fetcher else { return false };
+            self.context.plans_space = self.ports.plans.space();
+            self.context.request_space = self.dispatcher.space(&mut self.ports.requests);
+            self.context.groups.connection = index;
+            let fetching = fetcher.step(&mut self.context, &conn.session.flow, conn.received);
+            submitted += self.context.plans.len();
             match fetching {
                 Fetching::Until(until) => self.wake_by(until),
                 Fetching::Done => {
-                    seat.fetcher = None;
+                    conn.fetcher = None;
                     return false;
                 }
-                Fetching::Failed(why) if 0 < self.ports.plans.room() => {
-                    seat.fetcher = None;
-                    self.desk.counters.connections_abandoned += 1;
+                Fetching::Failed(why) if 0 < self.ports.plans.space() => {
+                    conn.fetcher = None;
+                    self.context.counters.connections_abandoned += 1;
                     self.warn(index, &format!("closed the connection because {why}"));
                     self.finish(index, Plan::Abandon);
                     self.follow_up(index, driver);
@@ -523,14 +530,17 @@ impl Take {
     /// Finds connections that have broken or do not read while they are silent themselves. All are looked at, so only when some must
     /// be there, and those that do not read once in a while.
     fn search(&mut self, driver: &mut dyn Driver) {
-        let unread = self.desk.options.unsent_bytes_max < self.ports.settled.unsent.get();
-        let due = unread && self.search_at <= self.desk.now;
+        let unread = self.context.options.unsent_bytes_max < self.ports.settled.unsent.get();
+        let due = unread && self.search_at <= self.context.now;
         let broken = self.ports.settled.broken.get();
         if due || broken != self.broken {
             self.broken = broken;
-            self.search_at = self.desk.now.after(SEARCH_EVERY);
-            for index in 0..self.seats.len() as u32 {
-                if self.seats[index as usize].as_ref().is_some_and(|seat| !seat.finished && !seat.watched) {
+            self.search_at = self.context.now.after(SEARCH_EVERY);
+            for index in 0..self.connections.len() as u32 {
+                if self.connections[index as usize]
+                    .as_ref()
+                    .is_some_and(|conn| !conn.finished && !conn.watched)
+                {
                     self.follow_up(index, driver);
                 }
             }
@@ -546,45 +556,45 @@ impl Take {
 
     /// Nothing more is accepted or read; what has come is answered.
     fn begin_drain(&mut self, driver: &mut dyn Driver) {
-        self.desk.draining = true;
-        self.desk.fronts.set_closed();
+        self.context.draining = true;
+        self.context.front_ends.set_closed();
         let token = Token { agent: self.slot, value: REFUSAL };
         if let Some(fd) = self.listener.take() {
             driver.submit(Op::Close { fd }, token);
         }
         for fd in self.arrivals.drain(..) {
-            self.desk.fronts.release();
+            self.context.front_ends.release();
             driver.submit(Op::Close { fd }, token);
         }
-        for index in 0..self.seats.len() as u32 {
-            if let Some(seat) = self.seats[index as usize].as_mut() {
-                seat.ended = true;
+        for index in 0..self.connections.len() as u32 {
+            if let Some(conn) = self.connections[index as usize].as_mut() {
+                conn.ended = true;
                 self.follow_up(index, driver);
             }
         }
     }
 
     /// Hands the batches to the replica that are to leave.
-    fn hand_demands(&mut self, driver: &dyn Driver) -> usize {
-        let desk = &mut self.desk;
-        desk.close_due_batches();
-        let count = desk.demands.len();
-        desk.counters.batches += count as u64;
-        for mut batch in desk.demands.drain(..) {
-            if let Demand::Write { left, .. } = &mut batch.demand {
+    fn send_requests(&mut self, driver: &dyn Driver) -> usize {
+        let context = &mut self.context;
+        context.close_due_batches();
+        let count = context.requests.len();
+        context.counters.batches += count as u64;
+        for mut batch in context.requests.drain(..) {
+            if let Demand::Write { left, .. } = &mut batch.payload {
                 let came = std::mem::replace(left, driver.fresh());
                 self.receive.saturating_record(left.since(came).as_nanos() as u64);
             }
             self.dispatcher.send(batch);
         }
-        count.max(self.dispatcher.work(desk.now, &mut self.ports.demands))
+        count.max(self.dispatcher.work(context.now, &mut self.ports.requests))
     }
 
     /// Publishes the numbers that concern the whole node.
     fn publish(&mut self) {
-        let Desk { fronts, view, counters, groups, shard, draining, .. } = &self.desk;
-        self.desk.publish_pause();
-        fronts.publish(*shard, counters.commands, counters.bytes_in);
+        let SessionContext { front_ends, view, counters, groups, shard, draining, .. } = &self.context;
+        self.context.publish_pause();
+        front_ends.publish(*shard, counters.commands, counters.bytes_in);
         // All shards add to the same number.
         if self.open != self.open_published {
             view.facts.connections.add((self.open as u64).wrapping_sub(self.open_published as u64));
@@ -592,7 +602,7 @@ impl Take {
         }
         if *draining && self.open == 0 && groups.is_settled() && !self.is_drained {
             self.is_drained = true;
-            if fronts.finish_drain() {
+            if front_ends.finish_drain() {
                 view.facts.drained.set(1);
             }
         }
@@ -600,10 +610,10 @@ impl Take {
 
     /// A receive has ended, or brought bytes.
     fn received(&mut self, completion: Completion, driver: &mut dyn Driver) {
-        let (index, life) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
-        let live = |seat: &&mut Seat| seat.life == life && !seat.finished;
-        let seat = self.seats.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
-        let Some(seat) = seat else {
+        let (index, generation) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let live = |conn: &&mut Connection| conn.generation == generation && !conn.finished;
+        let conn = self.connections.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
+        let Some(conn) = conn else {
             // Of a connection that is over, or nearly: nobody is interested.
             if let Outcome::Received { buffer, .. } = completion.outcome {
                 driver.recycle(buffer);
@@ -611,34 +621,34 @@ impl Take {
             return;
         };
         if completion.last {
-            seat.receiving = false;
-            seat.stopping = false;
+            conn.receiving = false;
+            conn.stopping = false;
         }
         match completion.outcome {
             Outcome::Received { buffer, len } => {
-                self.desk.counters.bytes_in += len as u64;
-                if !seat.ended {
+                self.context.counters.bytes_in += len as u64;
+                if !conn.ended {
                     self.take_in(index, driver.received(buffer, len));
                 }
                 driver.recycle(buffer);
             }
             Outcome::Closed { stopped: true } => {}
-            _ => seat.ended = true,
+            _ => conn.ended = true,
         }
         self.follow_up(index, driver);
     }
 
     fn take_in(&mut self, index: u32, bytes: &[u8]) {
-        let Some(seat) = self.seats[index as usize].as_mut() else { return };
-        seat.received += bytes.len() as u64;
-        if seat.session.input.is_closing {
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        conn.received += bytes.len() as u64;
+        if conn.session.input.is_closing {
             return;
         }
-        if seat.stop == Stop::Starved || seat.rejection.is_some() {
+        if conn.stop == Stop::Starved || conn.rejection.is_some() {
             return self.run(index, bytes);
         }
         // Its turn comes with the others that wait.
-        seat.rest.append(bytes);
+        conn.rest.append(bytes);
         self.recount(index);
     }
 }
@@ -650,8 +660,8 @@ impl Agent for Take {
 
     fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
         self.slot = slot;
-        self.desk.started = driver.now();
-        let address = &self.desk.options.address;
+        self.context.started = driver.now();
+        let address = &self.context.options.address;
         self.listener = match &mut self.port {
             Some(port) => port.listen("clients", address, driver)?,
             None => Some(listen_for("clients", address, driver)?),
@@ -663,14 +673,14 @@ impl Agent for Take {
     }
 
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
-        self.desk.now = driver.now();
-        self.desk.clock = driver.clock();
+        self.context.now = driver.now();
+        self.context.clock = driver.clock();
         // A client's next commands can arrive before `work` runs again. Its answered ones must not count as load any more.
         // Nor does anything wake an idle front end to tell it that the node has loaded its data, or has other routes.
-        if self.desk.groups.has_answered_writes(&self.ports.settled)
-            || self.desk.groups.is_outdated(self.desk.now)
+        if self.context.groups.has_answered_writes(&self.ports.settled)
+            || self.context.groups.is_outdated(self.context.now)
         {
-            self.desk.refresh(&self.ports.settled);
+            self.context.refresh(&self.ports.settled);
         }
         let value = completion.token.value;
         match completion.outcome {
@@ -691,28 +701,28 @@ impl Agent for Take {
     }
 
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        (self.desk.now, self.desk.clock) = (driver.now(), driver.clock());
-        self.desk.refresh(&self.ports.settled);
-        self.desk.view.follow();
-        if !self.desk.draining && self.desk.view.facts.drain.get() == 1 {
+        (self.context.now, self.context.clock) = (driver.now(), driver.clock());
+        self.context.refresh(&self.ports.settled);
+        self.context.view.follow();
+        if !self.context.draining && self.context.view.facts.drain.get() == 1 {
             self.begin_drain(driver);
         }
         self.displace_for_others(driver);
-        let seated = self.seat_arrivals(driver);
+        let admitted = self.admit_arrivals(driver);
         self.wake = None;
         self.follow_users(driver);
         self.follow_disconnections(driver);
         self.search(driver);
         let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
-        let done = done + self.answer_census(driver) + self.hand_demands(driver) + seated;
+        let done = done + self.answer_census(driver) + self.send_requests(driver) + admitted;
         self.publish();
-        self.activity.publish(&self.desk);
+        self.activity.publish(&self.context);
         done
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let timers = self.wake.into_iter().chain(self.desk.waiters.deadline());
-        timers.chain(self.desk.groups.due()).chain(self.dispatcher.deadline()).min()
+        let timers = self.wake.into_iter().chain(self.context.waiters.deadline());
+        timers.chain(self.context.groups.due()).chain(self.dispatcher.deadline()).min()
     }
 
     fn failure(&self) -> Option<String> {
@@ -728,7 +738,7 @@ impl Agent for Take {
 
 impl Metered for Take {
     fn report(&self, to: &mut dyn Report) {
-        let c = &self.desk.counters;
+        let c = &self.context.counters;
         let counters = [
             ("quorate_client_connections_total", "Client connections accepted.", c.connections),
             (
@@ -785,7 +795,7 @@ impl Metered for Take {
             &[],
             unfinished,
         );
-        let pending = self.desk.groups.pending_bytes() as f64;
+        let pending = self.context.groups.pending_bytes() as f64;
         to.share(
             "quorate_client_pending_bytes",
             "Bytes of commands that are waiting for a reply.",

@@ -8,19 +8,19 @@ use quorate_runtime::meter::Report;
 impl Take {
     /// Says where its users come from. Without this there is only the user `default`.
     pub fn with_users(mut self, source: UserSource) -> Take {
-        self.desk.access.set_source(source);
+        self.context.access.set_source(source);
         self
     }
 
     #[inline]
     pub(super) fn follow_users(&mut self, driver: &mut dyn Driver) {
-        if std::mem::replace(&mut self.users_epoch, self.desk.access.epoch) == self.desk.access.epoch {
+        if std::mem::replace(&mut self.users_epoch, self.context.access.epoch) == self.context.access.epoch {
             return;
         }
-        for index in 0..self.seats.len() {
-            if let Some(seat) = self.seats[index].as_mut().filter(|seat| !seat.finished) {
-                seat.session.follow_users(&mut self.desk);
-                if seat.session.input.is_closing {
+        for index in 0..self.connections.len() {
+            if let Some(conn) = self.connections[index].as_mut().filter(|conn| !conn.finished) {
+                conn.session.follow_users(&mut self.context);
+                if conn.session.input.is_closing {
                     self.follow_up(index as u32, driver);
                 }
             }
@@ -28,7 +28,7 @@ impl Take {
     }
 
     pub(super) fn report_users(&self, to: &mut dyn Report) {
-        let counters = &self.desk.counters;
+        let counters = &self.context.counters;
         let help = "Failed authentication attempts.";
         to.counter("quorate_authentications_failed_total", help, &[], counters.authentications_failed);
         let help = "Commands refused with -NOPERM before replication.";

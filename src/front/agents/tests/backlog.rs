@@ -4,8 +4,8 @@ use super::*;
 
 const SET: &str = "SET k v\r\n";
 
-fn limited(each: usize, total: usize) -> Front {
-    Front::new(Options {
+fn limited(each: usize, total: usize) -> FrontEnd {
+    FrontEnd::new(Options {
         unsent_bytes_max: 1000,
         partial_bytes_max: 20_000,
         backlog_bytes_max: each,
@@ -14,7 +14,7 @@ fn limited(each: usize, total: usize) -> Front {
     })
 }
 
-impl Front {
+impl FrontEnd {
     /// Connects a client that sends `input` and does not read.
     fn blocked(&mut self, input: &str) -> Fd {
         let fd = self.connect();
@@ -32,23 +32,23 @@ impl Front {
         self.driver.at(fd).stalled = false;
         self.run();
         self.pass(200);
-        self.heard(fd)
+        self.received(fd)
     }
 }
 
 #[test]
 fn a_pipeline_within_the_limit_is_buffered_and_answered_whole() {
-    let mut front = limited(100_000, 100_000);
-    let fd = front.blocked(&SET.repeat(10_000));
-    assert!(!front.driver.at(fd).input.is_empty(), "a client that may be reading is held back first");
-    front.pass(10_000);
-    assert!(front.driver.at(fd).input.is_empty());
-    let other = front.connect();
-    front.say(other, b"PI");
-    front.say(other, b"NG\r\n");
-    assert_eq!(front.heard(other), "+PONG\r\n", "a backlog does not count as an incomplete command");
-    assert_eq!(front.read_all(fd), "+OK\r\n".repeat(10_000));
-    assert!(!front.driver.at(fd).closed && front.take.take_warnings().is_empty());
+    let mut front_end = limited(100_000, 100_000);
+    let fd = front_end.blocked(&SET.repeat(10_000));
+    assert!(!front_end.driver.at(fd).input.is_empty(), "a client that may be reading is held back first");
+    front_end.pass(10_000);
+    assert!(front_end.driver.at(fd).input.is_empty());
+    let other = front_end.connect();
+    front_end.say(other, b"PI");
+    front_end.say(other, b"NG\r\n");
+    assert_eq!(front_end.received(other), "+PONG\r\n", "a backlog does not count as an incomplete command");
+    assert_eq!(front_end.read_all(fd), "+OK\r\n".repeat(10_000));
+    assert!(!front_end.driver.at(fd).closed && front_end.take.take_warnings().is_empty());
 }
 
 #[test]
@@ -57,60 +57,60 @@ fn beyond_either_limit_every_further_command_gets_an_error_and_the_limit_is_logg
         (32 << 10, 1 << 20, "client.input_bytes_max (32KiB)"),
         (1 << 20, 32 << 10, "client.input_bytes_total_max (32KiB)"),
     ] {
-        let mut front = limited(each, total);
-        let fd = front.blocked(&SET.repeat(10_000));
-        front.pass(1000);
-        assert!(50_000 < front.driver.at(fd).input.len(), "no more than the limit is buffered");
-        front.pass(3000);
-        assert!(front.driver.at(fd).input.is_empty(), "the client's write completes");
-        let replies = front.read_all(fd);
+        let mut front_end = limited(each, total);
+        let fd = front_end.blocked(&SET.repeat(10_000));
+        front_end.pass(1000);
+        assert!(50_000 < front_end.driver.at(fd).input.len(), "no more than the limit is buffered");
+        front_end.pass(3000);
+        assert!(front_end.driver.at(fd).input.is_empty(), "the client's write completes");
+        let replies = front_end.read_all(fd);
         let rejected: Vec<&str> = replies.lines().skip_while(|line| *line == "+OK").collect();
         assert_eq!(replies.lines().count(), 10_000);
         assert!(rejected[0].contains(name), "{}", rejected[0]);
         assert!(rejected.iter().all(|line| line.starts_with("-OVERLOADED pipeline too long")));
-        assert!(front.driver.at(fd).closed);
-        let warnings = front.take.take_warnings();
+        assert!(front_end.driver.at(fd).closed);
+        let warnings = front_end.take.take_warnings();
         assert!(
             warnings.len() == 1 && warnings[0].contains(name) && warnings[0].contains("peer:1"),
             "{warnings:?}"
         );
-        let next = front.blocked(&SET.repeat(3000));
-        front.pass(4000);
-        assert_eq!(front.read_all(next), "+OK\r\n".repeat(3000), "the memory is available again");
+        let next = front_end.blocked(&SET.repeat(3000));
+        front_end.pass(4000);
+        assert_eq!(front_end.read_all(next), "+OK\r\n".repeat(3000), "the memory is available again");
     }
 }
 
 #[test]
 fn a_slow_reader_beyond_the_limit_is_held_back_and_gets_no_error() {
-    let mut front = limited(32 << 10, 1 << 20);
-    let fd = front.blocked(&SET.repeat(10_000));
+    let mut front_end = limited(32 << 10, 1 << 20);
+    let fd = front_end.blocked(&SET.repeat(10_000));
     // No send completes for two minutes; only the send queue moves.
     for pause in [1000, 2500].into_iter().chain([20_000; 6]) {
-        front.pass(pause);
-        front.driver.at(fd).queued += 1;
+        front_end.pass(pause);
+        front_end.driver.at(fd).queued += 1;
     }
-    assert!(50_000 < front.driver.at(fd).input.len());
-    assert_eq!(front.read_all(fd), "+OK\r\n".repeat(10_000));
-    assert!(front.take.take_warnings().is_empty());
+    assert!(50_000 < front_end.driver.at(fd).input.len());
+    assert_eq!(front_end.read_all(fd), "+OK\r\n".repeat(10_000));
+    assert!(front_end.take.take_warnings().is_empty());
 }
 
 #[test]
 fn a_rejected_client_that_never_reads_is_closed_even_after_malformed_input() {
-    let mut front = limited(32 << 10, 1 << 20);
-    let fd = front.blocked(&format!("{}*1\r\n!oops\r\n{}", SET.repeat(5000), SET.repeat(5000)));
-    front.pass(4000);
-    assert!(front.driver.at(fd).input.is_empty() && !front.driver.at(fd).closed);
-    front.pass(31_000);
-    assert!(front.driver.at(fd).closed);
-    assert!(front.take.take_warnings()[1].contains("read no replies for 30s"));
+    let mut front_end = limited(32 << 10, 1 << 20);
+    let fd = front_end.blocked(&format!("{}*1\r\n!oops\r\n{}", SET.repeat(5000), SET.repeat(5000)));
+    front_end.pass(4000);
+    assert!(front_end.driver.at(fd).input.is_empty() && !front_end.driver.at(fd).closed);
+    front_end.pass(31_000);
+    assert!(front_end.driver.at(fd).closed);
+    assert!(front_end.take.take_warnings()[1].contains("read no replies for 30s"));
 }
 
 #[test]
 fn a_client_without_the_password_gets_no_backlog() {
-    let mut front = Front::new(Options { password: Some("sesame".into()), ..small() });
-    let fd = front.blocked(&SET.repeat(5000));
-    front.pass(1000);
-    assert!(20_000 < front.driver.at(fd).input.len());
-    front.pass(3000);
-    assert!(front.read_all(fd).contains("the limit before AUTH"));
+    let mut front_end = FrontEnd::new(Options { password: Some("sesame".into()), ..small() });
+    let fd = front_end.blocked(&SET.repeat(5000));
+    front_end.pass(1000);
+    assert!(20_000 < front_end.driver.at(fd).input.len());
+    front_end.pass(3000);
+    assert!(front_end.read_all(fd).contains("the limit before AUTH"));
 }

@@ -8,17 +8,17 @@ use quorate_resp::named::Name;
 const NIL: &str = "*-1\r\n";
 const POPPED: &str = "*2\r\n$1\r\nq\r\n$1\r\nx\r\n";
 
-fn front() -> (Front, Fd) {
-    let mut front = Front::with_replica(Options::at("x"));
-    let fd = front.connect();
-    (front, fd)
+fn front_end() -> (FrontEnd, Fd) {
+    let mut front_end = FrontEnd::with_replica(Options::at("x"));
+    let fd = front_end.connect();
+    (front_end, fd)
 }
 
 /// The commands that wait for the store, as text, each with its `ONCE` name if it has one.
-fn probes(front: &Front) -> Vec<(String, Option<Vec<u8>>)> {
+fn probes(front_end: &FrontEnd) -> Vec<(String, Option<Vec<u8>>)> {
     let mut probes = Vec::new();
-    for demand in &front.waiting {
-        let body = match demand {
+    for request in &front_end.waiting {
+        let body = match request {
             Demand::Write { body, .. } => body.bytes(),
             Demand::Read { body, .. } => body,
             _ => unreachable!("one group, and one read mode"),
@@ -27,9 +27,9 @@ fn probes(front: &Front) -> Vec<(String, Option<Vec<u8>>)> {
             let mut args = command.args();
             let name = (command.op == Opcode::Once).then(|| args.next().unwrap());
             let op = name.map_or(command.op, |name| Name::decode(name).unwrap().op);
-            let words: Vec<_> =
+            let argv: Vec<_> =
                 std::iter::once(op.name().into()).chain(args.map(String::from_utf8_lossy)).collect();
-            probes.push((words.join(" "), name.map(<[u8]>::to_vec)));
+            probes.push((argv.join(" "), name.map(<[u8]>::to_vec)));
         }
     }
     probes
@@ -37,156 +37,157 @@ fn probes(front: &Front) -> Vec<(String, Option<Vec<u8>>)> {
 
 /// Answers the commands that wait, which must be `expected`.
 #[track_caller]
-fn answer(front: &mut Front, expected: &[&str], reply: &str) {
-    assert_eq!(probes(front).into_iter().map(|(text, _)| text).collect::<Vec<_>>(), expected);
-    front.answer_with(reply);
-    front.run();
+fn answer(front_end: &mut FrontEnd, expected: &[&str], reply: &str) {
+    assert_eq!(probes(front_end).into_iter().map(|(text, _)| text).collect::<Vec<_>>(), expected);
+    front_end.answer_with(reply);
+    front_end.run();
 }
 
 /// Answers the only command that waits, which must be the notice that a client has given up.
-fn answer_leaving(front: &mut Front) {
-    assert!(matches!(&probes(front)[..], [(text, None)] if text.starts_with("RELAY ")));
-    front.answer();
-    front.run();
+fn answer_leaving(front_end: &mut FrontEnd) {
+    assert!(matches!(&probes(front_end)[..], [(text, None)] if text.starts_with("RELAY ")));
+    front_end.answer();
+    front_end.run();
 }
 
 /// Fails the write that waits, and returns its name.
-fn fail(front: &mut Front, why: Failure) -> Vec<u8> {
-    let name = probes(front).remove(0).1.expect("a pop has a name");
-    let Some(Demand::Write { sequence, .. }) = front.waiting.pop() else { panic!("a write waits") };
-    front.refusals.push(Answer::WriteFailed { sequence, why }).unwrap();
-    front.run();
+fn fail(front_end: &mut FrontEnd, why: Failure) -> Vec<u8> {
+    let name = probes(front_end).remove(0).1.expect("a pop has a name");
+    let Some(Demand::Write { sequence, .. }) = front_end.waiting.pop() else { panic!("a write waits") };
+    front_end.refusals.push(Answer::WriteFailed { sequence, why }).unwrap();
+    front_end.run();
     name
 }
 
-fn wait(front: &mut Front, ms: u64) {
-    front.driver.now = front.driver.now.after(Duration::from_millis(ms));
-    front.run();
+fn wait(front_end: &mut FrontEnd, ms: u64) {
+    front_end.driver.now = front_end.driver.now.after(Duration::from_millis(ms));
+    front_end.run();
 }
 
 #[test]
 fn a_blocked_read_is_repeated_when_a_round_ends_and_holds_back_only_its_own_connection() {
     const READ: &str = "MODEL.AGGREGATE m 0 BLOCK 0";
-    let (mut front, fd) = front();
-    front.say(fd, format!("MODEL.PUSH m 0 0 abcd\r\n{READ}\r\nPING\r\n").as_bytes());
-    answer(&mut front, &["MODEL.PUSH m 0 0 abcd"], "+OK\r\n");
-    answer(&mut front, &[READ], "$-1\r\n");
-    wait(&mut front, 500);
-    assert!(front.waiting.is_empty() && front.take.deadline().is_some());
-    let other = front.connect();
-    front.say(other, b"PING\r\n");
-    assert_eq!((front.heard(fd), front.heard(other)), ("+OK\r\n".into(), "+PONG\r\n".into()));
+    let (mut front_end, fd) = front_end();
+    front_end.say(fd, format!("MODEL.PUSH m 0 0 abcd\r\n{READ}\r\nPING\r\n").as_bytes());
+    answer(&mut front_end, &["MODEL.PUSH m 0 0 abcd"], "+OK\r\n");
+    answer(&mut front_end, &[READ], "$-1\r\n");
+    wait(&mut front_end, 500);
+    assert!(front_end.waiting.is_empty() && front_end.take.deadline().is_some());
+    let other = front_end.connect();
+    front_end.say(other, b"PING\r\n");
+    assert_eq!((front_end.received(fd), front_end.received(other)), ("+OK\r\n".into(), "+PONG\r\n".into()));
     for reply in ["_\r\n", "$4\r\nabcd\r\n"] {
-        front.happen(Class::Round, "m", "round");
-        answer(&mut front, &[READ], reply);
+        front_end.happen(Class::Round, "m", "round");
+        answer(&mut front_end, &[READ], reply);
     }
-    assert_eq!((front.heard(fd), front.take.deadline()), ("$4\r\nabcd\r\n+PONG\r\n".into(), None));
-    assert_eq!(front.take.hub().interests().blocked, 0);
+    assert_eq!((front_end.received(fd), front_end.take.deadline()), ("$4\r\nabcd\r\n+PONG\r\n".into(), None));
+    assert_eq!(front_end.take.hub().interests().blocked, 0);
 }
 
 #[test]
 fn without_a_replica_it_polls_with_reads_until_the_timeout() {
-    let mut front = Front { prompt: false, ..Front::new(Options::at("x")) };
-    let fd = front.connect();
-    front.say(fd, b"BLPOP q r 0.1\r\n");
-    answer(&mut front, &["BLPOP q r 0.1"], NIL);
+    let mut front_end = FrontEnd { prompt: false, ..FrontEnd::new(Options::at("x")) };
+    let fd = front_end.connect();
+    front_end.say(fd, b"BLPOP q r 0.1\r\n");
+    answer(&mut front_end, &["BLPOP q r 0.1"], NIL);
     for (ms, reply) in [(2, ":0\r\n"), (4, ":1\r\n")] {
-        assert!(front.waiting.is_empty());
-        wait(&mut front, ms);
-        assert!(matches!(front.waiting[..], [Demand::Read { .. }]));
-        answer(&mut front, &["PEEK keys list q r"], reply);
+        assert!(front_end.waiting.is_empty());
+        wait(&mut front_end, ms);
+        assert!(matches!(front_end.waiting[..], [Demand::Read { .. }]));
+        answer(&mut front_end, &["PEEK keys list q r"], reply);
     }
-    answer(&mut front, &["BLPOP q r 0.1"], NIL);
-    assert_eq!(front.heard(fd), "");
-    wait(&mut front, 94);
-    assert_eq!(front.heard(fd), NIL);
-    answer_leaving(&mut front);
+    answer(&mut front_end, &["BLPOP q r 0.1"], NIL);
+    assert_eq!(front_end.received(fd), "");
+    wait(&mut front_end, 94);
+    assert_eq!(front_end.received(fd), NIL);
+    answer_leaving(&mut front_end);
 }
 
 #[test]
 fn an_attempt_with_an_unknown_outcome_is_repeated_under_its_name_beyond_the_timeout() {
-    let (mut front, fd) = front();
-    front.say(fd, b"BRPOP q 1\r\nBRPOP q 1\r\n");
-    let name = fail(&mut front, Failure::Indeterminate);
-    wait(&mut front, 2000);
-    assert_eq!(fail(&mut front, Failure::NoLeader), name);
-    wait(&mut front, 50);
-    assert_eq!(probes(&front)[0].1.as_ref(), Some(&name));
-    answer(&mut front, &["BRPOP q 1"], POPPED);
-    assert_eq!(front.heard(fd), POPPED);
+    let (mut front_end, fd) = front_end();
+    front_end.say(fd, b"BRPOP q 1\r\nBRPOP q 1\r\n");
+    let name = fail(&mut front_end, Failure::Indeterminate);
+    wait(&mut front_end, 2000);
+    assert_eq!(fail(&mut front_end, Failure::NoLeader), name);
+    wait(&mut front_end, 50);
+    assert_eq!(probes(&front_end)[0].1.as_ref(), Some(&name));
+    answer(&mut front_end, &["BRPOP q 1"], POPPED);
+    assert_eq!(front_end.received(fd), POPPED);
 
-    assert_ne!(fail(&mut front, Failure::Indeterminate), name);
-    wait(&mut front, 10_000);
-    fail(&mut front, Failure::NoLeader);
-    assert!(front.heard(fd).starts_with("-INDETERMINATE "));
+    assert_ne!(fail(&mut front_end, Failure::Indeterminate), name);
+    wait(&mut front_end, 10_000);
+    fail(&mut front_end, Failure::NoLeader);
+    assert!(front_end.received(fd).starts_with("-INDETERMINATE "));
 }
 
 #[test]
 fn a_timeout_without_any_answer_is_an_error_and_a_refused_name_is_dropped() {
-    let (mut front, fd) = front();
-    front.say(fd, b"BRPOP q 1\r\nBRPOP q 2\r\n");
-    fail(&mut front, Failure::NoLeader);
-    wait(&mut front, 1000);
-    assert!(front.heard(fd).starts_with("-CLUSTERDOWN "));
-    answer(&mut front, &["BRPOP q 2"], "-EXPIRED the client id is too old\r\n");
-    assert_eq!(probes(&front), [("BRPOP q 2".to_string(), None)]);
+    let (mut front_end, fd) = front_end();
+    front_end.say(fd, b"BRPOP q 1\r\nBRPOP q 2\r\n");
+    fail(&mut front_end, Failure::NoLeader);
+    wait(&mut front_end, 1000);
+    assert!(front_end.received(fd).starts_with("-CLUSTERDOWN "));
+    answer(&mut front_end, &["BRPOP q 2"], "-EXPIRED the client id is too old\r\n");
+    assert_eq!(probes(&front_end), [("BRPOP q 2".to_string(), None)]);
 }
 
 #[test]
 fn a_dollar_keeps_the_id_that_it_first_stood_for() {
-    let (mut front, fd) = front();
-    front.say(fd, b"XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 $\r\n");
-    answer(&mut front, &["PEEK ids  $ b"], "+5-1 7-2\r\n");
-    answer(&mut front, &["XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 7-2"], NIL);
-    front.happen(Class::Stream, "b", "xadd");
-    answer(&mut front, &["XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 7-2"], POPPED);
-    assert_eq!(front.heard(fd), POPPED);
+    let (mut front_end, fd) = front_end();
+    front_end.say(fd, b"XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 $\r\n");
+    answer(&mut front_end, &["PEEK ids  $ b"], "+5-1 7-2\r\n");
+    answer(&mut front_end, &["XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 7-2"], NIL);
+    front_end.happen(Class::Stream, "b", "xadd");
+    answer(&mut front_end, &["XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 7-2"], POPPED);
+    assert_eq!(front_end.received(fd), POPPED);
 }
 
 #[test]
 fn an_error_ends_the_wait_and_nothing_is_taken_for_a_client_that_has_left() {
-    let (mut front, fd) = front();
-    front.say(fd, b"BLPOP s 0\r\nBLPOP q 0\r\nBLPOP r 0\r\n");
-    answer(&mut front, &["BLPOP s 0"], "-WRONGTYPE\r\n");
-    answer(&mut front, &["BLPOP q 0"], NIL);
-    front.driver.at(fd).ended = true;
-    front.run();
-    front.happen(Class::List, "q", "rpush");
-    assert_eq!(front.heard(fd), format!("-WRONGTYPE\r\n{NIL}"));
-    answer_leaving(&mut front);
-    assert!(front.driver.at(fd).closed && front.waiting.is_empty());
-    assert_eq!(front.take.hub().interests().blocked, 0);
+    let (mut front_end, fd) = front_end();
+    front_end.say(fd, b"BLPOP s 0\r\nBLPOP q 0\r\nBLPOP r 0\r\n");
+    answer(&mut front_end, &["BLPOP s 0"], "-WRONGTYPE\r\n");
+    answer(&mut front_end, &["BLPOP q 0"], NIL);
+    front_end.driver.at(fd).ended = true;
+    front_end.run();
+    front_end.happen(Class::List, "q", "rpush");
+    assert_eq!(front_end.received(fd), format!("-WRONGTYPE\r\n{NIL}"));
+    answer_leaving(&mut front_end);
+    assert!(front_end.driver.at(fd).closed && front_end.waiting.is_empty());
+    assert_eq!(front_end.take.hub().interests().blocked, 0);
 }
 
 /// A connection that waits in `BLPOP`, with 200 kB of commands behind it.
-fn blocked_with_backlog(options: Options) -> (Front, Fd) {
-    let mut front = Front::with_replica(options);
-    let fd = front.connect();
-    front.say(fd, b"BLPOP q 0\r\n");
-    answer(&mut front, &["BLPOP q 0"], NIL);
-    front.say(fd, format!("ECHO {}\r\n", "x".repeat(1993)).repeat(100).as_bytes());
-    (front, fd)
+fn blocked_with_backlog(options: Options) -> (FrontEnd, Fd) {
+    let mut front_end = FrontEnd::with_replica(options);
+    let fd = front_end.connect();
+    front_end.say(fd, b"BLPOP q 0\r\n");
+    answer(&mut front_end, &["BLPOP q 0"], NIL);
+    front_end.say(fd, format!("ECHO {}\r\n", "x".repeat(1993)).repeat(100).as_bytes());
+    (front_end, fd)
 }
 
 #[test]
 fn a_client_that_leaves_behind_a_long_pipeline_gets_no_element() {
-    let (mut front, fd) = blocked_with_backlog(Options::at("x"));
-    front.driver.at(fd).ended = true;
-    front.run();
-    front.happen(Class::List, "q", "rpush");
-    answer_leaving(&mut front);
-    assert!(front.driver.at(fd).closed && front.waiting.is_empty());
-    assert_eq!(front.heard(fd), NIL);
+    let (mut front_end, fd) = blocked_with_backlog(Options::at("x"));
+    front_end.driver.at(fd).ended = true;
+    front_end.run();
+    front_end.happen(Class::List, "q", "rpush");
+    answer_leaving(&mut front_end);
+    assert!(front_end.driver.at(fd).closed && front_end.waiting.is_empty());
+    assert_eq!(front_end.received(fd), NIL);
 }
 
 #[test]
 fn the_commands_behind_a_blocked_one_are_buffered_within_the_limit_and_all_run_later() {
-    let (mut front, fd) = blocked_with_backlog(Options { backlog_bytes_max: 64_000, ..Options::at("x") });
-    assert_eq!(front.driver.at(fd).input.len(), 200_000 - 64_000);
-    front.happen(Class::List, "q", "rpush");
-    answer(&mut front, &["PEEK keys list q"], ":1\r\n");
-    answer(&mut front, &["BLPOP q 0"], POPPED);
+    let (mut front_end, fd) = blocked_with_backlog(Options { backlog_bytes_max: 64_000, ..Options::at("x") });
+    assert_eq!(front_end.driver.at(fd).input.len(), 200_000 - 64_000);
+    front_end.happen(Class::List, "q", "rpush");
+    answer(&mut front_end, &["PEEK keys list q"], ":1\r\n");
+    answer(&mut front_end, &["BLPOP q 0"], POPPED);
     assert!(
-        front.heard(fd) == POPPED.to_string() + &format!("$1993\r\n{}\r\n", "x".repeat(1993)).repeat(100)
+        front_end.received(fd)
+            == POPPED.to_string() + &format!("$1993\r\n{}\r\n", "x".repeat(1993)).repeat(100)
     );
 }

@@ -5,7 +5,7 @@ use super::group_tests::{catalog, routes};
 use super::pubsub_tests::read;
 use super::*;
 use crate::shared::routes::Routes;
-use crate::{Fronts, Source};
+use crate::{FrontEnds, Source};
 use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Prng, level};
 use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
@@ -15,7 +15,7 @@ use quorate_store::{Replies, Store};
 use std::borrow::BorrowMut;
 
 /// Front ends 0 and 1 are the shards of node 1, and 2 and 3 those of node 2. Node 3, with 4 and 5, has no replica.
-const FRONTS: usize = 6;
+const FRONT_ENDS: usize = 6;
 const REPLICAS: usize = 2;
 /// Where a client waits, and where a later one asks.
 const PLACES: [(usize, usize); 7] = [(0, 0), (1, 0), (2, 0), (4, 0), (0, 4), (4, 4), (5, 4)];
@@ -27,7 +27,7 @@ type Client = (usize, Fd);
 
 /// Keys that begin with `q` are in group 2. In each round, the batches of lower front ends enter the log first.
 struct Cluster {
-    fronts: Vec<(Front, GroupId)>,
+    front_ends: Vec<(FrontEnd, GroupId)>,
     stores: BTreeMap<(usize, GroupId), Store>,
     stopped: Option<usize>,
     entries: usize,
@@ -41,20 +41,22 @@ fn events(store: &mut Store) -> &mut events::Events {
 
 impl Cluster {
     fn new() -> Cluster {
-        let mut fronts = Vec::new();
-        for node in 0..FRONTS / 2 {
-            let mut routes = Routes { shards: 2, fronts: Fronts::new(2), ..routes(catalog(1, &["q"]), None) };
+        let mut front_ends = Vec::new();
+        for node in 0..FRONT_ENDS / 2 {
+            let mut routes =
+                Routes { shards: 2, front_ends: FrontEnds::new(2), ..routes(catalog(1, &["q"]), None) };
             routes.groups.values_mut().for_each(|group| Arc::make_mut(group).is_member = node < REPLICAS);
-            routes.fronts.hub().connect(&[], None);
+            routes.front_ends.hub().connect(&[], None);
             let routes = Latest::new(routes);
             for shard in 0..2 {
-                let front = Front::of(Options::at("x"), View { node: NodeId(node as u8 + 1), ..view() });
-                let take = front.take.routing(routes.clone(), shard);
-                fronts.push((Front { take, prompt: false, ..front }, GROUP_ONE));
+                let front_end =
+                    FrontEnd::of(Options::at("x"), View { node: NodeId(node as u8 + 1), ..view() });
+                let take = front_end.take.routing(routes.clone(), shard);
+                front_ends.push((FrontEnd { take, prompt: false, ..front_end }, GROUP_ONE));
             }
         }
         Cluster {
-            fronts,
+            front_ends,
             stores: BTreeMap::new(),
             stopped: None,
             entries: 0,
@@ -63,10 +65,10 @@ impl Cluster {
         }
     }
 
-    fn execute(&mut self, group: GroupId, demand: &Demand) -> Answer {
+    fn execute(&mut self, group: GroupId, request: &Demand) -> Answer {
         let mut out = Replies::default();
         for node in 0..REPLICAS {
-            let hub = self.fronts[2 * node].0.take.hub();
+            let hub = self.front_ends[2 * node].0.take.hub();
             let store = self.stores.entry((node, group)).or_insert_with(|| {
                 Store::new(quorate_store::Options {
                     group,
@@ -76,20 +78,20 @@ impl Cluster {
                 .starting_at(self.level, NodeSet(0b1110))
             });
             events(store).listen(hub.wanted());
-            match (demand, (node == 0).then_some(&mut out)) {
+            match (request, (node == 0).then_some(&mut out)) {
                 (Demand::Write { body, .. }, out) => {
                     _ = store.apply(&Entry { stamp: self.now, ..entry_after(store, body.clone()) }, out)
                 }
                 (Demand::Read { body, .. }, Some(out)) => store.read(body, out),
                 _ => {}
             }
-            let source = Source { group, slot: store.applied(), stamp: Stamp(1), needs_relay: false };
+            let source = Source { group, slot: store.applied(), timestamp: Stamp(1), needs_relay: false };
             hub.forward(events(store), source, |_| false);
             events(store).clear();
         }
         let (replies, ends) = (out.bytes.into(), out.ends);
-        self.entries += usize::from(matches!(demand, Demand::Write { .. }));
-        match *demand {
+        self.entries += usize::from(matches!(request, Demand::Write { .. }));
+        match *request {
             Demand::Write { sequence, .. } => {
                 Answer::Write { sequence, replies, ends, made: Instant::ZERO, voices: None }
             }
@@ -102,19 +104,19 @@ impl Cluster {
     fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.now.0 += 5;
-            for (index, (front, _)) in self.fronts.iter_mut().enumerate() {
-                front.driver.now = front.driver.now.after(Duration::from_millis(5));
+            for (index, (front_end, _)) in self.front_ends.iter_mut().enumerate() {
+                front_end.driver.now = front_end.driver.now.after(Duration::from_millis(5));
                 if self.stopped != Some(index) {
-                    front.run();
+                    front_end.run();
                 }
             }
-            for index in 0..FRONTS {
-                for demand in std::mem::take(&mut self.fronts[index].0.waiting) {
-                    if let Demand::Group(group) = demand {
-                        self.fronts[index].1 = group;
+            for index in 0..FRONT_ENDS {
+                for request in std::mem::take(&mut self.front_ends[index].0.waiting) {
+                    if let Demand::Group(group) = request {
+                        self.front_ends[index].1 = group;
                     } else {
-                        let answer = self.execute(self.fronts[index].1, &demand);
-                        self.fronts[index].0.answers.push(answer).unwrap();
+                        let answer = self.execute(self.front_ends[index].1, &request);
+                        self.front_ends[index].0.answers.push(answer).unwrap();
                     }
                 }
             }
@@ -122,10 +124,10 @@ impl Cluster {
     }
 
     fn connect(&mut self, index: usize) -> Client {
-        (index, self.fronts[index].0.connect())
+        (index, self.front_ends[index].0.connect())
     }
     fn send(&mut self, (index, fd): Client, lines: &str) {
-        self.fronts[index].0.say(fd, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
+        self.front_ends[index].0.say(fd, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
     }
     /// Sends a pipeline on a new connection, and lets less time pass than any deadline takes.
     fn start(&mut self, index: usize, lines: &str) -> Client {
@@ -134,15 +136,15 @@ impl Cluster {
         self.run(30);
         client
     }
-    fn heard(&mut self, (index, fd): Client) -> String {
-        read(&mut self.fronts[index].0, fd)
+    fn received(&mut self, (index, fd): Client) -> String {
+        read(&mut self.front_ends[index].0, fd)
     }
     fn ask(&mut self, index: usize, lines: &str) -> String {
         let client = self.start(index, lines);
-        self.heard(client)
+        self.received(client)
     }
     fn has_queues(&self) -> bool {
-        self.fronts.iter().any(|(front, _)| front.take.hub().has_queues())
+        self.front_ends.iter().any(|(front_end, _)| front_end.take.hub().has_queues())
     }
 }
 
@@ -172,7 +174,7 @@ fn a_waiting_client_goes_before_the_rest_of_the_pushers_pipeline() {
             }
             let replies = cluster.ask(second, &format!("{pipeline}; PING"));
             let context = format!("{waiting} at {first}, {pipeline} at {second}: {replies}");
-            assert!(cluster.heard(waiter).contains("token"), "{context}");
+            assert!(cluster.received(waiter).contains("token"), "{context}");
             assert!(replies.ends_with("+PONG") && !cluster.has_queues(), "{context}");
         }
     }
@@ -184,7 +186,10 @@ fn clients_of_all_shards_and_nodes_are_served_in_the_order_in_which_they_blocked
     let waiters = [3, 2, 0, 1, 2, 0].map(|index| cluster.start(index, "BLPOP q 0"));
     cluster.start(0, "RPUSH q a");
     cluster.start(0, "RPUSH q b c d e");
-    assert_eq!(waiters.map(|it| cluster.heard(it)), ["*2 q a", "*2 q b", "*2 q c", "*2 q d", "*2 q e", ""]);
+    assert_eq!(
+        waiters.map(|it| cluster.received(it)),
+        ["*2 q a", "*2 q b", "*2 q c", "*2 q d", "*2 q e", ""]
+    );
 }
 
 #[test]
@@ -195,7 +200,7 @@ fn pushes_reads_and_other_keys_share_one_entry_although_a_client_waits() {
         cluster.ask(0, "RPUSH q a; RPUSH q b; RPUSH qx c; LPOP qx; GET qx; LINDEX q -1"),
         ":1 :2 :1 c $-1 b"
     );
-    assert_eq!((cluster.heard(waiter), cluster.entries - before), ("*2 q a".into(), 2));
+    assert_eq!((cluster.received(waiter), cluster.entries - before), ("*2 q a".into(), 2));
 }
 
 #[test]
@@ -203,16 +208,16 @@ fn a_client_that_has_left_delays_nobody_and_a_stopped_node_only_once() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.ask(2, "BLPOP q 0.02"), "*-1");
     let (_, fd) = cluster.start(2, "BLPOP q 0");
-    cluster.fronts[2].0.driver.at(fd).ended = true;
+    cluster.front_ends[2].0.driver.at(fd).ended = true;
     cluster.run(5);
     assert!(!cluster.has_queues());
 
     let [_, _, waiter] = [2, 2, 1].map(|index| cluster.start(index, "BLPOP q 0"));
     cluster.stopped = Some(2);
     cluster.start(0, "RPUSH q a");
-    assert_eq!(cluster.heard(waiter), "");
+    assert_eq!(cluster.received(waiter), "");
     cluster.run(80);
-    assert_eq!(cluster.heard(waiter), "*2 q a");
+    assert_eq!(cluster.received(waiter), "*2 q a");
     assert_eq!(cluster.ask(0, "RPUSH q b; LPOP q"), ":1 b");
 }
 
@@ -231,13 +236,13 @@ fn clients_that_poll_do_not_starve_one_that_waits() {
                     cluster.send(pusher, "RPUSH q a");
                 }
                 cluster.run(1);
-                cluster.fronts[polling].0.run();
+                cluster.front_ends[polling].0.run();
                 for poller in &pollers {
-                    if cluster.heard(*poller).ends_with("PONG") {
+                    if cluster.received(*poller).ends_with("PONG") {
                         cluster.send(*poller, &format!("{poll}; PING"));
                     }
                 }
-                cluster.heard(waiter) == "*2 q a"
+                cluster.received(waiter) == "*2 q a"
             });
             assert!(is_served, "{poll} at {polling}, waiter at {waiting}");
         }
@@ -252,7 +257,7 @@ fn the_last_of_many_scripts_pushes_for_the_waiting_client() {
         cluster.start(index, "LPOP qz");
         let idle = [POP_SCRIPT; 7].join("; ");
         cluster.start(index, &format!("{idle}; EVAL redis.call([[rpush]],KEYS[1],7) 1 q; {POP_SCRIPT}"));
-        assert_eq!(cluster.heard(waiter), "*2 q 7");
+        assert_eq!(cluster.received(waiter), "*2 q 7");
     }
 }
 
@@ -260,13 +265,13 @@ fn the_last_of_many_scripts_pushes_for_the_waiting_client() {
 fn a_native_client_gives_way_to_the_clients_of_nodes() {
     let (mut cluster, view) = (Cluster::new(), view());
     view.facts.level.set(level::NEWEST);
-    let front = Front::of(Options::at("x"), View { node: NodeId(65), ..view });
-    let take = front.take.with_users(crate::UserSource::Remote);
-    cluster.fronts[5].0 = Front { take, prompt: false, ..front };
+    let front_end = FrontEnd::of(Options::at("x"), View { node: NodeId(65), ..view });
+    let take = front_end.take.with_users(crate::UserSource::Remote);
+    cluster.front_ends[5].0 = FrontEnd { take, prompt: false, ..front_end };
     for (pop, nil) in [("BLPOP k 0.01", "*-1"), ("LPOP k", "$-1")] {
         let waiter = cluster.start(0, "BLPOP k 0");
         assert_eq!(cluster.ask(5, &format!("RPUSH k a; {pop}")), format!(":1 {nil}"));
-        assert_eq!(cluster.heard(waiter), "*2 k a");
+        assert_eq!(cluster.received(waiter), "*2 k a");
     }
 }
 
@@ -276,7 +281,10 @@ fn an_element_that_never_leaves_a_script_or_transaction_is_no_loss() {
     cluster.start(2, "BLPOP q 0");
     cluster.start(0, "MULTI; RPUSH q a; LPOP q; EXEC");
     cluster.start(0, "EVAL \"redis.call('rpush','q',1) redis.call('lpop','q')\" 1 q");
-    assert_eq!(cluster.fronts[0].0.take.hub().queues().losses(&[(waiting::hash(b"q"), waiting::LIST)]), 0);
+    assert_eq!(
+        cluster.front_ends[0].0.take.hub().queues().losses(&[(waiting::hash(b"q"), waiting::LIST)]),
+        0
+    );
 }
 
 #[test]
@@ -288,9 +296,9 @@ fn without_a_replica_other_keys_share_one_entry_and_a_stopped_node_delays_only_o
     assert_eq!(cluster.ask(4, "RPUSH qx a; LPOP qx; DEL qx"), ":1 a :0");
     assert_eq!(cluster.entries - before, 1);
     let client = cluster.start(4, "RPUSH q a; LPOP q");
-    assert_eq!(cluster.heard(client), ":1");
+    assert_eq!(cluster.received(client), ":1");
     cluster.run(80);
-    assert_eq!(cluster.heard(client), "a");
+    assert_eq!(cluster.received(client), "a");
     assert_eq!(cluster.ask(4, "RPUSH q b; LPOP q"), ":1 b");
 }
 
@@ -303,7 +311,7 @@ fn from_level_4_on_a_store_lists_a_client_while_its_node_renews_it() {
         }
         cluster.stopped = Some(2);
         for _ in 0..4 {
-            let clock = &mut cluster.fronts[0].0.driver.now;
+            let clock = &mut cluster.front_ends[0].0.driver.now;
             *clock = clock.after(Duration::from_millis(waiting::RENEW_MS));
             cluster.now.0 += waiting::RENEW_MS;
             cluster.run(5);
@@ -331,7 +339,7 @@ fn from_level_4_on_a_consumer_sleeps_through_setid_until_the_next_entry() {
         cluster.start(2, "XGROUP SETID q g 0");
         cluster.run(450);
         cluster.start(2, "XADD q 2 f new");
-        let reply = cluster.heard(waiter);
+        let reply = cluster.received(waiter);
         assert_eq!((reply.contains("old"), reply.contains("new")), (true, level == level::METERING));
     }
 }
@@ -342,9 +350,9 @@ fn a_push_right_after_the_first_attempt_and_skipped_entries_are_not_missed() {
     let waiter = cluster.connect(0);
     cluster.send(waiter, "BZPOPMIN q 0; BZPOPMIN q 0");
     cluster.start(1, "ZADD q 1 a");
-    cluster.fronts[0].0.take.hub().report_gap();
+    cluster.front_ends[0].0.take.hub().report_gap();
     cluster.start(1, "ZADD q 2 b");
-    assert_eq!(cluster.heard(waiter), "*3 q a 1 *3 q b 2");
+    assert_eq!(cluster.received(waiter), "*3 q a 1 *3 q b 2");
 }
 
 #[test]
@@ -362,7 +370,7 @@ fn busy_consumers_get_every_element_once_without_waiting_for_a_deadline() {
             }
             cluster.run(1);
             for (index, consumer) in consumers.iter().enumerate() {
-                let reply = cluster.heard(*consumer);
+                let reply = cluster.received(*consumer);
                 taken.extend(reply.split(' ').filter_map(|word| word.parse::<u32>().ok()));
                 if !reply.is_empty() {
                     cluster.send(*consumer, lines[index % 4]);
@@ -403,7 +411,7 @@ fn a_wait_ends_as_in_redis() {
             let waiter = cluster.start(index, waiting);
             changes.split(", ").for_each(|lines| _ = cluster.start(2, lines));
             cluster.run(if matches!(changes, "FLUSHALL" | "SET q a") { 200 } else { 0 });
-            let reply = cluster.heard(waiter);
+            let reply = cluster.received(waiter);
             assert!(reply.starts_with(expected), "{waiting} at {index}, then {changes}: {reply}");
         }
     }
@@ -415,8 +423,8 @@ fn a_client_that_fails_passes_its_turn_on() {
     let first = cluster.start(2, "SET qx a; BRPOPLPUSH q qx 0");
     let (second, third) = (cluster.start(0, "BRPOPLPUSH q qy 0"), cluster.start(1, "BLPOP qy 0"));
     cluster.start(0, "RPUSH q a");
-    assert!(cluster.heard(first).starts_with("+OK -WRONGTYPE"));
-    assert_eq!([second, third].map(|it| cluster.heard(it)), ["a", "*2 qy a"]);
+    assert!(cluster.received(first).starts_with("+OK -WRONGTYPE"));
+    assert_eq!([second, third].map(|it| cluster.received(it)), ["a", "*2 qy a"]);
 }
 
 #[test]
@@ -428,5 +436,5 @@ fn of_two_concurrent_changes_the_one_that_would_lock_everybody_out_is_refused() 
     assert!(
         cluster.ask(2, "ACL DELUSER root").starts_with("-ERR this change of user 'root' would leave nobody")
     );
-    assert_eq!(cluster.heard(first), "+OK");
+    assert_eq!(cluster.received(first), "+OK");
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::shared::routes::{GroupView, Routes};
-use crate::{Fronts, Verification};
+use crate::{FrontEnds, Verification};
 use quorate_core::base::Body;
-use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Number, Origin, Prng, Term, level};
+use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Origin, Prng, SharedCounter, Term, level};
 use quorate_core::catalog::{self, Catalog, Definition, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::protocol::ProtocolKind;
-use quorate_core::wire::members::Voices;
+use quorate_core::wire::members::VoterSet;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::{HashKey, Replies, Store};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ pub(super) fn entry_after(store: &Store, body: Body) -> Entry {
         kind: EntryKind::Batch,
         origin,
         sequence: store.last_sequence(origin) + 1,
-        floor: 1,
+        min_pending: 1,
         body,
         ..Entry::default()
     }
@@ -40,16 +40,16 @@ pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
 pub(super) fn routes(catalog: Catalog, earlier: Option<&Routes>) -> Routes {
     let new = || GroupView {
         is_member: true,
-        leader: Number::new(1),
-        level: Number::new(level::NEWEST),
-        loaded: Number::new(1),
+        leader: SharedCounter::new(1),
+        level: SharedCounter::new(level::NEWEST),
+        loaded: SharedCounter::new(1),
         ..GroupView::default()
     };
     let view =
         |id| earlier.and_then(|routes| routes.groups.get(&id).cloned()).unwrap_or_else(|| Arc::new(new()));
     let groups = catalog.active().flat_map(|class| class.groups()).map(|id| (id, view(id))).collect();
-    let fronts = earlier.map_or_else(|| Fronts::new(1), |routes| routes.fronts.clone());
-    Routes { router: Router::new(Arc::new(catalog)), shards: 1, fronts, groups }
+    let front_ends = earlier.map_or_else(|| FrontEnds::new(1), |routes| routes.front_ends.clone());
+    Routes { router: Router::new(Arc::new(catalog)), shards: 1, front_ends, groups }
 }
 
 /// The routes of a default group and the groups `a:` (2) and `b:` (3), after `change` has been applied to `a:`.
@@ -60,7 +60,7 @@ fn three(change: impl FnOnce(&mut GroupView)) -> Routes {
 }
 
 pub(super) struct Node {
-    pub front: Front,
+    pub front_end: FrontEnd,
     pub routes: Latest<Routes>,
     stores: BTreeMap<u32, Store>,
     selected: u32,
@@ -82,9 +82,13 @@ impl Node {
         Node::new(three(|_| {}))
     }
     pub fn with(options: Options, view: View, routes: Latest<Routes>, shard: u8) -> Node {
-        let front = Front::of(options, view);
+        let front_end = FrontEnd::of(options, view);
         Node {
-            front: Front { take: front.take.routing(routes.clone(), shard), prompt: false, ..front },
+            front_end: FrontEnd {
+                take: front_end.take.routing(routes.clone(), shard),
+                prompt: false,
+                ..front_end
+            },
             routes,
             stores: BTreeMap::new(),
             selected: 1,
@@ -99,7 +103,7 @@ impl Node {
         let earlier = self.routes.latest();
         let catalog = Catalog { version: earlier.router.catalog().version + 1, ..catalog };
         self.routes.put(routes(catalog, Some(&earlier)));
-        self.front.run();
+        self.front_end.run();
     }
     pub fn view(&self, group: u32) -> Arc<GroupView> {
         self.routes.latest().groups[&GroupId(group)].clone()
@@ -107,14 +111,14 @@ impl Node {
     /// Turns until no further batch leaves.
     fn collect(&mut self) {
         // The first turn finds gathered writes, and the second lets them leave.
-        self.front.run();
-        self.front.linger();
-        for demand in std::mem::take(&mut self.front.waiting) {
-            match demand {
+        self.front_end.run();
+        self.front_end.linger();
+        for request in std::mem::take(&mut self.front_end.waiting) {
+            match request {
                 Demand::Group(group) => self.selected = group.0,
-                demand => {
+                request => {
                     self.asked.push(self.selected);
-                    self.held.push((self.selected, demand));
+                    self.held.push((self.selected, request));
                 }
             }
         }
@@ -129,17 +133,17 @@ impl Node {
             if ready.is_empty() {
                 return;
             }
-            ready.into_iter().for_each(|(group, demand)| self.execute(group, demand));
+            ready.into_iter().for_each(|(group, request)| self.execute(group, request));
         }
     }
-    fn execute(&mut self, group: u32, demand: Demand) {
+    fn execute(&mut self, group: u32, request: Demand) {
         let store = self.stores.entry(group).or_insert_with(|| {
             let options =
                 quorate_store::Options { group: GroupId(group), key: HashKey([7; 16]), bucket_bits: 4 };
             Store::new(options).starting_at(level::NEWEST, NODES)
         });
         let mut out = Replies::default();
-        let answer = match (demand, self.failing.get(&group).copied()) {
+        let answer = match (request, self.failing.get(&group).copied()) {
             (Demand::Write { sequence, .. }, Some(why)) => Answer::WriteFailed { sequence, why },
             (Demand::Read { id, .. } | Demand::ReadAs { id, .. }, Some(why)) => {
                 Answer::ReadFailed { id, why }
@@ -163,10 +167,10 @@ impl Node {
         if let Some(view) = self.routes.latest().groups.get(&GroupId(group)) {
             view.keys.set(store.len() as u64);
         }
-        self.front.answers.push(answer).unwrap();
+        self.front_end.answers.push(answer).unwrap();
     }
     fn send(&mut self, fd: Fd, commands: &str) {
-        self.front.say(fd, format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes());
+        self.front_end.say(fd, format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes());
     }
     /// Sends commands that are separated by semicolons. Returns the replies so far, with a space for each line end.
     pub fn ask(&mut self, fd: Fd, commands: &str) -> String {
@@ -175,7 +179,7 @@ impl Node {
     }
     pub fn replies(&mut self, fd: Fd) -> String {
         self.settle();
-        self.front.heard(fd).replace("\r\n", " ").trim_end().to_string()
+        self.front_end.received(fd).replace("\r\n", " ").trim_end().to_string()
     }
     pub fn sizes(&self) -> Vec<usize> {
         self.routes.latest().groups.keys().map(|id| self.stores.get(&id.0).map_or(0, Store::len)).collect()
@@ -188,7 +192,7 @@ impl Node {
 #[test]
 fn keys_go_to_the_longest_prefix_and_then_to_their_slot() {
     let mut node = Node::new(routes(catalog(2, &["a:", "a:b:"]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     // `bar` is in slot 5061 and `foo` in slot 12182.
     let replies =
         node.ask(fd, "SET bar 1; SET foo 2; SET {foo}x 2; SET a:1 3; SET a:b:1 4; GET foo; GET a:b:1");
@@ -199,7 +203,7 @@ fn keys_go_to_the_longest_prefix_and_then_to_their_slot() {
 #[test]
 fn writes_across_groups_are_refused_and_change_nothing() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     assert_eq!(node.ask(fd, "MSET a:1 b:1 a:2 x; COPY a:1 a:3 REPLACE"), "+OK :1", "only keys count");
     for command in
         ["MSET a:1 1 x 1", "MSETNX x 1 b:1 1", "DEL a:1 x", "UNLINK a:1 a:2 x", "RENAME a:1 x", "COPY a:1 x"]
@@ -212,7 +216,7 @@ fn writes_across_groups_are_refused_and_change_nothing() {
 #[test]
 fn a_transaction_runs_in_one_group_or_not_at_all() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     assert_eq!(
         node.ask(fd, "WATCH a:1; MULTI; PING; INCR a:2; MGET a:1 a:2; EXEC"),
         "+OK +OK +QUEUED +QUEUED +QUEUED *3 +PONG :1 *2 $-1 $1 1"
@@ -240,7 +244,7 @@ fn a_transaction_runs_in_one_group_or_not_at_all() {
 #[test]
 fn an_open_transaction_follows_new_routes() {
     let mut node = Node::new(routes(catalog(1, &[]), None));
-    let [moved, split, watching] = [(); 3].map(|()| node.front.connect());
+    let [moved, split, watching] = [(); 3].map(|()| node.front_end.connect());
     node.ask(moved, "MULTI; INCR a:1");
     node.ask(split, "MULTI; INCR a:2; INCR x");
     node.ask(watching, "WATCH a:1; MULTI; INCR x");
@@ -261,14 +265,14 @@ fn in_strict_order_no_command_overtakes_one_for_another_group() {
         "GET a:1; DBSIZE",
     ] {
         let mut node = Node::three();
-        let fd = node.front.connect();
+        let fd = node.front_end.connect();
         node.stalled.insert(2);
         assert_eq!((node.ask(fd, pair), &node.asked[..]), (String::new(), &[2][..]), "{pair}");
         node.stalled.clear();
         assert!(!node.replies(fd).is_empty() && node.asked.contains(&3), "{pair}");
     }
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     node.stalled.insert(2);
     node.ask(fd, "MGET a:1 b:1; SET b:1 1");
     assert_eq!(node.sizes(), [0, 0, 0], "a command waits for every part of an earlier one");
@@ -280,7 +284,7 @@ fn in_strict_order_no_command_overtakes_one_for_another_group() {
 #[test]
 fn in_relaxed_order_groups_run_side_by_side_and_replies_stay_in_order() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     assert!(node.ask(fd, "CLIENT INFO").contains(" order=strict"));
     assert!(node.ask(fd, "CLIENT ORDER relaxed; CLIENT INFO").contains(" order=relaxed"));
     node.stalled.insert(2);
@@ -299,10 +303,10 @@ fn in_relaxed_order_groups_run_side_by_side_and_replies_stay_in_order() {
 fn random_pipelines_get_the_replies_of_a_single_store_in_any_schedule() {
     for seed in 0..30 {
         let mut random = Prng::from_seed(seed);
-        let options = Options { batch_bytes_max: 100, burst_commands_max: 7, ..Options::at("x") };
+        let options = Options { batch_bytes_max: 100, turn_commands_max: 7, ..Options::at("x") };
         let mut node = Node::with(options, view(), Latest::new(routes(catalog(40, &["a:"]), None)), 0);
         let mut model = Node::new(routes(catalog(1, &[]), None));
-        let fds = [(); 3].map(|()| (node.front.connect(), model.front.connect()).0);
+        let fds = [(); 3].map(|()| (node.front_end.connect(), model.front_end.connect()).0);
         for _ in 0..60 {
             let fd = fds[random.below(3) as usize];
             let mut key = || format!("{}{}-{}", ["", "a:"][random.below(2) as usize], fd.0, random.below(50));
@@ -324,7 +328,9 @@ fn random_pipelines_get_the_replies_of_a_single_store_in_any_schedule() {
         }
         node.stalled.clear();
         fds.iter().for_each(|fd| assert_eq!(node.replies(*fd), model.replies(*fd), "seed {seed}"));
-        assert!(node.front.take.groups().is_settled() && node.front.take.groups().pending_bytes() == 0);
+        assert!(
+            node.front_end.take.groups().is_settled() && node.front_end.take.groups().pending_bytes() == 0
+        );
     }
 }
 
@@ -332,18 +338,18 @@ fn random_pipelines_get_the_replies_of_a_single_store_in_any_schedule() {
 fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
     let options = Options { pending_bytes_max: 1 << 20, ..Options::at("x") };
     let mut node = Node::with(options, view(), Latest::new(three(|_| {})), 0);
-    let [stuck, reader, other] = [(); 3].map(|()| node.front.connect());
+    let [stuck, reader, other] = [(); 3].map(|()| node.front_end.connect());
     node.view(2).extent.longest_string.set(1 << 20);
     node.view(3).extent.longest_string.set(1 << 20);
     node.stalled.insert(2);
     let value = "v".repeat(10_000);
     (0..120).for_each(|_| drop(node.ask(stuck, &format!("SET a:1 {value}"))));
-    assert!((200_000..=1 << 18).contains(&node.front.take.groups().pending_bytes()));
-    let writers: Vec<_> = (0..30).map(|_| node.front.connect()).collect();
+    assert!((200_000..=1 << 18).contains(&node.front_end.take.groups().pending_bytes()));
+    let writers: Vec<_> = (0..30).map(|_| node.front_end.connect()).collect();
     let replies: Vec<_> = writers.iter().map(|fd| node.ask(*fd, &format!("SET a:1 {value}"))).collect();
     assert!(replies[0].is_empty() && replies[29].starts_with("-OVERLOADED"), "{replies:?}");
-    assert!((400_000..=1 << 19).contains(&node.front.take.groups().pending_bytes()));
-    let readers: Vec<_> = (0..4).map(|_| node.front.connect()).collect();
+    assert!((400_000..=1 << 19).contains(&node.front_end.take.groups().pending_bytes()));
+    let readers: Vec<_> = (0..4).map(|_| node.front_end.connect()).collect();
     readers.iter().for_each(|fd| drop(node.ask(*fd, &"GET a:1; ".repeat(30))));
     // Many times the limit passes while the stalled group's batches have the lowest numbers.
     for _ in 0..300 {
@@ -352,17 +358,20 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
     }
     node.stalled.clear();
     assert_eq!(node.replies(stuck).matches("+OK").count(), 120, "a pipeline is slowed down, not refused");
-    assert_eq!(node.front.take.groups().pending_bytes(), 0);
+    assert_eq!(node.front_end.take.groups().pending_bytes(), 0);
 }
 
 #[test]
 fn the_batches_in_flight_stay_below_the_replicas_limit() {
     for (is_member, shards, limit) in [(true, 1, 240), (true, 4, 60), (false, 2, 14)] {
-        let routes =
-            Routes { shards, fronts: crate::Fronts::new(shards), ..three(|view| view.is_member = is_member) };
+        let routes = Routes {
+            shards,
+            front_ends: crate::FrontEnds::new(shards),
+            ..three(|view| view.is_member = is_member)
+        };
         let options = Options { batch_bytes_max: 30, ..Options::at("x") };
         let mut node = Node::with(options, view(), Latest::new(routes), 0);
-        let [writer, reader] = [(); 2].map(|()| node.front.connect());
+        let [writer, reader] = [(); 2].map(|()| node.front_end.connect());
         node.stalled.insert(2);
         for _ in 0..300 {
             node.ask(writer, "INCR a:1");
@@ -379,24 +388,24 @@ fn the_batches_in_flight_stay_below_the_replicas_limit() {
 fn a_full_group_gets_scripts_from_level_4_on() {
     for (level, reply) in [(level::GROUPS, "-OOM"), (level::METERING, ":7")] {
         let mut node = Node::new(three(|view| view.memory_max = 1000));
-        let fd = node.front.connect();
+        let fd = node.front_end.connect();
         node.view(2).extent.memory.set(990);
         node.view(2).level.set(level);
-        node.front.run();
+        node.front_end.run();
         assert!(node.ask(fd, "EVAL return(7) 1 a:1").starts_with(reply), "level {level}");
     }
 }
 
 #[test]
 fn loading_quota_level_and_verification_belong_to_a_group() {
-    let first = Voices { epoch: 0, nodes: NODES, faulty: 0 };
+    let first = VoterSet { epoch: 0, nodes: NODES, faulty: 0 };
     let verification = Verification { me: NodeId(1), first, fast_reads: false, within: Duration::ZERO };
     let mut node = Node::new(three(|view| (view.memory_max, view.verification) = (1000, Some(verification))));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     node.view(2).extent.memory.set(990);
     node.view(2).level.set(level::FIRST);
     node.view(1).loaded.set(0);
-    node.front.run();
+    node.front_end.run();
     for (command, reply) in [
         ("GET x", "-LOADING"),
         ("MGET b:1 x", "-LOADING"),
@@ -418,7 +427,7 @@ fn loading_quota_level_and_verification_belong_to_a_group() {
 #[test]
 fn cluster_commands_show_each_partition_with_its_leader() {
     let mut node = Node::new(routes(catalog(3, &["a:"]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     [(1, 2), (2, 3), (3, 2), (4, 1)]
         .into_iter()
         .for_each(|(group, leader)| node.view(group).leader.set(leader));
@@ -447,7 +456,7 @@ fn cluster_commands_show_each_partition_with_its_leader() {
 #[test]
 fn info_sums_the_groups() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     (1..=3).for_each(|group| node.view(group).extent.memory.set(100));
     node.ask(fd, "SET x 1; SET a:1 1; SET b:1 1");
     let info = node.ask(fd, "INFO");
@@ -456,11 +465,11 @@ fn info_sums_the_groups() {
 
 #[test]
 fn shards_share_ids_the_connection_limit_and_the_end_of_a_drain() {
-    let routes = Latest::new(Routes { shards: 2, fronts: Fronts::new(2), ..three(|_| {}) });
+    let routes = Latest::new(Routes { shards: 2, front_ends: FrontEnds::new(2), ..three(|_| {}) });
     let (options, view) = (Options { connections_max: 2, ..Options::at("x") }, view());
     let [mut first, mut second] =
         [0, 1].map(|shard| Node::with(options.clone(), view.clone(), routes.clone(), shard));
-    let (a, b, refused) = (first.front.connect(), second.front.connect(), first.front.connect());
+    let (a, b, refused) = (first.front_end.connect(), second.front_end.connect(), first.front_end.connect());
     assert_eq!(first.replies(refused), "-ERR max number of clients reached");
     assert_eq!([first.ask(a, "CLIENT ID"), second.ask(b, "CLIENT ID")], [":1", ":2"]);
     let info = second.ask(b, "INFO");

@@ -8,7 +8,7 @@ use quorate_resp::parse::Limits;
 use quorate_store::{HashKey, Replies, Store};
 
 struct Node {
-    front: Front,
+    front_end: FrontEnd,
     store: Store,
 }
 
@@ -16,18 +16,18 @@ impl Node {
     fn new(options: Options) -> Node {
         let store =
             Store::new(quorate_store::Options { group: GROUP_ONE, key: HashKey([1; 16]), bucket_bits: 10 });
-        Node { front: Front { prompt: false, ..Front::new(options) }, store }
+        Node { front_end: FrontEnd { prompt: false, ..FrontEnd::new(options) }, store }
     }
     fn connect(&mut self) -> Fd {
-        let fd = self.front.connect();
-        self.front.driver.at(fd).is_fast = true;
+        let fd = self.front_end.connect();
+        self.front_end.driver.at(fd).is_fast = true;
         fd
     }
     /// Answers the batches that have left.
     fn step(&mut self) {
-        for demand in std::mem::take(&mut self.front.waiting) {
-            let (mut replies, now) = (Replies::default(), self.front.driver.now);
-            let answer = match demand {
+        for request in std::mem::take(&mut self.front_end.waiting) {
+            let (mut replies, now) = (Replies::default(), self.front_end.driver.now);
+            let answer = match request {
                 Demand::Write { sequence, body, .. } => {
                     assert!(body.len() <= BATCH_BYTES_MAX);
                     self.apply(body, Some(&mut replies));
@@ -40,44 +40,45 @@ impl Node {
                 }
                 Demand::Group(_) => unreachable!("only group 1 runs here"),
             };
-            self.front.answers.push(answer).unwrap();
+            self.front_end.answers.push(answer).unwrap();
         }
-        self.front.linger();
+        self.front_end.linger();
     }
     fn apply(&mut self, body: Body, replies: Option<&mut Replies>) {
-        let (slot, stamp, kind) = (self.store.applied().next(), self.front.driver.clock(), EntryKind::Batch);
+        let (slot, stamp, kind) =
+            (self.store.applied().next(), self.front_end.driver.clock(), EntryKind::Batch);
         let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
         self.store
             .apply(&Entry { slot, stamp, kind, origin, sequence: slot.0, body, ..Entry::default() }, replies);
     }
     fn settle(&mut self) {
-        self.front.linger();
-        while !self.front.waiting.is_empty() {
+        self.front_end.linger();
+        while !self.front_end.waiting.is_empty() {
             self.step();
         }
     }
     fn pass_seconds(&mut self, count: u32) {
         for _ in 0..count {
-            self.front.driver.now = self.front.driver.now.after(Duration::from_secs(1));
+            self.front_end.driver.now = self.front_end.driver.now.after(Duration::from_secs(1));
             self.apply(Body::EMPTY, None);
             self.settle();
         }
     }
     fn ask(&mut self, fd: Fd, commands: &[&[&str]]) -> String {
-        self.front.say(fd, &encode(commands));
+        self.front_end.say(fd, &encode(commands));
         self.settle();
-        self.front.heard(fd)
+        self.front_end.received(fd)
     }
     fn fail(&mut self, why: Failure) {
-        for demand in std::mem::take(&mut self.front.waiting) {
-            let answer = match demand {
+        for request in std::mem::take(&mut self.front_end.waiting) {
+            let answer = match request {
                 Demand::Write { sequence, .. } => Answer::WriteFailed { sequence, why },
                 Demand::Read { id, .. } | Demand::ReadAs { id, .. } => Answer::ReadFailed { id, why },
                 Demand::Group(_) => unreachable!("only group 1 runs here"),
             };
-            self.front.refusals.push(answer).unwrap();
+            self.front_end.refusals.push(answer).unwrap();
         }
-        self.front.linger();
+        self.front_end.linger();
     }
 }
 
@@ -86,9 +87,8 @@ fn bulk(text: &str) -> String {
 }
 
 fn encode(commands: &[&[&str]]) -> Vec<u8> {
-    let one = |words: &&[&str]| {
-        format!("*{}\r\n{}", words.len(), words.iter().map(|w| bulk(w)).collect::<String>())
-    };
+    let one =
+        |argv: &&[&str]| format!("*{}\r\n{}", argv.len(), argv.iter().map(|w| bulk(w)).collect::<String>());
     commands.iter().map(one).collect::<String>().into_bytes()
 }
 
@@ -150,7 +150,7 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
     assert_eq!(node.ask(fd, &[&set, &exists, &["GET", "69999"]]), "+OK\r\n:70000\r\n$5\r\n69999\r\n");
     let replies = node.ask(fd, &[&["MULTI"], &exists, &["ONCE", "0-c", "1", "EXEC"]]);
     assert_eq!(replies, "+OK\r\n+QUEUED\r\n*1\r\n:70000\r\n");
-    node.front.view.facts.level.set(level::TRANSACTIONS);
+    node.front_end.view.facts.level.set(level::TRANSACTIONS);
     assert!(node.ask(fd, &[&["MULTI"], &exists]).contains("needs feature level 3"));
 }
 
@@ -158,14 +158,14 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
 fn others_pass_an_upload_and_see_none_of_it_and_lasting_failures_end_it() {
     let mut node = Node::new(Options::at("x"));
     let (writer, reader) = (node.connect(), node.connect());
-    node.front.say(writer, &encode(&[&["SET", "k", &value(1, 8 * MIB)], &["PING"]]));
-    node.front.say(reader, b"SET other 1\r\nEXISTS k\r\n");
-    node.front.linger();
-    assert!(node.front.take.groups().pending_bytes() < 5 * MIB as u64);
+    node.front_end.say(writer, &encode(&[&["SET", "k", &value(1, 8 * MIB)], &["PING"]]));
+    node.front_end.say(reader, b"SET other 1\r\nEXISTS k\r\n");
+    node.front_end.linger();
+    assert!(node.front_end.take.groups().pending_bytes() < 5 * MIB as u64);
     node.step();
-    assert_eq!(node.front.heard(reader), "+OK\r\n:0\r\n");
+    assert_eq!(node.front_end.received(reader), "+OK\r\n:0\r\n");
     (0..10).for_each(|_| node.fail(Failure::Indeterminate));
-    let replies = node.front.heard(writer);
+    let replies = node.front_end.received(writer);
     assert!(replies.starts_with("-TRYAGAIN") && replies.ends_with("not executed\r\n+PONG\r\n"), "{replies}");
     assert!(MIB as u64 / 2 <= node.store.memory());
     node.pass_seconds(11);
@@ -176,18 +176,18 @@ fn others_pass_an_upload_and_see_none_of_it_and_lasting_failures_end_it() {
 fn an_upload_goes_on_after_failures_whether_their_chunks_were_stored_or_not() {
     let (mut node, big) = (Node::new(Options::at("x")), value(1, 8 * MIB));
     let (fd, set) = (node.connect(), ["ONCE", "0-c", "1", "SET", "k", &big]);
-    node.front.say(fd, &encode(&[&set, &["GET", "k"]]));
+    node.front_end.say(fd, &encode(&[&set, &["GET", "k"]]));
     for is_stored in [false, true] {
         node.step();
         node.step();
-        for demand in node.front.waiting.clone().into_iter().filter(|_| is_stored) {
-            let Demand::Write { body, .. } = demand else { panic!("only chunks have left") };
+        for request in node.front_end.waiting.clone().into_iter().filter(|_| is_stored) {
+            let Demand::Write { body, .. } = request else { panic!("only chunks have left") };
             node.apply(body, None);
         }
         node.fail(Failure::Indeterminate);
     }
     node.settle();
-    assert!(node.front.heard(fd) == format!("+OK\r\n{}", bulk(&big)));
+    assert!(node.front_end.received(fd) == format!("+OK\r\n{}", bulk(&big)));
     assert_eq!(node.ask(fd, &[&set]), "+OK\r\n", "a retry has the same fingerprint");
 }
 
@@ -196,21 +196,21 @@ fn a_slow_reader_gets_one_version_with_bounded_memory_even_after_it_has_closed_i
     let (mut node, old) = (Node::new(Options::at("x")), value(1, 8 * MIB));
     let (writer, reader) = (node.connect(), node.connect());
     node.ask(writer, &[&["SET", "k", &old]]);
-    node.front.driver.at(reader).stalled = true;
+    node.front_end.driver.at(reader).stalled = true;
     assert_eq!(node.ask(reader, &[&["GET", "k"], &["PING"]]), "");
-    node.front.driver.at(reader).ended = true;
+    node.front_end.driver.at(reader).ended = true;
     assert_eq!(
         node.ask(writer, &[&["SETRANGE", "k", "8000000", "new"], &["DEL", "k"]]),
         ":8388608\r\n:1\r\n"
     );
     node.pass_seconds(20);
-    assert!(node.front.take.unsent() <= 4 * MIB as u64 + 2000);
-    node.front.driver.at(reader).stalled = false;
-    node.front.linger();
+    assert!(node.front_end.take.unsent() <= 4 * MIB as u64 + 2000);
+    node.front_end.driver.at(reader).stalled = false;
+    node.front_end.linger();
     node.fail(Failure::NoLeader);
     node.pass_seconds(1);
-    assert!(node.front.heard(reader) == bulk(&old) + "+PONG\r\n");
-    assert!(node.front.driver.at(reader).closed);
+    assert!(node.front_end.received(reader) == bulk(&old) + "+PONG\r\n");
+    assert!(node.front_end.driver.at(reader).closed);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn waiting_large_values_count_against_the_limit_of_unsent_replies() {
     let mut node = Node::new(Options { unsent_bytes_max: 6 << 20, ..Options::at("x") });
     let (writer, reader) = (node.connect(), node.connect());
     node.ask(writer, &[&["SET", "k", &value(1, 8 * MIB)]]);
-    node.front.driver.at(reader).stalled = true;
+    node.front_end.driver.at(reader).stalled = true;
     let get: &[&str] = &["GET", "k"];
     node.ask(reader, &vec![get; 4000]);
     node.ask(reader, &[&["SET", "later", "1"]]);
@@ -231,20 +231,20 @@ fn a_value_that_cannot_be_sent_whole_becomes_an_error_or_closes_the_connection()
     let [writer, flushed, idle] = [(); 3].map(|()| node.connect());
     for reader in [idle, flushed] {
         node.ask(writer, &[&["SET", "k", &big]]);
-        node.front.driver.at(reader).stalled = true;
+        node.front_end.driver.at(reader).stalled = true;
         node.ask(reader, &[&["GET", "k"]]);
         node.pass_seconds(if reader == idle { 31 } else { 0 });
     }
-    assert!(node.front.driver.at(idle).closed);
+    assert!(node.front_end.driver.at(idle).closed);
     let replies = node.ask(writer, &[&["GET", "k"], &["FLUSHALL"]]);
     assert!(
         replies.starts_with("-ERR the command ran, but") && replies.ends_with("\r\n+OK\r\n"),
         "{replies}"
     );
-    node.front.driver.at(flushed).stalled = false;
+    node.front_end.driver.at(flushed).stalled = false;
     node.settle();
-    assert!(node.front.driver.at(flushed).closed && node.front.heard(flushed).len() < big.len());
-    assert_eq!((node.front.take.unsent(), node.front.view.facts.connections.get()), (0, 1));
+    assert!(node.front_end.driver.at(flushed).closed && node.front_end.received(flushed).len() < big.len());
+    assert_eq!((node.front_end.take.unsent(), node.front_end.view.facts.connections.get()), (0, 1));
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn a_key_that_a_short_command_can_create_works_in_long_ones_and_in_scripts() {
     let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
     let fd = node.connect();
     let [a, b] = [MIB + 1, BATCH_BYTES_MAX].map(|len| "k".repeat(len));
-    for (words, reply) in [
+    for (argv, reply) in [
         (&["SET", &a, "v"][..], "+OK"),
         (&["RENAME", &a, &b], "+OK"),
         (&["SET", &a, &big], "+OK"),
@@ -263,8 +263,8 @@ fn a_key_that_a_short_command_can_create_works_in_long_ones_and_in_scripts() {
         (&["DEL", &a, &b], ":2"),
         (&["GET", &format!("{b}k")], "-ERR an argument of 1114113 bytes exceeds the fixed limit of 1114112"),
     ] {
-        let got = node.ask(fd, &[words]);
-        assert!(got.starts_with(reply), "{}: {got:.200}", words[0]);
+        let got = node.ask(fd, &[argv]);
+        assert!(got.starts_with(reply), "{}: {got:.200}", argv[0]);
     }
 }
 
@@ -272,18 +272,18 @@ fn a_key_that_a_short_command_can_create_works_in_long_ones_and_in_scripts() {
 fn an_exceeded_limit_is_named() {
     let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
     let fd = node.connect();
-    for words in [&["GET", &big][..], &["ECHO", &big], &["HSET", "h", &big, "v"]] {
-        assert!(node.ask(fd, &[words]).contains("2097152 bytes exceeds the fixed limit of 1114112"));
+    for argv in [&["GET", &big][..], &["ECHO", &big], &["HSET", "h", &big, "v"]] {
+        assert!(node.ask(fd, &[argv]).contains("2097152 bytes exceeds the fixed limit of 1114112"));
     }
-    node.front.view.facts.level.set(level::TRANSACTIONS);
+    node.front_end.view.facts.level.set(level::TRANSACTIONS);
     assert!(node.ask(fd, &[&["SET", "k", &big]]).contains("needs feature level 3"));
     for (line, error) in [
         ("*2\r\n$8388609\r\n", "8388609 bytes exceed the limit of 8388608 (client.bulk_bytes_max)"),
         ("*65537\r\n", "65537 arguments exceed the limit of 65536 (client.arguments_max)"),
     ] {
         let fd = node.connect();
-        node.front.say(fd, line.as_bytes());
-        assert!(node.front.heard(fd).contains(error));
+        node.front_end.say(fd, line.as_bytes());
+        assert!(node.front_end.received(fd).contains(error));
     }
 }
 
@@ -294,13 +294,13 @@ fn a_group_without_space_for_its_chunks_answers_the_retry_of_a_named_command() {
     assert_eq!(node.ask(fd, &[&["ONCE", "0-c", "1", "RPUSH", "k", &a]]), ":1\r\n");
     for (sequence, value, reply) in [("1", &a, ":1\r\n"), ("1", &b, "a different command"), ("2", &a, "-OOM")]
     {
-        node.front.say(fd, &encode(&[&["ONCE", "0-c", sequence, "RPUSH", "k", value]]));
-        node.front.linger();
-        while let Some(Demand::Write { body, .. }) = node.front.waiting.first() {
+        node.front_end.say(fd, &encode(&[&["ONCE", "0-c", sequence, "RPUSH", "k", value]]));
+        node.front_end.linger();
+        while let Some(Demand::Write { body, .. }) = node.front_end.waiting.first() {
             if body.len() < MIB / 16 { node.step() } else { node.fail(Failure::OutOfMemory) }
         }
-        let heard = node.front.heard(fd);
-        assert!(heard.contains(reply), "{heard}");
+        let received = node.front_end.received(fd);
+        assert!(received.contains(reply), "{received}");
     }
     assert_eq!(node.ask(fd, &[&["LLEN", "k"]]), ":1\r\n");
 }

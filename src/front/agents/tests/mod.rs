@@ -192,11 +192,11 @@ impl Driver for Sockets {
 }
 
 /// A front, and the rings around it.
-struct Front {
+struct FrontEnd {
     driver: Sockets,
     take: Take,
     reply: Reply,
-    demands: Consumer<Demand>,
+    requests: Consumer<Demand>,
     answers: Producer<Answer>,
     refusals: Producer<Answer>,
     waiting: Vec<Demand>,
@@ -206,22 +206,22 @@ struct Front {
     sockets: u32,
 }
 
-impl Front {
-    fn new(options: Options) -> Front {
-        Front::of(options, view())
+impl FrontEnd {
+    fn new(options: Options) -> FrontEnd {
+        FrontEnd::of(options, view())
     }
-    fn of(options: Options, view: View) -> Front {
+    fn of(options: Options, view: View) -> FrontEnd {
         let (plans, planned) = ring(64);
-        let (demands_in, demands) = ring(16);
+        let (requests_in, requests) = ring(16);
         let (answers, answers_out) = ring(64);
         let (refusals, refusals_out) = ring(64);
         let settled = Settled::default();
-        let ports = TakePorts { plans, demands: demands_in, settled: settled.clone() };
-        let mut front = Front {
+        let ports = TakePorts { plans, requests: requests_in, settled: settled.clone() };
+        let mut front_end = FrontEnd {
             driver: Sockets::default(),
             take: Take::new(options, view.clone(), ports),
             reply: Reply::new(planned, answers_out, refusals_out, settled, None),
-            demands,
+            requests,
             answers,
             refusals,
             waiting: Vec::new(),
@@ -229,15 +229,15 @@ impl Front {
             view,
             sockets: 0,
         };
-        front.take.start(TAKE, &mut front.driver).unwrap();
-        front.reply.start(REPLY, &mut front.driver).unwrap();
-        front
+        front_end.take.start(TAKE, &mut front_end.driver).unwrap();
+        front_end.reply.start(REPLY, &mut front_end.driver).unwrap();
+        front_end
     }
     /// A front on a node with a replica. The test answers for the store.
-    fn with_replica(options: Options) -> Front {
-        let front = Front { prompt: false, ..Front::new(options) };
-        front.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
-        front
+    fn with_replica(options: Options) -> FrontEnd {
+        let front_end = FrontEnd { prompt: false, ..FrontEnd::new(options) };
+        front_end.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
+        front_end
     }
     /// Passes an event of the store to the front.
     fn happen(&mut self, class: events::Class, subject: &str, body: &str) {
@@ -246,7 +246,8 @@ impl Front {
         if events.wants(class) {
             events.push(class, subject.as_bytes(), [body.as_bytes()]);
         }
-        let source = crate::Source { group: GROUP_ONE, slot: Slot(1), stamp: Stamp(1), needs_relay: false };
+        let source =
+            crate::Source { group: GROUP_ONE, slot: Slot(1), timestamp: Stamp(1), needs_relay: false };
         hub.forward(&events, source, |_| false);
         self.run();
     }
@@ -263,15 +264,15 @@ impl Front {
         self.run();
     }
     /// What the client has read since it was last asked.
-    fn heard(&mut self, fd: Fd) -> String {
+    fn received(&mut self, fd: Fd) -> String {
         String::from_utf8(std::mem::take(&mut self.driver.at(fd).output)).unwrap()
     }
     fn answer(&mut self) {
         self.answer_with("+OK\r\n");
     }
     fn answer_with(&mut self, reply: &str) {
-        for demand in std::mem::take(&mut self.waiting) {
-            let body = match &demand {
+        for request in std::mem::take(&mut self.waiting) {
+            let body = match &request {
                 Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { body, .. } => body.bytes().clone(),
                 Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body.clone(),
@@ -279,7 +280,7 @@ impl Front {
             let count = Reader::new(&body).count();
             let replies = Bytes::from(reply.repeat(count));
             let ends = (1..=count).map(|i| (reply.len() * i) as u32).collect();
-            let answer = match demand {
+            let answer = match request {
                 Demand::Group(_) => unreachable!("only group 1 runs here"),
                 Demand::Write { sequence, .. } => {
                     Answer::Write { sequence, replies, ends, made: self.driver.now, voices: None }
@@ -311,8 +312,8 @@ impl Front {
             }
             assert_eq!(self.driver.lent, 0, "every buffer is given back");
             done += self.take.work(&mut self.driver);
-            while let Some(demand) = self.demands.pop() {
-                self.waiting.push(demand);
+            while let Some(request) = self.requests.pop() {
+                self.waiting.push(request);
             }
             if self.prompt {
                 self.answer();
@@ -335,130 +336,130 @@ fn small() -> Options {
 
 #[test]
 fn clients_are_answered_each_in_its_order() {
-    let mut front = Front::new(Options::at("x"));
-    let (a, b) = (front.connect(), front.connect());
-    front.say(a, b"SET k v\r\nPING\r\nGET k\r\n*1\r\n$4\r\nPI");
-    front.say(b, b"PING\r\n");
-    front.say(a, b"NG\r\n");
-    assert_eq!(front.heard(a), "+OK\r\n+PONG\r\n+OK\r\n+PONG\r\n");
-    assert_eq!(front.heard(b), "+PONG\r\n");
-    assert_eq!(front.view.facts.connections.get(), 2);
+    let mut front_end = FrontEnd::new(Options::at("x"));
+    let (a, b) = (front_end.connect(), front_end.connect());
+    front_end.say(a, b"SET k v\r\nPING\r\nGET k\r\n*1\r\n$4\r\nPI");
+    front_end.say(b, b"PING\r\n");
+    front_end.say(a, b"NG\r\n");
+    assert_eq!(front_end.received(a), "+OK\r\n+PONG\r\n+OK\r\n+PONG\r\n");
+    assert_eq!(front_end.received(b), "+PONG\r\n");
+    assert_eq!(front_end.view.facts.connections.get(), 2);
 }
 
 #[test]
 fn one_connection_too_many_is_told_so_and_a_place_that_is_left_is_given_again() {
-    let mut front = Front::new(small());
-    let fds: Vec<Fd> = (0..4).map(|_| front.connect()).collect();
-    assert_eq!(front.heard(fds[3]), "-ERR max number of clients reached\r\n");
-    assert!(front.driver.at(fds[3]).closed);
-    front.say(fds[1], b"QUIT\r\n");
-    assert_eq!(front.heard(fds[1]), "+OK\r\n");
-    assert!(front.driver.at(fds[1]).closed);
-    let next = front.connect();
-    front.say(next, b"PING\r\n");
-    assert_eq!(front.heard(next), "+PONG\r\n");
-    assert_eq!(front.view.facts.connections.get(), 3);
+    let mut front_end = FrontEnd::new(small());
+    let fds: Vec<Fd> = (0..4).map(|_| front_end.connect()).collect();
+    assert_eq!(front_end.received(fds[3]), "-ERR max number of clients reached\r\n");
+    assert!(front_end.driver.at(fds[3]).closed);
+    front_end.say(fds[1], b"QUIT\r\n");
+    assert_eq!(front_end.received(fds[1]), "+OK\r\n");
+    assert!(front_end.driver.at(fds[1]).closed);
+    let next = front_end.connect();
+    front_end.say(next, b"PING\r\n");
+    assert_eq!(front_end.received(next), "+PONG\r\n");
+    assert_eq!(front_end.view.facts.connections.get(), 3);
 }
 
 #[test]
 fn what_was_sent_before_the_end_is_answered_before_the_close() {
-    let mut front = Front::new(Options { burst_commands_max: 2, ..Options::at("x") });
-    front.prompt = false;
-    let fd = front.connect();
-    front.driver.at(fd).ended = true;
-    front.say(fd, "SET k v\r\n".repeat(5).as_bytes());
-    assert!(!front.driver.at(fd).closed);
-    front.linger();
-    front.answer();
-    front.run();
-    assert_eq!(front.heard(fd), "+OK\r\n".repeat(5));
-    assert!(front.driver.at(fd).closed);
-    assert_eq!(front.view.facts.connections.get(), 0);
+    let mut front_end = FrontEnd::new(Options { turn_commands_max: 2, ..Options::at("x") });
+    front_end.prompt = false;
+    let fd = front_end.connect();
+    front_end.driver.at(fd).ended = true;
+    front_end.say(fd, "SET k v\r\n".repeat(5).as_bytes());
+    assert!(!front_end.driver.at(fd).closed);
+    front_end.linger();
+    front_end.answer();
+    front_end.run();
+    assert_eq!(front_end.received(fd), "+OK\r\n".repeat(5));
+    assert!(front_end.driver.at(fd).closed);
+    assert_eq!(front_end.view.facts.connections.get(), 0);
 }
 
 #[test]
 fn a_long_pipeline_waits_in_the_socket_and_all_of_it_is_answered() {
-    let mut front = Front::new(Options { pipeline_max: 10, ..Options::at("x") });
-    front.prompt = false;
-    let fd = front.connect();
+    let mut front_end = FrontEnd::new(Options { pipeline_max: 10, ..Options::at("x") });
+    front_end.prompt = false;
+    let fd = front_end.connect();
     let count = 20_000;
-    front.say(fd, "SET k v\r\n".repeat(count).as_bytes());
-    assert!(100_000 < front.driver.at(fd).input.len(), "most of it is not received");
-    assert!(front.driver.at(fd).receive.is_none());
-    front.prompt = true;
-    front.answer();
-    front.run();
-    assert_eq!(front.heard(fd).len(), 5 * count);
+    front_end.say(fd, "SET k v\r\n".repeat(count).as_bytes());
+    assert!(100_000 < front_end.driver.at(fd).input.len(), "most of it is not received");
+    assert!(front_end.driver.at(fd).receive.is_none());
+    front_end.prompt = true;
+    front_end.answer();
+    front_end.run();
+    assert_eq!(front_end.received(fd).len(), 5 * count);
 }
 
 #[test]
 fn rings_that_are_full_hold_clients_back_and_lose_nothing() {
-    let mut front = Front::new(Options { batch_bytes_max: 40, ..Options::at("x") });
-    front.prompt = false;
-    let fds: Vec<Fd> = (0..50).map(|_| front.connect()).collect();
+    let mut front_end = FrontEnd::new(Options { batch_bytes_max: 40, ..Options::at("x") });
+    front_end.prompt = false;
+    let fds: Vec<Fd> = (0..50).map(|_| front_end.connect()).collect();
     for fd in &fds {
-        front.driver.at(*fd).input.extend_from_slice("PING\r\nSET k v\r\n".repeat(40).as_bytes());
+        front_end.driver.at(*fd).input.extend_from_slice("PING\r\nSET k v\r\n".repeat(40).as_bytes());
     }
-    front.prompt = true;
-    front.run();
+    front_end.prompt = true;
+    front_end.run();
     for fd in fds {
-        assert_eq!(front.heard(fd), "+PONG\r\n+OK\r\n".repeat(40));
+        assert_eq!(front_end.received(fd), "+PONG\r\n+OK\r\n".repeat(40));
     }
 }
 
 #[test]
 fn who_does_not_read_is_not_read_from_and_goes_on_when_it_reads() {
-    let mut front = Front::new(small());
-    let fd = front.connect();
-    front.driver.at(fd).stalled = true;
-    front.say(fd, "PING\r\n".repeat(20).as_bytes());
-    front.say(fd, "PING\r\n".repeat(20).as_bytes());
-    assert!(front.driver.at(fd).receive.is_none() && !front.driver.at(fd).closed);
-    front.driver.at(fd).stalled = false;
-    front.run();
-    assert_eq!(front.heard(fd), "+PONG\r\n".repeat(40));
-    assert!(front.driver.at(fd).receive.is_some());
+    let mut front_end = FrontEnd::new(small());
+    let fd = front_end.connect();
+    front_end.driver.at(fd).stalled = true;
+    front_end.say(fd, "PING\r\n".repeat(20).as_bytes());
+    front_end.say(fd, "PING\r\n".repeat(20).as_bytes());
+    assert!(front_end.driver.at(fd).receive.is_none() && !front_end.driver.at(fd).closed);
+    front_end.driver.at(fd).stalled = false;
+    front_end.run();
+    assert_eq!(front_end.received(fd), "+PONG\r\n".repeat(40));
+    assert!(front_end.driver.at(fd).receive.is_some());
 }
 
 #[test]
 fn who_does_not_read_for_too_long_is_given_up() {
-    let mut front = Front::new(Options { stall_max: Duration::from_secs(5), ..small() });
-    let fd = front.connect();
-    front.driver.at(fd).stalled = true;
-    front.say(fd, "PING\r\n".repeat(20).as_bytes());
-    front.run();
-    let begun = front.driver.now;
-    while !front.driver.at(fd).closed {
-        front.driver.now = front.take.deadline().expect("somebody is watched");
-        front.run();
+    let mut front_end = FrontEnd::new(Options { stall_max: Duration::from_secs(5), ..small() });
+    let fd = front_end.connect();
+    front_end.driver.at(fd).stalled = true;
+    front_end.say(fd, "PING\r\n".repeat(20).as_bytes());
+    front_end.run();
+    let begun = front_end.driver.now;
+    while !front_end.driver.at(fd).closed {
+        front_end.driver.now = front_end.take.deadline().expect("somebody is watched");
+        front_end.run();
     }
-    let waited = front.driver.now.since(begun);
+    let waited = front_end.driver.now.since(begun);
     assert!(Duration::from_secs(5) <= waited && waited <= Duration::from_secs(6), "{waited:?}");
-    assert_eq!((front.view.facts.connections.get(), front.take.deadline()), (0, None));
+    assert_eq!((front_end.view.facts.connections.get(), front_end.take.deadline()), (0, None));
 }
 
 #[test]
 fn who_does_not_read_while_all_have_too_much_unread_is_given_up_soon() {
-    let mut front = Front::new(Options { unsent_bytes_total_max: 150, ..small() });
-    let (deaf, also, reader) = (front.connect(), front.connect(), front.connect());
+    let mut front_end = FrontEnd::new(Options { unsent_bytes_total_max: 150, ..small() });
+    let (deaf, also, reader) = (front_end.connect(), front_end.connect(), front_end.connect());
     for fd in [deaf, also] {
-        front.driver.at(fd).stalled = true;
-        front.say(fd, "PING\r\n".repeat(13).as_bytes());
+        front_end.driver.at(fd).stalled = true;
+        front_end.say(fd, "PING\r\n".repeat(13).as_bytes());
     }
-    let begun = front.driver.now;
-    while !front.driver.at(deaf).closed || !front.driver.at(also).closed {
-        front.say(reader, b"PING\r\n");
-        assert_eq!(front.heard(reader), "+PONG\r\n", "who reads is served all the while");
-        front.driver.now = front.take.deadline().expect("182 unsent bytes are more than 150");
-        front.run();
+    let begun = front_end.driver.now;
+    while !front_end.driver.at(deaf).closed || !front_end.driver.at(also).closed {
+        front_end.say(reader, b"PING\r\n");
+        assert_eq!(front_end.received(reader), "+PONG\r\n", "who reads is served all the while");
+        front_end.driver.now = front_end.take.deadline().expect("182 unsent bytes are more than 150");
+        front_end.run();
     }
-    assert!(front.driver.now.since(begun) <= Duration::from_secs(3), "long before `stall_max`");
-    assert_eq!(front.view.facts.connections.get(), 1);
+    assert!(front_end.driver.now.since(begun) <= Duration::from_secs(3), "long before `stall_max`");
+    assert_eq!(front_end.view.facts.connections.get(), 1);
 }
 
 /// Commands that are with the store: how many, and the longest replies that they may get together.
-fn asked(front: &Front) -> usize {
-    let bodies = front.waiting.iter().map(|demand| match demand {
+fn asked(front_end: &FrontEnd) -> usize {
+    let bodies = front_end.waiting.iter().map(|request| match request {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => body.bytes().clone(),
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body.clone(),
@@ -470,28 +471,32 @@ fn asked(front: &Front) -> usize {
 fn a_pipeline_of_long_replies_is_carried_out_as_its_replies_have_room() {
     const VALUE: usize = 1 << 20;
     for (command, before) in [("GET k\r\n", ""), ("GET k\r\n", "SET x 1\r\n"), ("GETEX k\r\n", "")] {
-        let mut front = Front::new(Options { unsent_bytes_max: 4 << 20, ..Options::at("x") });
-        front.view.facts.extent.longest_string.set(VALUE as u64);
-        front.prompt = false;
-        let fd = front.connect();
-        front.driver.at(fd).stalled = true;
-        front.say(fd, format!("{before}{}", command.repeat(1000)).as_bytes());
-        front.linger();
+        let mut front_end = FrontEnd::new(Options { unsent_bytes_max: 4 << 20, ..Options::at("x") });
+        front_end.view.facts.extent.longest_string.set(VALUE as u64);
+        front_end.prompt = false;
+        let fd = front_end.connect();
+        front_end.driver.at(fd).stalled = true;
+        front_end.say(fd, format!("{before}{}", command.repeat(1000)).as_bytes());
+        front_end.linger();
         let most = 3 + usize::from(!before.is_empty());
-        assert_eq!(asked(&front), most, "{before:?} {command:?}: three of a megabyte and a little have room");
+        assert_eq!(
+            asked(&front_end),
+            most,
+            "{before:?} {command:?}: three of a megabyte and a little have room"
+        );
         let mut answered = 0;
         while answered < 1000 {
-            let count = asked(&front);
+            let count = asked(&front_end);
             assert!(0 < count && count <= most, "{command:?}: {count} at a time");
             answered += count;
-            front.answer_with(&format!("${VALUE}\r\n{}\r\n", "v".repeat(VALUE)));
-            front.run();
-            assert_eq!(asked(&front), 0, "nothing more before the client reads");
-            front.driver.at(fd).stalled = false;
-            front.run();
-            front.linger();
-            front.driver.at(fd).stalled = true;
-            front.driver.at(fd).output.clear();
+            front_end.answer_with(&format!("${VALUE}\r\n{}\r\n", "v".repeat(VALUE)));
+            front_end.run();
+            assert_eq!(asked(&front_end), 0, "nothing more before the client reads");
+            front_end.driver.at(fd).stalled = false;
+            front_end.run();
+            front_end.linger();
+            front_end.driver.at(fd).stalled = true;
+            front_end.driver.at(fd).output.clear();
         }
     }
 }
@@ -523,125 +528,133 @@ fn one_long_value_does_not_make_the_replies_of_other_keys_look_long() {
         (&set("k"), "GET k\r\n", 8),
         (&set("other"), "GET k\r\n", 1001),
     ] {
-        let mut front = Front::of(options.clone(), view.clone());
-        front.prompt = false;
-        let fd = front.connect();
-        front.driver.at(fd).stalled = true;
-        front.say(fd, format!("{before}{}", command.repeat(1000)).as_bytes());
-        front.linger();
-        assert_eq!(asked(&front), at_a_time, "{command:?} after {} bytes", before.len());
+        let mut front_end = FrontEnd::of(options.clone(), view.clone());
+        front_end.prompt = false;
+        let fd = front_end.connect();
+        front_end.driver.at(fd).stalled = true;
+        front_end.say(fd, format!("{before}{}", command.repeat(1000)).as_bytes());
+        front_end.linger();
+        assert_eq!(asked(&front_end), at_a_time, "{command:?} after {} bytes", before.len());
     }
 }
 
 #[test]
 fn replies_of_all_connections_are_made_within_a_bound_and_short_ones_do_not_wait() {
-    let mut front = Front::new(Options::at("x"));
-    front.view.facts.extent.longest_string.set(1 << 20);
-    front.prompt = false;
-    let fds: Vec<Fd> = (0..20).map(|_| front.connect()).collect();
+    let mut front_end = FrontEnd::new(Options::at("x"));
+    front_end.view.facts.extent.longest_string.set(1 << 20);
+    front_end.prompt = false;
+    let fds: Vec<Fd> = (0..20).map(|_| front_end.connect()).collect();
     for fd in &fds {
-        front.driver.at(*fd).input.extend_from_slice("GET k\r\n".repeat(30).as_bytes());
+        front_end.driver.at(*fd).input.extend_from_slice("GET k\r\n".repeat(30).as_bytes());
     }
-    front.run();
+    front_end.run();
     let made_max = quorate_core::limits::REPLIES_MADE_MAX;
-    assert!((made_max >> 20) - 2 <= asked(&front) && asked(&front) <= made_max >> 20, "{}", asked(&front));
-    let other = front.connect();
-    front.say(other, b"PING\r\n");
-    assert_eq!(front.heard(other), "+PONG\r\n");
-    front.prompt = true;
-    front.answer();
-    front.run();
+    assert!(
+        (made_max >> 20) - 2 <= asked(&front_end) && asked(&front_end) <= made_max >> 20,
+        "{}",
+        asked(&front_end)
+    );
+    let other = front_end.connect();
+    front_end.say(other, b"PING\r\n");
+    assert_eq!(front_end.received(other), "+PONG\r\n");
+    front_end.prompt = true;
+    front_end.answer();
+    front_end.run();
     for fd in fds {
-        assert_eq!(front.heard(fd), "+OK\r\n".repeat(30), "all are served in the end");
+        assert_eq!(front_end.received(fd), "+OK\r\n".repeat(30), "all are served in the end");
     }
 }
 
 #[test]
 fn unfinished_commands_of_all_have_a_bound() {
-    let mut front = Front::new(Options { partial_bytes_max: 1500, ..Options::at("x") });
-    let (a, b) = (front.connect(), front.connect());
-    front.say(a, format!("*2\r\n$4\r\nECHO\r\n$2000\r\n{}", "x".repeat(900)).as_bytes());
-    front.say(b, format!("*2\r\n$4\r\nECHO\r\n$2000\r\n{}", "x".repeat(900)).as_bytes());
-    assert!(front.heard(b).starts_with("-OVERLOADED "));
-    assert!(!front.driver.at(b).closed, "more of what it says may be on its way");
-    front.say(b, "x".repeat(1100).as_bytes());
-    assert_eq!(front.heard(b), "", "nobody listens to it");
-    front.driver.now = front.take.deadline().expect("it will be closed");
-    front.run();
-    assert!(front.driver.at(b).closed && !front.driver.at(a).closed);
-    front.say(a, format!("{}\r\n", "x".repeat(1100)).as_bytes());
-    assert!(front.heard(a).starts_with("-OVERLOADED "), "one alone can pass it too");
+    let mut front_end = FrontEnd::new(Options { partial_bytes_max: 1500, ..Options::at("x") });
+    let (a, b) = (front_end.connect(), front_end.connect());
+    front_end.say(a, format!("*2\r\n$4\r\nECHO\r\n$2000\r\n{}", "x".repeat(900)).as_bytes());
+    front_end.say(b, format!("*2\r\n$4\r\nECHO\r\n$2000\r\n{}", "x".repeat(900)).as_bytes());
+    assert!(front_end.received(b).starts_with("-OVERLOADED "));
+    assert!(!front_end.driver.at(b).closed, "more of what it says may be on its way");
+    front_end.say(b, "x".repeat(1100).as_bytes());
+    assert_eq!(front_end.received(b), "", "nobody listens to it");
+    front_end.driver.now = front_end.take.deadline().expect("it will be closed");
+    front_end.run();
+    assert!(front_end.driver.at(b).closed && !front_end.driver.at(a).closed);
+    front_end.say(a, format!("{}\r\n", "x".repeat(1100)).as_bytes());
+    assert!(front_end.received(a).starts_with("-OVERLOADED "), "one alone can pass it too");
 }
 
 #[test]
 fn strangers_with_unfinished_commands_make_room_for_clients() {
     let password = Some("secret".to_string());
-    let mut front = Front::new(Options { partial_bytes_max: 1500, password, ..Options::at("x") });
-    let (stranger, client) = (front.connect(), front.connect());
-    front.say(stranger, "x".repeat(1400).as_bytes());
-    front.say(client, b"AUTH secret\r\n");
-    front.say(client, format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}", "x".repeat(900)).as_bytes());
-    assert!(front.driver.at(stranger).closed && !front.driver.at(client).closed);
-    front.say(client, format!("{}\r\n", "x".repeat(100)).as_bytes());
-    assert!(front.heard(client).ends_with("xxx\r\n"));
+    let mut front_end = FrontEnd::new(Options { partial_bytes_max: 1500, password, ..Options::at("x") });
+    let (anonymous, client) = (front_end.connect(), front_end.connect());
+    front_end.say(anonymous, "x".repeat(1400).as_bytes());
+    front_end.say(client, b"AUTH secret\r\n");
+    front_end.say(client, format!("*2\r\n$4\r\nECHO\r\n$1000\r\n{}", "x".repeat(900)).as_bytes());
+    assert!(front_end.driver.at(anonymous).closed && !front_end.driver.at(client).closed);
+    front_end.say(client, format!("{}\r\n", "x".repeat(100)).as_bytes());
+    assert!(front_end.received(client).ends_with("xxx\r\n"));
 }
 
 /// Were what still comes kept, the socket would soon be read no more, and the client be reset before it has read why.
 #[test]
 fn all_that_comes_after_an_error_is_read_and_dropped() {
-    let mut front = Front::new(Options::at("x"));
-    let fd = front.connect();
-    front.say(fd, b"*1\r\n!oops\r\n");
+    let mut front_end = FrontEnd::new(Options::at("x"));
+    let fd = front_end.connect();
+    front_end.say(fd, b"*1\r\n!oops\r\n");
     for _ in 0..100 {
-        front.say(fd, &[b'x'; 1000]);
-        assert!(front.driver.at(fd).input.is_empty());
+        front_end.say(fd, &[b'x'; 1000]);
+        assert!(front_end.driver.at(fd).input.is_empty());
     }
 }
 
 #[test]
 fn a_drain_answers_what_has_come_and_closes() {
-    let mut front = Front::new(Options::at("x"));
-    front.prompt = false;
-    let (busy, idle) = (front.connect(), front.connect());
-    front.say(busy, b"SET k v\r\n");
-    front.view.facts.drain.set(1);
-    front.run();
-    assert!(front.driver.accept.is_none() && front.driver.at(idle).closed && !front.driver.at(busy).closed);
-    assert_eq!(front.view.facts.drained.get(), 0);
-    front.say(busy, b"SET k w\r\n");
-    let Some(Demand::Write { sequence, .. }) = front.waiting.pop() else { panic!("a write is pending") };
-    front.refusals.push(Answer::WriteFailed { sequence, why: Failure::Draining }).unwrap();
-    front.run();
-    assert!(front.heard(busy).starts_with("-CLUSTERDOWN "));
-    assert!(front.driver.at(busy).closed);
-    assert_eq!(front.view.facts.drained.get(), 1);
+    let mut front_end = FrontEnd::new(Options::at("x"));
+    front_end.prompt = false;
+    let (busy, idle) = (front_end.connect(), front_end.connect());
+    front_end.say(busy, b"SET k v\r\n");
+    front_end.view.facts.drain.set(1);
+    front_end.run();
+    assert!(
+        front_end.driver.accept.is_none()
+            && front_end.driver.at(idle).closed
+            && !front_end.driver.at(busy).closed
+    );
+    assert_eq!(front_end.view.facts.drained.get(), 0);
+    front_end.say(busy, b"SET k w\r\n");
+    let Some(Demand::Write { sequence, .. }) = front_end.waiting.pop() else { panic!("a write is pending") };
+    front_end.refusals.push(Answer::WriteFailed { sequence, why: Failure::Draining }).unwrap();
+    front_end.run();
+    assert!(front_end.received(busy).starts_with("-CLUSTERDOWN "));
+    assert!(front_end.driver.at(busy).closed);
+    assert_eq!(front_end.view.facts.drained.get(), 1);
 }
 
 #[test]
 fn the_password_is_asked_for() {
-    let mut front = Front::new(Options { password: Some("sesame".into()), ..Options::at("x") });
-    let fd = front.connect();
-    front.say(fd, b"SET k v\r\nAUTH sesame\r\nSET k v\r\n");
-    assert_eq!(front.heard(fd), "-NOAUTH Authentication required.\r\n+OK\r\n+OK\r\n");
+    let mut front_end = FrontEnd::new(Options { password: Some("sesame".into()), ..Options::at("x") });
+    let fd = front_end.connect();
+    front_end.say(fd, b"SET k v\r\nAUTH sesame\r\nSET k v\r\n");
+    assert_eq!(front_end.received(fd), "-NOAUTH Authentication required.\r\n+OK\r\n+OK\r\n");
 }
 
 #[test]
 fn commands_that_follow_their_replies_at_once_are_split_into_two_similar_batches() {
-    let mut front = Front { prompt: false, ..Front::new(Options::at("x")) };
-    let (fd, set) = (front.connect(), format!("SET k {}\r\n", "v".repeat(1000)));
-    front.driver.at(fd).is_fast = true;
-    front.say(fd, set.repeat(240).as_bytes());
-    let count = |demand: &Demand| match demand {
+    let mut front_end = FrontEnd { prompt: false, ..FrontEnd::new(Options::at("x")) };
+    let (fd, set) = (front_end.connect(), format!("SET k {}\r\n", "v".repeat(1000)));
+    front_end.driver.at(fd).is_fast = true;
+    front_end.say(fd, set.repeat(240).as_bytes());
+    let count = |request: &Demand| match request {
         Demand::Write { body, .. } => Reader::new(body.bytes()).count(),
         _ => unreachable!("only writes were sent"),
     };
     for _ in 0..20 {
-        let (answered, later) = (count(&front.waiting[0]), front.waiting.split_off(1));
-        front.answer();
-        front.waiting = later;
-        front.reply.work(&mut front.driver);
-        front.say(fd, set.repeat(answered).as_bytes());
+        let (answered, later) = (count(&front_end.waiting[0]), front_end.waiting.split_off(1));
+        front_end.answer();
+        front_end.waiting = later;
+        front_end.reply.work(&mut front_end.driver);
+        front_end.say(fd, set.repeat(answered).as_bytes());
     }
-    let sizes: Vec<_> = front.waiting.iter().map(count).collect();
+    let sizes: Vec<_> = front_end.waiting.iter().map(count).collect();
     assert!(matches!(sizes[..], [a, b] if a + b == 240 && a.abs_diff(b) < 20), "{sizes:?}");
 }

@@ -6,7 +6,7 @@ use quorate_core::catalog::handovers::Handover;
 
 fn single() -> (Node, Fd) {
     let mut node = Node::new(routes(catalog(1, &[]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     (node, fd)
 }
 
@@ -41,11 +41,11 @@ fn a_refused_named_transaction_gets_execabort_only_if_no_attempt_has_run() {
     let ((mut node, fd), named) = (single(), "MULTI; INCR n; ONCE 0-c 1 EXEC");
     assert_eq!(node.ask(fd, named), "+OK +QUEUED *1 :1");
     node.view(1).loaded.set(0);
-    node.front.run();
+    node.front_end.run();
     assert_eq!(last_code(&node.ask(fd, named)), "-LOADING");
     node.ask(fd, "MULTI; INCR n");
     node.view(1).loaded.set(1);
-    node.front.run();
+    node.front_end.run();
     assert_eq!(last_code(&node.ask(fd, "ONCE 0-c 1 EXEC")), "-EXECUTED");
     assert_eq!(node.ask(fd, named), "+OK +QUEUED *1 :1");
     assert_eq!(node.ask(fd, "MULTI; INCR n; ONCE 0-c 2 DISCARD"), "+OK +QUEUED *-1");

@@ -12,20 +12,20 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 
 fn watched() -> (Node, OutageWatch) {
     let node = Node::three();
-    node.front.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
+    node.front_end.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
     (node, OutageWatch::new(OUTAGE_AFTER))
 }
 
 fn pass(node: &mut Node, watch: &mut OutageWatch, time: Duration) {
     for time in [Duration::ZERO, time] {
-        node.front.driver.now = node.front.driver.now.after(time);
-        watch.step(node.front.driver.now, &node.routes.latest(), false);
+        node.front_end.driver.now = node.front_end.driver.now.after(time);
+        watch.step(node.front_end.driver.now, &node.routes.latest(), false);
         node.settle();
     }
 }
 
 fn ask_anew(node: &mut Node, commands: &str) -> (Fd, String) {
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     (fd, node.ask(fd, commands))
 }
 
@@ -46,13 +46,13 @@ fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
         let (old, _) = ask_anew(&mut node, command);
         node.view(down).leader.set(0);
         pass(&mut node, &mut watch, OUTAGE_AFTER / 2);
-        assert!(!node.front.driver.at(old).closed, "an election is no outage");
+        assert!(!node.front_end.driver.at(old).closed, "an election is no outage");
         pass(&mut node, &mut watch, OUTAGE_AFTER / 2);
         let (new, reply) = ask_anew(&mut node, command);
         assert!(reply.starts_with("*3"), "{command}: {reply}");
-        assert_eq!(node.front.driver.at(old).closed, is_closed, "{command}");
+        assert_eq!(node.front_end.driver.at(old).closed, is_closed, "{command}");
         pass(&mut node, &mut watch, OUTAGE_AFTER);
-        assert_eq!(node.front.driver.at(new).closed, is_silent, "{command}");
+        assert_eq!(node.front_end.driver.at(new).closed, is_silent, "{command}");
     }
 }
 
@@ -63,16 +63,20 @@ fn an_outage_closes_the_subscribers_to_which_its_class_has_published() {
     let (mut node, mut watch) = watched();
     let subscribers =
         ["SUBSCRIBE news", "PSUBSCRIBE n*", "SUBSCRIBE other"].map(|it| ask_anew(&mut node, it).0);
-    let (hub, mut events) = (node.front.take.hub().clone(), Events::default());
+    let (hub, mut events) = (node.front_end.take.hub().clone(), Events::default());
     events.listen(hub.wanted());
     events.push(Class::Message, b"news", [&b"text"[..]]);
-    let source =
-        crate::shared::hub::Source { group: GroupId(2), slot: Slot(1), stamp: Stamp(1), needs_relay: false };
+    let source = crate::shared::hub::Source {
+        group: GroupId(2),
+        slot: Slot(1),
+        timestamp: Stamp(1),
+        needs_relay: false,
+    };
     hub.forward(&events, source, |_| false);
     for (down, closed) in [(3, [false; 3]), (2, [true, true, false])] {
         node.view(down).leader.set(0);
         pass(&mut node, &mut watch, OUTAGE_AFTER);
-        assert_eq!(subscribers.map(|fd| node.front.driver.at(fd).closed), closed);
+        assert_eq!(subscribers.map(|fd| node.front_end.driver.at(fd).closed), closed);
     }
     assert!(ask_anew(&mut node, "SUBSCRIBE news").1.starts_with("*3"));
 }
@@ -82,12 +86,12 @@ fn a_cut_off_node_that_still_names_a_leader_ends_subscriptions_and_stale_waits()
     let (mut node, mut watch) = watched();
     let (subscriber, _) = ask_anew(&mut node, "SUBSCRIBE news");
     let (reader, _) = ask_anew(&mut node, "CLIENT READMODE LOCAL; XREAD BLOCK 0 STREAMS s 0");
-    node.routes.latest().fronts.partition().set_side(NodeSet(0b1100), false);
-    node.front.view.facts.unlinked.set(0b1100);
+    node.routes.latest().front_ends.split_state().set_side(NodeSet(0b1100), false);
+    node.front_end.view.facts.unlinked.set(0b1100);
     pass(&mut node, &mut watch, OUTAGE_AFTER);
-    assert!(node.front.driver.at(subscriber).closed);
+    assert!(node.front_end.driver.at(subscriber).closed);
     assert!(node.replies(reader).starts_with("-CLUSTERDOWN"));
-    node.front.view.facts.unlinked.set(0b1000);
+    node.front_end.view.facts.unlinked.set(0b1000);
     assert!(node.ask(reader, "SUBSCRIBE news").starts_with("*3"), "a link is back");
 }
 
@@ -120,15 +124,15 @@ fn commands_that_can_do_without_a_group_leave_it_out() {
 #[test]
 fn a_removed_node_takes_no_command_on_data() {
     let (mut node, _) = watched();
-    node.routes.latest().fronts.set_removed();
+    node.routes.latest().front_ends.set_removed();
     node.view(1).leader.set(0);
     for command in ["SET a:1 v", "GET a:1", "DBSIZE", "CLIENT WRITEMODE DEFERRED; SET k v"] {
         assert!(ask_anew(&mut node, command).1.contains("-CLUSTERDOWN this node was removed"), "{command}");
     }
     let (subscriber, reply) = ask_anew(&mut node, "SUBSCRIBE c");
-    node.front.driver.now = node.front.driver.now.after(OUTAGE_AFTER);
+    node.front_end.driver.now = node.front_end.driver.now.after(OUTAGE_AFTER);
     assert_eq!(reply + &node.replies(subscriber), "");
-    assert!(node.front.driver.at(subscriber).closed && node.asked.is_empty());
+    assert!(node.front_end.driver.at(subscriber).closed && node.asked.is_empty());
 }
 
 #[test]
@@ -136,20 +140,20 @@ fn a_lease_spares_logins_their_read_and_ends_before_a_change_is_acknowledged() {
     let mut catalog = catalog(1, &["a:"]);
     catalog.classes[1].protocol = ProtocolKind::Eventual;
     let mut node = Node::new(routes(catalog, None));
-    node.front.take = node.front.take.with_users(UserSource::Replica);
-    let users = node.routes.latest().fronts.users().clone();
+    node.front_end.take = node.front_end.take.with_users(UserSource::Replica);
+    let users = node.routes.latest().front_ends.users().clone();
     let version = [(&b"version"[..], &[1, 0, 0, 0, 0, 0, 0, 0][..])];
     users.listener().changed(quorate_resp::acl::Table::of_fields(version.into_iter()));
-    users.extend_lease(node.front.driver.now, 10);
+    users.extend_lease(node.front_end.driver.now, 10);
     assert_eq!(ask_anew(&mut node, "AUTH default x; SET a:1 v").1, "+OK +OK");
     assert_eq!(node.asked, [2]);
 
     let (admin, reply) = ask_anew(&mut node, "ACL SETUSER app off; PING");
-    assert!(reply.is_empty() && node.front.reply.deadline().is_some());
-    node.front.driver.now = node.front.driver.now.after(CHANGE_DELAY * 9 / 10);
+    assert!(reply.is_empty() && node.front_end.reply.deadline().is_some());
+    node.front_end.driver.now = node.front_end.driver.now.after(CHANGE_DELAY * 9 / 10);
     node.asked.clear();
     assert_eq!(ask_anew(&mut node, "SET a:1 v").1, "+OK");
     assert_eq!((node.replies(admin), &node.asked[..]), (String::new(), &[1, 2][..]));
-    node.front.driver.now = node.front.driver.now.after(CHANGE_DELAY / 10);
+    node.front_end.driver.now = node.front_end.driver.now.after(CHANGE_DELAY / 10);
     assert_eq!(node.replies(admin), "+OK +PONG");
 }

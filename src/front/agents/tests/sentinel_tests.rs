@@ -20,8 +20,8 @@ impl Sentinel {
         let mut catalog = catalog(1, &["a:"]);
         catalog.classes[1].protocol = protocol;
         let node = Node::new(routes(catalog, None));
-        node.front.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
-        node.front.view.facts.leader.set(2);
+        node.front_end.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
+        node.front_end.view.facts.leader.set(2);
         (1..=2).for_each(|group| node.view(group).leader.set(2));
         let (watch, health, reports) = Default::default();
         let mut sentinel = Sentinel { node, watch, health, reports };
@@ -30,18 +30,18 @@ impl Sentinel {
     }
 
     fn pass(&mut self, seconds: u64) -> Report {
-        let front = &mut self.node.front;
-        front.driver.now = front.driver.now.after(Duration::from_secs(seconds));
-        let (unlinked, routes) = (NodeSet(front.view.facts.unlinked.get()), self.node.routes.latest());
-        let nodes = Nodes { me: NodeId(1), members: &front.view.members, unlinked, routes: &routes };
+        let front_end = &mut self.node.front_end;
+        front_end.driver.now = front_end.driver.now.after(Duration::from_secs(seconds));
+        let (unlinked, routes) = (NodeSet(front_end.view.facts.unlinked.get()), self.node.routes.latest());
+        let nodes = Nodes { me: NodeId(1), members: &front_end.view.members, unlinked, routes: &routes };
         let reports = [NodeId(2), NodeId(3)].into_iter().zip(self.reports).collect();
-        let report = self.watch.step(front.driver.now, &nodes, self.health, reports);
+        let report = self.watch.step(front_end.driver.now, &nodes, self.health, reports);
         self.node.settle();
         report
     }
 
     fn open(&mut self, commands: &str) -> (Fd, String) {
-        let fd = self.node.front.connect();
+        let fd = self.node.front_end.connect();
         (fd, self.node.ask(fd, commands))
     }
 
@@ -58,8 +58,8 @@ impl Sentinel {
     }
 
     fn cut_off(&self) {
-        self.node.routes.latest().fronts.partition().set_side(NodeSet(0b1100), false);
-        self.node.front.view.facts.unlinked.set(0b1100);
+        self.node.routes.latest().front_ends.split_state().set_side(NodeSet(0b1100), false);
+        self.node.front_end.view.facts.unlinked.set(0b1100);
     }
 }
 
@@ -75,7 +75,7 @@ fn a_service_is_a_class_or_an_alias_and_its_master_is_the_leader() {
     let master = "$4 name $7 default $2 ip $8 10.0.0.1 $4 port $4 7002";
     assert!(sentinel.ask("SENTINEL MASTER default").starts_with(&format!("*18 {master}")));
     assert!(sentinel.ask("HELLO 3; SENTINEL MASTERS").contains(&format!("%9 {master}")));
-    sentinel.node.front.view.facts.unlinked.set(0b1000);
+    sentinel.node.front_end.view.facts.unlinked.set(0b1000);
     let replicas = sentinel.ask("SENTINEL REPLICAS default");
     assert!(replicas.starts_with("*2") && !replicas.contains("10.0.0.1:7002"), "{replicas}");
     assert_eq!(replicas.matches("slave,s_down,disconnected").count(), 1);
@@ -86,14 +86,14 @@ fn a_service_is_a_class_or_an_alias_and_its_master_is_the_leader() {
 #[test]
 fn without_a_usable_leader_the_first_ready_node_that_is_not_drained_is_named() {
     let mut sentinel = Sentinel::new(ProtocolKind::Pbft);
-    sentinel.node.front.view.facts.unlinked.set(0b100);
+    sentinel.node.front_end.view.facts.unlinked.set(0b100);
     assert_eq!(sentinel.named("a:"), "1", "a dead primary");
     assert!(sentinel.ask("ROLE").starts_with("*3 $6 master"));
     assert!(sentinel.ask("INFO").contains(" role:master "));
     sentinel.health.is_drained = true;
     sentinel.pass(0);
     assert_eq!(sentinel.named("a:"), "3");
-    sentinel.node.front.view.facts.unlinked.set(0);
+    sentinel.node.front_end.view.facts.unlinked.set(0);
     sentinel.reports[0].is_unready = true;
     sentinel.pass(0);
     assert_eq!(sentinel.named("a:"), "3", "a primary that is loading");
@@ -151,10 +151,10 @@ fn a_new_master_is_announced_once_and_clients_cannot_forge_that() {
     assert_eq!(sentinel.node.replies(pattern), format!("*4 $8 pmessage $2 +* {message}"));
     assert_eq!(sentinel.node.replies(everything), "");
 
-    let (hub, mut events) = (sentinel.node.front.take.hub(), events::Events::default());
+    let (hub, mut events) = (sentinel.node.front_end.take.hub(), events::Events::default());
     events.listen(hub.wanted());
     events.push(events::Class::Message, b"+switch-master", [&b"default a 1 b 2"[..]]);
-    let source = crate::Source { group: GroupId(1), slot: Slot(1), stamp: Stamp(1), needs_relay: false };
+    let source = crate::Source { group: GroupId(1), slot: Slot(1), timestamp: Stamp(1), needs_relay: false };
     hub.forward(&events, source, |_| false);
     assert_eq!(sentinel.node.replies(listener), "");
 }
@@ -169,13 +169,13 @@ fn a_node_that_cannot_serve_closes_its_connections_if_sentinel_is_in_use() {
         sentinel.reports[0].is_asked = is_asked;
         sentinel.cut_off();
         if is_removed {
-            sentinel.node.routes.latest().fronts.set_removed();
+            sentinel.node.routes.latest().front_ends.set_removed();
         }
         sentinel.pass(0);
         sentinel.pass(3);
-        assert_eq!(clients.map(|fd| sentinel.node.front.driver.at(fd).closed), expected);
+        assert_eq!(clients.map(|fd| sentinel.node.front_end.driver.at(fd).closed), expected);
         let (later, _) = sentinel.open("PING");
         sentinel.pass(3);
-        assert_eq!(sentinel.node.front.driver.at(later).closed, is_removed);
+        assert_eq!(sentinel.node.front_end.driver.at(later).closed, is_removed);
     }
 }

@@ -44,7 +44,7 @@ fn fill(node: &mut Node, fd: Fd, prefix: &str, count: usize) -> BTreeSet<String>
 #[test]
 fn replies_are_merged_in_both_versions_of_the_protocol() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     assert_eq!(node.ask(fd, "RANDOMKEY; KEYS *; SCAN 0"), "$-1 *0 *2 $1 0 *0");
     node.ask(fd, r#"SET b:1 "$-1\r\n"; SET x 1; HSET a:h f v"#);
     assert_eq!(node.ask(fd, "MGET b:1 a:h x a:0 b:1"), "*5 $5 $-1  $-1 $1 1 $-1 $5 $-1");
@@ -59,7 +59,7 @@ fn replies_are_merged_in_both_versions_of_the_protocol() {
 #[test]
 fn randomkey_finds_a_key_that_the_local_sizes_do_not_show() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     node.ask(fd, "SET b:1 1");
     node.view(3).keys.set(0);
     assert_eq!(node.ask(fd, "RANDOMKEY"), "$3 b:1");
@@ -68,7 +68,7 @@ fn randomkey_finds_a_key_that_the_local_sizes_do_not_show() {
 #[test]
 fn a_failed_part_fails_the_command_and_a_partial_flush_is_indeterminate() {
     let mut node = Node::three();
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     node.ask(fd, "SET x 1; SET a:1 1; SET b:1 1");
     assert_eq!(
         node.ask(fd, "FLUSHALL LATER; SCAN x; SCAN 0 COUNT 0"),
@@ -93,7 +93,7 @@ fn a_failed_part_fails_the_command_and_a_partial_flush_is_indeterminate() {
 #[test]
 fn a_literal_prefix_skips_the_classes_that_cannot_match() {
     let mut node = Node::new(routes(catalog(1, &["a:", "a:b:", "b:"]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     let cases: [(&str, &[u32]); 6] = [
         ("a:x*", &[2]),
         ("a:*", &[2, 3]),
@@ -114,28 +114,28 @@ fn a_literal_prefix_skips_the_classes_that_cannot_match() {
 #[test]
 fn ten_thousand_groups_are_asked_a_window_at_a_time_and_then_forgotten() {
     let mut node = Node::new(routes(catalog(10_000, &[]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     let keys = fill(&mut node, fd, "k", 200);
     assert_eq!(node.ask(fd, "DBSIZE"), ":200");
     assert_eq!(node.ask(fd, &format!("EXISTS {}", Vec::from_iter(keys.clone()).join(" "))), ":200");
     let mut found = BTreeSet::new();
     assert!(scan_to_end(&mut node, fd, 0, "", &mut found) < 400, "one call covers many small groups");
     assert_eq!(found, keys);
-    assert!(node.held_max <= PARTS_MAX as usize && node.front.take.groups().kept() < 1200);
+    assert!(node.held_max <= PARTS_MAX as usize && node.front_end.take.groups().kept() < 1200);
     node.asked.clear();
     node.failing.insert(5, Failure::NoLeader);
     assert!(node.ask(fd, "KEYS *").starts_with("-CLUSTERDOWN "));
     assert!(node.asked.len() <= 2 * PARTS_MAX as usize, "it stops at the first failure");
-    node.front.driver.now = node.front.driver.now.after(Duration::from_secs(1));
-    (0..300).for_each(|_| node.front.linger());
-    assert_eq!(node.front.take.groups().kept(), 1);
+    node.front_end.driver.now = node.front_end.driver.now.after(Duration::from_secs(1));
+    (0..300).for_each(|_| node.front_end.linger());
+    assert_eq!(node.front_end.take.groups().kept(), 1);
 }
 
 #[test]
 fn a_scan_returns_every_lasting_key_while_groups_come_and_go() {
     for change_at in 1..25 {
         let mut node = Node::new(routes(catalog(1, &["a:", "b:"]), None));
-        let fd = node.front.connect();
+        let fd = node.front_end.connect();
         fill(&mut node, fd, "a:", 20);
         let lasting = &fill(&mut node, fd, "k", 20) | &fill(&mut node, fd, "b:", 20);
         let (mut found, mut cursor) = (BTreeSet::new(), 0);
@@ -160,7 +160,7 @@ fn a_node_with_an_old_catalog_learns_of_new_groups_before_it_replies() {
     for old in [catalog(1, &["a:"]), creating] {
         for command in ["DBSIZE", "SCAN 0", "SCAN 4294967296", "SCAN 8589934592"] {
             let mut node = Node::three();
-            let fd = node.front.connect();
+            let fd = node.front_end.connect();
             node.ask(fd, "SET b:1 1");
             node.publish(old.clone());
             node.stalled.insert(1);
@@ -183,7 +183,7 @@ fn a_node_with_an_old_catalog_learns_of_new_groups_before_it_replies() {
 #[test]
 fn with_one_group_a_cursor_is_the_stores_own() {
     let mut node = Node::new(routes(catalog(1, &[]), None));
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     fill(&mut node, fd, "k", 50);
     let cursor = scan(&mut node, fd, 0, "COUNT 1", &mut BTreeSet::new());
     assert!((1..16).contains(&cursor), "{cursor}");
@@ -196,18 +196,18 @@ fn with_one_group_a_cursor_is_the_stores_own() {
 fn a_rejected_pipeline_does_not_report_a_running_flush_as_not_executed() {
     let options = Options { unsent_bytes_max: 1000, backlog_bytes_max: 32 << 10, ..Options::at("x") };
     let mut node = Node::with(options, view(), Latest::new(routes(catalog(1, &["a:"]), None)), 0);
-    let fd = node.front.connect();
+    let fd = node.front_end.connect();
     node.ask(fd, &format!("CLIENT ORDER RELAXED; SET x {}", "v".repeat(2000)));
     // After further writes the front end expects a short value, so the FLUSHALL begins before the reply to the GET is unread.
     fill(&mut node, fd, "k", 4);
-    node.front.driver.at(fd).stalled = true;
+    node.front_end.driver.at(fd).stalled = true;
     node.stalled.insert(2);
     node.ask(fd, &format!("GET x; FLUSHALL{}", "; PING".repeat(10_000)));
     for _ in 0..80 {
-        node.front.driver.now = node.front.driver.now.after(Duration::from_millis(50));
-        node.front.run();
+        node.front_end.driver.now = node.front_end.driver.now.after(Duration::from_millis(50));
+        node.front_end.run();
     }
-    node.front.driver.at(fd).stalled = false;
+    node.front_end.driver.at(fd).stalled = false;
     node.stalled.clear();
     let replies = node.replies(fd);
     assert!(replies.contains("vvv -INDETERMINATE FLUSHALL "), "{replies:.2400}");
@@ -218,7 +218,7 @@ fn a_rejected_pipeline_does_not_report_a_running_flush_as_not_executed() {
 fn a_listing_at_a_lagging_node_finds_the_second_group_of_its_cluster() {
     for (command, expected) in [("DBSIZE", ":1"), ("KEYS *", "*1 $3 a:1")] {
         let mut node = Node::new(routes(catalog(1, &[]), None));
-        let [reader, writer] = [(); 2].map(|()| node.front.connect());
+        let [reader, writer] = [(); 2].map(|()| node.front_end.connect());
         node.stalled.insert(1);
         assert_eq!(node.ask(reader, command), "");
         node.publish(catalog(1, &["a:"]));

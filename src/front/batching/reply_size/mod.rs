@@ -7,7 +7,7 @@
 mod collections;
 mod work;
 
-use quorate_core::base::Number;
+use quorate_core::base::SharedCounter;
 use quorate_core::base::bounds::{Bounds, SMALL_MAX};
 use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::Op;
@@ -19,13 +19,13 @@ use quorate_resp::command::Group;
 #[derive(Clone, Debug, Default)]
 pub struct Extent {
     /// The longest key, in bytes.
-    pub longest_key: Number,
+    pub longest_key: SharedCounter,
     /// The longest string of any kind, in bytes.
-    pub longest_string: Number,
+    pub longest_string: SharedCounter,
     /// The largest record, in logical bytes: more than a reply with all its fields takes.
-    pub largest_record: Number,
+    pub largest_record: SharedCounter,
     /// Logical bytes of everything: more than a reply with all keys takes.
-    pub memory: Number,
+    pub memory: SharedCounter,
     /// The longest string and the largest record by the hash of the key.
     pub bounds: Bounds,
 }

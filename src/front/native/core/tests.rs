@@ -21,12 +21,12 @@ fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>) -> Membership {
     Membership { epoch, faulty, members, ..Membership::default() }
 }
 /// How an epoch begins, signed by these.
-fn charter(membership: Membership, signers: &[u8]) -> EpochCertificate {
+fn certificate(membership: Membership, signers: &[u8]) -> EpochCertificate {
     let vote = Vote { slot: Slot(64 * membership.epoch), digest: Digest([1; 32]) };
-    let mut charter = EpochCertificate::unsigned(vote, membership);
-    let signed = charter.signed(quorate_core::base::GROUP_ONE);
-    charter.signatures = signers.iter().map(|id| (NodeId(*id), key(*id).sign(&signed))).collect();
-    charter
+    let mut certificate = EpochCertificate::unsigned(vote, membership);
+    let signed = certificate.signed(quorate_core::base::GROUP_ONE);
+    certificate.signatures = signers.iter().map(|id| (NodeId(*id), key(*id).sign(&signed))).collect();
+    certificate
 }
 fn core(auth: Auth, fast_reads: bool) -> Core {
     let settings = Settings {
@@ -38,8 +38,8 @@ fn core(auth: Auth, fast_reads: bool) -> Core {
         retry_after: RETRY,
         answer_within: WITHIN,
     };
-    let lineage = CertificateChain::new(settings.group, membership(0, 1..=REPLICAS as u8));
-    let mut core = Core::new(settings, lineage, SigningKey::from_entropy([5; 32]));
+    let chain = CertificateChain::new(settings.group, membership(0, 1..=REPLICAS as u8));
+    let mut core = Core::new(settings, chain, SigningKey::from_entropy([5; 32]));
     core.timeout(Instant::ZERO);
     assert_eq!(std::mem::take(&mut core.outgoing).len(), REPLICAS, "it asks whether these are the members");
     core
@@ -72,7 +72,7 @@ fn sent(core: &mut Core) -> Vec<(u8, u8, u64, u64, u32, bool)> {
     let one = |outgoing: Outgoing| match outgoing.message {
         wire::Message::Forward(Message::Batch { batch, attempt }) => {
             let signed = batch.signature != Default::default();
-            (outgoing.to.0, batch.origin.lane, batch.sequence, batch.floor, attempt, signed)
+            (outgoing.to.0, batch.origin.lane, batch.sequence, batch.min_pending, attempt, signed)
         }
         wire::Message::Forward(Message::Read { lane, id, .. }) => (outgoing.to.0, lane, id, 0, 0, false),
         other => panic!("a client says nothing else: {other:?}"),
@@ -220,7 +220,7 @@ fn silence_makes_it_go_again_to_all_signed_and_in_the_end_the_outcome_is_unknown
 #[test]
 fn an_unsigned_batch_carries_a_tag_for_each_replica_of_the_epoch() {
     let mut core = core(Auth::Mac, false);
-    core.chartered(Instant::ZERO, &charter(membership(1, 2..=5), &[1, 2, 3]));
+    core.chartered(Instant::ZERO, &certificate(membership(1, 2..=5), &[1, 2, 3]));
     write(&mut core, Instant::ZERO, 1);
     asked(&mut core);
     let message = core.outgoing.pop().expect("it goes to the primary").message;
@@ -404,9 +404,9 @@ fn with_the_epoch_changes_whom_it_asks_and_believes_and_how_many_and_what_is_ope
     core.timeout(Instant::ZERO.after(ASK_EVERY));
     assert_eq!(asked(&mut core), (vec![1, 2, 3, 4], 0));
     let next = membership(1, 3..=9);
-    core.chartered(Instant::ZERO, &charter(next.clone(), &[1, 4, 9]));
+    core.chartered(Instant::ZERO, &certificate(next.clone(), &[1, 4, 9]));
     assert_eq!((core.lineage().latest().epoch, sent(&mut core).len()), (0, 4), "one of them is no member");
-    core.chartered(Instant::ZERO, &charter(next, &[1, 3, 4]));
+    core.chartered(Instant::ZERO, &certificate(next, &[1, 3, 4]));
     let again: Vec<_> = sent(&mut core).iter().map(|s| (s.0, s.2)).collect();
     assert_eq!(again, [3, 4, 5, 6, 7, 8, 9].map(|to| (to, 1)));
     assert_eq!(core.primary(), NodeId(3));

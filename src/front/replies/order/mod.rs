@@ -13,7 +13,7 @@ use crate::outcome::{ChunkError, Kind, Outcome};
 use crate::shared::statistics::Statistics;
 use crate::shared::users::lease::CHANGE_DELAY;
 use bytes::Bytes;
-use quorate_core::base::{Instant, Number, SortedMap};
+use quorate_core::base::{Instant, SharedCounter, SortedMap};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::UPLOAD_LOST;
 use quorate_runtime::io::Fd;
@@ -27,12 +27,12 @@ struct Batch {
     ranges: u32,
     outcome: Option<Outcome>,
     /// The connections that have commands in this batch.
-    seats: Vec<u32>,
+    conn_ids: Vec<u32>,
 }
 
 /// The batches of one road. They are answered and served in any order, so a stalled group keeps only its own batches here.
 #[derive(Debug, Default)]
-pub(crate) struct Road {
+pub(crate) struct PendingBatches {
     batches: SortedMap<u64, Batch>,
     /// The highest number that was planned.
     planned: u64,
@@ -40,13 +40,13 @@ pub(crate) struct Road {
     settled: u64,
 }
 
-impl Road {
+impl PendingBatches {
     /// Every batch up to this number is answered.
     pub fn settled(&self) -> u64 {
         self.settled
     }
     /// A range of the batch is wanted. Plans come before answers, so the batch is unanswered.
-    fn expect(&mut self, seat: u32, number: u64) {
+    fn expect(&mut self, conn_id: u32, number: u64) {
         let batch = self.batches.entry(number).or_default();
         assert!(
             self.settled < number && batch.outcome.is_none(),
@@ -54,8 +54,8 @@ impl Road {
         );
         self.planned = self.planned.max(number);
         batch.ranges += 1;
-        if batch.seats.last() != Some(&seat) {
-            batch.seats.push(seat);
+        if batch.conn_ids.last() != Some(&conn_id) {
+            batch.conn_ids.push(conn_id);
         }
     }
     /// Takes an answer to a batch. Returns the connections that wait for it, and whether it is the first.
@@ -68,15 +68,15 @@ impl Road {
                     Outcome::Parts(more) => parts.extend(more),
                     whole => parts.push((0..u32::MAX, whole)),
                 }
-                return (batch.seats.clone(), false);
+                return (batch.conn_ids.clone(), false);
             }
             _ => return (Vec::new(), false),
         }
         let has_more = matches!(batch.outcome, Some(Outcome::Parts(_)));
-        let seats = if has_more { batch.seats.clone() } else { std::mem::take(&mut batch.seats) };
+        let conn_ids = if has_more { batch.conn_ids.clone() } else { std::mem::take(&mut batch.conn_ids) };
         let unanswered = self.batches.range(self.settled + 1..).find(|(_, batch)| batch.outcome.is_none());
         self.settled = unanswered.map_or(self.planned, |(number, _)| number - 1);
-        (seats, true)
+        (conn_ids, true)
     }
     /// If a range is answered, passes its outcome and its place in that to `write`.
     #[inline]
@@ -277,7 +277,7 @@ pub(crate) struct Line {
     pub fd: Fd,
     flow: Arc<Flow>,
     /// Tells completions of this connection from those of an earlier one of the same seat.
-    pub life: u32,
+    pub generation: u32,
     /// What is still to be answered, in order.
     waiting: VecDeque<Plan>,
     /// Set while the ranges at the front of `waiting` are the parts of one command.
@@ -402,12 +402,12 @@ impl Line {
 pub(crate) struct Order {
     pub statistics: Option<Arc<Statistics>>,
     tally: Tally,
-    pub writes: Road,
-    pub reads: Road,
+    pub writes: PendingBatches,
+    pub reads: PendingBatches,
     lines: Vec<Option<Line>>,
     /// Seats of which something may be answered, sent or closed. Each at most once.
     ready: Vec<u32>,
-    lives: u32,
+    last_generation: u32,
     /// How many have broken.
     pub broken: u64,
     /// Unsent bytes of all lines.
@@ -427,7 +427,7 @@ pub(crate) struct Order {
     /// The seats that have a `Boundary::Delay`, of which a connection has at most one. Its end is set once its batch is answered.
     delayed: Vec<(u32, Option<Instant>)>,
     /// The seats that have stopped at a `Boundary::Until`.
-    held: SortedMap<u32, (Number, u64)>,
+    held: SortedMap<u32, (SharedCounter, u64)>,
 }
 
 impl Order {
@@ -435,11 +435,11 @@ impl Order {
         Order {
             statistics: None,
             tally: Tally::default(),
-            writes: Road::default(),
-            reads: Road::default(),
+            writes: PendingBatches::default(),
+            reads: PendingBatches::default(),
             lines: Vec::new(),
             ready: Vec::new(),
-            lives: 0,
+            last_generation: 0,
             broken: 0,
             unsent: 0,
             answered: 0,
@@ -477,41 +477,45 @@ impl Order {
     }
 
     /// Takes the next plan of a seat.
-    pub fn plan(&mut self, seat: u32, plan: Plan) {
+    pub fn plan(&mut self, conn_id: u32, plan: Plan) {
         match &plan {
-            Plan::Open { fd, flow } => return self.open(seat, *fd, flow.clone()),
-            Plan::Write(range) => self.writes.expect(seat, range.batch),
-            Plan::Read(range) => self.reads.expect(seat, range.batch),
+            Plan::Open { fd, flow } => return self.open(conn_id, *fd, flow.clone()),
+            Plan::Write(range) => self.writes.expect(conn_id, range.batch),
+            Plan::Read(range) => self.reads.expect(conn_id, range.batch),
             Plan::Internal(internal) => {
-                let road = if internal.kind == Kind::Write { &mut self.writes } else { &mut self.reads };
-                road.expect(seat, internal.range.batch);
+                let pending = if internal.kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+                pending.expect(conn_id, internal.range.batch);
                 if internal.purpose != Purpose::Chunk {
-                    return self.line(seat).expect("plans are of open connections").internal.push(*internal);
+                    return self
+                        .line(conn_id)
+                        .expect("plans are of open connections")
+                        .internal
+                        .push(*internal);
                 }
             }
-            Plan::Abandon => self.break_off(seat),
-            Plan::Span(SpanPlan(Boundary::Delay(_))) => self.delayed.push((seat, None)),
+            Plan::Abandon => self.break_off(conn_id),
+            Plan::Span(SpanPlan(Boundary::Delay(_))) => self.delayed.push((conn_id, None)),
             Plan::Local { .. } | Plan::Close | Plan::Span(_) => {}
         }
-        let line = self.lines[seat as usize].as_mut().expect("plans are of open connections");
+        let line = self.lines[conn_id as usize].as_mut().expect("plans are of open connections");
         line.waiting.push_back(plan);
         // What waits for a batch is listed when the answer comes.
         if line.waiting.len() == 1 {
-            self.list(seat);
+            self.list(conn_id);
         }
     }
 
-    fn open(&mut self, seat: u32, fd: Fd, flow: Arc<Flow>) {
-        let place = seat as usize;
+    fn open(&mut self, conn_id: u32, fd: Fd, flow: Arc<Flow>) {
+        let place = conn_id as usize;
         if self.lines.len() <= place {
             self.lines.resize_with(place + 1, || None);
         }
         assert!(self.lines[place].is_none(), "a seat is used anew only when it is free");
-        self.lives = self.lives.wrapping_add(1);
+        self.last_generation = self.last_generation.wrapping_add(1);
         self.lines[place] = Some(Line {
             fd,
             flow,
-            life: self.lives,
+            generation: self.last_generation,
             waiting: VecDeque::new(),
             merge: None,
             probe: None,
@@ -537,12 +541,12 @@ impl Order {
         self.answer(Kind::Read, number, outcome);
     }
     fn answer(&mut self, kind: Kind, number: u64, outcome: Outcome) {
-        let road = if kind == Kind::Write { &mut self.writes } else { &mut self.reads };
-        let (seats, is_first) = road.answer(number, outcome);
-        if road.settled < number && is_first {
+        let pending = if kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+        let (conn_ids, is_first) = pending.answer(number, outcome);
+        if pending.settled < number && is_first {
             self.early.push((kind, number));
         }
-        seats.into_iter().for_each(|seat| self.list(seat));
+        conn_ids.into_iter().for_each(|conn_id| self.list(conn_id));
     }
 
     /// Starts and ends delays. Returns how many have ended.
@@ -552,18 +556,18 @@ impl Order {
             return 0;
         }
         let mut ended = 0;
-        for (seat, mut until) in std::mem::take(&mut self.delayed) {
-            let line = self.lines[seat as usize].as_mut().expect("a line stays while it has plans");
+        for (conn_id, mut until) in std::mem::take(&mut self.delayed) {
+            let line = self.lines[conn_id as usize].as_mut().expect("a line stays while it has plans");
             if let Some(Plan::Span(SpanPlan(Boundary::Delay(batch)))) = line.waiting.front()
                 && let Some(outcome) = self.writes.batches.get(batch).and_then(|batch| batch.outcome.as_ref())
                 && !matches!(line.waiting.get(1), Some(Plan::Write(range)) if outcome.at(range.first).is_none())
                 && *until.get_or_insert(now.after(CHANGE_DELAY)) <= now
             {
                 line.pop_plan();
-                self.list(seat);
+                self.list(conn_id);
                 ended += 1;
             } else {
-                self.delayed.push((seat, until));
+                self.delayed.push((conn_id, until));
             }
         }
         ended
@@ -575,12 +579,12 @@ impl Order {
             return 0;
         }
         let reached = self.held.iter().filter(|(_, (number, value))| *value <= number.get());
-        let seats = Vec::from_iter(reached.map(|(seat, _)| *seat));
-        for seat in &seats {
-            self.held.remove(seat);
-            self.list(*seat);
+        let conn_ids = Vec::from_iter(reached.map(|(conn_id, _)| *conn_id));
+        for conn_id in &conn_ids {
+            self.held.remove(conn_id);
+            self.list(*conn_id);
         }
-        seats.len()
+        conn_ids.len()
     }
     /// When the next delay ends.
     pub fn deadline(&self) -> Option<Instant> {
@@ -588,64 +592,65 @@ impl Order {
     }
 
     /// Something may be done for a seat.
-    pub fn list(&mut self, seat: u32) {
-        if let Some(line) = self.lines[seat as usize].as_mut()
+    pub fn list(&mut self, conn_id: u32) {
+        if let Some(line) = self.lines[conn_id as usize].as_mut()
             && !line.listed
         {
             line.listed = true;
-            self.ready.push(seat);
+            self.ready.push(conn_id);
         }
     }
     /// The next seat for which something may be done, served: its outbox is to be sent, or it is over.
     pub fn next_ready(&mut self) -> Option<u32> {
-        let seat = self.ready.pop()?;
-        let had_gaps = self.line(seat).is_some_and(|line| line.outbox.has_gaps());
-        self.serve(seat);
-        if let Some(line) = self.line(seat).filter(|line| line.outbox.has_gaps() || !line.internal.is_empty())
+        let conn_id = self.ready.pop()?;
+        let had_gaps = self.line(conn_id).is_some_and(|line| line.outbox.has_gaps());
+        self.serve(conn_id);
+        if let Some(line) =
+            self.line(conn_id).filter(|line| line.outbox.has_gaps() || !line.internal.is_empty())
         {
             if !had_gaps && line.outbox.has_gaps() {
-                self.streaming.push(seat);
+                self.streaming.push(conn_id);
             }
-            self.serve_internal(seat);
+            self.serve_internal(conn_id);
         }
-        Some(seat)
+        Some(conn_id)
     }
-    pub fn line(&mut self, seat: u32) -> Option<&mut Line> {
-        self.lines.get_mut(seat as usize)?.as_mut()
+    pub fn line(&mut self, conn_id: u32) -> Option<&mut Line> {
+        self.lines.get_mut(conn_id as usize)?.as_mut()
     }
     /// The connection of a completion, if it is still there.
-    pub fn line_of(&mut self, seat: u32, life: u32) -> Option<&mut Line> {
-        self.line(seat).filter(|line| line.life == life)
+    pub fn line_of(&mut self, conn_id: u32, generation: u32) -> Option<&mut Line> {
+        self.line(conn_id).filter(|line| line.generation == generation)
     }
     /// So many bytes are sent that were unsent.
     pub fn sent(&mut self, bytes: u64) {
         self.unsent -= bytes;
     }
     /// Forgets a connection that is over.
-    pub fn close(&mut self, seat: u32) {
-        if let Some(line) = self.lines[seat as usize].take() {
+    pub fn close(&mut self, conn_id: u32) {
+        if let Some(line) = self.lines[conn_id as usize].take() {
             self.unsent -= line.unsent();
             self.merging -= line.merge.as_ref().map_or(0, |merge| merge.len());
             line.gone();
         }
     }
     /// Nothing more can be sent to a client, or it is not worth it.
-    pub fn break_off(&mut self, seat: u32) {
-        if let Some(line) = self.lines[seat as usize].as_mut() {
+    pub fn break_off(&mut self, conn_id: u32) {
+        if let Some(line) = self.lines[conn_id as usize].as_mut() {
             self.unsent -= line.unsent();
             self.broken += u64::from(line.break_off());
-            self.list(seat);
+            self.list(conn_id);
         }
     }
 
     /// Takes the answers to a line's fetches and holds.
     #[cold]
-    fn serve_internal(&mut self, seat: u32) {
-        let Some(line) = self.lines[seat as usize].as_mut() else { return };
+    fn serve_internal(&mut self, conn_id: u32) {
+        let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
         let (before, mut is_whole) = (line.outbox.bytes, true);
         line.internal.retain(|InternalPlan { kind, range, purpose }| {
-            let road = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
-            !road.serve(range, |outcome, range| {
+            let pending = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
+            !pending.serve(range, |outcome, range| {
                 if *purpose == Purpose::Fetch && !line.broken {
                     let may_retry = matches!(outcome, Outcome::Failed(_));
                     is_whole = line.flow.streams().fetched(&mut line.outbox, outcome.first(range), may_retry);
@@ -659,13 +664,13 @@ impl Order {
         line.publish();
         // A part of the value has left, so no error can take its place.
         if !is_whole {
-            self.break_off(seat);
+            self.break_off(conn_id);
         }
     }
 
     /// Moves what is answered from a line's queue to its outbox, up to the first that is not.
-    fn serve(&mut self, seat: u32) {
-        let Some(line) = self.lines[seat as usize].as_mut() else { return };
+    fn serve(&mut self, conn_id: u32) {
+        let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
         line.listed = false;
         let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
         let statistics = self.statistics.as_deref();
@@ -678,7 +683,7 @@ impl Order {
                 }
                 Plan::Write(range) | Plan::Read(range) => {
                     let (range, writes) = (*range, matches!(plan, Plan::Write(_)));
-                    let road = if writes { &mut self.writes } else { &mut self.reads };
+                    let pending = if writes { &mut self.writes } else { &mut self.reads };
                     let deliver = |outcome: &Outcome, range: &Range| {
                         if writes && outcome.is_uncertain() {
                             line.flow.set_last_uncertain(line.answered + u64::from(range.count));
@@ -691,7 +696,7 @@ impl Order {
                             self.tally.count(&statistics.outcomes, outcome, range);
                         }
                     };
-                    if !road.serve(&range, deliver) {
+                    if !pending.serve(&range, deliver) {
                         break;
                     }
                     range.count
@@ -715,7 +720,7 @@ impl Order {
                 }
                 Plan::Span(SpanPlan(Boundary::Delay(_))) => break,
                 Plan::Span(SpanPlan(Boundary::Until(number, value))) if number.get() < *value => {
-                    self.held.insert(seat, (number.clone(), *value));
+                    self.held.insert(conn_id, (number.clone(), *value));
                     break;
                 }
                 _ => 0,

@@ -7,17 +7,17 @@ use quorate_core::base::Prng;
 const FIRST: u32 = 0;
 const SECOND: u32 = 1;
 
-fn order(seats: u32) -> (Order, Vec<Arc<Flow>>) {
+fn order(connections: u32) -> (Order, Vec<Arc<Flow>>) {
     let mut order = Order::new();
-    let flows: Vec<Arc<Flow>> = (0..seats).map(|_| Arc::default()).collect();
-    for (seat, flow) in flows.iter().enumerate() {
-        open(&mut order, seat as u32, flow);
+    let flows: Vec<Arc<Flow>> = (0..connections).map(|_| Arc::default()).collect();
+    for (conn_id, flow) in flows.iter().enumerate() {
+        open(&mut order, conn_id as u32, flow);
     }
     (order, flows)
 }
 
-fn open(order: &mut Order, seat: u32, flow: &Arc<Flow>) {
-    order.plan(seat, Plan::Open { fd: Fd(seat), flow: flow.clone() });
+fn open(order: &mut Order, conn_id: u32, flow: &Arc<Flow>) {
+    order.plan(conn_id, Plan::Open { fd: Fd(conn_id), flow: flow.clone() });
 }
 
 fn range(batch: u64, first: u32, count: u32) -> Range {
@@ -39,9 +39,9 @@ fn replies(name: &str, count: usize) -> Outcome {
 }
 
 /// What the connection would send now. The send is then outstanding.
-fn outgoing(order: &mut Order, seat: u32) -> String {
+fn outgoing(order: &mut Order, conn_id: u32) -> String {
     while order.next_ready().is_some() {}
-    let Some(line) = order.line(seat) else { return "closed".to_string() };
+    let Some(line) = order.line(conn_id) else { return "closed".to_string() };
     if line.sending || line.outbox.is_empty() {
         return String::new();
     }
@@ -50,10 +50,10 @@ fn outgoing(order: &mut Order, seat: u32) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-fn sent(order: &mut Order, seat: u32, bytes: usize) {
-    let counted = order.line(seat).unwrap().sent(bytes as u64);
+fn sent(order: &mut Order, conn_id: u32, bytes: usize) {
+    let counted = order.line(conn_id).unwrap().sent(bytes as u64);
     order.sent(counted);
-    order.list(seat);
+    order.list(conn_id);
 }
 
 #[test]
@@ -195,15 +195,15 @@ fn any_order_of_answers_gives_the_order_of_plans() {
         let mut expected = vec![String::new(); 4];
         let mut counts = [Vec::new(), Vec::new()];
         for number in 1..=20u64 {
-            for (road, counts) in counts.iter_mut().enumerate() {
+            for (kind, counts) in counts.iter_mut().enumerate() {
                 let mut first = 0;
                 for _ in 0..=random.below(5) {
-                    let (seat, count) = (random.below(4) as u32, 1 + random.below(3) as u32);
+                    let (conn_id, count) = (random.below(4) as u32, 1 + random.below(3) as u32);
                     let plan = range(number, first, count);
-                    order.plan(seat, if road == 0 { Plan::Write(plan) } else { Plan::Read(plan) });
-                    let name = if road == 0 { "w" } else { "r" };
+                    order.plan(conn_id, if kind == 0 { Plan::Write(plan) } else { Plan::Read(plan) });
+                    let name = if kind == 0 { "w" } else { "r" };
                     (first..first + count)
-                        .for_each(|c| expected[seat as usize] += &format!("{name}{number}:{c} "));
+                        .for_each(|c| expected[conn_id as usize] += &format!("{name}{number}:{c} "));
                     first += count;
                 }
                 counts.push((number, first as usize));
@@ -211,22 +211,22 @@ fn any_order_of_answers_gives_the_order_of_plans() {
         }
         let mut read = vec![String::new(); 4];
         while counts.iter().any(|c| !c.is_empty()) {
-            let road = random.below(2) as usize;
-            if counts[road].is_empty() {
+            let kind = random.below(2) as usize;
+            if counts[kind].is_empty() {
                 continue;
             }
-            let at = random.below(counts[road].len() as u64) as usize;
-            let (number, count) = counts[road].remove(at);
-            match road {
+            let at = random.below(counts[kind].len() as u64) as usize;
+            let (number, count) = counts[kind].remove(at);
+            match kind {
                 0 => order.answer_write(number, replies(&format!("w{number}:"), count)),
                 _ => order.answer_read(number, replies(&format!("r{number}:"), count)),
             }
-            for seat in 0..4 {
-                let said = outgoing(&mut order, seat);
+            for conn_id in 0..4 {
+                let said = outgoing(&mut order, conn_id);
                 if !said.is_empty() {
-                    sent(&mut order, seat, said.len());
+                    sent(&mut order, conn_id, said.len());
                 }
-                read[seat as usize] += &said;
+                read[conn_id as usize] += &said;
             }
         }
         assert!(flows.iter().all(|flow| !flow.is_broken()));

@@ -7,7 +7,7 @@ use crate::session::groups::FIRST;
 use crate::session::local::command::Entry;
 use crate::session::local::sentinel::is_discovery;
 use crate::session::local::{compose, integer, other_subcommand};
-use crate::session::{Burst, Desk, Refusal, Session, Taken, wrong_number};
+use crate::session::{CommandCounts, Refusal, Session, SessionContext, Taken, wrong_number};
 use crate::shared::settings::Setting;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Stamp, level, lock};
@@ -60,58 +60,74 @@ fn quoted(arg: &[u8]) -> String {
 impl Session {
     /// Takes `ACL` outside a transaction.
     #[inline(never)]
-    pub(crate) fn take_acl(&mut self, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+    pub(crate) fn take_acl(
+        &mut self,
+        context: &mut SessionContext,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Taken {
         let name = subcommand(args).unwrap_or_default();
         let outcome = match name {
-            "setuser" | "deluser" | "setgroup" => self.change(desk, name, args, burst),
+            "setuser" | "deluser" | "setgroup" => self.change(context, name, args, counts),
             "dryrun" | "getuser" | "groups" | "list" | "users" => {
-                self.sync(desk, burst).map(|()| answer(self, desk, args)).map_err(Refusal::Wait)
+                self.sync(context, counts).map(|()| answer(self, context, args)).map_err(Refusal::Wait)
             }
             _ => {
-                answer(self, desk, args);
+                answer(self, context, args);
                 Ok(())
             }
         };
-        self.taken(desk, outcome)
+        self.taken(context, outcome)
     }
 
-    fn change(&mut self, desk: &mut Desk, name: &str, args: Args, burst: &Burst) -> Result<(), Refusal> {
+    fn change(
+        &mut self,
+        context: &mut SessionContext,
+        name: &str,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Result<(), Refusal> {
         let refusal = |error: String| Refusal::Error(error.into());
         let needed = if name == "setuser" && args.from(3).any(User::is_order_rule) {
             level::METERING
         } else {
             level::GROUPS
         };
-        if let Some(error) = desk.groups[FIRST].level_refusal(&format!("acl|{name}"), needed) {
+        if let Some(error) = context.groups[FIRST].level_refusal(&format!("acl|{name}"), needed) {
             return Err(refusal(error));
         }
         if CHANGE_BYTES_MAX < args.from(0).map(|arg| arg.len() + 4).sum::<usize>() {
             return Err(refusal(format!("ERR an ACL command may have {CHANGE_BYTES_MAX} bytes; split it")));
         }
         let configured =
-            desk.secret.filter(|_| desk.access.table.users[DEFAULT].user.takes_configured_password());
+            context.secret.filter(|_| context.access.table.users[DEFAULT].user.takes_configured_password());
         // The quota of a dropped class can still be removed.
         let is_class = |name: &str| {
-            desk.access.groups.contains_key(name)
-                || desk
+            context.access.groups.contains_key(name)
+                || context
                     .groups
                     .routes()
                     .map_or(name == DEFAULT, |routes| routes.router.catalog().named(name).is_some())
         };
-        let words = acl_change(&Vec::from_iter(args.from(1)), configured, &is_class).map_err(refusal)?;
+        let argv = acl_change(&Vec::from_iter(args.from(1)), configured, &is_class).map_err(refusal)?;
         let logins = Logins {
-            has_configured_password: desk.secret.is_some(),
+            has_configured_password: context.secret.is_some(),
             has_certificates: self.login.certificate.is_some(),
-            needs_password: !self.may_skip_password(desk, DEFAULT),
+            needs_password: !self.may_skip_password(context, DEFAULT),
         }
         .encode();
-        let is_checked = level::METERING <= desk.groups[FIRST].view.level.get();
+        let is_checked = level::METERING <= context.groups[FIRST].view.level.get();
         let head = [LOGINS.to_vec(), logins.to_vec()].into_iter().filter(|_| is_checked);
-        let has_leases = desk
+        let has_leases = context
             .groups
             .routes()
-            .is_some_and(|routes| desk.fronts.users().change_delay(routes, desk.now).is_some());
-        self.change_table(desk, &Vec::from_iter(head.chain(words)), has_leases && name != "setgroup", burst)?;
+            .is_some_and(|routes| context.front_ends.users().change_delay(routes, context.now).is_some());
+        self.change_table(
+            context,
+            &Vec::from_iter(head.chain(argv)),
+            has_leases && name != "setgroup",
+            counts,
+        )?;
         // The change does not log out the connection that makes it.
         self.login.at = Stamp::ZERO;
         Ok(())
@@ -120,15 +136,15 @@ impl Session {
     /// Submits a `SETACL`. If `is_delayed`, its reply waits for `CHANGE_DELAY`.
     pub(crate) fn change_table(
         &mut self,
-        desk: &mut Desk,
-        words: &[Vec<u8>],
+        context: &mut SessionContext,
+        argv: &[Vec<u8>],
         is_delayed: bool,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let words = words.iter().map(Vec::as_slice);
-        self.submit(desk, desk.submission(FIRST, Op::SetAcl, words.clone()), words, burst)?;
-        if is_delayed && let Some(&Plan::Write(range)) = desk.plans.last() {
-            desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
+        let argv = argv.iter().map(Vec::as_slice);
+        self.submit(context, context.submission(FIRST, Op::SetAcl, argv.clone()), argv, counts)?;
+        if is_delayed && let Some(&Plan::Write(range)) = context.plans.last() {
+            context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
         }
         // The next command goes by the new table.
         (self.login.resume_at, self.login.is_guarded) = (self.output.planned, true);
@@ -144,12 +160,12 @@ pub(crate) fn settings_change(settings: &[Setting]) -> Vec<Vec<u8>> {
 
 /// The arguments of `SETACL` for the words after `ACL`. `configured` is `client.password`, if the user `default` has it.
 pub fn acl_change(
-    words: &[&[u8]],
+    argv: &[&[u8]],
     configured: Option<PasswordHash>,
     is_class: &dyn Fn(&str) -> bool,
 ) -> Result<Vec<Vec<u8>>, String> {
-    let verb = words.first().map(|verb| verb.to_ascii_lowercase()).unwrap_or_default();
-    match (&verb[..], words) {
+    let verb = argv.first().map(|verb| verb.to_ascii_lowercase()).unwrap_or_default();
+    match (&verb[..], argv) {
         (b"setuser", [_, name, rules @ ..]) => set_user(name, rules, configured),
         (b"setgroup", [_, name, rules @ ..]) => set_group(quoted(name), rules, is_class),
         (b"deluser", [_, names @ ..]) if !names.is_empty() => {
@@ -174,7 +190,7 @@ fn set_user(name: &[u8], rules: &[&[u8]], configured: Option<PasswordHash>) -> R
         format!("ERR invalid user name '{}'; use 1 to {NAME_BYTES_MAX} bytes of UTF-8 text", quoted(name))
     })?;
 
-    let (mut words, mut rules) = (vec![SET_USER.to_vec(), name.into()], rules.iter());
+    let (mut argv, mut rules) = (vec![SET_USER.to_vec(), name.into()], rules.iter());
     while let Some(first) = rules.next() {
         let mut rule = first.to_vec();
         while rule.starts_with(b"(") && !rule.ends_with(b")") {
@@ -184,9 +200,9 @@ fn set_user(name: &[u8], rules: &[&[u8]], configured: Option<PasswordHash>) -> R
             rule.extend_from_slice(rules.next().ok_or_else(unmatched)?);
         }
         let stored = stored_rule(name, &rule, configured.filter(|_| name == DEFAULT));
-        words.push(stored.map_err(|why| rule_error(&rule, &why))?);
+        argv.push(stored.map_err(|why| rule_error(&rule, &why))?);
     }
-    Ok(words)
+    Ok(argv)
 }
 
 /// Checks a rule as far as that needs no state, hashes its password, and resolves its unit.
@@ -224,7 +240,7 @@ fn set_group(name: String, rules: &[&[u8]], is_class: &dyn Fn(&str) -> bool) -> 
     if !is_class(&name) {
         return Err(format!("ERR there is no class '{name}'; `quorate ctl groups list` shows the classes"));
     }
-    let mut words = vec![SET_GROUP.to_vec(), name.into_bytes()];
+    let mut argv = vec![SET_GROUP.to_vec(), name.into_bytes()];
     for rule in rules {
         let stored = match quota_rule(rule) {
             Some(Ok(stored)) if stored.starts_with(Quota::MEMORY.as_bytes()) => {
@@ -237,11 +253,11 @@ fn set_group(name: String, rules: &[&[u8]], is_class: &dyn Fn(&str) -> bool) -> 
                     .to_string())
             }
         };
-        words.push(
+        argv.push(
             stored.map_err(|why| format!("ERR Error in ACL SETGROUP modifier '{}': {why}", quoted(rule)))?,
         );
     }
-    Ok(words)
+    Ok(argv)
 }
 
 /// Whether the command changes users or quotas.
@@ -250,44 +266,44 @@ pub(crate) fn is_change(args: Args) -> bool {
 }
 
 /// Answers a subcommand that changes no user.
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
-    let table = desk.access.table.clone();
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
+    let table = context.access.table.clone();
     let line = |kind: &str, name: &str, rules: Vec<Vec<u8>>| {
         [vec![kind.into(), name.into()], rules].concat().join(&b' ')
     };
     let lines: Vec<Vec<u8>> = match subcommand(args) {
-        Err(error) => return session.error(desk, &error),
+        Err(error) => return session.error(context, &error),
         Ok("whoami") => {
             let name = session.user_name().to_string();
-            return session.reply(desk, |out| out.bulk(name.as_bytes()));
+            return session.reply(context, |out| out.bulk(name.as_bytes()));
         }
         Ok("getuser") => {
-            return compose(session, desk, |desk, out| match table.find(args.at(2)) {
-                Some(account) => write_user(&account.user, desk.secret, out),
+            return compose(session, context, |context, out| match table.find(args.at(2)) {
+                Some(account) => write_user(&account.user, context.secret, out),
                 None => out.null(),
             });
         }
-        Ok("log") => return compose(session, desk, |desk, out| log(desk, args, out)),
-        Ok("dryrun") => return compose(session, desk, |desk, out| dry_run(desk, args, out)),
-        Ok("genpass") => return session.reply(desk, |out| generate_password(args, out)),
+        Ok("log") => return compose(session, context, |context, out| log(context, args, out)),
+        Ok("dryrun") => return compose(session, context, |context, out| dry_run(context, args, out)),
+        Ok("genpass") => return session.reply(context, |out| generate_password(args, out)),
         Ok("users") => table.users.keys().map(|name| name.clone().into_bytes()).collect(),
         Ok("list") => table
             .users
             .iter()
-            .map(|(name, of)| line("user", name, of.user.shown_rules(desk.secret)))
+            .map(|(name, of)| line("user", name, of.user.shown_rules(context.secret)))
             .collect(),
         Ok("groups") => table.groups.iter().map(|(name, quota)| line("group", name, quota.rules())).collect(),
         Ok("cat") => match args.get(2).map(|name| categories::bit(name).ok_or(name)) {
             None => categories::NAMES.map(Vec::from).to_vec(),
             Some(Ok(bit)) => commands_in(bit),
             Some(Err(name)) => {
-                return session.error(desk, &format!("ERR Unknown category '{}'", quoted(name)));
+                return session.error(context, &format!("ERR Unknown category '{}'", quoted(name)));
             }
         },
-        _ if args.is(1, "SAVE") || args.is(1, "LOAD") => return session.error(desk, NO_FILE),
-        _ => return other_subcommand(session, desk, args),
+        _ if args.is(1, "SAVE") || args.is(1, "LOAD") => return session.error(context, NO_FILE),
+        _ => return other_subcommand(session, context, args),
     };
-    session.reply(desk, |out| write_list(&lines, out));
+    session.reply(context, |out| write_list(&lines, out));
 }
 
 fn write_list(items: &[Vec<u8>], out: &mut Writer) {
@@ -343,10 +359,10 @@ fn write_user(user: &User, configured: Option<PasswordHash>, out: &mut Writer) {
     }
 }
 
-fn log(desk: &Desk, args: Args, out: &mut Writer) {
-    let mut log = lock(&desk.fronts.users().0.log);
+fn log(context: &SessionContext, args: Args, out: &mut Writer) {
+    let mut log = lock(&context.front_ends.users().0.log);
     match args.get(2).map_or(Some(10), integer) {
-        Some(count) => log.write(count.max(0) as usize, desk.clock.0, out),
+        Some(count) => log.write(count.max(0) as usize, context.clock.0, out),
         None if args.is(2, "RESET") => {
             log.clear();
             out.ok();
@@ -355,8 +371,8 @@ fn log(desk: &Desk, args: Args, out: &mut Writer) {
     }
 }
 
-fn dry_run(desk: &Desk, args: Args, out: &mut Writer) {
-    let Some(account) = desk.access.table.find(args.at(2)) else {
+fn dry_run(context: &SessionContext, args: Args, out: &mut Writer) {
+    let Some(account) = context.access.table.find(args.at(2)) else {
         return out.error(&format!("ERR User '{}' not found", quoted(args.at(2))));
     };
     let Some((command, entry)) = table::find(args.at(3)).zip(Entry::called(args, 3)) else {

@@ -4,7 +4,7 @@ use crate::arguments::Args;
 use crate::session::local::sentinel::is_discovery;
 use crate::session::setup::is_setup;
 use crate::session::transaction::ends_transaction;
-use crate::session::{Burst, Desk, Refusal, Session, Stop, Taken};
+use crate::session::{CommandCounts, Refusal, Session, SessionContext, Stop, Taken};
 use crate::shared::users::log::Event;
 use quorate_core::base::Instant;
 use quorate_resp::acl::{Account, Budget, DEFAULT, Denial, User};
@@ -61,14 +61,14 @@ fn needs_scope(account: &Account, command: &Command) -> bool {
 
 /// Counts a costly check like a long reply, so that a run ends after a few.
 fn check_counted<'a>(
-    desk: &mut Desk,
+    context: &mut SessionContext,
     account: &Account,
     command: &Command,
     args: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Result<(), Denial> {
     let budget = Budget::default();
     let verdict = account.user.check_within(command, args, &budget);
-    desk.composed += budget.taken() as usize / 16;
+    context.composed += budget.taken() as usize / 16;
     verdict
 }
 
@@ -77,12 +77,12 @@ impl Session {
     #[inline(never)]
     pub(crate) fn guard(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         outer: &Command,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Option<Taken> {
-        if burst.answered < self.login.resume_at {
+        if counts.answered < self.login.resume_at {
             return Some(Taken::Not(Stop::Waiting));
         }
         let (command, first) = named(outer, args.from(1));
@@ -90,40 +90,40 @@ impl Session {
         if !self.login.is_authenticated || command.flags.has(Flags::NO_AUTH) {
             return None;
         }
-        match self.admit(desk, outer, (command, args, first), burst) {
+        match self.admit(context, outer, (command, args, first), counts) {
             Ok(()) => None,
             Err(Refusal::Wait(stop)) => Some(Taken::Not(stop)),
             // `-EXECABORT` would say that no attempt of the named transaction has run.
             Err(Refusal::Error(error))
                 if outer.kind == Kind::Data(Op::Once) && command.kind == Kind::Data(Op::Exec) =>
             {
-                Some(self.refuse_attempt(desk, Op::Exec, &error))
+                Some(self.refuse_attempt(context, Op::Exec, &error))
             }
-            Err(Refusal::Error(error)) => Some(self.refuse(desk, command, &error)),
+            Err(Refusal::Error(error)) => Some(self.refuse(context, command, &error)),
         }
     }
 
     fn admit(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         outer: &Command,
         (command, args, first): (&Command, Args, usize),
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         if !self.login.is_charged {
-            match self.confirm(desk, (command, args, first), burst) {
-                Err(Refusal::Error(_)) if self.may_subscribe_later(desk, outer) => {
-                    return Err(Refusal::Wait(self.hold_subscription(desk)));
+            match self.confirm(context, (command, args, first), counts) {
+                Err(Refusal::Error(_)) if self.may_subscribe_later(context, outer) => {
+                    return Err(Refusal::Wait(self.hold_subscription(context)));
                 }
                 outcome => outcome?,
             }
             // A client that pipelines would otherwise run the commands of its transaction one by one, or leave it open.
             let is_free = command.kind == Kind::Local(Local::Multi) || ends_transaction(command);
-            if !is_free && let Err(refusal) = self.charge(desk, command, args, first) {
-                desk.counters.refused_quota += u64::from(matches!(refusal, Refusal::Error(_)));
+            if !is_free && let Err(refusal) = self.charge(context, command, args, first) {
+                context.counters.refused_quota += u64::from(matches!(refusal, Refusal::Error(_)));
                 let until =
-                    self.login.paused_until.map_or(desk.now.after(PAUSE_MIN), |at| at.after(PAUSE_STEP));
-                self.login.paused_until = Some(until.min(desk.now.after(PAUSE_MAX)));
+                    self.login.paused_until.map_or(context.now.after(PAUSE_MIN), |at| at.after(PAUSE_STEP));
+                self.login.paused_until = Some(until.min(context.now.after(PAUSE_MAX)));
                 return Err(refusal);
             }
             self.login.is_charged = true;
@@ -132,12 +132,12 @@ impl Session {
         if account.is_restricted
             && !is_discovery(command, args.from(first))
             && let Err(denial) = check_outer(&account.user, outer)
-                .and_then(|()| check_counted(desk, account, command, args.from(first)))
+                .and_then(|()| check_counted(context, account, command, args.from(first)))
         {
-            let (name, context) =
+            let (name, log_context) =
                 (&account.user.name, if self.transaction.is_some() { "multi" } else { "toplevel" });
-            desk.counters.refused_permission += 1;
-            self.log(desk, Event::new(denial.reason.name(), context, &denial.object, name.as_bytes()));
+            context.counters.refused_permission += 1;
+            self.log(context, Event::new(denial.reason.name(), log_context, &denial.object, name.as_bytes()));
             return Err(Refusal::Error(format!("NOPERM {}", denial.text(name, false)).into()));
         }
         // Such a name would reach another database without `SELECT`.
@@ -151,35 +151,41 @@ impl Session {
         Ok(())
     }
 
-    fn may_subscribe_later(&self, desk: &Desk, command: &Command) -> bool {
-        let has_messages = desk.fronts.hub().is_connected() && !desk.is_witness();
+    fn may_subscribe_later(&self, context: &SessionContext, command: &Command) -> bool {
+        let has_messages = context.front_ends.hub().is_connected() && !context.is_witness();
         is_setup(command) && self.transaction.is_none() && has_messages
     }
 
-    fn charge(&mut self, desk: &Desk, command: &Command, args: Args, first: usize) -> Result<(), Refusal> {
+    fn charge(
+        &mut self,
+        context: &SessionContext,
+        command: &Command,
+        args: Args,
+        first: usize,
+    ) -> Result<(), Refusal> {
         let refuse = |error: String| Refusal::Error(error.into());
-        if self.login.meter.is_none() && desk.access.groups.is_empty() || self.login.is_console {
+        if self.login.meter.is_none() && context.access.groups.is_empty() || self.login.is_console {
             return Ok(());
         }
-        self.charge_replies(desk.now);
+        self.charge_replies(context.now);
         let (login, bytes) = (&mut self.login, args.from(0).map(<[u8]>::len).sum::<usize>() as u64);
         let user = &login.account.as_ref().expect("the connection is authenticated").user;
         if let Some(meter) = &login.meter {
             meter.hold(&user.quota, &mut login.leases).map_err(refuse)?;
             let delay = |error| if is_setup(command) { Refusal::Wait(Stop::Waiting) } else { refuse(error) };
-            meter.charge(&user.quota, None, bytes, desk.now).map_err(delay)?;
+            meter.charge(&user.quota, None, bytes, context.now).map_err(delay)?;
         }
         // A command that the user may not run must not use up the quota of somebody else's class.
         let Kind::Data(op) = command.kind else { return Ok(()) };
-        if desk.access.groups.is_empty() || user.check(command, args.from(first)).is_err() {
+        if context.access.groups.is_empty() || user.check(command, args.from(first)).is_err() {
             return Ok(());
         }
         // The connections of `default` are unrelated clients, so each gets a share of its own.
         let client = match &user.name[..] {
-            DEFAULT => u64::from(desk.shard) << 32 | u64::from(self.seat),
+            DEFAULT => u64::from(context.shard) << 32 | u64::from(self.conn_id),
             name => hash(name.as_bytes()) | 1 << 63,
         };
-        let class = |key| desk.groups.routes().map_or(DEFAULT, |routes| &routes.router.class_of(key).name);
+        let class = |key| context.groups.routes().map_or(DEFAULT, |routes| &routes.router.class_of(key).name);
         let mut keys = op.keys(args.from(first));
         let (head, mut others) = (class(keys.next().unwrap_or_default()), Vec::new());
         for name in keys.map(class).filter(|name| *name != head) {
@@ -187,10 +193,11 @@ impl Session {
                 others.push(name);
             }
         }
-        for (quota, meter) in others.into_iter().chain([head]).filter_map(|name| desk.access.groups.get(name))
+        for (quota, meter) in
+            others.into_iter().chain([head]).filter_map(|name| context.access.groups.get(name))
         {
             meter.hold(quota, &mut login.leases).map_err(refuse)?;
-            meter.charge(quota, Some(client), bytes, desk.now).map_err(refuse)?;
+            meter.charge(quota, Some(client), bytes, context.now).map_err(refuse)?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use crate::options::Passwordless;
 use crate::session::local::client;
-use crate::session::{Burst, Desk, Session, Stop};
+use crate::session::{CommandCounts, Session, SessionContext, Stop};
 use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::Topic;
 use crate::shared::quota::{Lease, Meter};
@@ -32,11 +32,11 @@ enum Credential {
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     pub is_authenticated: bool,
-    /// From `Fronts::count_unauthenticated`, until its first login.
+    /// From `FrontEnds::count_unauthenticated`, until its first login.
     pub unauthenticated: Option<Arc<()>>,
     /// Whether commands must pass `Session::guard`.
     pub is_guarded: bool,
-    /// Whether it is this node's console (`Fronts::console_secret`).
+    /// Whether it is this node's console (`FrontEnds::console_secret`).
     pub is_console: bool,
     /// The first command of the input has been charged to the quotas.
     pub is_charged: bool,
@@ -101,28 +101,36 @@ impl Session {
 
     /// Call it before each run. Returns why the run must not begin.
     #[inline]
-    pub(crate) fn prepare_login(&mut self, desk: &mut Desk, burst: &Burst) -> Option<Stop> {
-        desk.access.refresh(desk.fronts.users());
+    pub(crate) fn prepare_login(
+        &mut self,
+        context: &mut SessionContext,
+        counts: &CommandCounts,
+    ) -> Option<Stop> {
+        context.access.refresh(context.front_ends.users());
         let Login { epoch, is_pending, resume_at, paused_until, synced, .. } = &self.login;
         let is_settled = !is_pending && *resume_at == 0 && paused_until.is_none() && synced.is_none();
-        if is_settled && *epoch == desk.access.epoch { None } else { self.update_login(desk, burst).err() }
+        if is_settled && *epoch == context.access.epoch {
+            None
+        } else {
+            self.update_login(context, counts).err()
+        }
     }
 
     #[cold]
-    fn update_login(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
-        self.login.paused_until.take_if(|until| *until <= desk.now);
+    fn update_login(&mut self, context: &mut SessionContext, counts: &CommandCounts) -> Result<(), Stop> {
+        self.login.paused_until.take_if(|until| *until <= context.now);
         if !self.input.is_closing
-            && (burst.answered < self.login.resume_at || self.login.paused_until.is_some())
+            && (counts.answered < self.login.resume_at || self.login.paused_until.is_some())
         {
             return Err(Stop::Waiting);
         }
         self.login.resume_at = 0;
-        self.finish_probe(desk);
-        let is_leased = desk.take_leased_users();
-        self.follow_users(desk);
+        self.finish_probe(context);
+        let is_leased = context.take_leased_users();
+        self.follow_users(context);
         if self.login.is_pending && !self.input.is_closing {
             if !is_leased {
-                self.sync(desk, burst)?;
+                self.sync(context, counts)?;
             }
             self.login.is_pending = false;
         }
@@ -131,14 +139,14 @@ impl Session {
 
     /// Applies the shard's table to the connection. As in Redis, the connections of a deleted user are closed, and so are subscribers
     /// that have lost a channel.
-    pub(crate) fn follow_users(&mut self, desk: &mut Desk) {
-        if std::mem::replace(&mut self.login.epoch, desk.access.epoch) != desk.access.epoch {
+    pub(crate) fn follow_users(&mut self, context: &mut SessionContext) {
+        if std::mem::replace(&mut self.login.epoch, context.access.epoch) != context.access.epoch {
             if let Some(old) = self.login.account.clone() {
-                self.follow_account(desk, &old);
+                self.follow_account(context, &old);
             }
-            self.log_in_implicitly(desk);
+            self.log_in_implicitly(context);
         }
-        let access = &desk.access;
+        let access = &context.access;
         let is_limited =
             |account: &Arc<Account>| account.is_restricted || account.user.quota != Quota::default();
         self.login.is_guarded = self.login.account.as_ref().is_some_and(is_limited)
@@ -149,63 +157,63 @@ impl Session {
             || self.login.scope.is_some();
     }
 
-    fn follow_account(&mut self, desk: &mut Desk, old: &Account) {
-        let (table, login) = (desk.access.table.clone(), &self.login);
+    fn follow_account(&mut self, context: &mut SessionContext, old: &Account) {
+        let (table, login) = (context.access.table.clone(), &self.login);
         let Some(new) = table.users.get(&old.user.name).filter(|new| new.created == old.created) else {
             self.input.is_closing = true;
-            return self.set_account(desk, None);
+            return self.set_account(context, None);
         };
         let is_in_doubt = login.is_provisional || login.is_pending || table.version < login.at.0;
-        if is_in_doubt && !self.is_valid(&new.user, login.credential, desk) {
+        if is_in_doubt && !self.is_valid(&new.user, login.credential, context) {
             self.input.is_closing |=
                 self.is_subscriber || self.current.blocked.is_some() || self.current.span.is_some();
             self.end_transaction();
-            return self.set_account(desk, None);
+            return self.set_account(context, None);
         }
-        self.login.is_provisional &= !desk.access.is_confirmed;
+        self.login.is_provisional &= !context.access.is_confirmed;
         // The queued commands were checked by other rules.
         let has_changed = (&old.user.selectors, old.user.worker) != (&new.user.selectors, new.user.worker);
         if has_changed && new.is_restricted {
-            self.fail_transaction(desk);
+            self.fail_transaction(context);
         }
-        self.set_account(desk, Some(new.clone()));
+        self.set_account(context, Some(new.clone()));
     }
 
-    fn log_in_implicitly(&mut self, desk: &mut Desk) {
+    fn log_in_implicitly(&mut self, context: &mut SessionContext) {
         if self.input.is_closing || self.login.account.is_some() && self.login.credential != Credential::None
         {
             return;
         }
-        let table = desk.access.table.clone();
+        let table = context.access.table.clone();
         let certified = self.login.certificate.as_ref().and_then(|name| table.find(name));
         if let Some(account) = certified.filter(|account| account.user.is_enabled) {
-            self.enter(desk, account.clone(), Credential::Certificate);
+            self.enter(context, account.clone(), Credential::Certificate);
         } else if self.login.account.is_none()
-            && self.is_valid(&table.users[DEFAULT].user, Credential::None, desk)
+            && self.is_valid(&table.users[DEFAULT].user, Credential::None, context)
         {
-            self.enter(desk, table.users[DEFAULT].clone(), Credential::None);
+            self.enter(context, table.users[DEFAULT].clone(), Credential::None);
             self.login.is_pending |= table.has_rules();
         } else if self.login.account.is_none() {
             self.login.is_authenticated = false;
         }
     }
 
-    fn enter(&mut self, desk: &mut Desk, account: Arc<Account>, credential: Credential) {
-        (self.login.credential, self.login.at) = (credential, desk.clock);
-        self.login.is_provisional = !desk.access.is_confirmed;
-        self.set_account(desk, Some(account));
+    fn enter(&mut self, context: &mut SessionContext, account: Arc<Account>, credential: Credential) {
+        (self.login.credential, self.login.at) = (credential, context.clock);
+        self.login.is_provisional = !context.access.is_confirmed;
+        self.set_account(context, Some(account));
     }
 
-    fn set_account(&mut self, desk: &mut Desk, account: Option<Arc<Account>>) {
-        self.charge_replies(desk.now);
+    fn set_account(&mut self, context: &mut SessionContext, account: Option<Arc<Account>>) {
+        self.charge_replies(context.now);
         let limited = account
             .as_ref()
             .filter(|account| account.user.quota != Quota::default() && !self.login.is_console);
-        let meter = limited.map(|account| desk.fronts.users().meter_of(account));
-        let groups = desk.access.groups.values().map(|(_, meter)| meter);
+        let meter = limited.map(|account| context.front_ends.users().meter_of(account));
+        let groups = context.access.groups.values().map(|(_, meter)| meter);
         self.login.leases.retain(|lease| meter.iter().chain(groups.clone()).any(|meter| lease.is_of(meter)));
         let has_lost = |topic, user: &User| {
-            let names = desk.subscribers.names(self.seat, topic);
+            let names = context.subscribers.names(self.conn_id, topic);
             let budget = Budget::default();
             let mut names = names.iter().filter(|name| topic != Topic::Channel || !is_event_channel(name));
             !names.all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
@@ -214,39 +222,39 @@ impl Session {
         {
             let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
             self.input.is_closing |= topics.into_iter().any(|topic| has_lost(topic, &account.user));
-            desk.composed += 32 * desk.subscribers.counts(self.seat).iter().sum::<usize>();
+            context.composed += 32 * context.subscribers.counts(self.conn_id).iter().sum::<usize>();
         }
-        if let Some(identity) = client::identity(self, desk) {
+        if let Some(identity) = client::identity(self, context) {
             identity.account = account.clone();
         }
         self.login.unauthenticated.take_if(|_| account.is_some());
         (self.login.is_authenticated, self.login.account, self.login.meter) =
             (account.is_some(), account, meter);
-        client::set_relaxed(self, desk, self.settings.chosen_order);
+        client::set_relaxed(self, context, self.settings.chosen_order);
     }
 
     /// For `RESET`.
-    pub(crate) fn log_out(&mut self, desk: &mut Desk) {
-        self.set_account(desk, None);
+    pub(crate) fn log_out(&mut self, context: &mut SessionContext) {
+        self.set_account(context, None);
         self.login.epoch = 0;
-        self.follow_users(desk);
+        self.follow_users(context);
     }
 
     /// Whether `AUTH` with a password alone is pointless.
-    pub(crate) fn is_default_open(&self, desk: &Desk) -> bool {
-        desk.access.table.users[DEFAULT].user.is_open(desk.secret)
-            && !desk.may_lack_users()
-            && self.may_skip_password(desk, DEFAULT)
+    pub(crate) fn is_default_open(&self, context: &SessionContext) -> bool {
+        context.access.table.users[DEFAULT].user.is_open(context.secret)
+            && !context.may_lack_users()
+            && self.may_skip_password(context, DEFAULT)
     }
 
     /// Whether this connection may be the user of that name, if the user has no password.
-    pub(crate) fn may_skip_password(&self, desk: &Desk, name: &str) -> bool {
-        match desk.options.passwordless {
+    pub(crate) fn may_skip_password(&self, context: &SessionContext, name: &str) -> bool {
+        match context.options.passwordless {
             Passwordless::Anyone => true,
             Passwordless::CertifiedAsDefault if name == DEFAULT => true,
             _ if self.login.certificate.as_deref() == Some(name.as_bytes()) => true,
             _ => {
-                let identity = desk.directory.get(self.seat as usize).and_then(Option::as_ref);
+                let identity = context.directory.get(self.conn_id as usize).and_then(Option::as_ref);
                 let peer = identity.and_then(|identity| identity.peer.parse::<SocketAddr>().ok());
                 peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
             }
@@ -254,73 +262,80 @@ impl Session {
     }
 
     /// Whether the user has no password, and so is closed to this connection.
-    fn is_confined(&self, user: &User, desk: &Desk) -> bool {
-        user.is_enabled && user.is_open(desk.secret) && !self.may_skip_password(desk, &user.name)
+    fn is_confined(&self, user: &User, context: &SessionContext) -> bool {
+        user.is_enabled && user.is_open(context.secret) && !self.may_skip_password(context, &user.name)
     }
 
     /// The error for a command before a login, if the cause is that `default` has no password.
-    pub(crate) fn confinement_error(&self, desk: &Desk) -> Option<String> {
-        let is_confined = self.is_confined(&desk.access.table.users[DEFAULT].user, desk);
+    pub(crate) fn confinement_error(&self, context: &SessionContext) -> Option<String> {
+        let is_confined = self.is_confined(&context.access.table.users[DEFAULT].user, context);
         is_confined.then(|| format!("NOAUTH Authentication required. The user default {NEEDS_LOOPBACK}"))
     }
 
-    fn is_valid(&self, user: &User, credential: Credential, desk: &Desk) -> bool {
+    fn is_valid(&self, user: &User, credential: Credential, context: &SessionContext) -> bool {
         match credential {
             Credential::Certificate => user.is_enabled,
-            _ if self.is_confined(user, desk) => false,
-            Credential::None => user.is_enabled && user.is_open(desk.secret),
-            Credential::Password(hash) => user.accepts(&hash, desk.secret),
+            _ if self.is_confined(user, context) => false,
+            Credential::None => user.is_enabled && user.is_open(context.secret),
+            Credential::Password(hash) => user.accepts(&hash, context.secret),
         }
     }
 
     /// Call it before `log_in`. Fails while the attempt must wait: after wrong passwords, or for a newer table.
     pub(crate) fn await_login(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (name, password): (&[u8], &[u8]),
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Stop> {
-        let key = self.throttle_key(desk, name);
-        self.login.paused_until = lock(&desk.fronts.users().0.throttle).closed_until(&key, desk.now);
+        let key = self.throttle_key(context, name);
+        self.login.paused_until =
+            lock(&context.front_ends.users().0.throttle).closed_until(&key, context.now);
         if self.login.paused_until.is_some() {
             return Err(Stop::Waiting);
         }
-        if desk.take_leased_users() {
+        if context.take_leased_users() {
             return Ok(());
         }
         // A cluster that has no users pays no read for its one password.
-        let (access, credential) = (&desk.access, Credential::Password(hash_password(password)));
-        let is_right = access.table.find(name).map(|account| self.is_valid(&account.user, credential, desk));
+        let (access, credential) = (&context.access, Credential::Password(hash_password(password)));
+        let is_right =
+            access.table.find(name).map(|account| self.is_valid(&account.user, credential, context));
         if is_right == Some(true) && access.is_confirmed && !access.table.has_rules() {
             return Ok(());
         }
-        self.sync(desk, burst)?;
-        if desk.access.is_confirmed || desk.is_witness() {
+        self.sync(context, counts)?;
+        if context.access.is_confirmed || context.is_witness() {
             return Ok(());
         }
         match is_right {
-            _ if desk.loading && name != DEFAULT.as_bytes() => {}
+            _ if context.loading && name != DEFAULT.as_bytes() => {}
             Some(true) => return Ok(()),
-            Some(false) if !desk.may_lack_users() => return Ok(()),
+            Some(false) if !context.may_lack_users() => return Ok(()),
             // A missing reply tells as much as an error, so it must slow down guessing too.
-            _ => lock(&desk.fronts.users().0.throttle).fail(key, desk.now),
+            _ => lock(&context.front_ends.users().0.throttle).fail(key, context.now),
         }
-        Err(self.hold_or_close(desk))
+        Err(self.hold_or_close(context))
     }
 
     /// Makes the connection this user, or fails with the error for the client and changes nothing.
-    pub(crate) fn log_in(&mut self, desk: &mut Desk, name: &[u8], password: &[u8]) -> Result<(), String> {
+    pub(crate) fn log_in(
+        &mut self,
+        context: &mut SessionContext,
+        name: &[u8],
+        password: &[u8],
+    ) -> Result<(), String> {
         let (credential, found) =
-            (Credential::Password(hash_password(password)), desk.access.table.find(name).cloned());
-        if found.is_none() && desk.is_witness() {
+            (Credential::Password(hash_password(password)), context.access.table.find(name).cloned());
+        if found.is_none() && context.is_witness() {
             return Err(NO_USERS.to_string());
         }
-        let is_confined = found.as_ref().is_some_and(|account| self.is_confined(&account.user, desk));
-        let Some(account) = found.filter(|account| self.is_valid(&account.user, credential, desk)) else {
-            desk.counters.authentications_failed += 1;
-            let key = self.throttle_key(desk, name);
-            lock(&desk.fronts.users().0.throttle).fail(key, desk.now);
-            self.log(desk, Event::new("auth", "toplevel", b"AUTH", name));
+        let is_confined = found.as_ref().is_some_and(|account| self.is_confined(&account.user, context));
+        let Some(account) = found.filter(|account| self.is_valid(&account.user, credential, context)) else {
+            context.counters.authentications_failed += 1;
+            let key = self.throttle_key(context, name);
+            lock(&context.front_ends.users().0.throttle).fail(key, context.now);
+            self.log(context, Event::new("auth", "toplevel", b"AUTH", name));
             return Err(if is_confined {
                 format!("WRONGPASS this user {NEEDS_LOOPBACK}")
             } else {
@@ -328,28 +343,28 @@ impl Session {
             });
         };
         if account.user.quota.connections != 0 && !self.login.is_console {
-            let meter = desk.fronts.users().meter_of(&account);
+            let meter = context.front_ends.users().meter_of(&account);
             let held = meter.hold(&account.user.quota, &mut self.login.leases);
-            held.inspect_err(|_| desk.counters.refused_quota += 1)?;
+            held.inspect_err(|_| context.counters.refused_quota += 1)?;
         }
-        self.enter(desk, account, credential);
-        self.follow_users(desk);
+        self.enter(context, account, credential);
+        self.follow_users(context);
         Ok(())
     }
 
-    fn throttle_key(&self, desk: &mut Desk, name: &[u8]) -> throttle::Key {
-        throttle::key(client::identity(self, desk).map_or("", |identity| &identity.peer), name)
+    fn throttle_key(&self, context: &mut SessionContext, name: &[u8]) -> throttle::Key {
+        throttle::key(client::identity(self, context).map_or("", |identity| &identity.peer), name)
     }
 
-    pub(crate) fn log(&self, desk: &Desk, event: Event) {
-        let identity = desk.directory.get(self.seat as usize).and_then(Option::as_ref);
+    pub(crate) fn log(&self, context: &SessionContext, event: Event) {
+        let identity = context.directory.get(self.conn_id as usize).and_then(Option::as_ref);
         let client = identity.map(|identity| {
             client::line(
-                self.seat,
+                self.conn_id,
                 &crate::session::Identity { command: self.input.last_command, ..identity.clone() },
-                desk,
+                context,
             )
         });
-        lock(&desk.fronts.users().0.log).add(event, client.unwrap_or_default(), desk.clock.0);
+        lock(&context.front_ends.users().0.log).add(event, client.unwrap_or_default(), context.clock.0);
     }
 }

@@ -3,8 +3,8 @@
 //! A node that has restarted in a partition cannot confirm its table. It queues writes all the same, with a hash of the passwords that it
 //! took the user to have. Such a write runs only if those turn out to be the right ones.
 
-use crate::session::{Desk, Session};
-use crate::shared::partition::Write;
+use crate::session::{Session, SessionContext};
+use crate::shared::network_split::Write;
 use crate::shared::users::Users;
 use quorate_resp::acl::User;
 use quorate_resp::deferred::command_of;
@@ -46,8 +46,8 @@ impl Users {
 
 impl Session {
     /// See [`Write::credentials`].
-    pub(crate) fn unconfirmed_credentials(&self, desk: &Desk) -> u64 {
-        let account = self.login.account.as_ref().filter(|_| !desk.access.is_confirmed);
+    pub(crate) fn unconfirmed_credentials(&self, context: &SessionContext) -> u64 {
+        let account = self.login.account.as_ref().filter(|_| !context.access.is_confirmed);
         account.map_or(0, |account| credentials(&account.user))
     }
 }

@@ -16,7 +16,7 @@ use crate::session::local::pubsub::change_of;
 use crate::session::local::sentinel::is_discovery;
 use crate::session::route::owner;
 use crate::session::span::needs_every_group;
-use crate::session::{Burst, Desk, LOADING, REMOVED, Refusal, Session, Stop, Submission};
+use crate::session::{CommandCounts, LOADING, REMOVED, Refusal, Session, SessionContext, Stop, Submission};
 use crate::shared::users::UserSource;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
 use quorate_core::wire::hop::Failure;
@@ -57,17 +57,17 @@ fn refusal(why: Failure) -> Refusal {
     Refusal::Error(failure_text(why)[1..].trim_end().into())
 }
 
-impl Desk {
+impl SessionContext {
     /// Whether the node has yet to apply changes of users that its own log may hold.
     pub(super) fn may_lack_users(&self) -> bool {
         !self.access.is_confirmed
-            && (self.loading || !self.fronts.users().is_as_logged(self.view.facts.applied.get()))
+            && (self.loading || !self.front_ends.users().is_as_logged(self.view.facts.applied.get()))
     }
 
     /// Whether a lease makes the table as good as one that a read of group 1 would bring.
     pub(super) fn take_leased_users(&mut self) -> bool {
-        let is_leased = self.fronts.users().is_leased(self.now);
-        self.access.refresh(self.fronts.users());
+        let is_leased = self.front_ends.users().is_leased(self.now);
+        self.access.refresh(self.front_ends.users());
         is_leased
     }
 }
@@ -77,38 +77,38 @@ impl Session {
     #[inline]
     pub(crate) fn confirm(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (command, args, first): (&Command, Args, usize),
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        if !desk.access.is_confirmed && self.commits_to_queue(desk, command, args, first) {
+        if !context.access.is_confirmed && self.commits_to_queue(context, command, args, first) {
             return Ok(());
         }
-        let access = &desk.access;
-        let is_recent = access.fetched_at.is_none_or(|at| desk.now < at.after(REFETCH_AFTER));
+        let access = &context.access;
+        let is_recent = access.fetched_at.is_none_or(|at| context.now < at.after(REFETCH_AFTER));
         if access.is_confirmed && is_recent || !needs_users(command, args) {
             return Ok(());
         }
-        if desk.is_removed {
+        if context.is_removed {
             return Err(Refusal::Error(REMOVED.into()));
         }
-        if desk.draining {
+        if context.draining {
             return Err(refusal(Failure::Draining));
         }
-        if desk.loading {
+        if context.loading {
             return Err(Refusal::Error(LOADING.into()));
         }
         let failure = self.login.synced.and_then(|(outcome, _)| outcome.err());
         let may_go_on = match access.source {
             UserSource::Remote => {
-                let can_wait = desk.now < access.asked_at.after(REFETCH_AFTER)
-                    || burst.answered < self.in_flight.sequence.last();
+                let can_wait = context.now < access.asked_at.after(REFETCH_AFTER)
+                    || counts.answered < self.in_flight.sequence.last();
                 can_wait
                     && access.is_confirmed
-                    && access.fetched_at.is_some_and(|at| desk.now < at.after(FETCHED_AGE_MAX))
+                    && access.fetched_at.is_some_and(|at| context.now < at.after(FETCHED_AGE_MAX))
             }
-            _ if self.needs_leader(desk, command, args, first)
-                || !desk.fronts.users().is_as_logged(desk.view.facts.applied.get()) =>
+            _ if self.needs_leader(context, command, args, first)
+                || !context.front_ends.users().is_as_logged(context.view.facts.applied.get()) =>
             {
                 false
             }
@@ -116,34 +116,35 @@ impl Session {
                 let has_no_quorum = match failure {
                     Some(why) => matches!(why, Failure::NoLeader | Failure::Indeterminate),
                     None => {
-                        desk.access.has_given_up || self.is_without_leader(desk).map_err(Refusal::Wait)?
+                        context.access.has_given_up
+                            || self.is_without_leader(context).map_err(Refusal::Wait)?
                     }
                 };
-                desk.access.has_given_up |= has_no_quorum;
+                context.access.has_given_up |= has_no_quorum;
                 has_no_quorum
             }
         };
         match failure {
             _ if may_go_on => Ok(()),
-            Some(Failure::Behind) if !desk.fronts.users().is_approved() => {
+            Some(Failure::Behind) if !context.front_ends.users().is_approved() => {
                 Err(Refusal::Error(UNAPPROVED.into()))
             }
             Some(why) => Err(refusal(why)),
-            None => Err(self.start_probe(desk, burst)),
+            None => Err(self.start_probe(context, counts)),
         }
     }
 
     /// Whether the command would wait for a quorum of group 1 anyway. It could then run after changes that the table lacks.
-    fn needs_leader(&self, desk: &Desk, command: &Command, args: Args, first: usize) -> bool {
+    fn needs_leader(&self, context: &SessionContext, command: &Command, args: Args, first: usize) -> bool {
         let op = match command.kind {
             Kind::Data(op) => op,
             // A subscription that begins before the replica has caught up would get old messages again.
             Kind::Local(what) => {
-                let needs_first = |(topic, _)| args.from(1).all(|name| desk.needs_group_one(topic, name));
+                let needs_first = |(topic, _)| args.from(1).all(|name| context.needs_group_one(topic, name));
                 return change_of(what).is_some_and(needs_first);
             }
         };
-        let routes = desk.groups.routes().filter(|_| !desk.groups.is_single());
+        let routes = context.groups.routes().filter(|_| !context.groups.is_single());
         let is_for_first =
             routes.is_none_or(|routes| match (op, owner(&routes.router, op, args.from(first))) {
                 (_, Some(group)) => group == GROUP_ONE,
@@ -165,25 +166,27 @@ impl Session {
     }
 
     /// Waits for the newest table, if group 1 can provide it.
-    pub(crate) fn sync(&mut self, desk: &mut Desk, burst: &Burst) -> Result<(), Stop> {
-        let is_done = desk.access.source == UserSource::None || self.login.synced.is_some() || desk.draining;
-        if is_done || self.is_without_leader(desk)? {
+    pub(crate) fn sync(&mut self, context: &mut SessionContext, counts: &CommandCounts) -> Result<(), Stop> {
+        let is_done =
+            context.access.source == UserSource::None || self.login.synced.is_some() || context.draining;
+        if is_done || self.is_without_leader(context)? {
             return Ok(());
         }
-        match self.start_probe(desk, burst) {
+        match self.start_probe(context, counts) {
             Refusal::Wait(stop) => Err(stop),
             Refusal::Error(_) => Ok(()),
         }
     }
 
     /// Whether group 1 is loading or has no leader. A node that has just started first waits a moment for that to end.
-    fn is_without_leader(&mut self, desk: &mut Desk) -> Result<bool, Stop> {
-        let is_without = desk.loading || desk.groups[FIRST].view.leader.get() == 0 || desk.is_down(GROUP_ONE);
-        if is_without && !desk.access.is_confirmed {
-            let grace = &mut desk.access.grace;
-            grace.take_if(|(_, was_loading)| *was_loading != desk.loading);
-            if desk.now < grace.get_or_insert((desk.now.after(GRACE), desk.loading)).0 {
-                self.login.paused_until = Some(desk.now.after(POLL));
+    fn is_without_leader(&mut self, context: &mut SessionContext) -> Result<bool, Stop> {
+        let is_without =
+            context.loading || context.groups[FIRST].view.leader.get() == 0 || context.is_down(GROUP_ONE);
+        if is_without && !context.access.is_confirmed {
+            let grace = &mut context.access.grace;
+            grace.take_if(|(_, was_loading)| *was_loading != context.loading);
+            if context.now < grace.get_or_insert((context.now.after(GRACE), context.loading)).0 {
+                self.login.paused_until = Some(context.now.after(POLL));
                 return Err(Stop::Waiting);
             }
         }
@@ -192,57 +195,61 @@ impl Session {
 
     /// Submits a linearizable read of group 1. The connection's next run begins with its outcome.
     #[cold]
-    fn start_probe(&mut self, desk: &mut Desk, burst: &Burst) -> Refusal {
+    fn start_probe(&mut self, context: &mut SessionContext, counts: &CommandCounts) -> Refusal {
         let (is_remote, version) =
-            (desk.access.source == UserSource::Remote, desk.access.table.version.to_le_bytes());
-        let op = if is_remote || level::GROUPS <= desk.groups[FIRST].view.level.get() {
+            (context.access.source == UserSource::Remote, context.access.table.version.to_le_bytes());
+        let op = if is_remote || level::GROUPS <= context.groups[FIRST].view.level.get() {
             Op::Users
         } else {
             Op::Dbsize
         };
         let args = is_remote.then_some(&version[..]).into_iter();
         self.login.scope = None;
-        if let Err(refusal) = self.submit_probe(desk, (FIRST, op), args, burst) {
+        if let Err(refusal) = self.submit_probe(context, (FIRST, op), args, counts) {
             return refusal;
         }
-        (self.login.resume_at, self.login.is_probing, desk.access.asked_at) =
-            (self.output.planned, true, desk.now);
+        (self.login.resume_at, self.login.is_probing, context.access.asked_at) =
+            (self.output.planned, true, context.now);
         Refusal::Wait(Stop::Waiting)
     }
 
     /// Submits a linearizable read of the front end's own. Its outcome goes to `Flow::dropped`.
     pub(crate) fn submit_probe<'a>(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (handle, op): (Handle, Op),
         args: impl Iterator<Item = &'a [u8]> + Clone,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         // A probe must be alone in its range.
-        if burst.answered < self.in_flight.sequence.last() {
+        if counts.answered < self.in_flight.sequence.last() {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        if !desk.has_room() {
+        if !context.has_space() {
             return Err(Refusal::Wait(Stop::Full));
         }
-        let read = Submission { is_part: true, ..desk.submission(handle, op, args.clone()) };
+        let read = Submission { is_part: true, ..context.submission(handle, op, args.clone()) };
         let mode = std::mem::replace(&mut self.settings.read_mode, ReadMode::Linearizable);
         // The counters are those of the clients' commands.
-        let (counters, scope) = (desk.counters, self.login.scope.take());
-        let submitted = self.submit(desk, read, args, burst);
-        (self.settings.read_mode, desk.counters, self.login.scope) = (mode, counters, scope);
+        let (counters, scope) = (context.counters, self.login.scope.take());
+        let submitted = self.submit(context, read, args, counts);
+        (self.settings.read_mode, context.counters, self.login.scope) = (mode, counters, scope);
         submitted?;
-        desk.plans.insert(desk.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
+        context
+            .plans
+            .insert(context.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
         Ok(())
     }
 
     /// Takes the outcome of the probe, if there was one. A success counts only for the run that follows it.
-    pub(crate) fn finish_probe(&mut self, desk: &mut Desk) {
-        self.login.synced.take_if(|(outcome, at)| outcome.is_ok() || at.after(FAILURE_KEPT_FOR) <= desk.now);
+    pub(crate) fn finish_probe(&mut self, context: &mut SessionContext) {
+        self.login
+            .synced
+            .take_if(|(outcome, at)| outcome.is_ok() || at.after(FAILURE_KEPT_FOR) <= context.now);
         if !std::mem::take(&mut self.login.is_probing) {
             return;
         }
-        let users = desk.fronts.users();
+        let users = context.front_ends.users();
         let outcome = match self.flow.dropped().take() {
             Some(Dropped::Reply(reply)) => read_reply(&reply).and_then(|fields| {
                 fields.into_iter().for_each(|fields| users.0.changed_to(fields));
@@ -253,10 +260,10 @@ impl Session {
         };
         if outcome.is_ok() {
             users.confirm();
-            desk.access.fetched_at = (desk.access.source == UserSource::Remote).then_some(desk.now);
-            desk.access.refresh(users);
+            context.access.fetched_at = (context.access.source == UserSource::Remote).then_some(context.now);
+            context.access.refresh(users);
         }
-        self.login.synced = Some((outcome, desk.now));
+        self.login.synced = Some((outcome, context.now));
     }
 }
 

@@ -21,19 +21,19 @@ fn publish(client: &Client, version: u64, name: &str, rules: &str) {
     let (field, version) = (format!("u{name}"), version.to_le_bytes());
     let value = [&[0; 8][..], &encode_list(&rules.split(' ').collect::<Vec<_>>())].concat();
     let fields = [(&b"version"[..], &version[..]), (field.as_bytes(), &value)];
-    client.desk.fronts.users().listener().changed(Table::of_fields(fields.into_iter()));
+    client.context.front_ends.users().listener().changed(Table::of_fields(fields.into_iter()));
 }
 
 /// A connection to a node that has just started.
 fn starting() -> Client {
     let mut client = Client::new();
-    client.desk.access.set_source(UserSource::Replica);
+    client.context.access.set_source(UserSource::Replica);
     client
 }
 
 fn sent(client: &mut Client) -> Vec<Op> {
     client.leave();
-    let bodies = client.demands.drain(..).map(|demand| match demand {
+    let bodies = client.requests.drain(..).map(|request| match request {
         Demand::Write { body, .. } => body.bytes().clone(),
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => body,
         Demand::Group(_) => unreachable!("only group 1 runs here"),
@@ -54,7 +54,7 @@ fn a_node_that_has_not_confirmed_its_users_submits_nothing() {
     client.ask("SET a 1");
     answer_probe(&mut client, Dropped::Failed(Failure::Behind));
     assert_eq!(client.ask("SET a 1\r\nACL LIST").matches("-TRYAGAIN").count(), 2);
-    client.desk.now = client.desk.now.after(Duration::from_secs(1));
+    client.context.now = client.context.now.after(Duration::from_secs(1));
     client.ask("SET a 1");
     publish(&client, 5, "default", "off");
     answer_probe(&mut client, Dropped::Reply("+OK\r\n".into()));
@@ -69,7 +69,7 @@ fn without_a_quorum_stale_reads_go_by_the_stored_users_unless_the_log_has_newer_
         quorate_resp::batch::write(&mut body, last_op, 0, std::iter::empty());
         let entry =
             Entry { slot: quorate_core::base::Slot(7), body: Body::new(body.into()), ..Entry::default() };
-        client.desk.fronts.users().note_logged(&entry);
+        client.context.front_ends.users().note_logged(&entry);
         client.ask("CLIENT READMODE LOCAL\r\nGET a");
         answer_probe(&mut client, Dropped::Failed(Failure::NoLeader));
         assert!(client.ask("GET a\r\nSET a 1").contains("-CLUSTERDOWN"));
@@ -81,15 +81,15 @@ fn without_a_quorum_stale_reads_go_by_the_stored_users_unless_the_log_has_newer_
 fn loading(options: Options) -> Client {
     let mut client = Client::with(options);
     let doorbell = std::sync::Arc::new(quorate_runtime::io::driver::NoDoorbell);
-    client.desk.fronts.hub().connect(&[doorbell as _], None);
-    client.desk.access.set_source(UserSource::Replica);
-    client.desk.access.grace = Some((client.desk.now, true));
+    client.context.front_ends.hub().connect(&[doorbell as _], None);
+    client.context.access.set_source(UserSource::Replica);
+    client.context.access.grace = Some((client.context.now, true));
     client.set_loading(true);
     client
 }
 
 fn ask_after(client: &mut Client, millis: u64, command: &str) -> String {
-    client.desk.now = client.desk.now.after(Duration::from_millis(millis));
+    client.context.now = client.context.now.after(Duration::from_millis(millis));
     client.ask(command)
 }
 
@@ -141,7 +141,7 @@ fn a_login_that_the_node_cannot_check_yet_gets_no_error() {
 #[test]
 fn select_is_not_refused_by_the_level_of_a_node_that_has_not_caught_up() {
     let mut client = starting();
-    client.desk.view.facts.level.set(1);
+    client.context.view.facts.level.set(1);
     client.ask("SELECT 1");
     assert_eq!(sent(&mut client), [Op::Dbsize]);
     *client.session.flow.dropped() = Some(Dropped::Failed(Failure::NoLeader));
@@ -161,8 +161,8 @@ fn a_quota_of_commands_delays_the_setup_of_a_connection() {
 fn discovery_needs_a_login_and_no_permission() {
     let mut client = Client::with(Options { password: Some("sesame".into()), ..Options::at("") });
     client
-        .desk
-        .fronts
+        .context
+        .front_ends
         .hub()
         .connect(&[std::sync::Arc::new(quorate_runtime::io::driver::NoDoorbell) as _], None);
     publish(&client, 1, "app", "on nopass +get");
@@ -180,7 +180,7 @@ fn after_wrong_passwords_even_the_right_one_must_wait() {
     let mut client = Client::with(Options { password: Some("sesame".into()), ..Options::at("") });
     assert_eq!(client.ask(&"AUTH wrong\r\n".repeat(9)).matches("-WRONGPASS").count(), 3);
     assert_eq!(client.ask("AUTH sesame"), "");
-    client.desk.now = client.session.paused_until().expect("it is paused");
+    client.context.now = client.session.paused_until().expect("it is paused");
     assert_eq!(client.ask("AUTH sesame"), "+OK\r\n");
 }
 
@@ -210,7 +210,7 @@ fn a_user_without_a_password_logs_in_only_from_loopback_or_by_certificate() {
         (Anyone, "192.0.2.1:5", None, [true, true]),
     ] {
         let mut client = Client::with(Options { passwordless, ..Options::at("") });
-        client.desk.directory[0].as_mut().unwrap().peer = peer.into();
+        client.context.directory[0].as_mut().unwrap().peer = peer.into();
         publish(&client, 1, "app", "on nopass +@all");
         certificate.iter().for_each(|name| client.session.set_certificate_user(name.as_bytes()));
         let replies = ["ACL WHOAMI", "AUTH app x", "HELLO 2 AUTH app x"].map(|command| client.ask(command));
@@ -230,7 +230,7 @@ fn only_commands_that_reach_beyond_their_keys_carry_the_rules() {
     publish(&client, 1, "default", "on nopass ~a* +@all");
     client.ask("KEYS *\r\nGET a\r\nSET a 1");
     assert_eq!(sent(&mut client), [Op::Scope, Op::Keys, Op::Get, Op::Set]);
-    assert_eq!((client.desk.counters.reads, client.desk.counters.reads_in_log), (1, 2));
+    assert_eq!((client.context.counters.reads, client.context.counters.reads_in_log), (1, 2));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_connection_over_its_quota_is_refused_and_then_paused() {
     let replies = client.ask(&"PING\r\n".repeat(5));
     assert_eq!((replies.matches("+PONG").count(), replies.matches("commands-per-second=2").count()), (2, 3));
     assert_eq!(client.ask("PING"), "");
-    client.desk.now = client.desk.now.after(Duration::from_millis(500));
+    client.context.now = client.context.now.after(Duration::from_millis(500));
     assert_eq!(client.ask("PING"), "+PONG\r\n");
 }
 
@@ -323,7 +323,7 @@ fn a_recreated_user_gets_neither_the_queued_writes_nor_the_meter_of_the_deleted_
     };
     let (old, mut command) = (create(1), Vec::new());
     quorate_resp::batch::write(&mut command, Op::Incr, 0, [&b"n"[..]].into_iter());
-    let write = crate::shared::partition::Write {
+    let write = crate::shared::network_split::Write {
         group: quorate_core::base::GROUP_ONE,
         user: old.identity.clone(),
         credentials: 0,

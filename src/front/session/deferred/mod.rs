@@ -6,10 +6,10 @@
 use super::groups::{FIRST, Handle};
 use super::local::staleness::LastRead;
 use super::route::{CROSS_KEYS, Target, owner};
-use super::{Burst, Desk, REMOVED, Session, Stop, Taken, wrong_number};
+use super::{CommandCounts, REMOVED, Session, SessionContext, Stop, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::batching::reply_size::batch_bytes;
-use crate::shared::partition::{Request, Responder, Response, Write};
+use crate::shared::network_split::{Request, Responder, Response, Write};
 use quorate_resp::command::{Command, Flags, Kind, Local};
 use quorate_resp::deferred::{WRITE_BYTES_MAX, is_queueable, parse_version};
 use quorate_resp::{Op, batch, table};
@@ -42,56 +42,56 @@ fn quoted(arg: &[u8]) -> String {
 }
 
 /// `CLIENT WRITEMODE`. Without an argument it returns the mode.
-pub(crate) fn write_mode(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn write_mode(session: &mut Session, context: &mut SessionContext, args: Args) {
     let defers = match args.len() {
         2 => {
-            let mode = if session.partition.defers { "deferred" } else { "immediate" };
-            return session.reply(desk, |out| out.bulk(mode.as_bytes()));
+            let mode = if session.fallback.defers { "deferred" } else { "immediate" };
+            return session.reply(context, |out| out.bulk(mode.as_bytes()));
         }
         3 if args.is(2, "DEFERRED") => true,
         3 if args.is(2, "IMMEDIATE") => false,
         3 => {
             let error = format!("ERR unknown write mode '{}'; use immediate or deferred", quoted(args.at(2)));
-            return session.error(desk, &error);
+            return session.error(context, &error);
         }
-        _ => return session.error(desk, &wrong_number("client|writemode")),
+        _ => return session.error(context, &wrong_number("client|writemode")),
     };
-    if defers && !desk.fronts.hub().is_connected() {
-        return session.error(desk, NOT_A_NODE);
+    if defers && !context.front_ends.hub().is_connected() {
+        return session.error(context, NOT_A_NODE);
     }
-    let refusal = desk.groups[FIRST].level_refusal("client|writemode", Op::Deferred.level());
-    if let Some(error) = refusal.filter(|_| defers && desk.knows_level()) {
-        return session.error(desk, &error);
+    let refusal = context.groups[FIRST].level_refusal("client|writemode", Op::Deferred.level());
+    if let Some(error) = refusal.filter(|_| defers && context.knows_level()) {
+        return session.error(context, &error);
     }
     if defers {
-        desk.fronts.partition().request_queue();
+        context.front_ends.split_state().request_queue();
     }
     session.set_deferring(defers);
-    session.reply(desk, |out| out.ok());
+    session.reply(context, |out| out.ok());
 }
 
 impl Session {
     pub(crate) fn set_deferring(&mut self, defers: bool) {
-        self.partition.defers = defers;
+        self.fallback.defers = defers;
         self.review_fallback();
     }
     /// Call it after a change of a mode.
     pub(crate) fn review_fallback(&mut self) {
-        self.partition.is_on = self.partition.defers || self.settings.read_mode.allows_stale();
+        self.fallback.is_on = self.fallback.defers || self.settings.read_mode.allows_stale();
     }
 
     /// Sees each valid and permitted command of a connection that has a fallback. `None` lets the command take the usual way.
     #[inline(never)]
     pub(crate) fn take_with_fallback(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: &Command,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Option<Taken> {
         let op = match command.kind {
             Kind::Local(Local::Client)
-                if args.is(1, "STALENESS") && burst.answered < self.in_flight.sequence.last() =>
+                if args.is(1, "STALENESS") && counts.answered < self.in_flight.sequence.last() =>
             {
                 return Some(Taken::Not(Stop::Waiting));
             }
@@ -99,25 +99,25 @@ impl Session {
             Kind::Data(op) => op,
         };
         if op.is_read() || op == Op::Exec {
-            self.partition.last_read.begin(desk.now);
+            self.fallback.last_read.begin(context.now);
         }
         let is_write = command.flags.has(Flags::WRITE) || matches!(op, Op::Eval | Op::Evalsha | Op::Exec);
         let has_begun = self.current.upload.is_some() || self.current.blocked.is_some();
-        if !self.partition.defers || !is_write || has_begun || op == Op::Exec && self.transaction.is_none() {
+        if !self.fallback.defers || !is_write || has_begun || op == Op::Exec && self.transaction.is_none() {
             return None;
         }
-        let target = match if op == Op::Once { Target::Several } else { self.route(desk, op, args) } {
-            Target::Group(handle) if desk.groups[handle].id.is_class() => Target::Several,
+        let target = match if op == Op::Once { Target::Several } else { self.route(context, op, args) } {
+            Target::Group(handle) if context.groups[handle].id.is_class() => Target::Several,
             target => target,
         };
-        let is_committed = self.partition.committed_at == Some(self.output.planned);
+        let is_committed = self.fallback.committed_at == Some(self.output.planned);
         let error = match target {
-            Target::Group(handle) if !is_committed && !must_queue(desk, handle) => return None,
-            Target::Several if desk.fronts.partition().queued() == 0 => return None,
+            Target::Group(handle) if !is_committed && !must_queue(context, handle) => return None,
+            Target::Several if context.front_ends.split_state().queued() == 0 => return None,
             Target::Refused(_) => return None,
             _ if self.transaction.is_some() => IN_TRANSACTION.to_string(),
             Target::Group(handle) if is_queueable(op, args.from(1)) => {
-                return Some(self.enqueue(desk, (handle, op), None, (args, 1), burst));
+                return Some(self.enqueue(context, (handle, op), None, (args, 1), counts));
             }
             _ => format!(
                 "CLUSTERDOWN this node has no quorum for these keys or has queued writes for them, and '{}' cannot be queued; this \
@@ -125,7 +125,7 @@ impl Session {
                 command.name
             ),
         };
-        self.reject(desk, Some(command), &error);
+        self.reject(context, Some(command), &error);
         Some(Taken::Yes)
     }
 
@@ -133,18 +133,18 @@ impl Session {
     #[cold]
     pub(crate) fn commits_to_queue(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         command: &Command,
         args: Args,
         first: usize,
     ) -> bool {
         let Kind::Data(op) = command.kind else { return false };
-        let commits = self.partition.defers
+        let commits = self.fallback.defers
             && self.transaction.is_none()
             && !args.is(0, "ONCE")
             && is_queueable(op, args.from(first))
-            && group_of(desk, op, args, first).is_some_and(|handle| must_queue(desk, handle));
-        self.partition.committed_at = commits.then_some(self.output.planned);
+            && group_of(context, op, args, first).is_some_and(|handle| must_queue(context, handle));
+        self.fallback.committed_at = commits.then_some(self.output.planned);
         commits
     }
 
@@ -152,31 +152,35 @@ impl Session {
     #[inline(never)]
     pub(crate) fn take_for_queue(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         what: Local,
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
         let error = match what {
             _ if self.transaction.is_some() => "ERR Command not allowed inside a transaction".to_string(),
             Local::Receipt => {
                 let (receipt, user) = (quoted(args.at(1)), self.user_identity().into());
-                return self.ask_queue(desk, |responder| Request::Receipt { receipt, user, responder });
+                return self.ask_queue(context, |responder| Request::Receipt { receipt, user, responder });
             }
-            _ => match self.check_conditional(desk, args) {
+            _ => match self.check_conditional(context, args) {
                 Ok((target, version)) => {
-                    return self.enqueue(desk, target, Some(version), (args, COMMAND_AT + 1), burst);
+                    return self.enqueue(context, target, Some(version), (args, COMMAND_AT + 1), counts);
                 }
                 Err(error) => error,
             },
         };
-        self.reject(desk, None, &error);
+        self.reject(context, None, &error);
         Taken::Yes
     }
 
     /// The group, the command and the version of an `IFVERSION`, or why it is refused.
-    fn check_conditional(&mut self, desk: &mut Desk, args: Args) -> Result<((Handle, Op), u64), String> {
-        if !self.partition.defers {
+    fn check_conditional(
+        &mut self,
+        context: &mut SessionContext,
+        args: Args,
+    ) -> Result<((Handle, Op), u64), String> {
+        if !self.fallback.defers {
             return Err(NEEDS_MODE.to_string());
         }
         let version = parse_version(args.at(1)).ok_or_else(|| {
@@ -200,8 +204,8 @@ impl Session {
                 ));
             }
         };
-        let handle = group_of(desk, op, args, COMMAND_AT + 1).ok_or(CROSS_KEYS)?;
-        match desk.groups[handle].view.availability.is_eventual {
+        let handle = group_of(context, op, args, COMMAND_AT + 1).ok_or(CROSS_KEYS)?;
+        match context.groups[handle].view.availability.is_eventual {
             true => Err("ERR IFVERSION needs consensus, but the key is in an eventual class; write it unconditionally".into()),
             false => Ok(((handle, op), version)),
         }
@@ -210,80 +214,87 @@ impl Session {
     /// Hands a write to the queue. Its arguments begin at `first`.
     fn enqueue(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (handle, op): (Handle, Op),
         version: Option<u64>,
         (args, first): (Args, usize),
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        if burst.answered < self.in_flight.sequence.last() {
+        if counts.answered < self.in_flight.sequence.last() {
             return Taken::Not(Stop::Waiting);
         }
-        let (group, bytes) = (&desk.groups[handle], batch_bytes(args.from(first)));
+        let (group, bytes) = (&context.groups[handle], batch_bytes(args.from(first)));
         let too_long = || {
             format!(
                 "ERR the write has {bytes} bytes, and at most {WRITE_BYTES_MAX} can be queued; split it, or send it with a quorum"
             )
         };
-        let refusal = match desk.fronts.is_removed() {
+        let refusal = match context.front_ends.is_removed() {
             true => Some(REMOVED.to_string()),
             false => group.level_refusal("client|writemode", Op::Deferred.level()),
         };
         if let Some(error) = refusal.or_else(|| (WRITE_BYTES_MAX < bytes).then(too_long)) {
-            self.error(desk, &error);
+            self.error(context, &error);
             return Taken::Yes;
         }
         let mut command = Vec::with_capacity(bytes);
         batch::write(&mut command, op, 0, args.from(first));
-        let (user, credentials) = (self.user_identity().into(), self.unconfirmed_credentials(desk));
+        let (user, credentials) = (self.user_identity().into(), self.unconfirmed_credentials(context));
         let write = Write { group: group.id.group(), user, credentials, version, command: command.into() };
-        let may_wait = !desk.fronts.partition().is_cut_off(group.id.group(), &group.view);
-        self.ask_queue(desk, |responder| Request::Write { write, may_wait, responder })
+        let may_wait = !context.front_ends.split_state().is_cut_off(group.id.group(), &group.view);
+        self.ask_queue(context, |responder| Request::Write { write, may_wait, responder })
     }
 
-    fn ask_queue(&mut self, desk: &mut Desk, request: impl FnOnce(Responder) -> Request) -> Taken {
-        let Some(queue) = desk.fronts.partition().queue() else {
-            self.error(desk, if desk.fronts.hub().is_connected() { NO_QUEUE } else { NOT_A_NODE });
+    fn ask_queue(
+        &mut self,
+        context: &mut SessionContext,
+        request: impl FnOnce(Responder) -> Request,
+    ) -> Taken {
+        let Some(queue) = context.front_ends.split_state().queue() else {
+            self.error(context, if context.front_ends.hub().is_connected() { NO_QUEUE } else { NOT_A_NODE });
             return Taken::Yes;
         };
-        let (response, hub) = (Response::default(), desk.fronts.hub().clone());
-        self.partition.waiting = Some((self.output.planned, response.clone()));
-        queue(request(Responder { response, version: self.settings.version, hub, shard: desk.shard }));
+        let (response, hub) = (Response::default(), context.front_ends.hub().clone());
+        self.fallback.waiting = Some((self.output.planned, response.clone()));
+        queue(request(Responder { response, version: self.settings.version, hub, shard: context.shard }));
         // A connection that has stopped for this reason runs in every turn, and the responder causes one.
         Taken::Not(Stop::Full)
     }
 
     /// Continues the command that waits for the queue. `None` if it has been answered otherwise, with the rest of a rejected pipeline.
     #[cold]
-    pub(crate) fn resume_queued(&mut self, desk: &mut Desk) -> Option<Taken> {
+    pub(crate) fn resume_queued(&mut self, context: &mut SessionContext) -> Option<Taken> {
         let (planned, response) =
-            self.partition.waiting.take().filter(|(planned, _)| *planned == self.output.planned)?;
+            self.fallback.waiting.take().filter(|(planned, _)| *planned == self.output.planned)?;
         if let Some(reply) = response.get() {
-            self.reply(desk, |out| out.raw(reply));
+            self.reply(context, |out| out.raw(reply));
             return Some(Taken::Yes);
         }
-        self.partition.waiting = Some((planned, response));
+        self.fallback.waiting = Some((planned, response));
         Some(Taken::Not(Stop::Full))
     }
 }
 
 /// The group of a write whose arguments begin at `first`. `None` if its keys are in several.
-fn group_of(desk: &mut Desk, op: Op, args: Args, first: usize) -> Option<Handle> {
-    match desk.groups.routes().map(|routes| owner(&routes.router, op, args.from(first))) {
-        Some(group) => Some(desk.groups.select(group?)),
+fn group_of(context: &mut SessionContext, op: Op, args: Args, first: usize) -> Option<Handle> {
+    match context.groups.routes().map(|routes| owner(&routes.router, op, args.from(first))) {
+        Some(group) => Some(context.groups.select(group?)),
         None => Some(FIRST),
     }
 }
 
 /// Whether a write for this group must go through the queue.
-fn must_queue(desk: &Desk, handle: Handle) -> bool {
-    let (group, partition) = (&desk.groups[handle], desk.fronts.partition());
+fn must_queue(context: &SessionContext, handle: Handle) -> bool {
+    let (group, split_state) = (&context.groups[handle], context.front_ends.split_state());
     let lacks_leader = group.view.is_member && group.view.leader.get() == 0;
     !group.view.availability.is_eventual
         && (lacks_leader
-            || partition.is_cut_off(group.id.group(), &group.view)
-            || partition.has_queued(group.id.group())
-            || desk.groups.routes().is_some_and(|routes| partition.has_queued_for_former(&routes.router)))
+            || split_state.is_cut_off(group.id.group(), &group.view)
+            || split_state.has_queued(group.id.group())
+            || context
+                .groups
+                .routes()
+                .is_some_and(|routes| split_state.has_queued_for_former(&routes.router)))
 }
 
 #[cfg(test)]

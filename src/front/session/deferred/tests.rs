@@ -3,7 +3,7 @@
 use crate::session::Stop;
 use crate::session::groups::FIRST;
 use crate::session::tests::Client;
-use crate::shared::partition::Request;
+use crate::shared::network_split::Request;
 use quorate_core::base::{GROUP_ONE, Instant, NodeSet};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -12,11 +12,11 @@ use std::time::Duration;
 fn deferring() -> (Client, Receiver<Request>) {
     let (mut client, (sender, requests)) = (Client::new(), channel());
     assert!(client.ask("CLIENT WRITEMODE DEFERRED").starts_with("-ERR only a node"));
-    assert!(!client.desk.fronts.partition().is_queue_requested());
-    client.desk.fronts.hub().connect(&[], None);
-    client.desk.fronts.partition().connect(move |request| drop(sender.send(request)));
+    assert!(!client.context.front_ends.split_state().is_queue_requested());
+    client.context.front_ends.hub().connect(&[], None);
+    client.context.front_ends.split_state().connect(move |request| drop(sender.send(request)));
     assert_eq!(client.ask("CLIENT WRITEMODE DEFERRED\r\nCLIENT WRITEMODE"), "+OK\r\n$8\r\ndeferred\r\n");
-    assert!(client.desk.fronts.partition().is_queue_requested());
+    assert!(client.context.front_ends.split_state().is_queue_requested());
     (client, requests)
 }
 
@@ -29,7 +29,7 @@ fn answer_all(client: &mut Client) {
 fn a_write_is_queued_only_if_it_could_fail_or_overtake_and_waits_for_the_queue() {
     let (mut client, requests) = deferring();
     assert!(client.ask("SET a 1").starts_with("Write"));
-    client.desk.fronts.partition().set_side(NodeSet(0b1100), false);
+    client.context.front_ends.split_state().set_side(NodeSet(0b1100), false);
     assert_eq!(client.run(b"SET a 2\r\n").stop, Stop::Waiting, "the first write is unanswered");
     answer_all(&mut client);
     for is_healed in [false, true] {
@@ -41,8 +41,8 @@ fn a_write_is_queued_only_if_it_could_fail_or_overtake_and_waits_for_the_queue()
         assert!(requests.try_recv().is_err(), "it is queued once");
         responder.deferred("r");
         assert_eq!(client.ask("SET a 2"), "+DEFERRED r\r\n");
-        client.desk.fronts.partition().set_side(NodeSet(0), true);
-        client.desk.fronts.partition().set_queued(1, [GROUP_ONE].into());
+        client.context.front_ends.split_state().set_side(NodeSet(0), true);
+        client.context.front_ends.split_state().set_queued(1, [GROUP_ONE].into());
     }
     assert!(client.ask("RESET\r\nSET a 3").starts_with("+RESET\r\nWrite"));
 }
@@ -51,8 +51,8 @@ fn a_write_is_queued_only_if_it_could_fail_or_overtake_and_waits_for_the_queue()
 fn what_cannot_be_queued_is_refused() {
     let (mut client, requests) = deferring();
     client.ask("MULTI\r\nSET a 1");
-    client.desk.view.facts.leader.set(0);
-    client.desk.fronts.partition().set_queued(1, [GROUP_ONE].into());
+    client.context.view.facts.leader.set(0);
+    client.context.front_ends.split_state().set_queued(1, [GROUP_ONE].into());
     let long = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$300000\r\n{}", "v".repeat(300_000));
     for (line, error) in [
         ("EXEC", "-EXECABORT Transaction discarded because of: CLUSTERDOWN"),
@@ -76,15 +76,15 @@ fn what_cannot_be_queued_is_refused() {
         assert!(reply.contains(error), "{error}: {reply}");
     }
     client.leave();
-    assert!(requests.try_recv().is_err() && client.demands.is_empty());
+    assert!(requests.try_recv().is_err() && client.requests.is_empty());
 }
 
 #[test]
 fn the_staleness_is_zero_unless_a_read_may_have_fallen_back() {
     let mut client = Client::new();
-    let availability = client.desk.groups[FIRST].view.availability.clone();
+    let availability = client.context.groups[FIRST].view.availability.clone();
     let at = |ms| Instant::ZERO.after(Duration::from_millis(ms));
-    client.desk.now = at(1700);
+    client.context.now = at(1700);
     let mut staleness = |mode: &str, falls_back: bool| {
         client.ask(&format!("CLIENT READMODE {mode}\r\nGET a"));
         assert_eq!(client.run(b"CLIENT STALENESS\r\n").stop == Stop::Waiting, mode != "LEASE");

@@ -2,7 +2,7 @@
 
 use super::{other_subcommand, read_mode, staleness};
 use crate::arguments::Args;
-use crate::session::{Desk, Identity, Replies, Session, deferred, wrong_number};
+use crate::session::{Identity, Replies, Session, SessionContext, deferred, wrong_number};
 use quorate_core::base::ReadMode;
 use quorate_resp::acl::DEFAULT;
 use quorate_resp::acl::categories::subcommand;
@@ -13,25 +13,25 @@ use std::fmt::Write;
 const NAME_BYTES_MAX: usize = 256;
 
 /// What is known of the connection itself.
-pub(crate) fn identity<'d>(session: &Session, desk: &'d mut Desk) -> Option<&'d mut Identity> {
-    desk.directory.get_mut(session.seat as usize)?.as_mut()
+pub(crate) fn identity<'d>(session: &Session, context: &'d mut SessionContext) -> Option<&'d mut Identity> {
+    context.directory.get_mut(session.conn_id as usize)?.as_mut()
 }
 
 /// Names the connection; an empty name takes the name away.
-pub(crate) fn set_name(session: &Session, desk: &mut Desk, name: &[u8]) -> Result<(), String> {
+pub(crate) fn set_name(session: &Session, context: &mut SessionContext, name: &[u8]) -> Result<(), String> {
     let name = checked("Client names", name)?;
-    if let Some(identity) = identity(session, desk) {
+    if let Some(identity) = identity(session, context) {
         identity.name = name;
     }
     Ok(())
 }
 
 /// Sets whether the connection's commands may overtake its earlier ones for other groups. With `None`, its user decides.
-pub(crate) fn set_relaxed(session: &mut Session, desk: &mut Desk, chosen: Option<bool>) {
-    let mut accounts = session.login.account.iter().chain(desk.access.table.users.get(DEFAULT));
+pub(crate) fn set_relaxed(session: &mut Session, context: &mut SessionContext, chosen: Option<bool>) {
+    let mut accounts = session.login.account.iter().chain(context.access.table.users.get(DEFAULT));
     let is_relaxed = chosen.or_else(|| accounts.find_map(|account| account.user.is_relaxed)) == Some(true);
     (session.settings.chosen_order, session.in_flight.sequence.is_relaxed) = (chosen, is_relaxed);
-    if let Some(identity) = identity(session, desk) {
+    if let Some(identity) = identity(session, context) {
         identity.is_relaxed = is_relaxed;
     }
 }
@@ -47,100 +47,102 @@ fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
     Ok(name.to_vec())
 }
 
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
-    let now = desk.now;
-    if let Some(identity) = identity(session, desk) {
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
+    let now = context.now;
+    if let Some(identity) = identity(session, context) {
         // Whoever asks is not idle.
         (identity.active, identity.command) = (now, "client");
     }
     if let Some(subcommand) = subcommand("client", args.at(1)).filter(|it| !it.accepts(args.len())) {
-        return session.error(desk, &wrong_number(&format!("client|{}", subcommand.name)));
+        return session.error(context, &wrong_number(&format!("client|{}", subcommand.name)));
     }
     if args.is(1, "SETNAME") {
-        done(set_name(session, desk, args.at(2)), session, desk);
+        done(set_name(session, context, args.at(2)), session, context);
     } else if args.is(1, "GETNAME") {
         let name =
-            identity(session, desk).map(|identity| identity.name.clone()).filter(|name| !name.is_empty());
-        session.reply(desk, |out| out.bulk_or_null(name.as_deref()));
+            identity(session, context).map(|identity| identity.name.clone()).filter(|name| !name.is_empty());
+        session.reply(context, |out| out.bulk_or_null(name.as_deref()));
     } else if args.is(1, "SETINFO") {
-        done(set_info(session, desk, args), session, desk);
+        done(set_info(session, context, args), session, context);
     } else if args.is(1, "ID") {
-        let id = identity(session, desk).map_or(0, |identity| identity.id);
-        session.reply(desk, |out| out.integer(id as i64));
+        let id = identity(session, context).map_or(0, |identity| identity.id);
+        session.reply(context, |out| out.integer(id as i64));
     } else if args.is(1, "INFO") {
-        let line = identity(session, desk).cloned().map(|identity| line(session.seat, &identity, desk));
-        session.reply(desk, |out| out.verbatim(&line.unwrap_or_default()));
+        let line =
+            identity(session, context).cloned().map(|identity| line(session.conn_id, &identity, context));
+        session.reply(context, |out| out.verbatim(&line.unwrap_or_default()));
     } else if args.is(1, "LIST") {
-        super::connections::list(session, desk, args);
+        super::connections::list(session, context, args);
     } else if args.is(1, "KILL") {
-        super::connections::kill(session, desk, args);
+        super::connections::kill(session, context, args);
     } else if args.is(1, "REPLY") {
-        reply(session, desk, args);
+        reply(session, context, args);
     } else if args.is(1, "READMODE") {
-        read_mode::answer(session, desk, args);
+        read_mode::answer(session, context, args);
     } else if args.is(1, "STALENESS") {
-        staleness::staleness(session, desk);
+        staleness::staleness(session, context);
     } else if args.is(1, "WRITEMODE") {
-        deferred::write_mode(session, desk, args);
+        deferred::write_mode(session, context, args);
     } else if args.is(1, "ORDER") {
         if !args.is(2, "RELAXED") && !args.is(2, "STRICT") {
-            return session.error(desk, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");
+            return session
+                .error(context, "ERR syntax error; use CLIENT ORDER STRICT or CLIENT ORDER RELAXED");
         }
-        set_relaxed(session, desk, Some(args.is(2, "RELAXED")));
-        session.reply(desk, |out| out.ok());
+        set_relaxed(session, context, Some(args.is(2, "RELAXED")));
+        session.reply(context, |out| out.ok());
     } else if args.is(1, "NO-EVICT") || args.is(1, "NO-TOUCH") {
         let known = args.is(2, "ON") || args.is(2, "OFF");
-        done(if known { Ok(()) } else { Err("ERR syntax error".to_string()) }, session, desk);
+        done(if known { Ok(()) } else { Err("ERR syntax error".to_string()) }, session, context);
     } else if args.is(1, "TRACKING") {
-        session.error(desk, "ERR client-side caching is not supported by this server");
+        session.error(context, "ERR client-side caching is not supported by this server");
     } else if args.is(1, "GETREDIR") {
-        session.reply(desk, |out| out.integer(-1));
+        session.reply(context, |out| out.integer(-1));
     } else {
-        other_subcommand(session, desk, args);
+        other_subcommand(session, context, args);
     }
 }
 
-fn done(result: Result<(), String>, session: &mut Session, desk: &mut Desk) {
+fn done(result: Result<(), String>, session: &mut Session, context: &mut SessionContext) {
     match result {
-        Ok(()) => session.reply(desk, |out| out.ok()),
-        Err(text) => session.error(desk, &text),
+        Ok(()) => session.reply(context, |out| out.ok()),
+        Err(text) => session.error(context, &text),
     }
 }
 
-fn set_info(session: &Session, desk: &mut Desk, args: Args) -> Result<(), String> {
+fn set_info(session: &Session, context: &mut SessionContext, args: Args) -> Result<(), String> {
     let library = args.is(2, "LIB-NAME");
     if !library && !args.is(2, "LIB-VER") {
         let option = String::from_utf8_lossy(&args.at(2)[..args.at(2).len().min(128)]).into_owned();
         return Err(format!("ERR Unrecognized option '{option}'"));
     }
     let value = checked(if library { "lib-name" } else { "lib-ver" }, args.at(3))?;
-    if let Some(identity) = identity(session, desk) {
+    if let Some(identity) = identity(session, context) {
         *if library { &mut identity.library } else { &mut identity.library_version } = value;
     }
     Ok(())
 }
 
 /// ON is answered; OFF and SKIP are not, and SKIP changes nothing while replies are off.
-fn reply(session: &mut Session, desk: &mut Desk, args: Args) {
+fn reply(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(2, "ON") {
         session.output.replies = Replies::On;
-        session.reply(desk, |out| out.ok());
+        session.reply(context, |out| out.ok());
     } else if args.is(2, "OFF") {
         session.output.replies = Replies::Off;
-        session.no_reply(desk);
+        session.no_reply(context);
     } else if args.is(2, "SKIP") {
-        session.no_reply(desk);
+        session.no_reply(context);
         if session.output.replies == Replies::On {
             session.output.replies = Replies::SkipNext;
         }
     } else {
-        session.error(desk, "ERR syntax error");
+        session.error(context, "ERR syntax error");
     }
 }
 
 /// A line of CLIENT LIST. None of its names has a space.
-pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
-    let (now, subscriptions) = (desk.now, desk.subscribers.counts(seat));
+pub(crate) fn line(conn_id: u32, identity: &Identity, context: &SessionContext) -> String {
+    let (now, subscriptions) = (context.now, context.subscribers.counts(conn_id));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let version = if identity.version == Version::Resp3 { 3 } else { 2 };
     let mut line = String::new();
@@ -156,7 +158,7 @@ pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
         now.since(identity.active).as_secs(),
         match identity.queued {
             Some(_) => "x",
-            None if desk.waiters.is_shown(seat) => "b",
+            None if context.waiters.is_shown(conn_id) => "b",
             None if subscriptions != [0; 3] => "P",
             None => "N",
         },
@@ -172,7 +174,7 @@ pub(crate) fn line(seat: u32, identity: &Identity, desk: &Desk) -> String {
         match identity.is_relaxed {
             true => " order=relaxed",
             // With one group the line stays as Redis clients know it.
-            false if desk.groups.is_single() => "",
+            false if context.groups.is_single() => "",
             false => " order=strict",
         },
         // Some client libraries reject a field that they do not know.

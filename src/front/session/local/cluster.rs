@@ -5,7 +5,7 @@
 
 use super::{compose, other_subcommand};
 use crate::arguments::Args;
-use crate::session::{Desk, Session, wrong_number};
+use crate::session::{Session, SessionContext, wrong_number};
 use crate::shared::view::{Member, View};
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::catalog::{SLOTS, key_slot};
@@ -43,26 +43,26 @@ struct Topology<'a> {
     names: SortedMap<NodeId, String>,
 }
 
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     let known = ["INFO", "MYID", "MYSHARDID", "SLOTS", "SHARDS", "NODES", "KEYSLOT"];
     let Some(name) = known.iter().find(|name| args.is(1, name)) else {
-        return other_subcommand(session, desk, args);
+        return other_subcommand(session, context, args);
     };
     let count = if *name == "KEYSLOT" { 3 } else { 2 };
     if args.len() != count {
-        return session.error(desk, &wrong_number(&format!("cluster|{}", name.to_lowercase())));
+        return session.error(context, &wrong_number(&format!("cluster|{}", name.to_lowercase())));
     }
-    compose(session, desk, |desk, out| match *name {
-        "INFO" => out.verbatim(&Topology::of(desk).info()),
-        "MYID" => out.bulk(desk.view.name_of(desk.view.node).as_bytes()),
-        "MYSHARDID" => out.bulk(desk.view.name_of(NodeId(0)).as_bytes()),
-        "SLOTS" => Topology::of(desk).slots(out),
-        "SHARDS" => Topology::of(desk).shards(out),
-        "NODES" => out.verbatim(&Topology::of(desk).nodes()),
+    compose(session, context, |context, out| match *name {
+        "INFO" => out.verbatim(&Topology::of(context).info()),
+        "MYID" => out.bulk(context.view.name_of(context.view.node).as_bytes()),
+        "MYSHARDID" => out.bulk(context.view.name_of(NodeId(0)).as_bytes()),
+        "SLOTS" => Topology::of(context).slots(out),
+        "SHARDS" => Topology::of(context).shards(out),
+        "NODES" => out.verbatim(&Topology::of(context).nodes()),
         _ => out.integer(i64::from(key_slot(args.at(2)))),
     });
     if *name == "INFO" {
-        desk.count_groups_as_work();
+        context.count_groups_as_work();
     }
 }
 
@@ -73,14 +73,14 @@ fn is_up(view: &View, node: NodeId) -> bool {
 }
 
 impl<'a> Topology<'a> {
-    fn of(desk: &'a Desk) -> Topology<'a> {
-        let view = &desk.view;
+    fn of(context: &'a SessionContext) -> Topology<'a> {
+        let view = &context.view;
         let partition = |slots, leader: u64| {
             let leader = u8::try_from(leader).ok().filter(|leader| *leader != 0).map(NodeId);
             let master = leader.filter(|leader| is_up(view, *leader)).unwrap_or(view.node);
             Partition { slots, has_leader: leader.is_some(), master }
         };
-        let mut partitions = match desk.groups.routes() {
+        let mut partitions = match context.groups.routes() {
             None => vec![partition(0..=SLOTS - 1, view.facts.leader.get())],
             Some(routes) => {
                 let class = routes.router.class_of(b"");
@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn an_ipv6_address_is_shown_without_brackets() {
         let mut client = Client::new();
-        client.desk.view.members = vec![Member::at(NodeId(1), "[fd00::1]:7001")];
+        client.context.view.members = vec![Member::at(NodeId(1), "[fd00::1]:7001")];
         assert!(client.ask("CLUSTER NODES").contains(" fd00::1:7001@0 "));
         for command in ["CLUSTER SLOTS", "CLUSTER SHARDS"] {
             let reply = client.ask(command);

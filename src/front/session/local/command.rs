@@ -2,7 +2,7 @@
 
 use super::{COSTLY_PATTERN, compose, help, other_subcommand};
 use crate::arguments::Args;
-use crate::session::{Desk, Session, wrong_number};
+use crate::session::{Session, SessionContext, wrong_number};
 use quorate_resp::Op;
 use quorate_resp::acl::categories::{self, Subcommand};
 use quorate_resp::command::keys::{self, KeyLayout};
@@ -67,30 +67,30 @@ impl Entry {
     }
 }
 
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.len() == 1 {
-        compose(session, desk, |_, out| all(out));
+        compose(session, context, |_, out| all(out));
     } else if args.is(1, "COUNT") {
         if args.len() != 2 {
-            return session.error(desk, &wrong_number("command|count"));
+            return session.error(context, &wrong_number("command|count"));
         }
-        session.reply(desk, |out| out.integer(COMMANDS.len() as i64));
+        session.reply(context, |out| out.integer(COMMANDS.len() as i64));
     } else if args.is(1, "LIST") {
-        list(session, desk, args);
+        list(session, context, args);
     } else if args.is(1, "GETKEYS") || args.is(1, "GETKEYSANDFLAGS") {
-        session.reply(desk, |out| keys_of(args, out));
+        session.reply(context, |out| keys_of(args, out));
     } else if NAMES_MAX + 2 < args.len() && (args.is(1, "INFO") || args.is(1, "DOCS")) {
         let error = format!(
             "ERR {} names exceed the limit of {NAMES_MAX}; name none to get all commands",
             args.len() - 2
         );
-        session.error(desk, &error);
+        session.error(context, &error);
     } else if args.is(1, "INFO") {
-        compose(session, desk, |_, out| if args.len() == 2 { all(out) } else { some(args, out) });
+        compose(session, context, |_, out| if args.len() == 2 { all(out) } else { some(args, out) });
     } else if args.is(1, "DOCS") {
-        compose(session, desk, |_, out| docs(args, out));
+        compose(session, context, |_, out| docs(args, out));
     } else {
-        other_subcommand(session, desk, args);
+        other_subcommand(session, context, args);
     }
 }
 
@@ -110,19 +110,19 @@ fn some(args: Args, out: &mut Writer) {
 }
 
 /// COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern].
-fn list(session: &mut Session, desk: &mut Desk, args: Args) {
+fn list(session: &mut Session, context: &mut SessionContext, args: Args) {
     let by = |filter: &str| args.len() == 5 && args.is(2, "FILTERBY") && args.is(3, filter);
     let all = Entry::commands().flat_map(|entry| std::iter::once(entry).chain(entry.children()));
-    desk.composed += 32 * COMMANDS.len();
+    context.composed += 32 * COMMANDS.len();
     let names: Vec<String> = if args.len() == 2 {
         all.map(Entry::name).collect()
     } else if by("PATTERN") {
         let lowercase = args.at(4).to_ascii_lowercase();
         let pattern = Pattern::new(&lowercase);
         let names = all.map(Entry::name).filter(|name| pattern.matches(name.as_bytes())).collect();
-        desk.composed += pattern.steps();
+        context.composed += pattern.steps();
         if pattern.is_too_costly() {
-            return session.error(desk, COSTLY_PATTERN);
+            return session.error(context, COSTLY_PATTERN);
         }
         names
     } else if by("ACLCAT") {
@@ -130,9 +130,9 @@ fn list(session: &mut Session, desk: &mut Desk, args: Args) {
     } else if by("MODULE") {
         Vec::new()
     } else {
-        return session.error(desk, "ERR syntax error");
+        return session.error(context, "ERR syntax error");
     };
-    session.reply(desk, |out| {
+    session.reply(context, |out| {
         out.array(names.len());
         names.iter().for_each(|name| out.bulk(name.as_bytes()));
     });
@@ -212,7 +212,7 @@ fn row(entry: Entry, out: &mut Writer) {
 
 /// How to find the key at `index`. The last specification also covers the remaining keys.
 fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
-    let head = |out: &mut Writer, name: &str, kind: &str, pairs: usize| {
+    let header = |out: &mut Writer, name: &str, kind: &str, pairs: usize| {
         out.bulk(name.as_bytes());
         out.map(2);
         ["type", kind, "spec"].iter().for_each(|word| out.bulk(word.as_bytes()));
@@ -235,14 +235,14 @@ fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
         _ => (Some(i64::from(first) + index), "range", range(if is_last { last.min(0) } else { 0 }, step, 0)),
     };
     if let Some(position) = begin {
-        head(out, "begin_search", "index", 1);
+        header(out, "begin_search", "index", 1);
         numbers(out, &[("index", position)]);
     } else {
-        head(out, "begin_search", "keyword", 2);
+        header(out, "begin_search", "keyword", 2);
         ["keyword", "STREAMS"].iter().for_each(|word| out.bulk(word.as_bytes()));
         numbers(out, &[("startfrom", 1)]);
     }
-    head(out, "find_keys", kind, 3);
+    header(out, "find_keys", kind, 3);
     numbers(out, &find);
 }
 

@@ -2,7 +2,7 @@
 
 use super::{client, integer};
 use crate::arguments::Args;
-use crate::session::{Desk, Session};
+use crate::session::{Session, SessionContext};
 use crate::shared::census::Connection;
 use quorate_core::base::{SortedSet, lock};
 use std::sync::Arc;
@@ -10,47 +10,50 @@ use std::sync::Arc;
 const SYNTAX: &str = "ERR syntax error";
 
 /// The connections of this shard.
-pub(crate) fn describe(desk: &Desk) -> Arc<[Connection]> {
-    let open = (0..).zip(&desk.directory).filter_map(|(seat, identity)| Some((seat, identity.as_ref()?)));
-    let describe = |(seat, identity)| Connection {
-        line: client::line(seat, identity, desk),
+pub(crate) fn describe(context: &SessionContext) -> Arc<[Connection]> {
+    let open =
+        (0..).zip(&context.directory).filter_map(|(conn_id, identity)| Some((conn_id, identity.as_ref()?)));
+    let describe = |(conn_id, identity)| Connection {
+        line: client::line(conn_id, identity, context),
         id: identity.id,
-        is_subscriber: desk.subscribers.counts(seat) != [0; 3],
+        is_subscriber: context.subscribers.counts(conn_id) != [0; 3],
     };
     open.filter(|(_, identity)| !identity.is_killed).map(describe).collect()
 }
 
-fn request(desk: &Desk) -> u64 {
-    let request = desk.fronts.census().requested.add(1) + 1;
-    desk.fronts.wake();
+fn request(context: &SessionContext) -> u64 {
+    let request = context.front_ends.census().requested.add(1) + 1;
+    context.front_ends.wake();
     request
 }
 
 /// Whether a `CLIENT` command has what it needs from the other shards. It asks them at the first call.
-pub(crate) fn is_ready(session: &mut Session, desk: &Desk, args: Args) -> bool {
-    if desk.fronts.count() == 1 || !args.is(1, "LIST") && !args.is(1, "KILL") {
+pub(crate) fn is_ready(session: &mut Session, context: &SessionContext, args: Args) -> bool {
+    if context.front_ends.count() == 1 || !args.is(1, "LIST") && !args.is(1, "KILL") {
         return true;
     }
-    session.current.census.get_or_insert_with(|| request(desk));
+    session.current.census.get_or_insert_with(|| request(context));
     // A shard that has drained answers no more.
     session
         .current
         .census
-        .take_if(|request| desk.draining || desk.fronts.census().has_answers(*request, desk.shard))
+        .take_if(|request| {
+            context.draining || context.front_ends.census().has_answers(*request, context.shard)
+        })
         .is_some()
 }
 
 /// By shard.
-fn all(desk: &mut Desk) -> Vec<Arc<[Connection]>> {
-    desk.composed += 256 * desk.fronts.open() as usize;
+fn all(context: &mut SessionContext) -> Vec<Arc<[Connection]>> {
+    context.composed += 256 * context.front_ends.open() as usize;
     let of = |(at, shard)| {
-        if at == desk.shard {
-            describe(desk)
+        if at == context.shard {
+            describe(context)
         } else {
             lock::<crate::shared::census::Shard>(shard).connections.clone()
         }
     };
-    (0..).zip(&desk.fronts.census().shards).map(of).collect()
+    (0..).zip(&context.front_ends.census().shards).map(of).collect()
 }
 
 #[derive(Default)]
@@ -67,7 +70,7 @@ struct Filter<'a> {
 const FIELDS: [&str; 3] = ["addr", "laddr", "user"];
 
 impl<'a> Filter<'a> {
-    fn add(&mut self, desk: &Desk, args: Args<'a>, at: usize) -> Result<(), String> {
+    fn add(&mut self, context: &SessionContext, args: Args<'a>, at: usize) -> Result<(), String> {
         let value = args.get(at + 1).ok_or(SYNTAX)?;
         let (is, shown) =
             (|word| args.is(at + 1, word), String::from_utf8_lossy(&value[..value.len().min(128)]));
@@ -90,7 +93,7 @@ impl<'a> Filter<'a> {
             }
             _ if args.is(at, "SKIPME") && (is("YES") || is("NO")) => self.includes_own = is("NO"),
             _ if args.is(at, "USER")
-                && !desk.access.table.users.contains_key(&*String::from_utf8_lossy(value)) =>
+                && !context.access.table.users.contains_key(&*String::from_utf8_lossy(value)) =>
             {
                 return Err(format!("ERR No such user '{shown}'"));
             }
@@ -117,11 +120,11 @@ impl<'a> Filter<'a> {
     }
 }
 
-pub(super) fn list(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(super) fn list(session: &mut Session, context: &mut SessionContext, args: Args) {
     let mut filter = Filter::default();
     let parsed = match args.len() {
         2 => Ok(()),
-        4 if args.is(2, "TYPE") => filter.add(desk, args, 2),
+        4 if args.is(2, "TYPE") => filter.add(context, args, 2),
         4.. if args.is(2, "ID") => {
             filter.ids = args.from(3).map(integer).collect();
             filter.ids.as_ref().map(drop).ok_or("ERR Invalid client ID".into())
@@ -129,24 +132,24 @@ pub(super) fn list(session: &mut Session, desk: &mut Desk, args: Args) {
         _ => Err(SYNTAX.into()),
     };
     if let Err(error) = parsed {
-        return session.error(desk, &error);
+        return session.error(context, &error);
     }
-    let shards = all(desk);
+    let shards = all(context);
     let mut found =
         Vec::from_iter(shards.iter().flat_map(|shard| shard.iter()).filter(|it| filter.matches(it)));
     found.sort_unstable_by_key(|connection| connection.id);
-    session.reply(desk, |out| out.verbatim(&String::from_iter(found.iter().map(|it| &it.line[..]))));
+    session.reply(context, |out| out.verbatim(&String::from_iter(found.iter().map(|it| &it.line[..]))));
 }
 
-pub(super) fn kill(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(super) fn kill(session: &mut Session, context: &mut SessionContext, args: Args) {
     let (mut filter, has_only_address) = (Filter::default(), args.len() == 3);
     if has_only_address {
         (filter.fields[0], filter.includes_own) = (args.get(2), true);
-    } else if let Err(error) = (2..args.len()).step_by(2).try_for_each(|at| filter.add(desk, args, at)) {
-        return session.error(desk, &error);
+    } else if let Err(error) = (2..args.len()).step_by(2).try_for_each(|at| filter.add(context, args, at)) {
+        return session.error(context, &error);
     }
-    let (own, mut count) = (client::identity(session, desk).map(|identity| identity.id), 0);
-    for (shard, connections) in all(desk).iter().enumerate() {
+    let (own, mut count) = (client::identity(session, context).map(|identity| identity.id), 0);
+    for (shard, connections) in all(context).iter().enumerate() {
         for connection in
             connections.iter().filter(|it| filter.matches(it) && (filter.includes_own || Some(it.id) != own))
         {
@@ -154,14 +157,14 @@ pub(super) fn kill(session: &mut Session, desk: &mut Desk, args: Args) {
             match Some(connection.id) == own {
                 // It still gets this reply.
                 true => session.input.is_closing = true,
-                false => _ = lock(&desk.fronts.census().shards[shard]).killed.insert(connection.id),
+                false => _ = lock(&context.front_ends.census().shards[shard]).killed.insert(connection.id),
             }
         }
     }
-    request(desk);
+    request(context);
     match (has_only_address, count) {
-        (true, 0) => session.error(desk, "ERR No such client"),
-        (true, _) => session.reply(desk, |out| out.ok()),
-        (false, count) => session.reply(desk, |out| out.integer(count)),
+        (true, 0) => session.error(context, "ERR No such client"),
+        (true, _) => session.reply(context, |out| out.ok()),
+        (false, count) => session.reply(context, |out| out.integer(count)),
     }
 }

@@ -139,9 +139,9 @@ const HELPS: [(&str, &[Line]); 10] = [
 /// The lines of `<command> HELP`, if it has subcommands.
 pub(crate) fn of(command: &[u8]) -> Option<impl Iterator<Item = String> + Clone + use<>> {
     let (name, lines) = HELPS.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(command))?;
-    let head = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let header = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let both = lines.iter().chain([&HELP]).flat_map(|(what, does)| [what.to_string(), format!("    {does}")]);
-    Some(std::iter::once(head).chain(both))
+    Some(std::iter::once(header).chain(both))
 }
 
 /// What a subcommand does.

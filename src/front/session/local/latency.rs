@@ -5,7 +5,7 @@
 
 use super::other_subcommand;
 use crate::arguments::Args;
-use crate::session::{Desk, Session};
+use crate::session::{Session, SessionContext};
 use crate::shared::latencies::{BUCKETS, Entry};
 use quorate_core::base::SortedSet;
 use quorate_resp::named::decimal;
@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 const SHOWN: usize = 10;
 
-pub(crate) fn latency(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn latency(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(1, "HISTOGRAM") {
         let names: SortedSet<&str> =
             args.from(2).filter_map(table::find).map(|command| command.name).collect();
@@ -24,20 +24,20 @@ pub(crate) fn latency(session: &mut Session, desk: &mut Desk, args: Args) {
                 .is_some_and(|command| args.len() == 2 || names.contains(command.name))
         };
         let counts = |op: Op| {
-            (op, desk.fronts.latencies().histograms[op as usize].each_ref().map(|it| it.load(Relaxed)))
+            (op, context.front_ends.latencies().histograms[op as usize].each_ref().map(|it| it.load(Relaxed)))
         };
         let asked = Op::ALL.iter().copied().filter(is_asked);
         let used: Vec<_> = asked.map(counts).filter(|(_, counts)| *counts != [0; BUCKETS]).collect();
-        session.reply(desk, |out| {
+        session.reply(context, |out| {
             out.map(used.len());
             used.iter().for_each(|(op, counts)| write_histogram(out, *op, counts));
         });
     } else if args.is(1, "LATEST") || args.is(1, "HISTORY") {
-        session.reply(desk, |out| out.array(0));
+        session.reply(context, |out| out.array(0));
     } else if args.is(1, "RESET") {
-        session.reply(desk, |out| out.integer(0));
+        session.reply(context, |out| out.integer(0));
     } else {
-        other_subcommand(session, desk, args);
+        other_subcommand(session, context, args);
     }
 }
 
@@ -57,7 +57,7 @@ fn write_histogram(out: &mut Writer, op: Op, counts: &[u64; BUCKETS]) {
     }
 }
 
-pub(crate) fn slowlog(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn slowlog(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(1, "GET") && args.len() <= 3 {
         let count = match args.get(2) {
             None => Some(SHOWN),
@@ -65,32 +65,32 @@ pub(crate) fn slowlog(session: &mut Session, desk: &mut Desk, args: Args) {
             Some(count) => decimal(count).map(|count| count as usize),
         };
         let Some(count) = count else {
-            return session.error(desk, "ERR count should be greater than or equal to -1");
+            return session.error(context, "ERR count should be greater than or equal to -1");
         };
         let entries: Vec<Entry> =
-            desk.fronts.latencies().slow().entries.iter().take(count).cloned().collect();
-        session.reply(desk, |out| {
+            context.front_ends.latencies().slow().entries.iter().take(count).cloned().collect();
+        session.reply(context, |out| {
             out.array(entries.len());
             entries.iter().for_each(|entry| write_entry(out, entry));
         });
     } else if args.is(1, "LEN") {
-        let len = desk.fronts.latencies().slow().entries.len();
-        session.reply(desk, |out| out.integer(len as i64));
+        let len = context.front_ends.latencies().slow().entries.len();
+        session.reply(context, |out| out.integer(len as i64));
     } else if args.is(1, "RESET") {
-        desk.fronts.latencies().slow().entries.clear();
-        session.reply(desk, |out| out.ok());
+        context.front_ends.latencies().slow().entries.clear();
+        session.reply(context, |out| out.ok());
     } else {
-        other_subcommand(session, desk, args);
+        other_subcommand(session, context, args);
     }
 }
 
-fn write_entry(out: &mut Writer, Entry { id, at, micros, words }: &Entry) {
+fn write_entry(out: &mut Writer, Entry { id, at, micros, argv }: &Entry) {
     out.array(6);
     out.integer(*id);
     out.integer((at.0 / 1000) as i64);
     out.integer(*micros);
-    out.array(words.len());
-    words.iter().for_each(|word| out.bulk(word));
+    out.array(argv.len());
+    argv.iter().for_each(|arg| out.bulk(arg));
     // The client's address and name. A batch does not say which connection sent a command.
     out.bulk(b"");
     out.bulk(b"");
@@ -134,8 +134,8 @@ mod tests {
         record();
         let entries = &latencies.slow().entries;
         assert_eq!(entries.iter().map(|entry| entry.id).collect::<Vec<_>>(), [2, 1]);
-        let words = &entries[0].words;
-        assert_eq!((words.len(), &words[31][..]), (32, &b"... (10 more arguments)"[..]));
-        assert!(words[1].ends_with(b"kk... (2 more bytes)"));
+        let argv = &entries[0].argv;
+        assert_eq!((argv.len(), &argv[31][..]), (32, &b"... (10 more arguments)"[..]));
+        assert!(argv[1].ends_with(b"kk... (2 more bytes)"));
     }
 }

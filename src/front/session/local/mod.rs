@@ -14,7 +14,7 @@ pub(crate) mod sentinel;
 pub(crate) mod staleness;
 pub(crate) mod wait;
 
-use super::{Burst, Desk, Replies, Session, Taken, wrong_number};
+use super::{CommandCounts, Replies, Session, SessionContext, Taken, wrong_number};
 use crate::arguments::Args;
 use crate::shared::view;
 use quorate_resp::acl::DEFAULT;
@@ -22,66 +22,70 @@ use quorate_resp::command::Local;
 use quorate_resp::reply::{Version, Writer};
 
 /// Answers a command of the node's own.
-pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: Args) {
-    desk.fronts.statistics().count_local(what);
+pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionContext, args: Args) {
+    context.front_ends.statistics().count_local(what);
     session.login.held_since = None;
     match what {
-        Local::Acl => super::acl::commands::answer(session, desk, args),
-        Local::Auth => auth(session, desk, args),
-        Local::Client => client::answer(session, desk, args),
-        Local::Cluster => cluster::answer(session, desk, args),
-        Local::Command => command::answer(session, desk, args),
-        Local::Config => config::answer(session, desk, args),
-        Local::Echo => session.reply(desk, |out| out.bulk(args.at(1))),
-        Local::Hello => hello(session, desk, args),
+        Local::Acl => super::acl::commands::answer(session, context, args),
+        Local::Auth => auth(session, context, args),
+        Local::Client => client::answer(session, context, args),
+        Local::Cluster => cluster::answer(session, context, args),
+        Local::Command => command::answer(session, context, args),
+        Local::Config => config::answer(session, context, args),
+        Local::Echo => session.reply(context, |out| out.bulk(args.at(1))),
+        Local::Hello => hello(session, context, args),
         Local::Ifversion | Local::Receipt => unreachable!("they wait for the queue, so `take` handles them"),
-        Local::Info => info::answer(session, desk, args),
-        Local::Latency => latency::latency(session, desk, args),
-        Local::Module => module(session, desk, args),
-        Local::Ping => ping(session, desk, args),
+        Local::Info => info::answer(session, context, args),
+        Local::Latency => latency::latency(session, context, args),
+        Local::Module => module(session, context, args),
+        Local::Ping => ping(session, context, args),
         Local::Quit => {
-            session.reply(desk, |out| out.ok());
+            session.reply(context, |out| out.ok());
             session.input.is_closing = true;
         }
         // Cluster clients send READONLY by themselves, so it must not weaken reads.
-        Local::Readonly | Local::Readwrite => session.reply(desk, |out| out.ok()),
-        Local::Reset => reset(session, desk),
-        Local::Role => info::role(session, desk),
-        Local::Select => session.select(desk, args),
-        Local::Sentinel => sentinel::answer(session, desk, args),
-        Local::Slowlog => latency::slowlog(session, desk, args),
+        Local::Readonly | Local::Readwrite => session.reply(context, |out| out.ok()),
+        Local::Reset => reset(session, context),
+        Local::Role => info::role(session, context),
+        Local::Select => session.select(context, args),
+        Local::Sentinel => sentinel::answer(session, context, args),
+        Local::Slowlog => latency::slowlog(session, context, args),
         Local::Subscribe
         | Local::Unsubscribe
         | Local::Psubscribe
         | Local::Punsubscribe
         | Local::Ssubscribe
         | Local::Sunsubscribe
-        | Local::Pubsub => pubsub::answer(what, session, desk, args),
-        Local::Time => time(session, desk),
-        Local::Wait => wait::answer(session, desk, args),
-        Local::Multi => session.multi(desk),
-        Local::Discard => session.discard(desk),
+        | Local::Pubsub => pubsub::answer(what, session, context, args),
+        Local::Time => time(session, context),
+        Local::Wait => wait::answer(session, context, args),
+        Local::Multi => session.multi(context),
+        Local::Discard => session.discard(context),
         Local::Unwatch => {
             session.watch.token = 0;
-            session.reply(desk, |out| out.ok());
+            session.reply(context, |out| out.ok());
         }
     }
 }
 
 /// Writes a reply that tells of what is on the desk.
-pub(crate) fn compose(session: &mut Session, desk: &mut Desk, write: impl FnOnce(&Desk, &mut Writer)) {
+pub(crate) fn compose(
+    session: &mut Session,
+    context: &mut SessionContext,
+    write: impl FnOnce(&SessionContext, &mut Writer),
+) {
     let mut bytes = Vec::new();
-    write(desk, &mut Writer::new(&mut bytes, session.settings.version));
-    session.reply(desk, |out| out.raw(&bytes));
+    write(context, &mut Writer::new(&mut bytes, session.settings.version));
+    session.reply(context, |out| out.raw(&bytes));
 }
 
 /// HELP, and Redis's text for a subcommand that there is not.
-pub(crate) fn other_subcommand(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn other_subcommand(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(1, "HELP")
         && args.len() == 2
         && let Some(lines) = help::of(args.at(0))
     {
-        return session.reply(desk, |out| {
+        return session.reply(context, |out| {
             out.array(lines.clone().count());
             lines.for_each(|line| out.simple(&line));
         });
@@ -91,7 +95,7 @@ pub(crate) fn other_subcommand(session: &mut Session, desk: &mut Desk, args: Arg
         String::from_utf8_lossy(&arg[..arg.len().min(128)]).into_owned()
     };
     let text = format!("ERR unknown subcommand '{}'. Try {} HELP.", quoted(1), quoted(0).to_uppercase());
-    session.error(desk, &text);
+    session.error(context, &text);
 }
 
 /// A decimal number, as Redis reads arguments.
@@ -112,17 +116,17 @@ const HELLO_NEEDS_AUTH: &str = "NOAUTH HELLO must be called with the client alre
 pub(crate) fn log_in(
     what: Local,
     session: &mut Session,
-    desk: &mut Desk,
+    context: &mut SessionContext,
     args: Args,
-    burst: &Burst,
+    counts: &CommandCounts,
 ) -> Taken {
     if what == Local::Hello
         && args.len() == 4
         && args.is(2, "CONSOLE")
-        && desk.fronts.is_console_secret(args.at(3))
+        && context.front_ends.is_console_secret(args.at(3))
     {
         session.login.is_console = true;
-        session.reply(desk, |out| out.ok());
+        session.reply(context, |out| out.ok());
         return Taken::Yes;
     }
     let given = if what == Local::Auth {
@@ -131,13 +135,13 @@ pub(crate) fn log_in(
         greeting(args).ok().and_then(|it| it.credentials)
     };
     let outcome = match given {
-        Some(given) => session.await_login(desk, given, burst),
-        None => session.await_certificate_user(desk, burst),
+        Some(given) => session.await_login(context, given, counts),
+        None => session.await_certificate_user(context, counts),
     };
     if let Err(stop) = outcome {
         return Taken::Not(stop);
     }
-    answer(what, session, desk, args);
+    answer(what, session, context, args);
     Taken::Yes
 }
 
@@ -150,14 +154,14 @@ fn credentials<'a>(args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     }
 }
 
-fn auth(session: &mut Session, desk: &mut Desk, args: Args) {
-    if args.len() == 2 && session.is_default_open(desk) {
-        return session.error(desk, NO_PASSWORD_SET);
+fn auth(session: &mut Session, context: &mut SessionContext, args: Args) {
+    if args.len() == 2 && session.is_default_open(context) {
+        return session.error(context, NO_PASSWORD_SET);
     }
-    let Some((user, password)) = credentials(args) else { return session.error(desk, "ERR syntax error") };
-    match session.log_in(desk, user, password) {
-        Ok(()) => session.reply(desk, |out| out.ok()),
-        Err(error) => session.error(desk, &error),
+    let Some((user, password)) = credentials(args) else { return session.error(context, "ERR syntax error") };
+    match session.log_in(context, user, password) {
+        Ok(()) => session.reply(context, |out| out.ok()),
+        Err(error) => session.error(context, &error),
     }
 }
 
@@ -185,40 +189,42 @@ fn greeting<'a>(args: Args<'a>) -> Result<Greeting<'a>, usize> {
     Ok(greeting)
 }
 
-fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
+fn hello(session: &mut Session, context: &mut SessionContext, args: Args) {
     let version = match args.get(1).map(integer) {
         None => session.settings.version,
         Some(Some(2)) => Version::Resp2,
         Some(Some(3)) => Version::Resp3,
-        Some(Some(_)) => return session.error(desk, "NOPROTO unsupported protocol version"),
-        Some(None) => return session.error(desk, "ERR Protocol version is not an integer or out of range"),
+        Some(Some(_)) => return session.error(context, "NOPROTO unsupported protocol version"),
+        Some(None) => {
+            return session.error(context, "ERR Protocol version is not an integer or out of range");
+        }
     };
     let greeting = match greeting(args) {
         Ok(greeting) => greeting,
         Err(at) => {
             let option = String::from_utf8_lossy(&args.at(at)[..args.at(at).len().min(128)]).into_owned();
-            return session.error(desk, &format!("ERR Syntax error in HELLO option '{option}'"));
+            return session.error(context, &format!("ERR Syntax error in HELLO option '{option}'"));
         }
     };
     if let Some((user, password)) = greeting.credentials
-        && let Err(error) = session.log_in(desk, user, password)
+        && let Err(error) = session.log_in(context, user, password)
     {
-        return session.error(desk, &error);
+        return session.error(context, &error);
     }
     if !session.login.is_authenticated {
-        return session.error(desk, HELLO_NEEDS_AUTH);
+        return session.error(context, HELLO_NEEDS_AUTH);
     }
     if let Some(name) = greeting.name
-        && let Err(text) = client::set_name(session, desk, name)
+        && let Err(text) = client::set_name(session, context, name)
     {
-        return session.error(desk, &text);
+        return session.error(context, &text);
     }
     session.settings.version = version;
-    let id = client::identity(session, desk).map_or(0, |identity| {
+    let id = client::identity(session, context).map_or(0, |identity| {
         identity.version = version;
         identity.id
     });
-    compose(session, desk, |desk, out| {
+    compose(session, context, |context, out| {
         out.map(7);
         out.bulk(b"server");
         out.bulk(b"redis");
@@ -231,45 +237,45 @@ fn hello(session: &mut Session, desk: &mut Desk, args: Args) {
         out.bulk(b"mode");
         out.bulk(b"standalone");
         out.bulk(b"role");
-        out.bulk(if desk.is_master() { b"master" } else { b"replica" });
+        out.bulk(if context.is_master() { b"master" } else { b"replica" });
         out.bulk(b"modules");
         write_modules(out);
     });
 }
 
-fn ping(session: &mut Session, desk: &mut Desk, args: Args) {
+fn ping(session: &mut Session, context: &mut SessionContext, args: Args) {
     match args.len() {
-        1 | 2 if session.is_listening_only() => session.reply(desk, |out| {
+        1 | 2 if session.is_listening_only() => session.reply(context, |out| {
             out.array(2);
             out.bulk(b"pong");
             out.bulk(args.get(1).unwrap_or_default());
         }),
-        1 => session.reply(desk, |out| out.simple("PONG")),
-        2 => session.reply(desk, |out| out.bulk(args.at(1))),
-        _ => session.error(desk, &wrong_number("ping")),
+        1 => session.reply(context, |out| out.simple("PONG")),
+        2 => session.reply(context, |out| out.bulk(args.at(1))),
+        _ => session.error(context, &wrong_number("ping")),
     }
 }
 
-fn reset(session: &mut Session, desk: &mut Desk) {
+fn reset(session: &mut Session, context: &mut SessionContext) {
     session.end_transaction();
-    session.unsubscribe_all(desk);
+    session.unsubscribe_all(context);
     session.settings.version = Version::Resp2;
     session.output.replies = Replies::On;
-    client::set_relaxed(session, desk, None);
-    read_mode::set(session, desk, Default::default());
+    client::set_relaxed(session, context, None);
+    read_mode::set(session, context, Default::default());
     session.set_deferring(false);
-    session.set_database(desk, 0);
-    session.log_out(desk);
-    if let Some(identity) = client::identity(session, desk) {
+    session.set_database(context, 0);
+    session.log_out(context);
+    if let Some(identity) = client::identity(session, context) {
         identity.name.clear();
         identity.version = Version::Resp2;
     }
-    session.reply(desk, |out| out.simple("RESET"));
+    session.reply(context, |out| out.simple("RESET"));
 }
 
-fn time(session: &mut Session, desk: &mut Desk) {
-    let millis = desk.clock.0;
-    session.reply(desk, |out| out.time(millis));
+fn time(session: &mut Session, context: &mut SessionContext) {
+    let millis = context.clock.0;
+    session.reply(context, |out| out.time(millis));
 }
 
 /// The modules of Redis whose commands are built in, with the versions that libraries may assume.
@@ -286,14 +292,15 @@ fn write_modules(out: &mut Writer) {
     }
 }
 
-fn module(session: &mut Session, desk: &mut Desk, args: Args) {
+fn module(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(1, "LIST") && args.len() == 2 {
-        return session.reply(desk, write_modules);
+        return session.reply(context, write_modules);
     }
     if ["LOAD", "LOADEX", "UNLOAD"].iter().any(|name| args.is(1, name)) {
-        return session.error(desk, "ERR modules are not supported; the JSON and FT commands are built in");
+        return session
+            .error(context, "ERR modules are not supported; the JSON and FT commands are built in");
     }
-    other_subcommand(session, desk, args);
+    other_subcommand(session, context, args);
 }
 
 #[cfg(test)]

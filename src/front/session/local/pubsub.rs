@@ -7,7 +7,7 @@ use crate::replies::plan::{Boundary, Plan, Range, SpanPlan};
 use crate::replies::receivers::Receivers;
 use crate::session::groups::Handle;
 use crate::session::subscribers::SUBSCRIBED_BYTES_MAX;
-use crate::session::{Burst, Desk, Session, Taken, wrong_number};
+use crate::session::{CommandCounts, Session, SessionContext, Taken, wrong_number};
 use crate::shared::discovery::is_event_channel;
 use crate::shared::hub::Topic;
 use bytes::Bytes;
@@ -37,45 +37,45 @@ pub(crate) fn change_of(what: Local) -> Option<(Topic, bool)> {
 }
 
 /// The number of receivers of a `PUBLISH` or `SPUBLISH`, unless it is 0 or the command is another.
-fn receivers(desk: &mut Desk, op: Op, channel: &[u8]) -> Option<usize> {
+fn receivers(context: &mut SessionContext, op: Op, channel: &[u8]) -> Option<usize> {
     let topic = match op {
         Op::Publish => Topic::Channel,
         Op::Spublish => Topic::ShardChannel,
         _ => return None,
     };
-    let (receivers, steps) = desk.fronts.hub().receivers(topic, channel);
-    desk.composed += steps;
+    let (receivers, steps) = context.front_ends.hub().receivers(topic, channel);
+    context.composed += steps;
     (0 < receivers).then_some(receivers)
 }
 
 /// Call it after a command was submitted. If it publishes, its reply gets the number of receivers, of which the store knows nothing.
-pub(crate) fn count_receivers(desk: &mut Desk, op: Op, channel: &[u8]) {
-    if let Some(count) = receivers(desk, op, channel) {
-        plan_receivers(desk, Receivers::Command(count));
+pub(crate) fn count_receivers(context: &mut SessionContext, op: Op, channel: &[u8]) {
+    if let Some(count) = receivers(context, op, channel) {
+        plan_receivers(context, Receivers::Command(count));
     }
 }
 
 /// The same for an `EXEC` with these steps.
 #[inline(never)]
-pub(crate) fn count_receivers_of_steps(desk: &mut Desk, steps: &[u8]) {
+pub(crate) fn count_receivers_of_steps(context: &mut SessionContext, steps: &[u8]) {
     let counts = Vec::from_iter(Frames::new(steps).enumerate().filter_map(|(position, step)| {
-        Some((position, receivers(desk, Op::from_u8(step.opcode)?, step.args().next()?)?))
+        Some((position, receivers(context, Op::from_u8(step.opcode)?, step.args().next()?)?))
     }));
     if !counts.is_empty() {
-        plan_receivers(desk, Receivers::Steps(counts));
+        plan_receivers(context, Receivers::Steps(counts));
     }
 }
 
 /// Makes the last planned command the first of a range, and puts `receivers` before that.
-fn plan_receivers(desk: &mut Desk, receivers: Receivers) {
-    let Some(Plan::Write(range)) = desk.plans.last_mut() else { return };
+fn plan_receivers(context: &mut SessionContext, receivers: Receivers) {
+    let Some(Plan::Write(range)) = context.plans.last_mut() else { return };
     let writes = range.writes.min(1);
     (range.count, range.writes) = (range.count - 1, range.writes - writes);
     let own = Range { first: range.first + range.count, count: 1, writes, ..*range };
     if range.count == 0 {
-        desk.plans.pop();
+        context.plans.pop();
     }
-    desk.plans.extend([Plan::Span(SpanPlan(Boundary::Receivers(Box::new(receivers)))), Plan::Write(own)]);
+    context.plans.extend([Plan::Span(SpanPlan(Boundary::Receivers(Box::new(receivers)))), Plan::Write(own)]);
 }
 
 impl Session {
@@ -87,7 +87,7 @@ impl Session {
 
     /// Refuses a command that such a subscriber may not send. Returns whether it did.
     #[cold]
-    pub(crate) fn refuse_while_listening(&mut self, desk: &mut Desk, command: &Command) -> bool {
+    pub(crate) fn refuse_while_listening(&mut self, context: &mut SessionContext, command: &Command) -> bool {
         let is_allowed = match command.kind {
             Kind::Local(what) => {
                 change_of(what).is_some() || matches!(what, Local::Ping | Local::Quit | Local::Reset)
@@ -99,7 +99,7 @@ impl Session {
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 command.name
             );
-            self.error(desk, &error);
+            self.error(context, &error);
         }
         !is_allowed
     }
@@ -108,45 +108,45 @@ impl Session {
     #[inline(never)]
     pub(crate) fn publish(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         (handle, op): (Handle, Op),
         args: Args,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
-        let submission = desk.submission(handle, op, args.from(1));
-        let outcome = self.submit(desk, submission, args.from(1), burst);
+        let submission = context.submission(handle, op, args.from(1));
+        let outcome = self.submit(context, submission, args.from(1), counts);
         if outcome.is_ok() {
-            count_receivers(desk, op, args.at(1));
+            count_receivers(context, op, args.at(1));
         }
-        self.taken(desk, outcome)
+        self.taken(context, outcome)
     }
 
     /// Ends all subscriptions of the connection.
-    pub(crate) fn unsubscribe_all(&mut self, desk: &mut Desk) {
+    pub(crate) fn unsubscribe_all(&mut self, context: &mut SessionContext) {
         self.is_subscriber = false;
-        desk.subscribers.remove_all((desk.fronts.hub(), desk.shard), self.seat);
+        context.subscribers.remove_all((context.front_ends.hub(), context.shard), self.conn_id);
     }
 }
 
 /// Answers `PUBSUB`, or a command that changes subscriptions.
-pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: Args) {
-    let Some((topic, adds)) = change_of(what) else { return describe(session, desk, args) };
-    let (hub, seat) = ((desk.fronts.hub(), desk.shard), session.seat);
+pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionContext, args: Args) {
+    let Some((topic, adds)) = change_of(what) else { return describe(session, context, args) };
+    let (hub, conn_id) = ((context.front_ends.hub(), context.shard), session.conn_id);
     if adds && !hub.0.is_connected() {
-        return session.error(desk, NO_STORE);
+        return session.error(context, NO_STORE);
     }
-    if adds && desk.is_witness() && !(topic == Topic::Channel && args.from(1).all(is_event_channel)) {
-        return session.reply(desk, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
+    if adds && context.is_witness() && !(topic == Topic::Channel && args.from(1).all(is_event_channel)) {
+        return session.reply(context, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
     }
-    if adds && !desk.subscribers.has_space(args.from(1)) {
+    if adds && !context.subscribers.has_space(args.from(1)) {
         let error = format!(
             "OVERLOADED the subscriptions of this shard would exceed {SUBSCRIBED_BYTES_MAX} bytes; use patterns, or another node"
         );
-        return session.error(desk, &error);
+        return session.error(context, &error);
     }
     let kind = args.at(0).to_ascii_lowercase();
     let names = match args.len() {
-        1 => desk.subscribers.names(seat, topic),
+        1 => context.subscribers.names(conn_id, topic),
         _ => args.from(1).map(Bytes::copy_from_slice).collect(),
     };
     let mut confirmations = Vec::new();
@@ -159,41 +159,41 @@ pub(crate) fn answer(what: Local, session: &mut Session, desk: &mut Desk, args: 
     };
     for name in &names {
         if adds {
-            desk.subscribers.add(hub, (seat, &session.flow), topic, name);
+            context.subscribers.add(hub, (conn_id, &session.flow), topic, name);
         } else {
-            desk.subscribers.remove(hub, seat, topic, name);
+            context.subscribers.remove(hub, conn_id, topic, name);
         }
-        confirm(Some(&name[..]), desk.subscribers.counts(seat));
+        confirm(Some(&name[..]), context.subscribers.counts(conn_id));
     }
     if names.is_empty() {
-        confirm(None, desk.subscribers.counts(seat));
+        confirm(None, context.subscribers.counts(conn_id));
     }
-    session.is_subscriber = desk.subscribers.counts(seat) != [0; 3];
+    session.is_subscriber = context.subscribers.counts(conn_id) != [0; 3];
     // Once the client has the confirmation, a `PUBLISH` at any node must count the change.
-    if let Some((shared, version)) = desk.fronts.hub().unshared_changes() {
-        desk.flush_replies();
-        desk.plans.push(Plan::Span(SpanPlan(Boundary::Until(shared, version))));
+    if let Some((shared, version)) = context.front_ends.hub().unshared_changes() {
+        context.flush_replies();
+        context.plans.push(Plan::Span(SpanPlan(Boundary::Until(shared, version))));
     }
-    session.reply_with_pushes(desk, &confirmations);
+    session.reply_with_pushes(context, &confirmations);
 }
 
 /// `PUBSUB` describes the subscriptions of all reachable nodes.
-fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
+fn describe(session: &mut Session, context: &mut SessionContext, args: Args) {
     let known = ["CHANNELS", "SHARDCHANNELS", "NUMSUB", "SHARDNUMSUB", "NUMPAT"];
     let Some(name) = known.into_iter().find(|name| args.is(1, name)) else {
-        return other_subcommand(session, desk, args);
+        return other_subcommand(session, context, args);
     };
     let topic = if name.starts_with("SHARD") { Topic::ShardChannel } else { Topic::Channel };
-    let hub = desk.fronts.hub().clone();
+    let hub = context.front_ends.hub().clone();
     let interests = hub.interests();
     let names = |topic: Topic| interests.of_cluster().flat_map(move |counts| counts[topic as usize].keys());
     match (name.trim_start_matches("SHARD"), args.len()) {
         ("NUMPAT", 2) => {
             let patterns = SortedSet::from_iter(names(Topic::Pattern));
-            desk.composed += patterns.len();
-            session.reply(desk, |out| out.integer(patterns.len() as i64))
+            context.composed += patterns.len();
+            session.reply(context, |out| out.integer(patterns.len() as i64))
         }
-        ("NUMSUB", _) => session.reply(desk, |out| {
+        ("NUMSUB", _) => session.reply(context, |out| {
             out.array(2 * (args.len() - 2));
             for channel in args.from(2) {
                 out.bulk(channel);
@@ -203,25 +203,25 @@ fn describe(session: &mut Session, desk: &mut Desk, args: Args) {
         ("CHANNELS", 2 | 3) => {
             let pattern = Pattern::new(args.get(2).unwrap_or(b"*"));
             let account =
-                super::client::identity(session, desk).and_then(|identity| identity.account.clone());
+                super::client::identity(session, context).and_then(|identity| identity.account.clone());
             let budget = Budget::default();
             let is_allowed = |channel: &[u8]| {
                 account.as_ref().is_none_or(|it| it.user.may_subscribe(channel, false, &budget))
             };
             let channels: SortedSet<&Bytes> =
                 names(topic).filter(|channel| pattern.matches(channel) && is_allowed(channel)).collect();
-            desk.composed += names(topic).count() + pattern.steps() + budget.taken() as usize;
+            context.composed += names(topic).count() + pattern.steps() + budget.taken() as usize;
             if budget.is_exhausted() {
-                return session.error(desk, &format!("NOPERM {}", Budget::EXHAUSTED));
+                return session.error(context, &format!("NOPERM {}", Budget::EXHAUSTED));
             }
             if pattern.is_too_costly() {
-                return session.error(desk, COSTLY_PATTERN);
+                return session.error(context, COSTLY_PATTERN);
             }
-            session.reply(desk, |out| {
+            session.reply(context, |out| {
                 out.array(channels.len());
                 channels.iter().for_each(|channel| out.bulk(channel));
             });
         }
-        _ => session.error(desk, &wrong_number(&format!("pubsub|{}", name.to_lowercase()))),
+        _ => session.error(context, &wrong_number(&format!("pubsub|{}", name.to_lowercase()))),
     }
 }

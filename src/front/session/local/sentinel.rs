@@ -2,7 +2,7 @@
 
 use super::{client, other_subcommand};
 use crate::arguments::Args;
-use crate::session::{Desk, Session, Stop, wrong_number};
+use crate::session::{Session, SessionContext, Stop, wrong_number};
 use crate::shared::discovery::{Nodes, is_event_channel, services};
 use crate::shared::routes::Routes;
 use crate::shared::view::Member;
@@ -24,74 +24,79 @@ pub(crate) fn is_discovery<'a>(command: &Command, mut args: impl Iterator<Item =
     }
 }
 
-impl Desk {
+impl SessionContext {
     /// Whether this node shows itself as a master.
     pub(crate) fn is_master(&self) -> bool {
-        self.view.leads() || self.fronts.discovery().is_stand_in()
+        self.view.leads() || self.front_ends.discovery().is_stand_in()
     }
 }
 
 /// What this node knows about the masters.
 struct Sentinel<'a> {
-    desk: &'a Desk,
+    context: &'a SessionContext,
     nodes: Nodes<'a>,
     /// The address at which the client has reached this node.
     local: Member,
 }
 
 /// Fails while the answer should wait for a link, for an election, or until the named node calls itself a master.
-pub(crate) fn await_master(session: &mut Session, desk: &mut Desk, args: Args) -> Result<(), Stop> {
-    let Some(routes) = desk.groups.routes() else { return Ok(()) };
-    let (sentinel, services) = (Sentinel::new(session, desk, routes), services(routes));
-    let is_hopeless = desk.is_removed || desk.is_down(GROUP_ONE);
+pub(crate) fn await_master(
+    session: &mut Session,
+    context: &mut SessionContext,
+    args: Args,
+) -> Result<(), Stop> {
+    let Some(routes) = context.groups.routes() else { return Ok(()) };
+    let (sentinel, services) = (Sentinel::new(session, context, routes), services(routes));
+    let is_hopeless = context.is_removed || context.is_down(GROUP_ONE);
     let must_wait = if args.is(1, "MASTERS") {
         !is_hopeless && services.values().all(|class| sentinel.master(class).is_none())
     } else if args.len() == 3 && (args.is(1, "MASTER") || args.is(1, "GET-MASTER-ADDR-BY-NAME")) {
-        let is_unaware = |master: &Member| desk.fronts.discovery().is_unaware(&sentinel.nodes, master.node);
+        let is_unaware =
+            |master: &Member| context.front_ends.discovery().is_unaware(&sentinel.nodes, master.node);
         let class = services.get(&*String::from_utf8_lossy(args.at(2)));
         class.is_some_and(|class| sentinel.master(class).map_or(!is_hopeless, is_unaware))
     } else {
         false
     };
-    if must_wait && session.hold(desk, WAIT_MAX) { Err(Stop::Waiting) } else { Ok(()) }
+    if must_wait && session.hold(context, WAIT_MAX) { Err(Stop::Waiting) } else { Ok(()) }
 }
 
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     let Some(known) = subcommand("sentinel", args.at(1)).filter(|it| it.name != "help") else {
-        return other_subcommand(session, desk, args);
+        return other_subcommand(session, context, args);
     };
     if !known.accepts(args.len()) {
-        return session.error(desk, &wrong_number(&format!("sentinel|{}", known.name)));
+        return session.error(context, &wrong_number(&format!("sentinel|{}", known.name)));
     }
-    let is_lettuce = client::identity(session, desk).is_some_and(|it| it.library.starts_with(b"Lettuce"));
-    let guess = is_lettuce.then(|| desk.random.below(1 << 32) as usize);
+    let is_lettuce = client::identity(session, context).is_some_and(|it| it.library.starts_with(b"Lettuce"));
+    let guess = is_lettuce.then(|| context.random.below(1 << 32) as usize);
     let mut bytes = Vec::new();
-    let outcome = match desk.groups.routes() {
+    let outcome = match context.groups.routes() {
         Some(routes) => {
             let (name, out) =
                 (args.get(2).unwrap_or_default(), &mut Writer::new(&mut bytes, session.settings.version));
-            Sentinel::new(session, desk, routes).write(known.name, name, guess, out)
+            Sentinel::new(session, context, routes).write(known.name, name, guess, out)
         }
         None => Err("ERR this server has no classes".into()),
     };
-    desk.count_groups_as_work();
+    context.count_groups_as_work();
     match outcome {
-        Ok(()) => session.reply(desk, |out| out.raw(&bytes)),
-        Err(error) => session.error(desk, &error),
+        Ok(()) => session.reply(context, |out| out.raw(&bytes)),
+        Err(error) => session.error(context, &error),
     }
 }
 
 impl<'a> Sentinel<'a> {
-    fn new(session: &Session, desk: &'a Desk, routes: &'a Routes) -> Sentinel<'a> {
-        let view = &desk.view;
+    fn new(session: &Session, context: &'a SessionContext, routes: &'a Routes) -> Sentinel<'a> {
+        let view = &context.view;
         let unlinked = NodeSet(view.facts.unlinked.get());
-        let identity = desk.directory.get(session.seat as usize).and_then(Option::as_ref);
+        let identity = context.directory.get(session.conn_id as usize).and_then(Option::as_ref);
         let local = Member::at(view.node, identity.map_or("", |identity| &identity.local));
-        Sentinel { desk, nodes: Nodes { me: view.node, members: &view.members, unlinked, routes }, local }
+        Sentinel { context, nodes: Nodes { me: view.node, members: &view.members, unlinked, routes }, local }
     }
 
     fn master(&self, class: &Class) -> Option<&'a Member> {
-        self.desk.fronts.discovery().master(&self.nodes, class, self.desk.now)
+        self.context.front_ends.discovery().master(&self.nodes, class, self.context.now)
     }
 
     /// A native client knows only the address that it listens on, which may be a wildcard.
@@ -111,7 +116,7 @@ impl<'a> Sentinel<'a> {
         let services = services(self.nodes.routes);
         let name = &*String::from_utf8_lossy(name);
         match (what, services.get(name)) {
-            ("myid", _) => out.bulk(self.desk.view.name_of(self.nodes.me).as_bytes()),
+            ("myid", _) => out.bulk(self.context.view.name_of(self.nodes.me).as_bytes()),
             ("masters", _) => {
                 out.array(services.len());
                 services.iter().for_each(|(name, class)| self.write_master(name, class, out));
@@ -139,7 +144,7 @@ impl<'a> Sentinel<'a> {
 
     /// One master, replica or sentinel. As in Redis, every value is a string.
     fn write_node(&self, name: &str, member: &Member, flags: &str, more: &[(&str, &str)], out: &mut Writer) {
-        let (address, id) = (self.address(member), self.desk.view.name_of(member.node));
+        let (address, id) = (self.address(member), self.context.view.name_of(member.node));
         let port = address.port.to_string();
         let fields =
             [("name", name), ("ip", &address.host), ("port", &port), ("runid", &id), ("flags", flags)];
@@ -163,7 +168,7 @@ impl<'a> Sentinel<'a> {
             ("num-other-sentinels", &sentinels),
             ("quorum", &quorum),
         ];
-        self.write_node(name, master.or(self.desk.view.own()).unwrap_or(&self.local), flags, &more, out);
+        self.write_node(name, master.or(self.context.view.own()).unwrap_or(&self.local), flags, &more, out);
     }
 
     fn write_replicas(&self, class: &Class, out: &mut Writer) {
@@ -174,7 +179,7 @@ impl<'a> Sentinel<'a> {
         out.array(replicas.len());
         for member in replicas {
             let is_ready =
-                master.is_some() && self.desk.fronts.discovery().is_ready(&self.nodes, member.node);
+                master.is_some() && self.context.front_ends.discovery().is_ready(&self.nodes, member.node);
             let (flags, link) = if is_ready { ("slave", "ok") } else { ("slave,s_down,disconnected", "err") };
             let more = [
                 ("role-reported", "slave"),
@@ -195,7 +200,7 @@ impl<'a> Sentinel<'a> {
         for member in self.others() {
             let is_up = self.nodes.is_reachable(member.node);
             let flags = if is_up { "sentinel" } else { "sentinel,s_down,disconnected" };
-            self.write_node(&self.desk.view.name_of(member.node), member, flags, &[], out);
+            self.write_node(&self.context.view.name_of(member.node), member, flags, &[], out);
         }
     }
 }

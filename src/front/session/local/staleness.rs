@@ -4,7 +4,7 @@
 //! a read's submission and its answer. A degrading read was linearizable if no read of its group has fallen back since.
 
 use crate::session::groups::{FIRST, Group};
-use crate::session::{Desk, Session};
+use crate::session::{Session, SessionContext};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, ReadMode};
 
 /// The parts of a connection's last read that may have been stale.
@@ -63,11 +63,11 @@ impl LastRead {
 }
 
 /// The connection's earlier reads are answered.
-pub(crate) fn staleness(session: &mut Session, desk: &mut Desk) {
+pub(crate) fn staleness(session: &mut Session, context: &mut SessionContext) {
     let of_part = |part: &Part| {
         let view = match part.group {
-            GROUP_ONE => Some(&desk.groups[FIRST].view),
-            group => desk.groups.routes().and_then(|routes| routes.groups.get(&group)),
+            GROUP_ONE => Some(&context.groups[FIRST].view),
+            group => context.groups.routes().and_then(|routes| routes.groups.get(&group)),
         };
         let was_linearizable =
             view.is_some_and(|view| part.degraded == Some(view.availability.degraded.get()));
@@ -75,9 +75,9 @@ pub(crate) fn staleness(session: &mut Session, desk: &mut Desk) {
         if was_linearizable { Some(0) } else { part.staleness_ms.map(|ms| ms.max(1)) }
     };
     let staleness =
-        session.partition.last_read.parts.iter().try_fold(0, |most, part| Some(of_part(part)?.max(most)));
-    let staleness = staleness.filter(|_| !session.partition.last_read.is_eventual);
-    session.reply(desk, |out| match staleness {
+        session.fallback.last_read.parts.iter().try_fold(0, |most, part| Some(of_part(part)?.max(most)));
+    let staleness = staleness.filter(|_| !session.fallback.last_read.is_eventual);
+    session.reply(context, |out| match staleness {
         Some(ms) => out.integer(ms as i64),
         None => out.null(),
     });

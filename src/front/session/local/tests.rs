@@ -98,7 +98,7 @@ fn without_the_password_only_the_door_opens() {
     assert!(client.ask("AUTH wrong").starts_with("-WRONGPASS "));
     assert!(client.ask("AUTH somebody sesame").starts_with("-WRONGPASS "));
     assert!(client.ask("HELLO 3 AUTH default wrong").starts_with("-WRONGPASS "));
-    assert_eq!(client.desk.counters.authentications_failed, 3);
+    assert_eq!(client.context.counters.authentications_failed, 3);
     assert_eq!(client.ask("AUTH sesame"), "+OK\r\n");
     assert!(client.ask("GET a").contains("Read"));
     assert_eq!(client.ask("RESET"), "+RESET\r\n");
@@ -136,12 +136,12 @@ fn role_has_the_shape_of_redis() {
     let follower = |port: u16, at: u8| format!("*3\r\n$8\r\n10.0.0.1\r\n$4\r\n{port}\r\n$2\r\n{at}\r\n");
     let expected = format!("*3\r\n$6\r\nmaster\r\n:42\r\n*2\r\n{}{}", follower(7002, 42), follower(7003, 40));
     assert_eq!(client.ask("ROLE"), expected);
-    client.desk.view.facts.leader.set(2);
+    client.context.view.facts.leader.set(2);
     assert_eq!(
         client.ask("ROLE"),
         "*5\r\n$5\r\nslave\r\n$8\r\n10.0.0.1\r\n:7002\r\n$9\r\nconnected\r\n:0\r\n"
     );
-    client.desk.view.facts.leader.set(0);
+    client.context.view.facts.leader.set(0);
     assert_eq!(client.ask("ROLE"), "*5\r\n$5\r\nslave\r\n$0\r\n\r\n:0\r\n$7\r\nconnect\r\n:0\r\n");
 }
 
@@ -149,10 +149,10 @@ fn role_has_the_shape_of_redis() {
 #[test]
 fn a_leader_tells_of_its_followers_what_it_knows() {
     let mut client = Client::new();
-    client.desk.now = Instant(5_000_000_000);
+    client.context.now = Instant(5_000_000_000);
     assert!(client.ask("INFO replication").contains("connected_slaves:0\r\n"));
     assert!(client.ask("ROLE").ends_with(":42\r\n*0\r\n"));
-    let third = client.desk.view.facts.followers[1].1.clone();
+    let third = client.context.view.facts.followers[1].1.clone();
     third.heard.set(3_500_000_000);
     third.restored.set(1);
     let text = client.ask("INFO replication");
@@ -164,8 +164,8 @@ fn a_leader_tells_of_its_followers_what_it_knows() {
 fn a_client_is_idle_since_its_last_command() {
     let mut client = Client::new();
     client.ask("SET a 1");
-    client.desk.directory.push(client.desk.directory[0].clone());
-    client.desk.now = Instant(9_000_000_000);
+    client.context.directory.push(client.context.directory[0].clone());
+    client.context.now = Instant(9_000_000_000);
     let lines = client.ask("CLIENT LIST");
     let shown: Vec<&str> = lines.lines().filter(|line| line.starts_with("id=")).collect();
     assert!(shown[0].contains(" age=9 idle=0 ") && shown[0].contains(" cmd=client "), "{}", shown[0]);
@@ -198,7 +198,7 @@ fn info_has_the_sections_that_are_asked_for() {
 #[test]
 fn the_topology_names_every_node_once_and_the_leader_first() {
     let mut client = Client::new();
-    client.desk.view.facts.leader.set(3);
+    client.context.view.facts.leader.set(3);
     let slots = client.ask("CLUSTER SLOTS");
     assert!(
         slots.starts_with("*1\r\n*5\r\n:0\r\n:16383\r\n*4\r\n$8\r\n10.0.0.1\r\n:7003\r\n$40\r\n"),
@@ -209,7 +209,7 @@ fn the_topology_names_every_node_once_and_the_leader_first() {
     assert_eq!(nodes.matches(" master - ").count(), 1);
     assert_eq!(nodes.matches("0-16383").count(), 1);
     assert!(client.ask("CLUSTER INFO").contains("cluster_state:ok\r\n"));
-    client.desk.view.facts.leader.set(0);
+    client.context.view.facts.leader.set(0);
     assert!(client.ask("CLUSTER INFO").contains("cluster_state:fail\r\n"));
 }
 

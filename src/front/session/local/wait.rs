@@ -6,7 +6,7 @@
 use super::{NOT_AN_INTEGER, integer};
 use crate::arguments::Args;
 use crate::session::groups::Group;
-use crate::session::{Burst, Desk, Session, Stop, Taken};
+use crate::session::{CommandCounts, Session, SessionContext, Stop, Taken};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Slot, SortedMap};
 use quorate_core::protocol::merging::{Replication, Service};
 use quorate_resp::Op;
@@ -82,14 +82,14 @@ impl Written {
     }
 
     /// The number of other nodes that have all writes, and the most that waiting could bring.
-    fn copies(&mut self, desk: &Desk) -> (usize, usize) {
+    fn copies(&mut self, context: &SessionContext) -> (usize, usize) {
         self.last = None;
-        self.open.retain(|id, _| desk.groups.routes().is_none_or(|routes| routes.groups.contains_key(id)));
+        self.open.retain(|id, _| context.groups.routes().is_none_or(|routes| routes.groups.contains_key(id)));
         let counts_first = self.has_first || (self.fewest.is_none() && self.open.is_empty());
-        let first = counts_first.then(|| desk.view.replicas_of_a_write() as usize);
+        let first = counts_first.then(|| context.view.replicas_of_a_write() as usize);
         let proved = first.into_iter().chain(self.fewest).min().unwrap_or(usize::MAX);
         self.open.iter_mut().fold((proved, proved), |(copies, most), (id, write)| {
-            let Some(replica) = desk.fronts.replication(*id) else { return (0, 0) };
+            let Some(replica) = context.front_ends.replication(*id) else { return (0, 0) };
             let copies = copies.min(write.copies(&replica));
             (copies, if matches!(write, LastWrite::Forwarded) { 0 } else { most.min(replica.copied.len()) })
         })
@@ -104,35 +104,44 @@ fn parse(args: Args) -> Result<(i64, u64), &'static str> {
 }
 
 /// Answers at once, as Redis does in a transaction.
-pub(super) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(super) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     if let Err(error) = parse(args) {
-        return session.error(desk, error);
+        return session.error(context, error);
     }
     let is_unanswered = !session.in_flight.written.open.is_empty()
         && session.flow.answered() < session.in_flight.sequence.last();
     // A queued write is on this node alone.
-    let is_queued = session.partition.is_on && 0 < desk.fronts.partition().queued();
-    let copies = if is_unanswered || is_queued { 0 } else { session.in_flight.written.copies(desk).0 };
-    session.reply(desk, |out| out.integer(copies as i64));
+    let is_queued = session.fallback.is_on && 0 < context.front_ends.split_state().queued();
+    let copies = if is_unanswered || is_queued { 0 } else { session.in_flight.written.copies(context).0 };
+    session.reply(context, |out| out.integer(copies as i64));
 }
 
 /// Takes a `WAIT` outside a transaction.
-pub(crate) fn take(session: &mut Session, desk: &mut Desk, args: Args, burst: &Burst) -> Taken {
+pub(crate) fn take(
+    session: &mut Session,
+    context: &mut SessionContext,
+    args: Args,
+    counts: &CommandCounts,
+) -> Taken {
     if let Ok((wanted, timeout_ms)) = parse(args)
         && !session.in_flight.written.open.is_empty()
     {
-        if burst.answered < session.in_flight.sequence.last() {
+        if counts.answered < session.in_flight.sequence.last() {
             return Taken::Not(Stop::Waiting);
         }
-        let waited = desk.now.since(*session.in_flight.written.since.get_or_insert(desk.now));
+        let waited = context.now.since(*session.in_flight.written.since.get_or_insert(context.now));
         let is_late = timeout_ms != 0 && Duration::from_millis(timeout_ms) <= waited;
-        let (copies, most) = session.in_flight.written.copies(desk);
-        if (copies as i64) < wanted && copies < most && !is_late && !session.input.is_ending && !desk.draining
+        let (copies, most) = session.in_flight.written.copies(context);
+        if (copies as i64) < wanted
+            && copies < most
+            && !is_late
+            && !session.input.is_ending
+            && !context.draining
         {
-            return Taken::Not(session.park(desk, desk.now.after(POLL)));
+            return Taken::Not(session.park(context, context.now.after(POLL)));
         }
     }
     session.in_flight.written.since = None;
-    answer(session, desk, args);
+    answer(session, context, args);
     Taken::Yes
 }

@@ -13,12 +13,12 @@ use super::local::{self, pubsub};
 use super::retries::{Refused, is_transient};
 use super::route::{CROSS_TRANSACTION, owner};
 use super::upload::is_large;
-use super::{Burst, Desk, Refusal, Session, Stop, Submission, Taken};
+use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::Destination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{self, Largest, batch_bytes};
-use quorate_core::base::{Number, level};
+use quorate_core::base::{SharedCounter, level};
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame_part};
@@ -50,7 +50,7 @@ pub(crate) struct Queue {
     group: Option<Destination>,
     version: u64,
     /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
-    total: Number,
+    total: SharedCounter,
 }
 
 impl Drop for Queue {
@@ -89,27 +89,27 @@ pub(crate) fn ends_transaction(command: &Command) -> bool {
 }
 
 impl Session {
-    pub(crate) fn multi(&mut self, desk: &mut Desk) {
+    pub(crate) fn multi(&mut self, context: &mut SessionContext) {
         // A node that is loading has not reached the current level yet. Redis accepts MULTI then, and EXEC checks again.
         if let Some(error) =
-            desk.groups[FIRST].level_refusal("multi", level::TRANSACTIONS).filter(|_| !desk.loading)
+            context.groups[FIRST].level_refusal("multi", level::TRANSACTIONS).filter(|_| !context.loading)
         {
             self.transaction = Some(Transaction::Refused);
-            return self.error(desk, &error);
+            return self.error(context, &error);
         }
-        let (version, total) = (desk.groups.version(), desk.queued_bytes.clone());
+        let (version, total) = (context.groups.version(), context.queued_bytes.clone());
         let queue =
             Queue { steps: Vec::new(), count: 0, publishes: false, partial: 0, group: None, version, total };
         self.transaction = Some(Transaction::Open(queue));
-        self.reply(desk, |out| out.ok());
+        self.reply(context, |out| out.ok());
     }
 
-    pub(crate) fn discard(&mut self, desk: &mut Desk) {
+    pub(crate) fn discard(&mut self, context: &mut SessionContext) {
         if self.transaction.is_none() {
-            return self.error(desk, "ERR DISCARD without MULTI");
+            return self.error(context, "ERR DISCARD without MULTI");
         }
         self.end_transaction();
-        self.reply(desk, |out| out.ok());
+        self.reply(context, |out| out.ok());
     }
 
     pub(crate) fn end_transaction(&mut self) {
@@ -117,8 +117,11 @@ impl Session {
     }
 
     /// The group to which the watched keys and the queued commands bind the transaction. Fails if new routes have separated them.
-    pub(crate) fn transaction_group(&mut self, desk: &mut Desk) -> Result<Option<Destination>, &'static str> {
-        let version = desk.groups.version();
+    pub(crate) fn transaction_group(
+        &mut self,
+        context: &mut SessionContext,
+    ) -> Result<Option<Destination>, &'static str> {
+        let version = context.groups.version();
         let watched = self
             .watch
             .destination
@@ -126,19 +129,19 @@ impl Session {
             .map(|(group, _)| group);
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(watched) };
         if queue.version != version
-            && let Some(routes) = desk.groups.routes().cloned()
+            && let Some(routes) = context.groups.routes().cloned()
         {
             let mut bound = None;
             for step in Frames::new(&queue.steps)
                 .filter_map(|step| step.command().filter(|step| step.op.group() != Group::Pubsub))
             {
                 let group = match owner(&routes.router, step.op, step.args()) {
-                    None => desk.class_for(step.op, &Vec::from_iter(step.args()))?,
+                    None => context.class_for(step.op, &Vec::from_iter(step.args()))?,
                     group => group.map(Destination::Group),
                 };
                 bound = Some(
                     group
-                        .and_then(|group| desk.join(bound.unwrap_or(group), group))
+                        .and_then(|group| context.join(bound.unwrap_or(group), group))
                         .ok_or(CROSS_TRANSACTION)?,
                 );
             }
@@ -148,45 +151,51 @@ impl Session {
     }
 
     /// After a change of the routes, a watched key may belong to a group that does not know of the watch. So the watch fails.
-    fn check_watched_group(&mut self, desk: &mut Desk) {
+    fn check_watched_group(&mut self, context: &mut SessionContext) {
         if self.watch.token != 0
-            && self.watch.destination.take_if(|(_, at)| *at != desk.groups.version()).is_some()
+            && self.watch.destination.take_if(|(_, at)| *at != context.groups.version()).is_some()
         {
-            self.fail_watch(desk);
+            self.fail_watch(context);
         }
     }
 
     /// Answers a command that is not executed or queued. An open transaction will fail.
     #[cold]
-    pub(crate) fn reject(&mut self, desk: &mut Desk, command: Option<&Command>, error: &str) {
+    pub(crate) fn reject(&mut self, context: &mut SessionContext, command: Option<&Command>, error: &str) {
         if command.is_some_and(|command| command.kind == Kind::Data(Op::Exec)) {
-            return self.abort(desk, error);
+            return self.abort(context, error);
         }
-        self.fail_transaction(desk);
-        self.error(desk, error);
+        self.fail_transaction(context);
+        self.error(context, error);
     }
 
     /// Makes an open transaction fail at its `EXEC`.
-    pub(crate) fn fail_transaction(&mut self, desk: &Desk) {
+    pub(crate) fn fail_transaction(&mut self, context: &SessionContext) {
         if let Some(Transaction::Open(queue)) = &self.transaction {
-            self.transaction = Some(Transaction::Failed(Refused::of_steps(desk, ABORTED, &queue.steps)));
+            self.transaction = Some(Transaction::Failed(Refused::of_steps(context, ABORTED, &queue.steps)));
         }
     }
 
     /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
-    pub(crate) fn fail_watch(&mut self, desk: &mut Desk) {
+    pub(crate) fn fail_watch(&mut self, context: &mut SessionContext) {
         self.watch.destination = self.watch.destination.filter(|_| self.watch.token != 0);
-        desk.watches += 1;
-        self.watch.token = desk.watches;
+        context.watches += 1;
+        self.watch.token = context.watches;
     }
 
-    fn abort(&mut self, desk: &mut Desk, error: &str) {
+    fn abort(&mut self, context: &mut SessionContext, error: &str) {
         self.end_transaction();
-        self.error(desk, &discarded(error));
+        self.error(context, &discarded(error));
     }
 
     /// Takes a valid command after `MULTI`. `handle` is its group, if it is for the store.
-    pub(crate) fn queue(&mut self, desk: &mut Desk, command: &Command, handle: Handle, args: Args) -> Taken {
+    pub(crate) fn queue(
+        &mut self,
+        context: &mut SessionContext,
+        command: &Command,
+        handle: Handle,
+        args: Args,
+    ) -> Taken {
         let misplaced = match command.kind {
             _ if matches!(self.transaction, Some(Transaction::Refused)) => Some(AFTER_REFUSAL),
             Kind::Local(Local::Multi) => Some("ERR MULTI calls can not be nested"),
@@ -194,7 +203,7 @@ impl Session {
             _ => None,
         };
         if let Some(error) = misplaced {
-            self.error(desk, error);
+            self.error(context, error);
             return Taken::Yes;
         }
         let queued = match command.kind {
@@ -203,39 +212,39 @@ impl Session {
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
                     queue.publishes = true;
                 }
-                self.push(desk, op as u8, args.from(1))
+                self.push(context, op as u8, args.from(1))
             }
             Kind::Data(op) => {
-                let (size, group) = ((batch_bytes(args.from(1)), args.len()), &desk.groups[handle]);
+                let (size, group) = ((batch_bytes(args.from(1)), args.len()), &context.groups[handle]);
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
                     queue.group = Some(group.id);
                 }
                 self.output.queued_for = Some(group.id.group());
                 if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
-                    Err(desk.refuse_as_full())
+                    Err(context.refuse_as_full())
                 } else {
-                    self.push(desk, op as u8, args.from(1))
+                    self.push(context, op as u8, args.from(1))
                 }
             }
-            Kind::Local(Local::Time) => self.push(desk, TIME, std::iter::empty()),
-            Kind::Local(Local::Unwatch) => self.push(desk, LITERAL, once(&b"+OK\r\n"[..])),
-            Kind::Local(what) => {
-                self.rehearse(desk, what, args).and_then(|reply| self.push(desk, LITERAL, once(&reply[..])))
-            }
+            Kind::Local(Local::Time) => self.push(context, TIME, std::iter::empty()),
+            Kind::Local(Local::Unwatch) => self.push(context, LITERAL, once(&b"+OK\r\n"[..])),
+            Kind::Local(what) => self
+                .rehearse(context, what, args)
+                .and_then(|reply| self.push(context, LITERAL, once(&reply[..]))),
         };
         match queued {
             Ok(()) if matches!(&self.transaction, Some(Transaction::Open(queue)) if 0 < queue.partial) => {
-                desk.queued_parts += 1;
+                context.queued_parts += 1;
                 return Taken::Not(Stop::Budget);
             }
-            Ok(()) => self.reply(desk, |out| out.simple("QUEUED")),
-            Err(error) => self.reject(desk, None, &error),
+            Ok(()) => self.reply(context, |out| out.simple("QUEUED")),
+            Err(error) => self.reject(context, None, &error),
         }
         Taken::Yes
     }
 
     /// The reply to a local command, to be sent as part of the reply to `EXEC`.
-    fn rehearse(&mut self, desk: &mut Desk, what: Local, args: Args) -> Result<Vec<u8>, String> {
+    fn rehearse(&mut self, context: &mut SessionContext, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection, its messages or the settings. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client =
             ["SETNAME", "SETINFO", "REPLY", "ORDER", "KILL"].iter().any(|name| args.is(1, name))
@@ -251,7 +260,7 @@ impl Session {
             return Err(NOT_ALLOWED.to_string());
         }
         self.output.captured = Some(Vec::new());
-        local::answer(what, self, desk, args);
+        local::answer(what, self, context, args);
         let reply = self.output.captured.take().unwrap_or_default();
         // Redis checks a subcommand's name and arity when it queues it.
         let is_invalid = reply.starts_with(b"-ERR unknown subcommand")
@@ -262,21 +271,21 @@ impl Session {
     /// Queues a command, or the next part of a large one.
     fn push<'a>(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         opcode: u8,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<(), String> {
         let flags = self.flags();
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
         let bytes = batch_bytes(args.clone()) - queue.partial;
-        let (limit, why) = match desk.groups[FIRST].view.level.get() {
+        let (limit, why) = match context.groups[FIRST].view.level.get() {
             level::FIRST..level::GROUPS if ARGUMENTS_MAX < args.clone().count() => {
                 return Err(format!(
                     "ERR a command of more than {ARGUMENTS_MAX} arguments needs feature level 3; split it"
                 ));
             }
             level::FIRST..level::GROUPS => (BATCH_BYTES_MAX, "the limit below feature level 3"),
-            _ => (desk.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
+            _ => (context.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
         };
         if limit < EXEC_OVERHEAD + queue.steps.len() + bytes {
             return Err(format!(
@@ -285,8 +294,8 @@ impl Session {
                 queue.count + 1
             ));
         }
-        if (desk.options.partial_bytes_max as u64) < queue.total.get() + bytes as u64 {
-            desk.counters.refused_overload += 1;
+        if (context.options.partial_bytes_max as u64) < queue.total.get() + bytes as u64 {
+            context.counters.refused_overload += 1;
             return Err(TOO_MANY.to_string());
         }
         // The reply to a local command could differ in the next turn.
@@ -301,25 +310,25 @@ impl Session {
 
     pub(crate) fn exec(
         &mut self,
-        desk: &mut Desk,
+        context: &mut SessionContext,
         handle: Handle,
         name: Option<Name>,
-        burst: &Burst,
+        counts: &CommandCounts,
     ) -> Taken {
         let queue = match self.transaction.take() {
             Some(Transaction::Open(queue)) => queue,
             Some(Transaction::Failed(_) | Transaction::Refused) => {
                 self.end_transaction();
-                self.error(desk, ABORTED);
+                self.error(context, ABORTED);
                 return Taken::Yes;
             }
             None => {
-                self.error(desk, "ERR EXEC without MULTI");
+                self.error(context, "ERR EXEC without MULTI");
                 return Taken::Yes;
             }
         };
-        if let Some(error) = desk.groups[handle].level_refusal("exec", Op::Exec.level()) {
-            self.abort(desk, &error);
+        if let Some(error) = context.groups[handle].level_refusal("exec", Op::Exec.level()) {
+            self.abort(context, &error);
             return Taken::Yes;
         }
         if self.watch.token != 0 && self.flow.answered() < self.watch.after_last {
@@ -328,36 +337,36 @@ impl Session {
         }
         // A WATCH with an unknown outcome can take effect after the reads that it should protect, and so miss a write between them.
         if self.watch.token != 0 && self.watch.before_first < self.flow.last_uncertain() {
-            self.fail_watch(desk);
+            self.fail_watch(context);
         }
-        self.check_watched_group(desk);
-        let ticket = self.ticket(desk, self.watch.token).encode();
+        self.check_watched_group(context);
+        let ticket = self.ticket(context, self.watch.token).encode();
         let (is_class, is_partition) =
-            (desk.groups[handle].id.is_class(), desk.groups[handle].class.is_some());
-        let watches = (is_class || is_partition).then(|| self.exec_argument(desk, handle));
+            (context.groups[handle].id.is_class(), context.groups[handle].class.is_some());
+        let watches = (is_class || is_partition).then(|| self.exec_argument(context, handle));
         let bytes = EXEC_OVERHEAD + queue.steps.len() + watches.as_ref().map_or(0, Vec::len);
         let (handle, cost) = if is_class {
             let (class, reply) =
-                desk.plan_exec(handle, &queue.steps, self.watch.token != 0 || name.is_some());
+                context.plan_exec(handle, &queue.steps, self.watch.token != 0 || name.is_some());
             (class, Cost { growth: 0, reply })
         } else {
-            (handle, cost(&mut desk.groups[handle].largest, &queue.steps))
+            (handle, cost(&mut context.groups[handle].largest, &queue.steps))
         };
         let exec = Submission { handle, op: Op::Exec, bytes, cost, is_part: false };
         let args = [watches.as_deref().unwrap_or(&ticket), &queue.steps].into_iter();
         let submitted = match name {
-            Some(name) => self.submit_as(desk, name, exec, args, burst),
-            None => self.submit(desk, exec, args, burst),
+            Some(name) => self.submit_as(context, name, exec, args, counts),
+            None => self.submit(context, exec, args, counts),
         };
         match (submitted, name) {
-            (Ok(()), _) => self.end_submitted(desk, &queue),
-            (Err(Refusal::Error(error)), None) => self.abort(desk, &error),
+            (Ok(()), _) => self.end_submitted(context, &queue),
+            (Err(Refusal::Error(error)), None) => self.abort(context, &error),
             (Err(Refusal::Error(error)), _) if is_transient(&error) => {
-                return self.refuse_attempt(desk, Op::Exec, &error);
+                return self.refuse_attempt(context, Op::Exec, &error);
             }
             (Err(Refusal::Error(error)), Some(name)) => {
-                let refused = Refused::of_steps(desk, &discarded(&error), &queue.steps);
-                return self.refuse_named_exec(desk, name, refused, burst);
+                let refused = Refused::of_steps(context, &discarded(&error), &queue.steps);
+                return self.refuse_named_exec(context, name, refused, counts);
             }
             (Err(Refusal::Wait(stop)), _) => {
                 self.transaction = Some(Transaction::Open(queue));
@@ -367,24 +376,30 @@ impl Session {
         Taken::Yes
     }
 
-    fn end_submitted(&mut self, desk: &mut Desk, queue: &Queue) {
+    fn end_submitted(&mut self, context: &mut SessionContext, queue: &Queue) {
         if queue.publishes {
-            pubsub::count_receivers_of_steps(desk, &queue.steps);
+            pubsub::count_receivers_of_steps(context, &queue.steps);
         }
         self.end_transaction();
     }
 
     /// A group sees all front ends of a node as one, so the connection's index includes the shard.
-    pub(super) fn ticket(&self, desk: &Desk, token: u64) -> Ticket {
-        Ticket { connection: u32::from(desk.shard) << 24 | self.seat, token }
+    pub(super) fn ticket(&self, context: &SessionContext, token: u64) -> Ticket {
+        Ticket { connection: u32::from(context.shard) << 24 | self.conn_id, token }
     }
 
-    pub(crate) fn watch(&mut self, desk: &mut Desk, handle: Handle, args: Args, burst: &Burst) -> Taken {
-        self.check_watched_group(desk);
-        let token = desk.watches + 1;
-        let (tickets, watches) = match desk.groups[handle].class {
-            Some(_) => self.extend_watches(desk, token, &Vec::from_iter(args.from(1))),
-            None => (self.ticket(desk, token).encode_after(self.watch.token).to_vec(), Vec::new()),
+    pub(crate) fn watch(
+        &mut self,
+        context: &mut SessionContext,
+        handle: Handle,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Taken {
+        self.check_watched_group(context);
+        let token = context.watches + 1;
+        let (tickets, watches) = match context.groups[handle].class {
+            Some(_) => self.extend_watches(context, token, &Vec::from_iter(args.from(1))),
+            None => (self.ticket(context, token).encode_after(self.watch.token).to_vec(), Vec::new()),
         };
         let arguments = once(&tickets[..]).chain(args.from(1).map(|key| -> &[u8] { key }));
         let cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
@@ -393,25 +408,25 @@ impl Session {
             self.watch.before_first = self.output.planned;
         }
         if is_large(bytes, &arguments) {
-            self.error(desk, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
+            self.error(context, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
         } else {
             let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
-            match self.submit(desk, watch, arguments, burst) {
+            match self.submit(context, watch, arguments, counts) {
                 Ok(()) => self.watch.after_last = self.output.planned,
-                Err(Refusal::Error(error)) => self.error(desk, &error),
+                Err(Refusal::Error(error)) => self.error(context, &error),
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }
         }
         let (group, earlier) =
-            (desk.groups[handle].id, self.watch.destination.filter(|_| self.watch.token != 0));
-        (desk.watches, self.watch.token) = (token, token);
+            (context.groups[handle].id, self.watch.destination.filter(|_| self.watch.token != 0));
+        (context.watches, self.watch.token) = (token, token);
         self.in_flight
             .partitions
             .watches
             .extend(watches.into_iter().map(|(group, locks)| (group, (token, locks))));
         self.watch.destination = Some((
-            earlier.and_then(|(bound, _)| desk.join(bound, group)).unwrap_or(group),
-            desk.groups.version(),
+            earlier.and_then(|(bound, _)| context.join(bound, group)).unwrap_or(group),
+            context.groups.version(),
         ));
         Taken::Yes
     }

@@ -20,14 +20,14 @@ const ABORTED: &str = "-EXECABORT Transaction discarded because of previous erro
 /// The batches that have left, as their commands.
 fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     client.leave();
-    let ops = |demand: Demand| match demand {
+    let ops = |request: Demand| match request {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
         Demand::Write { body, .. } => Reader::new(body.bytes()).map(|command| command.op).collect(),
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
             Reader::new(&body).map(|command| command.op).collect()
         }
     };
-    client.demands.drain(..).map(ops).collect()
+    client.requests.drain(..).map(ops).collect()
 }
 
 fn set(bytes: usize) -> String {
@@ -40,7 +40,7 @@ fn a_transaction_is_one_command_however_small_batches_are() {
     assert_eq!(client.ask("MULTI\r\nSET a 1\r\nGET a\r\nTIME"), "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
     assert!(batches(&mut client).is_empty());
     client.ask("EXEC");
-    assert_eq!((batches(&mut client), client.desk.queued_bytes.get()), (vec![vec![Op::Exec]], 0));
+    assert_eq!((batches(&mut client), client.context.queued_bytes.get()), (vec![vec![Op::Exec]], 0));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
     client.ask("GET a\r\nMULTI\r\nSET a 1");
     assert_eq!(batches(&mut client), [[Op::Get]]);
     assert_eq!(client.run(b"EXEC\r\n").stop, Stop::Waiting);
-    assert!(0 < client.desk.queued_bytes.get());
+    assert!(0 < client.context.queued_bytes.get());
     client.session.flow.set_answered(client.session.output.planned);
     client.ask("EXEC");
     assert_eq!(batches(&mut client), [[Op::Exec]]);
@@ -58,7 +58,7 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
 #[test]
 fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_log() {
     let mut client = Client::new();
-    client.desk.view.facts.level.set(level::FIRST);
+    client.context.view.facts.level.set(level::FIRST);
     assert_eq!(
         client.ask("SETEX k 1 v"),
         "-ERR 'setex' needs feature level 2, but the cluster is at level 1; upgrade every member \
@@ -66,7 +66,7 @@ fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_l
     );
     assert!(client.ask("MULTI").starts_with("-ERR 'multi' needs feature level 2"));
     assert!(client.ask("INCR n").contains("MULTI was refused"));
-    client.desk.view.facts.level.set(level::NEWEST);
+    client.context.view.facts.level.set(level::NEWEST);
     assert!(client.ask("INCR n").contains("MULTI was refused"), "also after the level has risen");
     assert_eq!(client.ask("EXEC"), ABORTED);
     assert!(batches(&mut client).is_empty());
@@ -77,7 +77,7 @@ fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_l
 #[test]
 fn a_transaction_that_begins_while_the_node_loads_runs_whole_or_not_at_all() {
     let mut client = Client::new();
-    client.desk.view.facts.level.set(level::FIRST);
+    client.context.view.facts.level.set(level::FIRST);
     client.set_loading(true);
     assert!(client.ask("MULTI\r\nINCR n").starts_with("+OK\r\n-LOADING"));
     client.set_loading(false);
@@ -98,7 +98,7 @@ fn after_a_refused_watch_exec_names_a_watch_that_the_store_does_not_have() {
     client.set_loading(false);
     client.ask("MULTI\r\nEXEC");
     client.leave();
-    let [Demand::Write { body, .. }] = &client.demands[..] else { panic!("one batch") };
+    let [Demand::Write { body, .. }] = &client.requests[..] else { panic!("one batch") };
     let exec = Reader::new(body.bytes()).next().unwrap();
     assert_ne!(Ticket::decode(exec.args().next().unwrap()).unwrap().token, 0);
 }
@@ -111,7 +111,7 @@ fn exec_waits_for_its_watch_and_does_not_use_one_with_an_unknown_outcome() {
     let mut round = |client: &mut Client, outcome: Outcome| {
         client.leave();
         client.plans.drain(..).for_each(|plan| order.plan(0, plan));
-        let Some(Demand::Write { sequence, body, .. }) = client.demands.pop() else { panic!("a batch") };
+        let Some(Demand::Write { sequence, body, .. }) = client.requests.pop() else { panic!("a batch") };
         order.answer_write(sequence, outcome);
         while order.next_ready().is_some() {}
         let ticket = Reader::new(body.bytes()).next().unwrap().args().next().unwrap();
@@ -134,10 +134,10 @@ fn exec_waits_for_its_watch_and_does_not_use_one_with_an_unknown_outcome() {
 fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
     let mut client = Client::new();
     client.ask("MULTI\r\nSET a 1");
-    let queued = client.desk.queued_bytes.get() as usize;
+    let queued = client.context.queued_bytes.get() as usize;
     client.ask("EXEC");
     assert_eq!(
-        client.desk.groups[FIRST].gather.writes.len(),
+        client.context.groups[FIRST].gather.writes.len(),
         quorate_resp::transaction::EXEC_OVERHEAD + queued
     );
 }
@@ -145,10 +145,10 @@ fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
 #[test]
 fn limits_refuse_the_whole_transaction() {
     let mut client = Client::new();
-    client.desk.view.facts.level.set(level::TRANSACTIONS);
+    client.context.view.facts.level.set(level::TRANSACTIONS);
     client.ask(&format!("MULTI\r\n{}", set(BATCH_BYTES_MAX / 2)));
     assert!(client.ask(&set(BATCH_BYTES_MAX / 2)).contains("exceeds 1114112 bytes at command 2"));
-    assert_eq!((client.desk.queued_bytes.get(), client.ask("EXEC")), (0, ABORTED.into()));
+    assert_eq!((client.context.queued_bytes.get(), client.ask("EXEC")), (0, ABORTED.into()));
 
     client.set_memory_max(10_000);
     assert!(client.ask(&format!("MULTI\r\n{}", set(20_000))).contains("-OOM"));
@@ -159,15 +159,15 @@ fn limits_refuse_the_whole_transaction() {
         "{reply}"
     );
 
-    client.desk.options.partial_bytes_max = 100;
+    client.context.options.partial_bytes_max = 100;
     assert!(client.ask(&format!("MULTI\r\n{}", set(200))).contains("-OVERLOADED"));
     assert_eq!(client.ask("EXEC"), ABORTED);
     assert!(batches(&mut client).is_empty());
 
     client.ask("MULTI\r\nSET a 1");
-    let Client { session, desk, .. } = client;
+    let Client { session, context, .. } = client;
     drop(session);
-    assert_eq!(desk.queued_bytes.get(), 0, "a closed connection gives its bytes back");
+    assert_eq!(context.queued_bytes.get(), 0, "a closed connection gives its bytes back");
 }
 
 #[test]
@@ -184,27 +184,27 @@ fn commands_that_change_the_connection_cannot_be_queued() {
 fn replies_and_growth_are_reserved_for_what_a_transaction_writes_copies_and_renames() {
     let mut client = Client::new();
     client.ask(&format!("MULTI\r\n{}\r\nRENAME k a\r\nCOPY a b\r\nGET b\r\nKEYS *\r\nEXEC", set(100_000)));
-    assert!(200_000 < client.desk.groups[FIRST].gather.pending_reply());
+    assert!(200_000 < client.context.groups[FIRST].gather.pending_reply());
 
     let mut client = Client::new();
-    let extent = client.desk.view.facts.extent.clone();
+    let extent = client.context.view.facts.extent.clone();
     extent.largest_record.set(500_000);
     extent.memory.set(700_000);
-    client.desk.groups[FIRST].largest.hear(&extent, 0, 1, 0);
+    client.context.groups[FIRST].largest.hear(&extent, 0, 1, 0);
     client.ask("COPY a b\r\nKEYS *");
     assert!(
-        500_000 < client.desk.groups[FIRST].gather.pending_growth()
-            && 700_000 < client.desk.groups[FIRST].gather.pending_reply()
+        500_000 < client.context.groups[FIRST].gather.pending_growth()
+            && 700_000 < client.context.groups[FIRST].gather.pending_reply()
     );
 }
 
 #[test]
 fn while_the_level_is_unknown_nothing_follows_a_newer_command_in_its_batch() {
     let mut client = Client::new();
-    client.desk.view.facts.level.set(0);
+    client.context.view.facts.level.set(0);
     client.ask("KEYS *\r\nINCR n\r\nSETEX k 1 v\r\nINCR n\r\nINCR n");
     assert_eq!(batches(&mut client), [&[Op::Keys][..], &[Op::Incr, Op::Setex], &[Op::Incr, Op::Incr]]);
-    client.desk.view.facts.level.set(level::NEWEST);
+    client.context.view.facts.level.set(level::NEWEST);
     client.ask("SETEX k 1 v\r\nINCR n");
     assert_eq!(batches(&mut client), [[Op::Setex, Op::Incr]]);
 }

@@ -18,9 +18,9 @@ pub(crate) use subscriptions::Counts;
 use super::caller::Caller;
 use super::discovery::is_event_channel;
 use bytes::Bytes;
-use quorate_core::base::{GroupId, Number, Slot, SortedSet, Stamp, lock};
-use quorate_resp::events::{Class, Event, Events, RelayHead};
-use quorate_resp::waiting::{CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, hash};
+use quorate_core::base::{GroupId, SharedCounter, Slot, SortedSet, Stamp, lock};
+use quorate_resp::events::{Class, Event, Events, RelayHeader};
+use quorate_resp::waiting::{CONSUMERS, LIST, NOTICE_HEADER, Notice, SORTED_SET, hash};
 use quorate_runtime::io::driver::Doorbell;
 use relay::Relay;
 use std::collections::VecDeque;
@@ -103,7 +103,7 @@ pub struct Source {
     /// Its slot.
     pub slot: Slot,
     /// Its time.
-    pub stamp: Stamp,
+    pub timestamp: Stamp,
     /// Whether some node has no replica of the group.
     pub needs_relay: bool,
 }
@@ -147,8 +147,8 @@ pub(crate) struct Interests {
 struct Shared {
     interests: Mutex<Interests>,
     /// The classes that stores record, and `Interests::notifications`. They are set under the lock of `interests`.
-    wanted: Number,
-    notifications: Number,
+    wanted: SharedCounter,
+    notifications: SharedCounter,
     /// Never locked after `interests` or an inbox.
     queues: Mutex<Queues>,
     /// These spare commands and events that lock: whether there are queues, and how many for some bits of a key's hash.
@@ -193,8 +193,8 @@ impl Drop for QueuesGuard<'_> {
         if hub.has_queues() == queues.is_empty() {
             hub.change(|_| hub.0.has_queues.store(!queues.is_empty(), Ordering::Release));
         }
-        for (shard, seat) in queues.woken.drain(..) {
-            hub.post(shard.into(), |mail| mail.called.push(seat));
+        for (shard, conn_id) in queues.woken.drain(..) {
+            hub.post(shard.into(), |mail| mail.called.push(conn_id));
         }
     }
 }
@@ -213,8 +213,8 @@ impl Hub {
         };
         Hub(Arc::new(Shared {
             interests: Mutex::default(),
-            wanted: Number::new(MESSAGES),
-            notifications: Number::default(),
+            wanted: SharedCounter::new(MESSAGES),
+            notifications: SharedCounter::default(),
             queues: Mutex::default(),
             has_queues: AtomicBool::new(false),
             queued: (0..CELLS).map(|_| AtomicU32::new(0)).collect(),
@@ -237,7 +237,7 @@ impl Hub {
     // ---- stores -------------------------------------------------------------------------------------------------
 
     /// The mask for [`Events::listen`].
-    pub fn wanted(&self) -> Number {
+    pub fn wanted(&self) -> SharedCounter {
         self.0.wanted.clone()
     }
 
@@ -256,7 +256,7 @@ impl Hub {
                 self.wake(event);
             }
             match event.class {
-                Class::Relayed if RelayHead::decode(event.subject) == Some(NOTICE_HEAD) => {
+                Class::Relayed if RelayHeader::decode(event.subject) == Some(NOTICE_HEADER) => {
                     if let Some(notice) = Notice::decode(event.body) {
                         self.queues().observe(source.group, &notice);
                     }
@@ -265,9 +265,10 @@ impl Hub {
                 Class::Message => messages.push(message(Topic::Channel, event, source.group)),
                 Class::ShardMessage => messages.push(message(Topic::ShardChannel, event, source.group)),
                 Class::Relayed => {
-                    if let Some(head) = RelayHead::decode(event.subject).filter(|head| is_remote(head.group))
+                    if let Some(header) =
+                        RelayHeader::decode(event.subject).filter(|header| is_remote(header.group))
                     {
-                        self.0.relay.receive(head, event.body, &mut messages);
+                        self.0.relay.receive(header, event.body, &mut messages);
                     }
                 }
                 _ => notifications.announce(event, &mut messages),

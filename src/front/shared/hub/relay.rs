@@ -7,7 +7,7 @@ use crate::shared::caller::Caller;
 use bytes::{BufMut, Bytes};
 use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, lock};
 use quorate_core::wire::hop::Failure;
-use quorate_resp::events::RelayHead;
+use quorate_resp::events::RelayHeader;
 use quorate_resp::{Op, batch};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -44,7 +44,7 @@ impl Relay {
         lock(&self.outgoing).caller = caller;
     }
 
-    pub fn send(self: &Arc<Relay>, Source { group, slot, stamp, .. }: Source, messages: &[Message]) {
+    pub fn send(self: &Arc<Relay>, Source { group, slot, timestamp, .. }: Source, messages: &[Message]) {
         if messages.is_empty() {
             return;
         }
@@ -56,8 +56,8 @@ impl Relay {
             let has_space =
                 outgoing.batches.back().is_some_and(|last| last.len() + body.len() <= PART_BYTES_MAX);
             let mut batch = has_space.then(|| outgoing.batches.pop_back()).flatten().unwrap_or_default();
-            let (head, before) = (RelayHead { group, slot, part, stamp }.encode(), batch.len());
-            batch::write(&mut batch, Op::Relay, 0, [&head[..], &body].into_iter());
+            let (header, before) = (RelayHeader { group, slot, part, timestamp }.encode(), batch.len());
+            batch::write(&mut batch, Op::Relay, 0, [&header[..], &body].into_iter());
             outgoing.bytes += batch.len() - before;
             outgoing.batches.push_back(batch);
         }
@@ -94,12 +94,12 @@ impl Relay {
     }
 
     /// Appends the messages of a `RELAY` to `out`, unless it is a repeat.
-    pub fn receive(&self, head: RelayHead, mut body: &[u8], out: &mut Vec<Message>) {
+    pub fn receive(&self, header: RelayHeader, mut body: &[u8], out: &mut Vec<Message>) {
         let mut received = lock(&self.received);
-        let newest = received.entry(head.group).or_insert((Slot(0), 0));
-        if *newest < (head.slot, head.part) {
-            *newest = (head.slot, head.part);
-            out.extend(std::iter::from_fn(|| decode(&mut body, head.group)));
+        let newest = received.entry(header.group).or_insert((Slot(0), 0));
+        if *newest < (header.slot, header.part) {
+            *newest = (header.slot, header.part);
+            out.extend(std::iter::from_fn(|| decode(&mut body, header.group)));
         }
     }
 }
@@ -157,8 +157,8 @@ mod tests {
         messages.push(message(Topic::ShardChannel, 0));
         let (relay, parts, mut received) = (Relay::default(), encode(&messages), Vec::new());
         for (part, body) in (0..).zip(&parts).chain((0..).zip(&parts)) {
-            let head = RelayHead { group: GroupId(2), slot: Slot(5), part, stamp: Stamp(9) };
-            relay.receive(head, body, &mut received);
+            let header = RelayHeader { group: GroupId(2), slot: Slot(5), part, timestamp: Stamp(9) };
+            relay.receive(header, body, &mut received);
         }
         messages[3].payload = None;
         assert!(parts.len() == 2 && received == messages);
@@ -166,11 +166,11 @@ mod tests {
 
     #[test]
     fn the_format_is_fixed() {
-        let head = RelayHead { group: GroupId(2), slot: Slot(5), part: 1, stamp: Stamp(9) };
-        assert_eq!(head.encode(), b"\x02\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\x09\0\0\0\0\0\0\0");
-        assert_eq!(RelayHead::decode(&head.encode()), Some(head));
+        let header = RelayHeader { group: GroupId(2), slot: Slot(5), part: 1, timestamp: Stamp(9) };
+        assert_eq!(header.encode(), b"\x02\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\x09\0\0\0\0\0\0\0");
+        assert_eq!(RelayHeader::decode(&header.encode()), Some(header));
         let body = encode(&[message(Topic::ShardChannel, 2)]).remove(0);
         assert_eq!(body, b"\x01\x01\0\0\0c\x02\0\0\0\x07\x07");
-        assert!((0..body.len()).all(|cut| decode(&mut &body[..cut], head.group).is_none()));
+        assert!((0..body.len()).all(|cut| decode(&mut &body[..cut], header.group).is_none()));
     }
 }

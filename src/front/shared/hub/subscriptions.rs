@@ -3,7 +3,7 @@
 use super::{Hub, Interests, Topic};
 use crate::shared::discovery::is_event_channel;
 use bytes::Bytes;
-use quorate_core::base::{Instant, NodeId, Number, SortedMap};
+use quorate_core::base::{Instant, NodeId, SharedCounter, SortedMap};
 use quorate_resp::glob::Pattern;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +22,7 @@ pub(super) struct Sharing {
     /// Whether the carrier has work.
     is_due: AtomicBool,
     /// The version of this node's subscriptions that the peers have.
-    version: Number,
+    version: SharedCounter,
 }
 
 impl Interests {
@@ -54,7 +54,7 @@ impl Hub {
     }
 
     /// If peers have yet to learn of a change: a number, and the value that it has reached once they have.
-    pub(crate) fn unshared_changes(&self) -> Option<(Number, u64)> {
+    pub(crate) fn unshared_changes(&self) -> Option<(SharedCounter, u64)> {
         let shared = &self.0.sharing.version;
         let version = self.interests().peers.version().filter(|version| shared.get() < *version)?;
         Some((shared.clone(), version))

@@ -45,7 +45,7 @@ impl Users {
     pub fn renew_lease(&self, routes: &Routes, caller: &Caller, now: Instant) {
         let first = &routes.groups[&GROUP_ONE];
         let is_needed = !self.is_confirmed() || self.0.table.latest().has_rules();
-        let can_read = first.leader.get() != 0 && !routes.fronts.partition().is_node_cut_off();
+        let can_read = first.leader.get() != 0 && !routes.front_ends.split_state().is_node_cut_off();
         // Older releases acknowledge a change at once.
         if !(is_needed && can_read && level::METERING <= first.level.get() && has_local_keys(routes)) {
             return;

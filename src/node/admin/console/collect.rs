@@ -24,8 +24,8 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
         return Response::text(503, "this node does not serve groups\n");
     };
     let mut summaries = peers::summaries(context, &access.directory).await;
-    let (roll, groups) = (context.roster.latest(), access.directory.latest());
-    let (membership, config) = (&roll.membership, access.directory.config());
+    let (current, groups) = (context.membership.latest(), access.directory.latest());
+    let (membership, config) = (&current.membership, access.directory.config());
     let (me, own_id) = (config.node.id, config.member_id().get());
     let mut leads = peers::state(context).leads.clone();
     leads.retain(|node, _| summaries.contains_key(node));
@@ -95,7 +95,7 @@ fn view(
         true => membership.nodes().without(membership.witnesses),
         false => group.placement.current.members.without(group.placement.current.witnesses),
     };
-    let (id, leader) = (|node| id_of(membership, node), group.told.leader.get() as u8);
+    let (id, leader) = (|node| id_of(membership, node), group.status.leader.get() as u8);
     let claimant = members
         .iter()
         .find(|node| !group.is_member && leads.get(node).is_some_and(|led| led.contains(&group.id.0)));
@@ -123,13 +123,13 @@ pub(super) fn summary(
     let groups = &*directory.latest();
     let progress = |group: &Arc<Group>| ReplicaProgress {
         group: group.id.0,
-        commit: group.told.commit.get(),
+        commit: group.status.commit.get(),
         applied: group.store.applied.get(),
     };
     let replicas = shown(groups).filter(|group| group.is_member).map(progress).collect();
     let facts = groups::facts(&context.status, groups, groups.first());
-    let roll = context.roster.latest();
-    let id = |node: u8| id_of(&roll.membership, NodeId(node));
+    let current = context.membership.latest();
+    let id = |node: u8| id_of(&current.membership, NodeId(node));
     let total = |name| figures.total(name, &[]) as u64;
     let stage = |stage: Stage| StageTotals {
         name: stage.name().into(),

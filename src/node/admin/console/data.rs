@@ -8,10 +8,10 @@ mod names;
 
 use super::super::routes::error;
 use crate::context::Context;
-use crate::control::link::{Link, Reply, Server, encode};
+use crate::control::resp_client::{Connection, Reply, Server, encode};
 use crate::sync::env;
 use quorate_core::base::hex::to_hex;
-use quorate_front::Fronts;
+use quorate_front::FrontEnds;
 use quorate_resp::acl::hash_password;
 use quorate_resp::command::Kind;
 use quorate_resp::table;
@@ -70,7 +70,7 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     }
     let config = access.directory.config().clone();
     let configured = config.client.password.as_ref().map(|password| hash_password(password.0.as_bytes()));
-    let is_open = access.directory.routes().latest().fronts.users().is_open(&query.user, configured);
+    let is_open = access.directory.routes().latest().front_ends.users().is_open(&query.user, configured);
     // The node's own connection may come from loopback, where such a user logs in. With `client.insecure`, a firewall may be all that
     // protects the client port.
     if is_open && !is_local(&config.admin.listen) && (config.admin.open_reads || !config.client.insecure) {
@@ -81,12 +81,12 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     if RUNNING_MAX <= earlier {
         return Err(error(503, format!("this node is running {RUNNING_MAX} scans already; try again")));
     }
-    let fronts = access.directory.routes().latest().fronts.clone();
-    let secret = fronts.console_secret(|| to_hex(&env::random_bytes())).to_owned();
+    let front_ends = access.directory.routes().latest().front_ends.clone();
+    let secret = front_ends.console_secret(|| to_hex(&env::random_bytes())).to_owned();
     let work = move || {
         let _running = running;
-        let link = connect(&config, &query, &secret)?;
-        read_page(&mut Reader { link, fronts, user: query.user.clone() }, &query)
+        let connection = connect(&config, &query, &secret)?;
+        read_page(&mut Reader { connection, front_ends, user: query.user.clone() }, &query)
     };
     match env::on_thread(work).await.map_err(|why| error(503, why.to_string()))? {
         Ok(page) => Ok(Response::json(200, &page)),
@@ -95,66 +95,66 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     }
 }
 
-fn connect(config: &Resolved, query: &Query, secret: &str) -> io::Result<Link> {
+fn connect(config: &Resolved, query: &Query, secret: &str) -> io::Result<Connection> {
     let tls = config.tls.as_ref().map(|tls| Connector::new(&Trust::of(tls, config.cluster.post_quantum)));
     let tls = tls.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why.0))?;
     // The certificate has the name by which clients know the node.
     let address = if tls.is_some() { &config.own_member().client } else { &config.client.listen };
-    let mut link = Server { address: address.clone(), tls, ..Server::default() }.connect()?;
+    let mut connection = Server { address: address.clone(), tls, ..Server::default() }.connect()?;
     // Behind a load balancer another node may answer, and refuse this. The quota then applies, and a refusal fails the page.
-    link.ask(&[b"HELLO", b"2", b"CONSOLE", secret.as_bytes()])?;
-    link.call(&[b"AUTH", query.user.as_bytes(), query.password.as_bytes()])?;
-    link.select(query.database)?;
-    Ok(link)
+    connection.ask(&[b"HELLO", b"2", b"CONSOLE", secret.as_bytes()])?;
+    connection.call(&[b"AUTH", query.user.as_bytes(), query.password.as_bytes()])?;
+    connection.select(query.database)?;
+    Ok(connection)
 }
 
 /// A connection of one user. It does not send what the user may not run, which would fill `ACL LOG` and the counts of errors.
 struct Reader {
-    link: Link,
-    fronts: Fronts,
+    connection: Connection,
+    front_ends: FrontEnds,
     user: String,
 }
 
 impl Reader {
-    fn may(&self, words: &[&[u8]]) -> bool {
-        let Some((name, args)) = words.split_first() else { return false };
+    fn may(&self, argv: &[&[u8]]) -> bool {
+        let Some((name, args)) = argv.split_first() else { return false };
         table::find(name)
-            .is_some_and(|it| self.fronts.users().check(&self.user, it, args.iter().copied()).is_ok())
+            .is_some_and(|it| self.front_ends.users().check(&self.user, it, args.iter().copied()).is_ok())
     }
 
     /// Sends the commands together. A reply is `None` if the user may not run the command, or if that is empty.
     fn ask_all(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Option<Reply>>> {
         let mut replies = Vec::new();
         for some in commands.chunks(PIPELINED) {
-            let (allowed, mut bytes) = (Vec::from_iter(some.iter().map(|words| self.may(words))), Vec::new());
-            some.iter().zip(&allowed).filter(|it| *it.1).for_each(|(words, _)| encode(&mut bytes, words));
-            self.link.send(&bytes)?;
+            let (allowed, mut bytes) = (Vec::from_iter(some.iter().map(|argv| self.may(argv))), Vec::new());
+            some.iter().zip(&allowed).filter(|it| *it.1).for_each(|(argv, _)| encode(&mut bytes, argv));
+            self.connection.send(&bytes)?;
             for is_sent in allowed {
-                replies.push(is_sent.then(|| self.link.reply()).transpose()?);
+                replies.push(is_sent.then(|| self.connection.reply()).transpose()?);
             }
         }
         Ok(replies)
     }
 
-    fn ask(&mut self, words: &[&[u8]]) -> io::Result<Option<Reply>> {
-        Ok(self.ask_all(&[words.to_vec()])?.pop().flatten())
+    fn ask(&mut self, argv: &[&[u8]]) -> io::Result<Option<Reply>> {
+        Ok(self.ask_all(&[argv.to_vec()])?.pop().flatten())
     }
 
-    fn call(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+    fn call(&mut self, argv: &[&[u8]]) -> io::Result<Reply> {
         let forbidden = || {
             io::Error::other(format!(
                 "This user may not run {}, which this list needs.",
-                names::escape(words[0])
+                names::escape(argv[0])
             ))
         };
-        self.ask(words)?.ok_or_else(forbidden)?.ok()
+        self.ask(argv)?.ok_or_else(forbidden)?.ok()
     }
 }
 
 /// A part that is refused has the reason in its place.
 fn read_page(reader: &mut Reader, query: &Query) -> io::Result<Value> {
     if !query.keys.is_empty() {
-        reader.link.text_bytes_max = VALUE_BYTES_MAX;
+        reader.connection.text_bytes_max = VALUE_BYTES_MAX;
         return Ok(json!({ "keys": keys::describe(reader, &query.keys)? }));
     }
     let part = |outcome: io::Result<Value>| match outcome {
@@ -196,8 +196,8 @@ fn indexes(reader: &mut Reader) -> io::Result<Value> {
 fn slow_commands(reader: &mut Reader) -> io::Result<Value> {
     let entries = reader.call(&[b"SLOWLOG", b"GET", b"128"])?;
     let row = |entry: &Reply| {
-        let words = Vec::from_iter(entry.at(3).items().iter().map(Reply::text));
-        let (name, args) = words.split_first().filter(|_| reader.may(&words))?;
+        let argv = Vec::from_iter(entry.at(3).items().iter().map(Reply::text));
+        let (name, args) = argv.split_first().filter(|_| reader.may(&argv))?;
         let Kind::Data(op) = table::find(name)?.kind else { return None };
         let shown = std::iter::once(*name).chain(op.keys(args.iter().copied()).take(1));
         Some(json!({

@@ -55,7 +55,7 @@ pub(crate) async fn record_history(context: Rc<Context>) {
 pub(super) fn add(context: &Context, from: quorate_core::base::NodeId, bytes: &[u8]) {
     let Some(point) = bytes.as_chunks().0.first_chunk() else { return };
     let (id, all) = (
-        super::collect::id_of(&context.roster.latest().membership, from),
+        super::collect::id_of(&context.membership.latest().membership, from),
         &mut peers::state(context).history,
     );
     all.retain(|_, points| points.back().is_some_and(|(at, _)| env::since(*at) < KEPT_FOR));

@@ -138,7 +138,7 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
         if !askers.is_empty() {
             let (groups, me) = (access.directory.latest(), u64::from(access.directory.config().node.id.0));
             let led =
-                collect::shown(&groups).filter(|group| group.is_member && group.told.leader.get() == me);
+                collect::shown(&groups).filter(|group| group.is_member && group.status.leader.get() == me);
             context.send_to_peers(
                 askers,
                 Topic::Console,

@@ -75,7 +75,7 @@ impl Commands {
         let (groups, mut all) = (directory.latest(), Counts::default());
         let names = groups.catalog.owners().take(CLASSES_MAX).map(|class| (class.name, Counts::default()));
         let mut classes = BTreeMap::from_iter(names);
-        for (id, totals) in directory.routes().latest().fronts.outcomes().iter() {
+        for (id, totals) in directory.routes().latest().front_ends.outcomes().iter() {
             all.add(totals);
             if let Some(counts) = groups.all.get(id).and_then(|group| classes.get_mut(&group.class.name)) {
                 counts.add(totals);
@@ -150,7 +150,7 @@ pub(in crate::admin) async fn watch_quotas(context: Rc<Context>) {
     let (me, mut raised) = (access.directory.config().node.id, BTreeSet::new());
     let is_responsible = |group: &Group| match group.class.protocol.capabilities().is_leaderless() {
         true => group.placement.current.members.iter().next() == Some(me),
-        false => group.told.leader.get() == u64::from(me.0),
+        false => group.status.leader.get() == u64::from(me.0),
     };
     loop {
         env::sleep(CHECK_EVERY).await;

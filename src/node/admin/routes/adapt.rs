@@ -25,7 +25,7 @@ pub(super) async fn answer(context: &Context, request: &Request) -> Response {
 }
 
 fn show(context: &Context, directory: &Directory) -> Value {
-    let (config, groups, roll) = (directory.config(), directory.latest(), directory.roster().latest());
+    let (config, groups, current) = (directory.config(), directory.latest(), directory.membership().latest());
     let class = |class: &Class| {
         let tuning = tuned(&groups, class).next().map(|(_, tuning)| tuning);
         let adapted = tuning.map(|it| it.timeout_ms.load(Relaxed)).filter(|ms| 0 < *ms);
@@ -34,7 +34,7 @@ fn show(context: &Context, directory: &Directory) -> Value {
             "name": class.name,
             "timeout_ms": timeouts::configured_ms(config, class).map(|configured| adapted.unwrap_or(configured)),
             "batching": SETTINGS[tuning.map_or(0, |it| it.batching.load(Relaxed))].name,
-            "read_replica": replica.map(|node| roll.membership.id_at(NodeId(node)).get()),
+            "read_replica": replica.map(|node| current.membership.id_at(NodeId(node)).get()),
         })
     };
     let adapt = &config.adapt;

@@ -44,7 +44,7 @@ async fn local_state(access: &GroupAccess) -> Option<State> {
 /// See `Observation::approvals`.
 pub(super) async fn current(directory: &Directory) -> SortedSet<(u32, u32, String)> {
     let parts = first_stages(directory).await;
-    let (catalog, now) = (&directory.latest().catalog, &directory.roster().latest().membership);
+    let (catalog, now) = (&directory.latest().catalog, &directory.membership().latest().membership);
     let current = parts.iter().filter(|part| part.is_current(catalog, now));
     current.map(|part| (part.replacement.spare, part.replacement.node, part.fingerprint())).collect()
 }
@@ -52,7 +52,7 @@ pub(super) async fn current(directory: &Directory) -> SortedSet<(u32, u32, Strin
 /// `GET /healing/approvals`: the spares that the operator has approved at some time, those that need an approval, and the
 /// approvals that are current here.
 pub(super) async fn list(access: &GroupAccess) -> Value {
-    let (directory, now) = (&access.directory, &access.directory.roster().latest().membership);
+    let (directory, now) = (&access.directory, &access.directory.membership().latest().membership);
     // Read before `current`, so that an approval is never reported for a newer state than its own.
     let (version, data) = (directory.latest().catalog.version, directory.config().node.dir.clone());
     let mut parts = first_stages(directory).await;
@@ -77,9 +77,9 @@ pub(super) async fn list(access: &GroupAccess) -> Value {
 /// `POST /healing/presigned`
 pub(super) async fn store(access: &GroupAccess, request: &Request) -> Answer {
     let (part, directory): (Presigned, _) = (body(request)?, &access.directory);
-    let (config, roll, version) =
-        (directory.config(), directory.roster().latest(), directory.latest().catalog.version);
-    let (epoch, now) = (part.replacement.epoch, roll.membership.epoch);
+    let (config, current, version) =
+        (directory.config(), directory.membership().latest(), directory.latest().catalog.version);
+    let (epoch, now) = (part.replacement.epoch, current.membership.epoch);
     if epoch <= now {
         return Err(error(
             409,
@@ -98,7 +98,7 @@ pub(super) async fn store(access: &GroupAccess, request: &Request) -> Answer {
     }
     let data = config.node.dir.clone();
     let write = move || {
-        let has_left = |id| MemberId::new(id).is_some_and(|id| plan::has_left(id, &roll.membership));
+        let has_left = |id| MemberId::new(id).is_some_and(|id| plan::has_left(id, &current.membership));
         shares::delete(&data, |spare, node| has_left(spare) || has_left(node))?;
         shares::write(&data, &part)
     };
@@ -130,9 +130,10 @@ pub(super) async fn release(context: &Context, access: &GroupAccess, request: &R
 }
 
 async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Result<(), String> {
-    let (healing, now) = (&access.directory.config().healing, &access.directory.roster().latest().membership);
+    let (healing, now) =
+        (&access.directory.config().healing, &access.directory.membership().latest().membership);
     let position = plan::position_of(id, now)?;
-    if redundancy::convicted(&context.status, &access.directory).contains(position) {
+    if redundancy::proven_faulty(&context.status, &access.directory).contains(position) {
         return Ok(());
     }
     let is_lost = |(node, time): (NodeId, Duration)| node == position && healing.replace_after <= time;
@@ -153,7 +154,7 @@ async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Re
 
 /// Replicas give up their old state when a move ends. So this node asks the new members of these classes itself whether they have it.
 async fn check_moved(context: &Context, catalog: &Catalog, classes: &[u32]) -> Result<(), String> {
-    let (now, digest) = (&context.roster.latest().membership, &to_hex(&catalog.digest().0));
+    let (now, digest) = (&context.membership.latest().membership, &to_hex(&catalog.digest().0));
     let moving = || catalog.moving().filter(|(class, _)| classes.contains(&class.first_group.0));
     let groups: &Vec<(u32, ())> =
         &moving().flat_map(|(class, _)| class.placed_ids()).map(|id| (id, ())).collect();

@@ -40,7 +40,7 @@ pub(in crate::admin) async fn list(context: &Context, request: &Request) -> Resp
 
 /// `POST /audit/witness?id=N`: takes an event of a witness, which has no store to append it through.
 pub(in crate::admin) async fn adopt(context: &Context, request: &Request) -> Response {
-    let now = &context.roster.latest().membership;
+    let now = &context.membership.latest().membership;
     let is_witness = |id: &&str| now.witnesses.iter().any(|node| id.parse() == Ok(now.id_at(node).get()));
     let event = serde_json::from_slice(&request.body).ok().and_then(|value| event_from_json(&value));
     let Some((id, Event { time_ms, kind, name, node, text })) =

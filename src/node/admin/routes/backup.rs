@@ -7,13 +7,13 @@ use crate::control::backup::protocol::{
     CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
     SurveyReply,
 };
-use crate::groups::captures::{Capture, Captures, Marker, Piece};
+use crate::groups::captures::{Capture, CaptureItem, Captures, Marker};
 use crate::groups::{Directory, Group};
 use crate::probe::GroupAccess;
 use crate::sync::bell::once;
 use crate::sync::env;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, Number, level};
+use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, SharedCounter, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::transactions::Coordination;
@@ -51,21 +51,21 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
     // Once group 1 has answered a read, the directory has every catalog that was committed before.
     let stale =
         submit(caller, Target::Group { id: GROUP_ONE, is_ordered: false }, Marker([0; 32])).await.err();
-    let (groups, roll) = (directory.latest(), directory.roster().latest());
-    let members = roll.membership.members.iter().filter(|member| !member.admin.is_empty());
+    let (groups, current) = (directory.latest(), directory.membership().latest());
+    let members = current.membership.members.iter().filter(|member| !member.admin.is_empty());
     let sizes = groups.all.values().map(|group| (group.id.0, group.store.memory.get()));
     let survey = Survey {
         node: directory.config().node.id.0,
         stale: stale.map(|why| format!("group 1 {why}")),
         version: groups.catalog.version,
-        manifest: Manifest::of(directory.config(), &groups.catalog, &roll.membership),
+        manifest: Manifest::of(directory.config(), &groups.catalog, &current.membership),
         endpoints: members.map(|member| (member.id.0, member.admin.clone())).collect(),
         sizes: sizes.filter(|(_, bytes)| 0 < *bytes).collect(),
         disputed: context.status.facts().disputed_groups.iter().copied().collect(),
     };
     let reply = SurveyReply {
         survey,
-        locations: Locations::of(directory.config(), &groups.catalog, &roll.membership),
+        locations: Locations::of(directory.config(), &groups.catalog, &current.membership),
     };
     Response {
         status: 200,
@@ -100,7 +100,7 @@ enum Target {
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
 pub(in crate::admin) struct Captured {
     /// Each with the number that is set while its replica differs from a quorum.
-    captures: Vec<(GroupId, Capture, Number)>,
+    captures: Vec<(GroupId, Capture, SharedCounter)>,
     /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
     is_source: bool,
@@ -145,13 +145,13 @@ impl Captured {
         let whole =
             whole.filter(|class| class.groups().any(has_level) && !canary::on(Canary::BackupWithoutBarrier));
         for id in groups.into_iter().map(GroupId) {
-            let is_usable = |group: &&Arc<Group>| group.is_member && group.told.repairing.get() == 0;
+            let is_usable = |group: &&Arc<Group>| group.is_member && group.status.repairing.get() == 0;
             let Some(group) = known.all.get(&id).filter(is_usable) else {
                 missing.push(id);
                 continue;
             };
             let is_ordered = group.class.protocol.capabilities().is_byzantine();
-            captures.push((id, group.store.captures.arm(hash, is_ordered), group.told.repairing.clone()));
+            captures.push((id, group.store.captures.arm(hash, is_ordered), group.status.repairing.clone()));
             if let Some(marker) = marker.filter(|_| whole.is_none()) {
                 let task = trigger(caller.clone(), group.store.captures.clone(), id, marker, is_ordered);
                 submissions.push(env::spawn(task));
@@ -218,7 +218,7 @@ impl Captured {
             let (group, capture, repairing) = self.captures.remove(at);
             let catalog = self.directory.as_ref().map(|directory| directory.latest().catalog.clone());
             if group == GROUP_ONE && catalog.is_some_and(|it| !it.is_owner(it.default_class())) {
-                first = Piece::Failed("a resize has moved its keys since the backup began".into());
+                first = CaptureItem::Failed("a resize has moved its keys since the backup began".into());
             }
             out.group(group, first, &capture, &repairing, self.is_source).await?;
             waiting_since = env::now();
@@ -238,31 +238,31 @@ impl Output<'_> {
     async fn group(
         &mut self,
         group: GroupId,
-        first: Piece,
+        first: CaptureItem,
         capture: &Capture,
-        repairing: &Number,
+        repairing: &SharedCounter,
         is_source: bool,
     ) -> io::Result<()> {
         let (mut next, mut fingerprinting) = (Some(first), Fingerprinting::default());
         let last = loop {
             match next.take().or_else(|| capture.next()) {
                 None => self.pause().await?,
-                Some(Piece::Failed(why)) => break Frame::Failed(group, why),
+                Some(CaptureItem::Failed(why)) => break Frame::Failed(group, why),
                 // The comparison may have found the difference after the marker.
-                Some(Piece::End) if repairing.get() != 0 => {
+                Some(CaptureItem::End) if repairing.get() != 0 => {
                     break Frame::Failed(group, format!("the group {REPAIRING}"));
                 }
-                Some(Piece::End) if is_source => break Frame::End(group),
-                Some(Piece::End) => match fingerprinting.finish(group) {
+                Some(CaptureItem::End) if is_source => break Frame::End(group),
+                Some(CaptureItem::End) => match fingerprinting.finish(group) {
                     Ok(fingerprint) => break Frame::Fingerprint(group, fingerprint),
                     Err(damage) => break Frame::Failed(group, damage.to_string()),
                 },
-                Some(Piece::Chunk(chunk)) if is_source => {
+                Some(CaptureItem::Chunk(chunk)) if is_source => {
                     for part in chunk.chunks(PAYLOAD_BYTES_MAX) {
                         self.send(Frame::Chunk(group, chunk.slice_ref(part))).await?;
                     }
                 }
-                Some(Piece::Chunk(chunk)) => match fingerprinting.feed(&chunk) {
+                Some(CaptureItem::Chunk(chunk)) => match fingerprinting.feed(&chunk) {
                     Ok(_) => self.keep_alive().await?,
                     Err(damage) => break Frame::Failed(group, damage.to_string()),
                 },

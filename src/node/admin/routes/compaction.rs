@@ -29,13 +29,13 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
         compaction.begin(request.parameter("partial").is_some());
     }
     compaction.renew();
-    let fronts = &directory.routes().latest().fronts;
+    let front_ends = &directory.routes().latest().front_ends;
     let spreads = groups.all.keys().filter_map(|id| {
-        let replication = fronts.replication(*id)?;
+        let replication = front_ends.replication(*id)?;
         let copied = replication.copied.iter().copied().min().unwrap_or(replication.written);
         Some((id.to_string(), json!({"written": replication.written, "copied": copied})))
     });
-    let membership = &directory.roster().latest().membership;
+    let membership = &directory.membership().latest().membership;
     // The list of kept files is complete only if it is read after `is_done`.
     let (number, is_done) = (compaction.number(), compaction.is_done());
     let (waiting, mut kept) = (compaction.waiting(), compaction.kept());

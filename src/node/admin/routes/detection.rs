@@ -56,9 +56,9 @@ fn list<T>(all: &[T], one: impl Fn(&T) -> Value) -> Value {
 }
 
 fn suspects(directory: &Directory) -> Value {
-    let (report, roll, config) =
-        (directory.detection().report(), directory.roster().latest(), directory.config());
-    let id = |node: &u8| json!(id_of(&roll.membership, *node));
+    let (report, current, config) =
+        (directory.detection().report(), directory.membership().latest(), directory.config());
+    let id = |node: &u8| json!(id_of(&current.membership, *node));
     let opinion = |one: &Opinion| {
         let cause = (THRESHOLD <= one.score).then_some(one.cause);
         json!({ "node": id(&one.node), "score": rounded(one.score), "cause": cause, "rtt_ms": one.rtt_ms.map(rounded) })
@@ -119,9 +119,9 @@ fn parse(directory: &Directory, body: &[u8]) -> Result<(SortedMap<NodeId, f32>, 
     if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
         return Err(format!("`ttl_seconds` is {ttl_seconds}, but it must be from 1 to {TTL_SECONDS_MAX}"));
     }
-    let (roll, mut scores) = (directory.roster().latest(), SortedMap::new());
+    let (current, mut scores) = (directory.membership().latest(), SortedMap::new());
     for PostedScore { node, score } in posted.scores {
-        let position = roll.membership.nodes().iter().find(|at| id_of(&roll.membership, at.0) == node);
+        let position = current.membership.nodes().iter().find(|at| id_of(&current.membership, at.0) == node);
         let position = position
             .ok_or_else(|| format!("node {node} is not a member; `quorate ctl members` lists them"))?;
         if !(0.0..=1.0).contains(&score) {

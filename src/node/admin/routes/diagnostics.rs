@@ -59,8 +59,8 @@ pub(super) async fn describe(context: &Context) -> Response {
     let Some(access) = context.probe.groups() else {
         return Response::text(503, "this node does not serve groups\n");
     };
-    let (config, groups, roll) =
-        (access.directory.config(), access.directory.latest(), context.roster.latest());
+    let (config, groups, current) =
+        (access.directory.config(), access.directory.latest(), context.membership.latest());
     let dir = config.node.dir.clone();
     // /proc/cpuinfo is slow on a large machine.
     let host =
@@ -70,8 +70,8 @@ pub(super) async fn describe(context: &Context) -> Response {
         "node": config.member_id().get(), "version": env!("CARGO_PKG_VERSION"), "host": host,
         "backend": if backend::is_epoll() { "epoll" } else { "io_uring" }, "durability": config.log.durability.name(),
         "settings": Value::from_iter(lock(&SETTINGS).clone()), "protocols": Value::from_iter(classes),
-        "client": (!roll.membership.witnesses.contains(config.node.id)).then_some(&config.own_member().client),
-        "nodes": roll.membership.nodes().len(),
+        "client": (!current.membership.witnesses.contains(config.node.id)).then_some(&config.own_member().client),
+        "nodes": current.membership.nodes().len(),
     });
     Response::json(200, &description)
 }
@@ -99,16 +99,16 @@ pub(super) fn sample(context: &Context) -> Response {
 /// Elections, snapshots and stalls, each with the time of its end and its length.
 fn events_after(since: Duration) -> Vec<Value> {
     let mut found = Vec::new();
-    for stamped in lock(&log_lines::RECENT).iter() {
+    for timed in lock(&log_lines::RECENT).iter() {
         let (kind, took) =
-            match if let Event::OfGroup { event, .. } = &stamped.event { event } else { &stamped.event } {
+            match if let Event::OfGroup { event, .. } = &timed.event { event } else { &timed.event } {
                 Event::ElectionStarted { .. } | Event::LeaderElected { .. } => ("election", Duration::ZERO),
                 Event::Snapshotted { took, .. } => ("snapshot", *took),
                 Event::SnapshotInstalled { .. } => ("snapshot", Duration::ZERO),
                 Event::Stall { took, .. } => ("stall", *took),
                 _ => continue,
             };
-        let time = stamped.at.duration_since(UNIX_EPOCH).ok().filter(|time| since < *time);
+        let time = timed.at.duration_since(UNIX_EPOCH).ok().filter(|time| since < *time);
         found.extend(
             time.map(|time| json!({"kind": kind, "time": time.as_secs_f64(), "seconds": took.as_secs_f64()})),
         );

@@ -59,7 +59,7 @@ pub(super) fn body<T: DeserializeOwned>(request: &Request) -> Result<T, Response
 }
 
 async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
-    let (config, roll) = (access.directory.config(), access.directory.roster().latest());
+    let (config, current) = (access.directory.config(), access.directory.membership().latest());
     // A node that has no register still shows its configured mode and its alerts.
     let payload = Trail(access).read(audit::Request::Get, request.parameter("local").is_some()).await;
     let register = Register::decode(payload.as_deref().unwrap_or_default());
@@ -70,9 +70,9 @@ async fn show(context: &Context, access: &GroupAccess, request: &Request) -> Ans
     };
     let action = |Running { action, since_ms, .. }: &Running| json!({ "name": action.name(), "node": action.node(), "text": action.describe(), "since_ms": since_ms });
     let spare = |Spare { id, peer, client, admin, .. }: &Spare| {
-        let position = MemberId::new(*id).and_then(|id| plan::position_of(id, &roll.membership).ok());
+        let position = MemberId::new(*id).and_then(|id| plan::position_of(id, &current.membership).ok());
         let role = position
-            .and_then(|position| roll.membership.role_of(position))
+            .and_then(|position| current.membership.role_of(position))
             .map_or("spare", |role| role.name());
         let problem = state.warnings.iter().find(|it| it.spare == Some(*id)).map(|it| &it.text);
         json!({ "id": id, "peer": peer, "client": client, "admin": admin, "role": role, "problem": problem })
@@ -171,7 +171,8 @@ async fn set_growth(context: &Context, access: &GroupAccess, request: &Request) 
 async fn set_drained(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
     let id = request.parameter("id").and_then(|id| MemberId::new(id.parse().ok()?));
     let id = id.ok_or_else(|| error(400, "`id` must be the id of a member"))?;
-    plan::position_of(id, &access.directory.roster().latest().membership).map_err(|why| error(409, why))?;
+    plan::position_of(id, &access.directory.membership().latest().membership)
+        .map_err(|why| error(409, why))?;
     let is_drained = request.parameter("undo").is_none();
     write_drained(context, access, id.get(), is_drained).await?;
     Ok(json!({ "node": id.get(), "drained": is_drained }))
@@ -200,7 +201,7 @@ pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     {
         return true;
     }
-    let (id, roll) = (access.directory.config().member_id(), access.directory.roster().latest());
+    let (id, current) = (access.directory.config().member_id(), access.directory.membership().latest());
     if let Some(Ok(())) =
         env::timeout(RECORD_WITHIN, write_drained(context, access, id.get(), is_drained)).await
     {
@@ -208,7 +209,7 @@ pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     }
     // This node may be a witness, or cut off.
     let path = &format!("/healing/drained?id={id}{}", if is_drained { "" } else { "&undo" });
-    let others = roll.membership.members.iter().filter(|member| member.id != id.position());
+    let others = current.membership.members.iter().filter(|member| member.id != id.position());
     let post = |member| requests::post(&*context.probe, &context.token, member, path, &[], RECORD_WITHIN);
     env::join_all(others.map(post)).await.iter().any(Result::is_ok)
 }
@@ -222,7 +223,7 @@ async fn add_spare(context: &Context, access: &GroupAccess, request: &Request) -
         if state.spares.contains(&spare) {
             return Ok(());
         }
-        plan::check_new(id, &member, &access.directory.roster().latest().membership)
+        plan::check_new(id, &member, &access.directory.membership().latest().membership)
             .map_err(|why| error(409, why))?;
         let mut others = state.spares.iter().filter_map(Spare::member);
         let why = match others.find(|(_, other)| other.id == member.id || other.key == member.key) {
@@ -281,7 +282,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
     let is_broken = facts.disk_error.is_some() && !directory.shares_full_disk()
         || (!facts.role.is_empty() && !context.status.stalled().is_empty());
     let approvals = Some(approvals::current(directory).await);
-    let convicted = redundancy::convicted(&context.status, directory);
+    let convicted = redundancy::proven_faulty(&context.status, directory);
     let local = healing.lock();
     Ok(json!(Observation {
         id,
@@ -298,7 +299,7 @@ async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> 
         is_broken,
         approvals,
         memory: access.directory.latest().all.values().map(|group| group.store.memory.get()).sum(),
-        queued_writes: directory.routes().latest().fronts.partition().queued(),
-        is_queue_requested: directory.routes().latest().fronts.partition().is_queue_requested(),
+        queued_writes: directory.routes().latest().front_ends.split_state().queued(),
+        is_queue_requested: directory.routes().latest().front_ends.split_state().is_queue_requested(),
     }))
 }

@@ -10,18 +10,18 @@ use crate::sync::bell::{Give, once};
 use crate::sync::env;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
-use quorate_core::protocol::FollowerStanding;
+use quorate_core::protocol::ReplicationStatus;
 use quorate_core::wire::Batch;
+use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::members::{Member, MemberRole, Signed};
-use quorate_core::wire::roster::Notice;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::{Value, json};
 
 /// Who is in the group: once for people, and once as the bytes that replicas agree on.
 /// `?catalog` adds this node's catalog, and `?stored` the epoch in its file `members`.
 pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
-    let (roll, facts) = (context.roster.latest(), context.status.facts());
-    let membership = &roll.membership;
+    let (current, facts) = (context.membership.latest(), context.status.facts());
+    let membership = &current.membership;
     let directory = context.probe.groups().map(|access| &access.directory);
     let operator = directory.filter(|directory| directory.has_learners());
     let operator = operator.map_or(membership.operator, |directory| directory.operator().unwrap_or_default());
@@ -43,11 +43,11 @@ pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
         "clients": membership.clients.iter().map(|client| client.id.0).collect::<Vec<_>>(),
         "retired": membership.retired.iter().map(|position| membership.id_at(position).get()).collect::<Vec<_>>(),
         "next_id": membership.next_id().map(|id| id.get()),
-        "boundary": roll.boundary.map(|slot| slot.0),
-        "base_slot": roll.base.slot.0,
-        "base_digest": to_hex(&roll.base.digest.0),
-        "window": roll.window,
-        "checkpoint_every": roll.checkpoint_every,
+        "boundary": current.boundary.map(|slot| slot.0),
+        "base_slot": current.base.slot.0,
+        "base_digest": to_hex(&current.base.digest.0),
+        "window": current.window,
+        "checkpoint_every": current.checkpoint_every,
         "membership": to_hex(&Notice::encode(membership)),
         "joint": membership.is_joint(),
         "needs_signature": directory.is_some_and(Directory::needs_signed_nodes),
@@ -69,15 +69,15 @@ pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
 }
 
 /// How the members came about, as far as this node can show it. Whoever knows the first members need not believe it.
-pub(in crate::admin) fn charters(context: &Context) -> Response {
-    let (roll, facts) = (context.roster.latest(), context.status.facts());
-    let charters = roll.charters.iter().map(|charter| to_hex(charter.body().bytes()));
-    let charters: Vec<String> = charters.collect();
-    Response::json(200, &json!({ "node": facts.node, "cluster": facts.cluster, "charters": charters }))
+pub(in crate::admin) fn certificates(context: &Context) -> Response {
+    let (current, facts) = (context.membership.latest(), context.status.facts());
+    let certificates = current.certificates.iter().map(|certificate| to_hex(certificate.body().bytes()));
+    let certificates: Vec<String> = certificates.collect();
+    Response::json(200, &json!({ "node": facts.node, "cluster": facts.cluster, "charters": certificates }))
 }
 
 /// Hands an operator's amendment to the replica.
-pub(in crate::admin) async fn amend(context: &Context, request: &Request) -> Response {
+pub(in crate::admin) async fn submit(context: &Context, request: &Request) -> Response {
     if let Err(refusal) = super::groups::check_members(context, request) {
         return refusal;
     }
@@ -90,7 +90,7 @@ pub(in crate::admin) async fn amend(context: &Context, request: &Request) -> Res
     if context.probe.groups().is_some_and(|access| access.directory.has_learners()) {
         return reconfigure(context, batch, request.parameter("dry_run").is_some()).await;
     }
-    match context.ask(Ask::Amend { batch }).await {
+    match context.ask(Ask::ReconfigureSigned { batch }).await {
         Ok(fact) => Response::json(202, &json!({ "outcome": fact })),
         Err(why) => error(409, why),
     }
@@ -137,7 +137,7 @@ pub(in crate::admin) async fn progress(context: &Context) -> Response {
     };
     let facts = context.status.facts();
     let me = NodeId(facts.node);
-    let follower = |f: &FollowerStanding| {
+    let follower = |f: &ReplicationStatus| {
         let is_linked = facts.peers.iter().any(|peer| peer.node == f.id.0 && peer.up);
         json!({ "node": f.id.0, "matched": f.matched.0, "state": f.mode, "up": is_linked })
     };
@@ -163,7 +163,7 @@ pub(in crate::admin) fn leave(context: &Context, request: &Request) -> Response 
     if id.as_deref() != request.parameter("id") {
         return error(409, "`id` must be the id of this node");
     }
-    if context.roster.latest().membership.role_of(NodeId(facts.node)) != Some(MemberRole::Learner) {
+    if context.membership.latest().membership.role_of(NodeId(facts.node)) != Some(MemberRole::Learner) {
         return error(503, "only a learner can leave; use `quorate ctl members remove`");
     }
     (0..facts.shards).for_each(|shard| context.probe.question(shard, Question::Leave));

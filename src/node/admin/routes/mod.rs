@@ -12,8 +12,8 @@ pub(crate) mod flush_delay;
 pub(crate) mod groups;
 pub(crate) mod healing;
 pub(crate) mod members;
+pub(crate) mod network_split;
 pub(super) mod node;
-pub(crate) mod partition;
 pub(super) mod table;
 pub(crate) mod users;
 

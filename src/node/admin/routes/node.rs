@@ -6,7 +6,7 @@ use crate::groups::capacity::Capacity;
 use crate::groups::{Group, Groups};
 use crate::probe::{Answer, Ask};
 use crate::status::groups::{facts, readiness};
-use crate::status::{Convicted, Facts, Status};
+use crate::status::{Facts, ProvenFault, Status};
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
@@ -51,7 +51,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
     let (facts, verbose) = (context.status.facts(), request.parameter("verbose").is_some());
     let mut checks =
         vec![leader_known(&facts), applied(&facts, context.applied_lag_max), disk(context, &facts)];
-    if context.roster.latest().membership.witnesses.contains(NodeId(facts.node)) {
+    if context.membership.latest().membership.witnesses.contains(NodeId(facts.node)) {
         checks.retain(|(name, _)| *name != "applied");
         let role = Err("a witness serves no clients; ?exclude=role checks only its health".to_string());
         checks.extend((request.parameter("exclude") != Some("role")).then_some(("role", role)));
@@ -75,7 +75,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
     if context
         .probe
         .groups()
-        .is_some_and(|access| access.directory.routes().latest().fronts.are_reads_stopped())
+        .is_some_and(|access| access.directory.routes().latest().front_ends.are_reads_stopped())
     {
         checks.push((
             "healing",
@@ -115,8 +115,8 @@ fn store(context: &Context) -> Option<Check> {
 
 /// It is listed only when it fails.
 fn client_port(context: &Context) -> Option<Check> {
-    let fronts = &context.probe.groups()?.directory.routes().latest().fronts;
-    let why = match (fronts.is_removed(), fronts.is_closed()) {
+    let front_ends = &context.probe.groups()?.directory.routes().latest().front_ends;
+    let why = match (front_ends.is_removed(), front_ends.is_closed()) {
         (true, _) => "this node was removed from the cluster; stop it",
         (_, true) => {
             "the client port is closed, because the node is stopping or leaving; restart it if it is to stay"
@@ -128,10 +128,10 @@ fn client_port(context: &Context) -> Option<Check> {
 
 fn leader_known(facts: &Facts) -> Check {
     let outcome = match facts.leader {
-        Some(leader) => Ok(format!("node {leader} leads {}", facts.reign())),
+        Some(leader) => Ok(format!("node {leader} leads {}", facts.epoch_term())),
         None if facts.is_leaderless() => Ok("the protocol needs none".to_string()),
         None if facts.role.is_empty() => Err("recovering the log".to_string()),
-        None => Err(format!("no leader is known in {}", facts.reign())),
+        None => Err(format!("no leader is known in {}", facts.epoch_term())),
     };
     ("leader", outcome)
 }
@@ -188,7 +188,7 @@ pub(super) fn status(context: &Context, request: &Request) -> Response {
 
 /// What `quorate ctl evidence` reads: each proof as hexadecimal digits, so that it can be kept and checked elsewhere.
 pub(super) fn evidence(status: &Status) -> Value {
-    let one = |(convicted, proof): (Convicted, Bytes)| json!({ "node": convicted.node, "kind": convicted.kind, "proof": to_hex(&proof) });
+    let one = |(fault, proof): (ProvenFault, Bytes)| json!({ "node": fault.node, "kind": fault.kind, "proof": to_hex(&proof) });
     json!({ "node": status.facts().node, "evidence": status.proofs().into_iter().map(one).collect::<Vec<_>>() })
 }
 

@@ -2,12 +2,12 @@
 
 use super::{
     adapt, addresses, audit, backup, compaction, detection, diagnostics, flush_delay, groups, healing,
-    members, node, partition, users,
+    members, network_split, node, users,
 };
 use crate::admin::console;
 use crate::context::Context;
 use crate::control::backup::continuous::agent as continuous;
-use crate::control::partition::{former_nodes, handover, replicas};
+use crate::control::network_split::{former_nodes, handover, replicas};
 use Right::{Admin, Anyone, Peer, Reader, Signed};
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
@@ -89,12 +89,12 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/statusz", call!(|c, r| node::status(c, r)), "this node's status (?group=ID for another group than 1)"),
     route(Reader, Get, "/evidence", call!(|c, _| Response::json(200, &node::evidence(&c.status))), "evidence of Byzantine behaviour"),
     route(Reader, Get, "/suspects", DETECTION, "suspected nodes, links, workers and clients, and who suspects whom"),
-    route(Reader, Get, "/partition", call!(|c, _| partition::show(c)), "the sides of a network split, cut links and unreachable members"),
+    route(Reader, Get, "/partition", call!(|c, _| network_split::show(c)), "the sides of a network split, cut links and unreachable members"),
     route(Reader, Get, "/features?kind=peers", DETECTION, "recent features of peers, observers, workers or clients as CSV (&since=MS)"),
     route(Reader, Get, "/members", call!(|c, r| members::show(c, r)), "current membership and its first slot"),
     route(Reader, Get, "/members/progress", call!(|c, _| members::progress(c).await), "the members according to this node's replica, and at the leader their progress"),
     route(Reader, Get, "/members/addresses", call!(|c, _| addresses::show(c)), "the addresses with which this node has started"),
-    route(Reader, Get, "/charters", call!(|c, _| members::charters(c)), "epoch certificate chain"),
+    route(Reader, Get, "/charters", call!(|c, _| members::certificates(c)), "epoch certificate chain"),
     route(Reader, Get, "/groups?group=NAME", GROUPS, "the groups, or those with one name or id"),
     route(Reader, Get, "/catalog", GROUPS, "the committed catalog of classes, encoded"),
     route(Reader, Get, "/audit?after=SEQ", call!(|c, r| audit::list(c, r).await), "the audit trail (&limit=N; &local needs no quorum)"),
@@ -106,14 +106,14 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/healing/grow?above=N", HEALING, "add a spare when a node holds more bytes; 0 for never"),
     route(Admin, Post, "/healing/spares", HEALING, "register a spare, for `quorate ctl members`"),
     route(Admin, Post, "/leader/transfer?to=N", call!(|c, r| node::transfer(c, r).await), "transfer leadership (&group=ID for another group than 1)"),
-    route(Signed, Post, "/members", call!(|c, r| members::amend(c, r).await), "submit a reconfiguration request"),
+    route(Signed, Post, "/members", call!(|c, r| members::submit(c, r).await), "submit a reconfiguration request"),
     route(Admin, Post, "/members/leave?id=N", call!(|c, r| members::leave(c, r)), "stop serving clients before a removal, for `quorate ctl members`"),
     route(Admin, Post, "/members/addresses", call!(|c, r| addresses::announce(c, r)), "try new peer addresses, for `quorate ctl members readdress`"),
     route(Admin, Post, "/drain", call!(|c, r| members::drain(c, r).await), "hand over every leadership (?undo ends that)"),
     route(Admin, Post, "/feature-level?excuse=N", call!(|c, r| node::excuse(c, r).await), "raise the feature level without dead members"),
     route(Admin, Post, "/users/reset-default", call!(|c, r| users::reset_default(c, r).await.unwrap_or_else(|refusal| refusal)), "give the user `default` all permissions and the password in the body"),
     route(Admin, Post, "/suspects/scores", DETECTION, "the scores of your own model, as one more observer"),
-    route(Admin, Post, "/partition/reports", call!(|c, r| partition::record(c, r)), "what an outside monitor reaches, for `quorate ctl monitor`"),
+    route(Admin, Post, "/partition/reports", call!(|c, r| network_split::record(c, r)), "what an outside monitor reaches, for `quorate ctl monitor`"),
     route(Admin, Post, "/flush-delay?to=TIME", FLUSH_DELAY, "imitate a slow disk; 0s ends that, and GET shows it"),
     route(Admin, Post, "/compaction", COMPACTION, "erase deleted data from this node's files, for `quorate ctl compact`; GET shows the progress"),
     route(Admin, Post, "/model-quality", call!(|c, r| console::record_quality(c, r)), "report a figure of a model, as JSON with model, metric and value"),

@@ -61,7 +61,7 @@ fn access(context: &Context) -> Result<&GroupAccess, Response> {
 async fn change(access: &GroupAccess, batch: Vec<u8>) -> Result<(), Response> {
     call(access, batch, true).await?;
     let routes = access.directory.routes().latest();
-    if let Some(delay) = routes.fronts.users().change_delay(&routes, clock::monotonic()) {
+    if let Some(delay) = routes.front_ends.users().change_delay(&routes, clock::monotonic()) {
         env::sleep(delay).await;
     }
     Ok(())

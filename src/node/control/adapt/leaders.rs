@@ -30,7 +30,7 @@ impl Leaders {
     /// Returns what this node tells the others.
     pub fn step(&mut self, tick: &Tick<'_>) -> Site {
         let own = self.measure(tick);
-        let sites = tick.heard.iter().filter_map(|(from, it)| Some((*from, it.site.clone()?)));
+        let sites = tick.peer_gossip.iter().filter_map(|(from, it)| Some((*from, it.site.clone()?)));
         for (node, site) in sites.chain([(tick.me(), own.clone())]) {
             self.sites.insert(node, site);
             self.heard.insert(node, tick.now);
@@ -39,7 +39,7 @@ impl Leaders {
         let (mut before, mut moves) = (std::mem::take(&mut self.placers), 0);
         for group in movable(tick).filter(|it| it.is_member) {
             let (mut since, mut placer) = before.remove(&group.id).unwrap_or((tick.now, Placer::default()));
-            let leader = group.told.leader.get() as u8;
+            let leader = group.status.leader.get() as u8;
             if leader != tick.me() {
                 since = tick.now;
             }

@@ -58,7 +58,7 @@ struct Tick<'a> {
     nodes: &'a Membership,
     links: &'a Links,
     windows: &'a [Window],
-    heard: &'a [(u8, Gossip)],
+    peer_gossip: &'a [(u8, Gossip)],
     /// The time since the thread's start, and the length of the period.
     now: Duration,
     seconds: f32,
@@ -148,14 +148,14 @@ pub(crate) fn start(context: &Context) -> std::io::Result<Option<Sender<()>>> {
 }
 
 fn run_period(host: &Host, parts: &mut Parts, links: &mut Links, (before, now): (Duration, Duration)) {
-    let (detection, groups, roll) =
-        (host.directory.detection(), host.directory.latest(), host.directory.roster().latest());
-    let (config, nodes) = (host.directory.config(), &roll.membership);
+    let (detection, groups, current) =
+        (host.directory.detection(), host.directory.latest(), host.directory.membership().latest());
+    let (config, nodes) = (host.directory.config(), &current.membership);
     let windows = Vec::from(detection.adapt_windows.take());
     windows.iter().for_each(|window| links.observe(window));
     let mail =
         detection.mail.take(Topic::Adapt).into_iter().filter(|(from, _)| nodes.nodes().contains(*from));
-    let heard: Vec<_> =
+    let peer_gossip: Vec<_> =
         mail.filter_map(|(from, it)| Some((from.0, serde_json::from_slice(&it).ok()?))).collect();
     let seconds = (now - before).as_secs_f32();
     let gossip = parts.step(&Tick {
@@ -165,7 +165,7 @@ fn run_period(host: &Host, parts: &mut Parts, links: &mut Links, (before, now): 
         nodes,
         links,
         windows: &windows,
-        heard: &heard,
+        peer_gossip: &peer_gossip,
         now,
         seconds,
     });

@@ -12,7 +12,7 @@ use crate::status::Client;
 use quorate_core::base::{NodeId, NodeSet, lock};
 use quorate_learn::adapt::policy::{Evidence, Trigger};
 use quorate_learn::detect::{Cause, THRESHOLD};
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,7 +50,7 @@ impl Policy {
             && let Some(catalog) = next.permit.step.combine(&next.shares)
             && let Some(own) = tick.nodes.members.iter().find(|member| member.id.0 == tick.me())
         {
-            let client = Client::new(&own.admin, PATIENCE, tick.host.token.clone());
+            let client = Client::new(&own.admin, HTTP_TIMEOUT, tick.host.token.clone());
             // A failure is tried again in a later period.
             let publish = move || drop(client.post_body("/catalog", &catalog));
             self.publishing = std::thread::Builder::new().name("adapt switch".into()).spawn(publish).ok();
@@ -83,7 +83,7 @@ impl Policy {
 impl Next {
     fn observe(&mut self, tick: &Tick<'_>) {
         let (step, now_ms) = (&self.permit.step, tick.now.as_millis() as u64);
-        let shares = tick.heard.iter().filter_map(|(from, it)| Some((*from, it.share.clone()?)));
+        let shares = tick.peer_gossip.iter().filter_map(|(from, it)| Some((*from, it.share.clone()?)));
         self.shares.extend(shares.filter(|(from, share)| step.is_share_of(*from, share)));
         for (_, tuning) in
             tick.groups.catalog.named(&step.class).into_iter().flat_map(|it| tick.groups_of(it))

@@ -162,7 +162,7 @@ impl Partitions<'_> {
         })?;
         let created =
             state.index_commands().into_iter().filter(|it| it[0].eq_ignore_ascii_case(b"FT.CREATE"));
-        self.summary.indexes.extend(created.filter_map(|words| words.into_iter().nth(1)));
+        self.summary.indexes.extend(created.filter_map(|argv| argv.into_iter().nth(1)));
 
         let (Summary { contents, moved_keys, .. }, manifest) =
             (&mut self.summary, &self.reader.header.manifest);

@@ -3,7 +3,7 @@
 use super::Progress;
 use super::protocol::{Role, Transfer};
 use super::survey::Node;
-use crate::groups::captures::Piece;
+use crate::groups::captures::CaptureItem;
 use crate::sync::env;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
@@ -25,7 +25,7 @@ pub(crate) fn merged(first: Store, second: Store) -> Store {
     }
     // The result keeps the earlier time, so that one clock that is ahead expires nothing in a restored cluster.
     let (mut store, mut other) =
-        if second.stamp() < first.stamp() { (second, first) } else { (first, second) };
+        if second.timestamp() < first.timestamp() { (second, first) } else { (first, second) };
     // In both directions, because only the replica that has renewed a key can tell that the other was wrong to expire it.
     other.merge_replica(&store);
     store.merge_replica(&other);
@@ -83,31 +83,31 @@ impl Merger<'_> {
         let opened =
             Transfer::open((&node.address, ""), self.token, groups, Role::Source(env::random_bytes())).await;
         let (mut transfer, mut current) = (opened.map_err(|error| error.to_string())?, None);
-        while let Some((group, piece)) = transfer.next_piece().await? {
-            match (piece, current.take()) {
-                (Piece::Chunk(chunk), begun) => {
+        while let Some((group, item)) = transfer.next_item().await? {
+            match (item, current.take()) {
+                (CaptureItem::Chunk(chunk), begun) => {
                     let (store, mut loading) = begun.map_or_else(|| self.begin(group, &chunk), Ok)?;
                     loading.feed(&chunk).map_err(|why| why.to_string())?;
                     self.progress.add_bytes(chunk.len());
                     current = Some((store, loading));
                 }
-                (Piece::End, Some((mut store, loading))) => {
+                (CaptureItem::End, Some((mut store, loading))) => {
                     store.replace(loading).map_err(|why| why.to_string())?;
                     let all = self.states.remove(&group).into_iter().chain([store]).reduce(merged);
                     self.states.extend(all.map(|store| (group, store)));
                     remaining.remove(&group);
                 }
-                (Piece::End, None) => return Err("it sent an empty snapshot".into()),
-                (Piece::Failed(why), _) => _ = remaining.insert(group, why),
+                (CaptureItem::End, None) => return Err("it sent an empty snapshot".into()),
+                (CaptureItem::Failed(why), _) => _ = remaining.insert(group, why),
             }
         }
         Ok(())
     }
 
-    /// `head` is the first chunk of a snapshot.
-    fn begin(&self, group: GroupId, head: &[u8]) -> Result<(Store, Loading), String> {
-        let id = id_of(head).ok().filter(|id| id.group == group);
-        let bits = bucket_bits_of(head).filter(|bits| (1..=BUCKET_BITS).contains(bits));
+    /// `preamble` is the first chunk of a snapshot.
+    fn begin(&self, group: GroupId, preamble: &[u8]) -> Result<(Store, Loading), String> {
+        let id = id_of(preamble).ok().filter(|id| id.group == group);
+        let bits = bucket_bits_of(preamble).filter(|bits| (1..=BUCKET_BITS).contains(bits));
         let (id, bucket_bits) = id.zip(bits).ok_or("it sent a snapshot with an invalid header")?;
         let store = Store::new(Options { group, key: self.key, bucket_bits }).merging(Default::default());
         let loading = store.loading(id);
@@ -127,8 +127,11 @@ mod tests {
     fn apply(store: &mut Store, lane: u8, body: Body, stamp: Stamp) {
         let (slot, origin, kind) =
             (store.applied().next(), Origin { lane, ..Origin::default() }, EntryKind::Batch);
-        let (sequence, floor) = (slot.0, slot.0);
-        store.apply(&Entry { slot, kind, origin, sequence, floor, stamp, body, ..Entry::default() }, None);
+        let (sequence, min_pending) = (slot.0, slot.0);
+        store.apply(
+            &Entry { slot, kind, origin, sequence, min_pending, stamp, body, ..Entry::default() },
+            None,
+        );
     }
 
     fn encoded(op: Op, args: &str) -> Vec<u8> {

@@ -8,7 +8,7 @@
 //! ```
 
 use super::manifest::{Locations, Manifest};
-use crate::groups::captures::Piece;
+use crate::groups::captures::CaptureItem;
 use crate::sync::env;
 use bytes::Bytes;
 use futures_lite::AsyncReadExt;
@@ -118,7 +118,7 @@ impl Fingerprinting {
     /// Checks that the snapshot is complete, and is one of `group`.
     pub fn finish(self, group: GroupId) -> Result<Fingerprint, Damage> {
         let index = self.indexing.finish()?;
-        let (id, digest) = (index.outline().id(), index.outline().digest());
+        let (id, digest) = (index.manifest().id(), index.manifest().digest());
         if id.group != group {
             return Err(Damage::Malformed { at: 0, what: "it is the snapshot of another group" });
         }
@@ -217,36 +217,36 @@ impl Transfer {
     pub async fn next_frame(&mut self) -> io::Result<Frame> {
         // A node that always has bytes ready must not keep the other transfers from running.
         env::yield_now().await;
-        let mut head = [0; 9];
-        self.body.read_exact(&mut head).await?;
-        let length = u32::from_le_bytes(*head.last_chunk().expect("it has nine bytes")) as usize;
+        let mut header = [0; 9];
+        self.body.read_exact(&mut header).await?;
+        let length = u32::from_le_bytes(*header.last_chunk().expect("it has nine bytes")) as usize;
         let mut payload = vec![0; if PAYLOAD_BYTES_MAX < length { 0 } else { length }];
         self.body.read_exact(&mut payload).await?;
-        Frame::read(&mut Read::chain(&head[..], &payload[..]))
+        Frame::read(&mut Read::chain(&header[..], &payload[..]))
     }
 
     /// The next piece from a source, or `None` after its last group.
-    pub async fn next_piece(&mut self) -> Result<Option<(GroupId, Piece)>, String> {
+    pub async fn next_item(&mut self) -> Result<Option<(GroupId, CaptureItem)>, String> {
         let began = env::now();
         while !self.expected.is_empty() {
             let frame =
                 self.next_frame().await.map_err(|error| format!("the transfer broke off ({error})"))?;
-            let (group, piece) = match frame {
+            let (group, item) = match frame {
                 Frame::Alive if env::since(began) < STALL_MAX => continue,
                 Frame::Alive => return Err(format!("it sent no data for {} s", STALL_MAX.as_secs())),
                 Frame::Fingerprint(..) => return Err("it sent an unexpected frame".into()),
-                Frame::Chunk(group, chunk) => (group, Piece::Chunk(chunk)),
-                Frame::End(group) => (group, Piece::End),
-                Frame::Failed(group, why) => (group, Piece::Failed(why)),
+                Frame::Chunk(group, chunk) => (group, CaptureItem::Chunk(chunk)),
+                Frame::End(group) => (group, CaptureItem::End),
+                Frame::Failed(group, why) => (group, CaptureItem::Failed(why)),
             };
             if self.current.take().unwrap_or(group) != group || !self.expected.contains(&group) {
                 return Err("it sent an unexpected group".into());
             }
-            match piece {
-                Piece::Chunk(_) => self.current = Some(group),
+            match item {
+                CaptureItem::Chunk(_) => self.current = Some(group),
                 _ => _ = self.expected.remove(&group),
             }
-            return Ok(Some((group, piece)));
+            return Ok(Some((group, item)));
         }
         Ok(None)
     }

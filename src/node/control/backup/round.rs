@@ -8,10 +8,10 @@ use super::Progress;
 use super::file::Writer;
 use super::protocol::{Fingerprint, Fingerprinting, Frame, Role, STALL_MAX, Transfer};
 use super::survey::Node;
-use crate::groups::captures::{Marker, Piece};
+use crate::groups::captures::{CaptureItem, Marker};
 use crate::sync::env;
 use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use std::collections::BTreeSet;
 use std::io;
@@ -124,21 +124,21 @@ impl<'a> Fetcher<'a> {
     ) -> Result<(), AttemptError> {
         let blame = |why: String| AttemptError::Source(format!("{}: {why}", source.address));
         let (mut begun, mut fingerprinting) = (env::now(), Fingerprinting::default());
-        while let Some((group, piece)) = transfer.next_piece().await.map_err(blame)? {
+        while let Some((group, item)) = transfer.next_item().await.map_err(blame)? {
             verifiers.poll();
-            match piece {
-                Piece::Chunk(chunk) => {
+            match item {
+                CaptureItem::Chunk(chunk) => {
                     let bytes = fingerprinting.feed(&chunk).map_err(|why| blame(why.to_string()))?;
                     verifiers.check_transfer(group, needed, bytes, env::since(begun)).map_err(blame)?;
                     self.writer.write(group, &chunk)?;
                     self.progress.add_bytes(chunk.len());
                     continue;
                 }
-                Piece::Failed(why) => {
+                CaptureItem::Failed(why) => {
                     self.writer.discard()?;
                     remaining.entry(group).or_default().insert(format!("{}: {why}", source.address));
                 }
-                Piece::End => {
+                CaptureItem::End => {
                     let own = fingerprinting.finish(group).map_err(|why| blame(why.to_string()))?;
                     let until = env::now() + STALL_MAX + 10 * env::since(begun);
                     verifiers
@@ -201,7 +201,7 @@ impl Verifiers {
             _readers,
             groups: groups.clone(),
         };
-        let until = env::now() + PATIENCE;
+        let until = env::now() + HTTP_TIMEOUT;
         while verifiers.all.iter().any(|one| !one.is_ready && !one.has_ended) && verifiers.wait(until).await {
         }
         verifiers

@@ -133,7 +133,7 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
         let sets = cluster.manifest.sets_of(class);
         let is_whole = allows_transactions(cluster.manifest.partitions_of(class), capabilities);
         let shape = Shape::of(if is_whole { &sets[0] } else { class });
-        let has_room = |round: &Round<'_>| match is_whole {
+        let has_space = |round: &Round<'_>| match is_whole {
             true => group.0 != sets[0].first_group,
             false => {
                 !round.is_whole
@@ -141,7 +141,7 @@ fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
                     && round.bytes.saturating_add(bytes) <= ROUND_BYTES_MAX
             }
         };
-        if !filling.get(&shape).is_some_and(|at: &usize| has_room(&rounds[*at])) {
+        if !filling.get(&shape).is_some_and(|at: &usize| has_space(&rounds[*at])) {
             filling.insert(shape, rounds.len());
             rounds.push(Round { shape, groups: SortedMap::new(), bytes: 0, is_whole });
         }

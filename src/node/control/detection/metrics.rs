@@ -2,28 +2,28 @@
 
 use super::id_of;
 use crate::groups::Directory;
-use quorate_core::base::Number;
+use quorate_core::base::SharedCounter;
 use quorate_learn::detect::Cause;
 use quorate_runtime::meter::{Metered, Report};
 
 pub(super) struct Metrics {
     directory: Directory,
     /// By cause.
-    pub suspicions: [Number; Cause::ALL.len()],
-    pub rounds: Number,
+    pub suspicions: [SharedCounter; Cause::ALL.len()],
+    pub rounds: SharedCounter,
 }
 
 impl Metrics {
     pub fn new(directory: Directory) -> Metrics {
-        Metrics { directory, suspicions: Default::default(), rounds: Number::default() }
+        Metrics { directory, suspicions: Default::default(), rounds: SharedCounter::default() }
     }
 }
 
 impl Metered for Metrics {
     fn report(&self, to: &mut dyn Report) {
-        let (report, roll) = (self.directory.detection().report(), self.directory.roster().latest());
-        let label = |node| id_of(&roll.membership, node).to_string();
-        for member in &roll.membership.members {
+        let (report, current) = (self.directory.detection().report(), self.directory.membership().latest());
+        let label = |node| id_of(&current.membership, node).to_string();
+        for member in &current.membership.members {
             let score =
                 report.scores.iter().find(|(node, _)| *node == member.id.0).map_or(0.0, |(_, score)| *score);
             let help = "The combined score of a member, from 0 to 1. From 0.5 on it is a suspect.";

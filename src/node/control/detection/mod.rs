@@ -65,8 +65,8 @@ impl Driver {
     }
 
     fn step(&mut self, context: &Context, window: Window) {
-        let (directory, roll) = (self.directory.clone(), context.roster.latest());
-        let (detection, membership) = (directory.detection(), &roll.membership);
+        let (directory, current) = (self.directory.clone(), context.membership.latest());
+        let (detection, membership) = (directory.detection(), &current.membership);
         let mut history = detection.history();
         for (from, payload) in detection.mail.take(Topic::Detection) {
             match payload == damage::MESSAGE {

@@ -81,9 +81,9 @@ fn is_accused_by_members(report: &Report, node: NodeId) -> bool {
 
 impl Controller {
     async fn tick(&mut self) {
-        let (roll, report) =
-            (self.host.directory().roster().latest(), self.host.directory().detection().report());
-        let (now, me) = (&roll.membership, self.host.config().node.id);
+        let (current, report) =
+            (self.host.directory().membership().latest(), self.host.directory().detection().report());
+        let (now, me) = (&current.membership, self.host.config().node.id);
         let (down, troubled) = self.look(now, &report);
         self.count_tolerances(now, &report);
         // A spare that waits is not a member.
@@ -117,8 +117,8 @@ impl Controller {
         let (facts, me) = (status.facts(), self.host.config().node.id);
         let cause =
             |node: NodeId| report.suspects.iter().find(|it| it.node == node.0).map(|it| it.suspicion.cause);
-        let convicted = redundancy::convicted(status, &access.directory);
-        let is_accused = |node: &NodeId| cause(*node).is_some() || convicted.contains(*node);
+        let proven = redundancy::proven_faulty(status, &access.directory);
+        let is_accused = |node: &NodeId| cause(*node).is_some() || proven.contains(*node);
         let (down, is_diverged): (NodeSet, _) =
             (redundancy::down(status, report, now), !facts.diverged_groups.is_empty());
         status.healing.end_expired_lease(&**probe, &access.directory);
@@ -227,7 +227,7 @@ impl Controller {
 
     /// Records whose writes zero trust has refused. Older refusals come from entries that the node replays.
     fn note_refusals(&mut self, now: &Membership) {
-        let refusals = self.host.directory().routes().latest().fronts.users().take_refusals();
+        let refusals = self.host.directory().routes().latest().front_ends.users().take_refusals();
         for (sender, _) in
             refusals.iter().filter(|(_, at)| now_ms().abs_diff(**at) < NOTE_AGAIN_AFTER.as_millis() as u64)
         {
@@ -261,10 +261,12 @@ impl Controller {
         self.survey.ask(host, &self.state, now).await;
         self.round = Some((env::now(), troubled));
         // If only the link to a lower node is broken, both take themselves for the controller. The higher one yields.
-        let (report, convicted) =
-            (host.directory().detection().report(), redundancy::convicted(&host.status, host.directory()));
+        let (report, proven) = (
+            host.directory().detection().report(),
+            redundancy::proven_faulty(&host.status, host.directory()),
+        );
         let is_accused =
-            |node: u8| report.suspects.iter().any(|it| it.node == node) || convicted.contains(NodeId(node));
+            |node: u8| report.suspects.iter().any(|it| it.node == node) || proven.contains(NodeId(node));
         if self.survey.observations.range(..me).any(|(node, it)| it.is_controller && !is_accused(node.0)) {
             return;
         }

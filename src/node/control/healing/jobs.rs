@@ -20,7 +20,7 @@ use quorate_core::catalog::resize::Phase;
 use quorate_core::crypto::HybridSignature;
 
 use quorate_core::wire::members::{Member, MemberId, MemberRole};
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 
 use serde_json::Value;
 use std::sync::Arc;
@@ -84,14 +84,14 @@ pub(super) async fn run(
 }
 
 fn member(host: &Host, id: MemberId) -> Option<Member> {
-    let now = &host.directory().roster().latest().membership;
+    let now = &host.directory().membership().latest().membership;
     now.members.iter().find(|it| it.id == id.position() && plan::is_member(id, now)).cloned()
 }
 
 /// Whether this member's process works, as far as its word counts.
 async fn works(host: &Host, id: MemberId) -> bool {
-    let convicted = redundancy::convicted(&host.status, host.directory());
-    let Some(member) = member(host, id).filter(|it| !convicted.contains(it.id)) else { return false };
+    let proven = redundancy::proven_faulty(&host.status, host.directory());
+    let Some(member) = member(host, id).filter(|it| !proven.contains(it.id)) else { return false };
     let client = host.client(&member.admin, ANSWER_WITHIN);
     client.status().await.is_ok_and(|facts| facts.node == member.id.0 && facts.disk_error.is_none())
         && client.get("/livez").await.is_ok()
@@ -104,7 +104,7 @@ pub(super) async fn finish_abandoned_resizes(host: Host) {
     loop {
         env::sleep(ABANDONED_AFTER / 5).await;
         let catalog = host.directory().latest().catalog.clone();
-        let me = host.directory().roster().latest().membership.id_at(host.config().node.id).get();
+        let me = host.directory().membership().latest().membership.id_at(host.config().node.id).get();
         if std::mem::replace(&mut seen, catalog.version) != catalog.version {
             since = env::now();
         } else if ABANDONED_AFTER <= env::since(since) && catalog.switch_of_restore().is_some() {
@@ -132,7 +132,7 @@ async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<St
         }
         _ => None,
     };
-    let endpoints: Vec<String> = admins(&host.directory().roster().latest().membership).collect();
+    let endpoints: Vec<String> = admins(&host.directory().membership().latest().membership).collect();
     let control = Control {
         endpoints: &endpoints,
         signer,
@@ -184,7 +184,7 @@ async fn replay(host: &Host, old: MemberId, spare: u32) -> Result<String, String
 }
 
 fn version_and_epoch(host: &Host) -> (u64, u64) {
-    (host.directory().latest().catalog.version, host.directory().roster().latest().membership.epoch)
+    (host.directory().latest().catalog.version, host.directory().membership().latest().membership.epoch)
 }
 
 /// Asks the members for their shares of a stage, until enough have released them or the cluster has left the state `before`.
@@ -198,10 +198,10 @@ async fn collect(
     let path = format!("/healing/share?stage={}", stage.index());
     let body = serde_json::to_vec(&stage.replacement).expect("plain data");
     loop {
-        let now = &host.directory().roster().latest().membership;
+        let now = &host.directory().membership().latest().membership;
         let is_holder = |node: NodeId| ![old.get(), stage.replacement.spare].contains(&now.id_at(node).get());
         let asked = now.members.iter().filter(|it| is_holder(it.id) && !shares.contains_key(&it.id));
-        let replies = host.post_all(asked.map(|member| (member, body.clone())), &path, PATIENCE).await;
+        let replies = host.post_all(asked.map(|member| (member, body.clone())), &path, HTTP_TIMEOUT).await;
         for (node, reply) in replies {
             match reply.map(|reply| serde_json::from_str::<Value>(&reply.body).unwrap_or_default()) {
                 Ok(answer) => shares.extend(answer["share"].as_str().map(|share| (node, share.to_string()))),
@@ -223,7 +223,7 @@ async fn collect(
 
 /// Without learners, a node is a member before it has the state.
 async fn await_service(host: &Host, new: &Joiner) -> Result<String, String> {
-    let (client, begun) = (host.client(&new.member.admin, PATIENCE), env::now());
+    let (client, begun) = (host.client(&new.member.admin, HTTP_TIMEOUT), env::now());
     while !has_learners(host.config()) && client.get("/readyz").await.is_err() {
         if STATE_WITHIN <= env::since(begun) {
             return Err(format!("node {} is a member, but does not serve; see its log", new.id));
@@ -234,7 +234,7 @@ async fn await_service(host: &Host, new: &Joiner) -> Result<String, String> {
 }
 
 async fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Result<String, String> {
-    let now = &host.directory().roster().latest().membership;
+    let now = &host.directory().membership().latest().membership;
     let onto: NodeSet = now.voters().iter().filter(|node| onto.contains(&now.id_at(*node).get())).collect();
     let mut moves = Vec::new();
     // Any other cluster needs the operator's signature to move a class.
@@ -246,8 +246,9 @@ async fn rebalance(host: &Host, onto: &BTreeSet<u32>, drained: NodeSet) -> Resul
         let change = ClassChange::Replace(now.id_at(*from), now.id_at(*to));
         submit(host, &Request::Class(name.clone(), change), Signer::None).await?;
     }
-    let leaders =
-        balance::spread_leaders(now, now.nodes().without(drained), &|address| host.client(address, PATIENCE))
-            .await;
+    let leaders = balance::spread_leaders(now, now.nodes().without(drained), &|address| {
+        host.client(address, HTTP_TIMEOUT)
+    })
+    .await;
     Ok(format!("moved {} classes, and {}", moves.len(), leaders.trim_start_matches("moved ")))
 }

@@ -67,7 +67,7 @@ impl Host {
 
     /// Gives an audit event of this witness to the first data node that takes it.
     async fn hand_over(&self, event: &Event) -> bool {
-        let now = &self.directory().roster().latest().membership;
+        let now = &self.directory().membership().latest().membership;
         let path = format!("/audit/witness?id={}", self.config().member_id().get());
         let (body, wait) = (event_to_json(event).to_string(), Duration::from_secs(3));
         for member in now.members.iter().filter(|member| !now.witnesses.contains(member.id)) {

@@ -35,8 +35,8 @@ pub(super) fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
 
 /// The members against which this node holds proof. Proof names a position, so where that has had an earlier holder, it must verify
 /// with the present one's key.
-pub(crate) fn convicted(status: &Status, directory: &Directory) -> NodeSet {
-    let now = &directory.roster().latest().membership;
+pub(crate) fn proven_faulty(status: &Status, directory: &Directory) -> NodeSet {
+    let now = &directory.membership().latest().membership;
     let proofs = status
         .proofs()
         .into_iter()
@@ -61,17 +61,17 @@ fn is_against_present(directory: &Directory, now: &Membership, proof: &[u8]) -> 
         &CertificateChain::new(group.id, members),
         proof,
     );
-    Some(is_listed && matches!(verdict, Verdict::Convicts(_) | Verdict::Unsigned(_)))
+    Some(is_listed && matches!(verdict, Verdict::Valid(_) | Verdict::Unsigned(_)))
 }
 
 /// The members that a quorum can count on.
 pub(super) fn sound(status: &Status, directory: &Directory, report: &Report, now: &Membership) -> NodeSet {
-    now.nodes().without(down(status, report, now)).without(convicted(status, directory))
+    now.nodes().without(down(status, report, now)).without(proven_faulty(status, directory))
 }
 
 /// The answer to `GET /tolerance`.
 pub(crate) fn show(status: &Status, directory: &Directory) -> Value {
-    let (now, catalog) = (&directory.roster().latest().membership, &directory.latest().catalog);
+    let (now, catalog) = (&directory.membership().latest().membership, &directory.latest().catalog);
     let tolerances = catalog.tolerances(now, sound(status, directory, &directory.detection().report(), now));
     let row = |it: &Tolerance| {
         json!({ "name": it.class, "protocol": it.protocol.name(), "voters": it.voters, "reachable": it.reachable,

@@ -74,10 +74,10 @@ impl Operator for Recorder<'_> {
             (*catalog, *digest) = (next.clone(), to_hex(&next.digest().0));
         }
         let bytes = signature.to_bytes();
-        let has_room = |(stage, signatures): &(Stage, Vec<u8>)| {
+        let has_space = |(stage, signatures): &(Stage, Vec<u8>)| {
             stage.catalog == during && stage.ends == ends && signatures.len() + bytes.len() <= STAGE_BYTES_MAX
         };
-        if !stages.last().is_some_and(has_room) {
+        if !stages.last().is_some_and(has_space) {
             let (index, base) = (stages.len(), self.base);
             stages.push((
                 Stage { index, base, catalog: during, ends, messages: Vec::new(), terms: None },

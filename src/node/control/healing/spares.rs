@@ -14,7 +14,7 @@ use quorate_core::crypto::SigningKey;
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
@@ -63,7 +63,7 @@ async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fa
     let body = serde_json::to_vec(&Spare::new(new.id, &new.member)).expect("plain data");
     let mut failure = Failure::new(Kind::NoConnection, "no node of this cluster answers; is it running?");
     for (address, _) in &answers {
-        match Client::new(address, 2 * PATIENCE, Some(control.token.clone()))
+        match Client::new(address, 2 * HTTP_TIMEOUT, Some(control.token.clone()))
             .post_body("/healing/spares", &body)
             .await
         {
@@ -191,7 +191,7 @@ async fn store(
     member: &Member,
     parts: &[(NodeId, Presigned)],
 ) -> Result<(), ClientError> {
-    let (client, begun) = (Client::new(&member.admin, PATIENCE, Some(control.token.clone())), env::now());
+    let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(control.token.clone())), env::now());
     for (_, part) in parts.iter().rev().filter(|(holder, _)| *holder == member.id) {
         let body = serde_json::to_vec(part).expect("plain data");
         while let Err(error) = client.post_body("/healing/presigned", &body).await {

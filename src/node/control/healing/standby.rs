@@ -25,22 +25,22 @@ pub struct Follower<'a> {
 }
 
 /// The file with the newest verified membership of the spare that has this charter file.
-pub fn anchor_path(charter: &Path) -> PathBuf {
+pub fn membership_path(charter: &Path) -> PathBuf {
     let mut name = charter.as_os_str().to_owned();
     name.push(".standby");
     name.into()
 }
 
 /// Stores a membership that the caller has verified.
-pub fn write_anchor(charter: &Path, membership: &Membership) -> io::Result<()> {
-    let anchor = EpochCertificate::unsigned(Vote::default(), membership.clone());
-    fs::replace(&anchor_path(charter), members::lines(&[anchor]), 0o666)
+pub fn write_membership(charter: &Path, membership: &Membership) -> io::Result<()> {
+    let certificate = EpochCertificate::unsigned(Vote::default(), membership.clone());
+    fs::replace(&membership_path(charter), members::lines(&[certificate]), 0o666)
 }
 
 impl<'a> Follower<'a> {
     /// Begins with the initial members.
     pub fn new(config: &'a Resolved) -> Follower<'a> {
-        Follower { config, chain: members::lineage(config) }
+        Follower { config, chain: members::initial_chain(config) }
     }
 
     /// The newest verified epoch.
@@ -54,21 +54,21 @@ impl<'a> Follower<'a> {
         if fs::exists(charter) {
             return Ok(true);
         }
-        let anchor = members::beginning_of(self.config, &anchor_path(charter)).ok();
-        let stored = anchor.as_ref().map_or(0, |anchor| anchor.latest().epoch);
-        let newest = anchor.as_ref().filter(|_| self.epoch() < stored).unwrap_or(&self.chain);
+        let saved = members::beginning_of(self.config, &membership_path(charter)).ok();
+        let stored = saved.as_ref().map_or(0, |saved| saved.latest().epoch);
+        let newest = saved.as_ref().filter(|_| self.epoch() < stored).unwrap_or(&self.chain);
         let shown = env::join_all(admins(newest.latest()).map(ask)).await;
         let certificates = shown.iter().flatten().flatten();
         // A chain from the initial members is better, because the node can later show it to others.
         self.chain.follow_all(certificates.clone());
-        if let Some(anchor) = anchor.filter(|_| self.epoch() < stored) {
-            self.chain = anchor;
+        if let Some(saved) = saved.filter(|_| self.epoch() < stored) {
+            self.chain = saved;
             self.chain.follow_all(certificates);
         }
         let Some(last) = self.chain.charters().last() else { return Ok(false) };
         if !plan::is_member(self.config.member_id(), &last.membership) {
             if stored < self.epoch() {
-                write_anchor(charter, &last.membership)?;
+                write_membership(charter, &last.membership)?;
             }
             return Ok(false);
         }

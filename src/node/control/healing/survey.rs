@@ -169,8 +169,10 @@ impl Survey {
     pub fn view(&mut self, host: &Host, state: &State, now: &Membership) -> View {
         let (config, groups, report) =
             (host.config(), host.directory().latest(), host.directory().detection().report());
-        let (readiness, heard) =
-            (Readiness { host, now, answers: &self.spares, observations: &self.observations }, heard(host));
+        let (readiness, running) = (
+            Readiness { host, now, answers: &self.spares, observations: &self.observations },
+            running_members(host),
+        );
         let node = |position: NodeId| {
             let (observation, id) = (self.observations.get(&position), now.id_at(position).get());
             let own = observation.cloned().unwrap_or_default();
@@ -184,13 +186,13 @@ impl Survey {
                 is_host_silent: self.silent_hosts.contains(position),
                 finding,
                 replacement: is_lost.then(|| readiness.replacement(state, position)),
-                is_running: observation.map_or(heard.contains(&id), |own| !own.is_broken),
+                is_running: observation.map_or(running.contains(&id), |own| !own.is_broken),
                 queued_writes: own.queued_writes,
                 is_queue_requested: own.is_queue_requested,
                 takes_writes_alone: takes_writes_alone(host, position),
                 is_drained: own.is_drained,
                 is_diverged: own.is_diverged,
-                leads: own.leads || groups.first().told.leader.get() == u64::from(position.0),
+                leads: own.leads || groups.first().status.leader.get() == u64::from(position.0),
                 has_clients: 0 < own.connections,
                 are_reads_slow: own.is_slow,
                 restrictions: own.restrictions,
@@ -318,7 +320,7 @@ impl Survey {
 }
 
 /// The members that are known to run, by their datagrams or by the reports of peers and outside monitors.
-fn heard(host: &Host) -> BTreeSet<u32> {
+fn running_members(host: &Host) -> BTreeSet<u32> {
     let view = host.status.facts().partition.unwrap_or_default();
     // A Byzantine member could keep a dead node in the cluster by a false report.
     match host.directory().latest().catalog.has_byzantine_group() {

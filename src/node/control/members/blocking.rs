@@ -24,22 +24,22 @@ use std::time::Duration;
 
 /// Writes the file from which a new node starts. Epoch 0 is in its configuration.
 pub fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &Path) -> Result<(), Failure> {
-    let charter =
+    let certificate =
         (0 < membership.epoch).then(|| EpochCertificate::unsigned(Vote::default(), membership.clone()));
-    if charter.is_none() && catalog.is_none() {
+    if certificate.is_none() && catalog.is_none() {
         Ok(())
     } else {
-        write_charters(charter.as_slice(), catalog, path)
+        write_certificates(certificate.as_slice(), catalog, path)
     }
 }
 
 /// Writes a charter file with these certificates.
-pub fn write_charters(
-    charters: &[EpochCertificate],
+pub fn write_certificates(
+    certificates: &[EpochCertificate],
     catalog: Option<&Catalog>,
     path: &Path,
 ) -> Result<(), Failure> {
-    members::write_with(charters, catalog, path).map_err(|error| {
+    members::write_with(certificates, catalog, path).map_err(|error| {
         let path = path.display();
         Failure::new(
             Kind::Io,

@@ -144,7 +144,7 @@ impl Driver {
     async fn reached(&self, current: &Catalog, is_published: bool) -> NodeSet {
         let position =
             |value: &Value| value["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
-        let told = match is_published {
+        let answers = match is_published {
             true => self.distribute(current, "?durable", self.needed).await.values,
             false => Vec::new(),
         };
@@ -156,7 +156,7 @@ impl Driver {
             peers.chain([status]).filter_map(position).collect()
         };
         let largest = statuses.iter().map(side).max_by_key(|side| side.len()).unwrap_or_default();
-        largest.or(told.iter().filter_map(|(_, answer)| position(answer)).collect())
+        largest.or(answers.iter().filter_map(|(_, answer)| position(answer)).collect())
     }
 
     /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned

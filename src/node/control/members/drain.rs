@@ -4,7 +4,7 @@ use super::remote::Remote;
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Request, Step, Stopped};
 use crate::sync::env::{self, Client};
 use quorate_core::wire::members::MemberId;
-use quorate_runtime::http::client::PATIENCE;
+use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Control<'_> {
             }
             (found, _) => found?,
         };
-        let client = Client::new(&address, PATIENCE, Some(self.token.clone()));
+        let client = Client::new(&address, HTTP_TIMEOUT, Some(self.token.clone()));
         let kept = without_successor(&client).await;
         let led = client.status().await.map_err(Failure::from)?.groups.led.saturating_sub(kept);
         let mut plan = Plan::default();
@@ -62,7 +62,7 @@ impl Control<'_> {
     async fn undo_while_down(&self, node: u32, addresses: &[String]) -> Option<Outcome> {
         let path = format!("/healing/drained?id={node}&undo");
         for address in addresses {
-            if Client::new(address, PATIENCE, Some(self.token.clone())).post(&path).await.is_ok() {
+            if Client::new(address, HTTP_TIMEOUT, Some(self.token.clone())).post(&path).await.is_ok() {
                 let plan = Plan { steps: vec![Step::Drain { node, led: 0, undo: true }], ..Plan::default() };
                 let summary = format!("node {node} is down and no longer drained, so a spare may replace it");
                 return Some(Outcome { plan, summary, ..Outcome::default() });
@@ -126,7 +126,7 @@ async fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Fa
 }
 
 async fn id_at(address: &str) -> Result<u32, Failure> {
-    let reply = Client::new(address, PATIENCE, None).get("/members").await?;
+    let reply = Client::new(address, HTTP_TIMEOUT, None).get("/members").await?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     Ok(answer["id"].as_u64().or(answer["node"].as_u64()).unwrap_or_default() as u32)
 }

@@ -11,8 +11,8 @@ use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet};
 use quorate_core::catalog::operation::{Joiner, NewKeys};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::protocol::bft::signed_batch;
-use quorate_core::protocol::{Capabilities, Unfit};
-use quorate_core::wire::members::{Amendment, MemberId, Membership, NativeClient, Signed};
+use quorate_core::protocol::{Capabilities, ReconfigError};
+use quorate_core::wire::members::{MemberId, Membership, NativeClient, ReconfigRequest, Signed};
 use quorate_runtime::config::Resolved;
 use std::fmt;
 
@@ -177,12 +177,12 @@ impl fmt::Display for Edit {
 
 impl Rules {
     pub fn of(config: &Resolved) -> Rules {
-        let roll = members::roll(config, &env::sizes(), &members::first(config));
+        let current = members::current_membership(config, &env::sizes(), &members::first(config));
         Rules {
             protocol: config.group.protocol.capabilities(),
             cluster: config.cluster.id,
             operator: config.cluster.operator,
-            schedule: (roll.window, roll.checkpoint_every),
+            schedule: (current.window, current.checkpoint_every),
             faulty: None,
             force: false,
             is_embedded: false,
@@ -217,7 +217,7 @@ impl Rules {
                 "{count} members tolerate at most {most} Byzantine nodes, but f is {faulty}; add another node first, or pass --f {most}"
             )
         } else if stay <= faulty {
-            Unfit::Strangers { stay, faulty }.to_string()
+            ReconfigError::TooFewRemain { stay, faulty }.to_string()
         } else {
             return Ok(next);
         }))
@@ -229,13 +229,13 @@ impl Rules {
             (next.voters().len(), next.voters().and(up).len(), self.quorum(next));
         let witnesses = next.voters().and(next.witnesses).len();
         let why = if voters == 0 {
-            Unfit::NoVoter.to_string()
+            ReconfigError::NoVoter.to_string()
         } else if 0 < witnesses && voters - witnesses < 2 {
-            Unfit::Witnesses { data: voters - witnesses, witnesses }.to_string()
+            ReconfigError::Witnesses { data: voters - witnesses, witnesses }.to_string()
         } else if needed <= reachable || self.force {
             return Ok(());
         } else if self.protocol.has_learners() || self.is_embedded {
-            Unfit::Quorum { reachable, voters, needed }.to_string()
+            ReconfigError::Quorum { reachable, voters, needed }.to_string()
         } else {
             format!(
                 "{reachable} of the {voters} members would be reachable, but a quorum is {needed}, so the cluster could neither write nor undo this change; start the nodes that are down, `replace` one that is lost, or pass --force"
@@ -264,15 +264,15 @@ impl Rules {
                 approval::sign(&mut next, cluster, key);
                 next.approval.extend(by_old_key);
             }
-            return Ok(Signed::unsigned(&Amendment::immediate(cluster, next), 1));
+            return Ok(Signed::unsigned(&ReconfigRequest::immediate(cluster, next), 1));
         }
         let operator = operator.ok_or_else(missing_key)?;
         if self.protocol.dealt_keys {
             next.dealing = Some(operator.deal((&next).into()).ok_or_else(|| invalid_key("the cluster"))?);
         }
-        let (amendment, number) =
-            (Amendment { cluster, window, checkpoint_every, membership: next }, operator.number());
-        let signature = operator.sign(Signing::Other, &signed_batch(GROUP_ONE, &amendment.batch(number)))?;
-        Ok(Signed::with(&amendment, number, &signature))
+        let (reconfig, number) =
+            (ReconfigRequest { cluster, window, checkpoint_every, membership: next }, operator.number());
+        let signature = operator.sign(Signing::Other, &signed_batch(GROUP_ONE, &reconfig.batch(number)))?;
+        Ok(Signed::with(&reconfig, number, &signature))
     }
 }

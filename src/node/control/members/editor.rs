@@ -21,7 +21,7 @@ pub(super) const RESUBMIT_AFTER: Duration = Duration::from_secs(2);
 pub(crate) struct View {
     /// The committed members.
     pub membership: Membership,
-    pub charters: Vec<EpochCertificate>,
+    pub certificates: Vec<EpochCertificate>,
     /// Whether another membership is on its way.
     pub is_changing: bool,
     /// The nodes that run. Needed only without learners, where no leader checks the next quorum.

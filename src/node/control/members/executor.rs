@@ -15,7 +15,7 @@ use super::resize::Resizer;
 use super::settings::await_quota;
 use super::stages::withdrawn;
 use super::{
-    Control, Failure, Kind, Operator, Options, PAUSE, Request, Stopped, contended, nodes, patiently, rekey,
+    Control, Failure, Kind, Operator, Options, PAUSE, Request, Stopped, contended, nodes, rekey, with_retries,
 };
 use crate::identity::members::plan::{has_joined, has_left, is_member};
 use crate::sync::env::{self, Client};
@@ -25,7 +25,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::catalog::operation::{Joiner, NodeChange};
 use quorate_core::protocol::bft::{EpochCertificate, Vote};
 use quorate_core::wire::members::{MemberId, Membership};
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +122,7 @@ impl<'a> Executor<'a> {
         let (driver, wait) = (self.driver(), self.control.wait);
         if let Some(change) = operation {
             if matches!(step, Step::Members(..) | Step::Release { .. }) {
-                self.catalog = patiently(wait, || driver.refresh(&self.catalog)).await?;
+                self.catalog = with_retries(wait, || driver.refresh(&self.catalog)).await?;
             }
             self.has_record(change).then_some(()).ok_or_else(|| withdrawn(change))?;
         }
@@ -136,7 +136,7 @@ impl<'a> Executor<'a> {
             Step::Record(operations) => {
                 let next = self.catalog.with_operations(operations.clone());
                 let (committed, has_won) =
-                    patiently(wait, || driver.commit(&self.catalog, next.clone())).await?;
+                    with_retries(wait, || driver.commit(&self.catalog, next.clone())).await?;
                 // An attempt whose answer was lost may have won.
                 if !has_won && committed.sections().operations != *operations {
                     return Ok(Ended::Outdated);
@@ -195,7 +195,7 @@ impl<'a> Executor<'a> {
             }
             let others = self.catalog.sections().operations.iter().filter(|it| it.change != *change);
             let next = self.catalog.with_operations(others.cloned().collect());
-            self.catalog = patiently(driver.wait, || driver.commit(&self.catalog, next.clone())).await?.0;
+            self.catalog = with_retries(driver.wait, || driver.commit(&self.catalog, next.clone())).await?.0;
         }
         Err(contended())
     }
@@ -243,11 +243,11 @@ impl<'a> Executor<'a> {
     }
 
     fn hand_out_charter(&mut self) -> Result<(), Failure> {
-        let View { membership: now, charters, .. } = &self.view;
+        let View { membership: now, certificates, .. } = &self.view;
         let joined = self.joiner.take_if(|new| has_joined(new.id, &new.member, now));
         let Some((new, admitted)) = joined.zip(self.control.admitted) else { return Ok(()) };
         if !self.remote.rules.protocol.has_learners() {
-            admitted(charters, None)?;
+            admitted(certificates, None)?;
             if !self.observed.has_one_group() {
                 let (id, advice) = (new.id, self.remote.how_to_start);
                 (self.control.progress)(&format!(
@@ -333,7 +333,7 @@ impl<'a> Executor<'a> {
     }
 
     fn client(&self, address: &str) -> Client {
-        Client::new(address, PATIENCE, Some(self.control.token.clone()))
+        Client::new(address, HTTP_TIMEOUT, Some(self.control.token.clone()))
     }
 }
 

@@ -114,7 +114,7 @@ impl Failure {
 }
 
 /// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
-async fn patiently<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
+async fn with_retries<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {

@@ -4,7 +4,7 @@ use super::catalog::Driver;
 use super::rounds::{Ended, Rounds};
 use super::stages::{Moves, Stage, end_moves};
 use super::switch::await_quorum;
-use super::{Failure, contended, patiently, rules};
+use super::{Failure, contended, rules, with_retries};
 use quorate_core::base::NodeSet;
 use quorate_core::catalog::Catalog;
 use quorate_core::wire::members::Membership;
@@ -67,8 +67,8 @@ impl Mover<'_> {
             };
             has_moved |= !matches!(stage, Stage::Begin(_));
             *catalog = match next {
-                Some(next) => patiently(driver.wait, || driver.commit(catalog, next.clone())).await?.0,
-                None => patiently(driver.wait, || driver.refresh(catalog)).await?,
+                Some(next) => with_retries(driver.wait, || driver.commit(catalog, next.clone())).await?.0,
+                None => with_retries(driver.wait, || driver.refresh(catalog)).await?,
             };
         }
         Err(contended())

@@ -12,8 +12,8 @@ use quorate_core::catalog::regions::region_name;
 use quorate_core::catalog::rotations::Rotations;
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
+use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::roster::Notice;
 use quorate_runtime::config::Resolved;
 use serde_json::Value;
 use std::time::Duration;
@@ -43,9 +43,11 @@ impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
     /// It never asks the admin address `lost`.
     pub(crate) async fn discover(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
-        let charter = members::charters(config).ok().and_then(|mut charters| charters.pop());
-        let known =
-            charter.map(|charter| charter.membership).into_iter().chain(stored::read(&config.node.dir));
+        let certificate = members::certificates(config).ok().and_then(|mut certificates| certificates.pop());
+        let known = certificate
+            .map(|certificate| certificate.membership)
+            .into_iter()
+            .chain(stored::read(&config.node.dir));
         let own = known.max_by_key(|known| known.epoch).unwrap_or_else(|| members::genesis(config));
         let mut nodes = Nodes {
             membership: own.clone(),

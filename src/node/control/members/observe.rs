@@ -7,7 +7,7 @@ use super::planner::Observed;
 use super::readdress::relocated;
 use super::remote::Remote;
 use super::survey::{Survey, Target};
-use super::{Control, Edit, Failure, Kind, PAUSE, Request, patiently};
+use super::{Control, Edit, Failure, Kind, PAUSE, Request, with_retries};
 use crate::groups::capacity::Capacity;
 use crate::sync::env::{self, Client};
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
@@ -144,7 +144,7 @@ impl Control<'_> {
             }
             Ok(Some(survey))
         };
-        patiently(self.wait, survey).await
+        with_retries(self.wait, survey).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`Operator`]: signs the steps of a change, and deals their threshold keys.
 
 use super::Failure;
-use crate::groups::amendment;
+use crate::groups::reconfig;
 use crate::sync::env;
 use quorate_core::base::GroupId;
 use quorate_core::catalog::{Catalog, Class};
@@ -132,6 +132,6 @@ pub(super) fn sign_target(
     (catalog, class): (&Catalog, &Class),
     group: GroupId,
 ) -> Result<HybridSignature, Failure> {
-    let request = amendment(config, &env::sizes(), class, catalog.placement(class).goal());
+    let request = reconfig(config, &env::sizes(), class, catalog.placement(class).goal());
     operator.sign(Signing::Other, &signed_batch(group, &request.batch(catalog.version)))
 }

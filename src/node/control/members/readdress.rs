@@ -6,7 +6,7 @@
 use super::nodes::{ANSWER_WITHIN, Nodes, admins};
 use super::poll::get;
 use super::{
-    Control, Edit, Failure, Kind, Options, Outcome, Plan, Request, Step, Stopped, patiently, signed,
+    Control, Edit, Failure, Kind, Options, Outcome, Plan, Request, Step, Stopped, signed, with_retries,
 };
 use crate::identity::members::{configured, has_learners, plan};
 use crate::sync::env::{self, Client};
@@ -83,8 +83,9 @@ pub(super) fn checked(now: &Membership, moved: &[Location]) -> Result<Membership
 impl Control<'_> {
     pub(super) async fn readdress(&self, moved: &[Location], options: &Options) -> Result<Outcome, Stopped> {
         let config = self.config()?;
-        let confirmations =
-            moved.iter().map(|node| patiently(self.wait.min(STARTS_WITHIN), move || confirm(config, node)));
+        let confirmations = moved
+            .iter()
+            .map(|node| with_retries(self.wait.min(STARTS_WITHIN), move || confirm(config, node)));
         env::join_all(confirmations).await.into_iter().collect::<Result<(), _>>()?;
         let (endpoints, edit) =
             (self.present_endpoints(config, moved).await, Edit::Readdress(moved.to_vec()));

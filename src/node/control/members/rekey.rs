@@ -9,10 +9,10 @@ use crate::identity::members::has_learners;
 use crate::identity::members::plan;
 use crate::sync::env::{self, Client};
 use quorate_core::crypto::{PublicKey, VerifyingKey};
+use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::members::{Member, MemberId, Membership};
-use quorate_core::wire::roster::Notice;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, PATIENCE};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
 
 /// Asks a node for its next keys, and returns the member with them. It gives the same keys until they are in force.
 pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
-    let (client, begun) = (Client::new(&member.admin, PATIENCE, Some(token.clone())), env::now());
+    let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone())), env::now());
     loop {
         let body = client.post("/keys/next").await?.body;
         let answer: Value = serde_json::from_str(&body).unwrap_or_default();

@@ -6,12 +6,12 @@
 use super::edit::Rules;
 use super::editor::{Group, Pending, View};
 use super::nodes::{Nodes, admins, ask_all, membership_in};
-use super::signed::{self, Standing};
+use super::signed::{self, VerifiedMembership};
 use super::{Control, Failure, Kind};
 use crate::sync::env::{self, Client};
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, PATIENCE, Reply};
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, Reply};
 use serde_json::Value;
 use std::cell::RefCell;
 
@@ -52,7 +52,7 @@ impl<'a> Remote<'a> {
                     signed::chain_without(config, &named, control.lost.as_slice()).await.latest(),
                 ));
             }
-            (Rules::of(config), true, Standing::ask(&addresses, config, lost).await?.membership)
+            (Rules::of(config), true, VerifiedMembership::ask(&addresses, config, lost).await?.membership)
         };
         let follows_members = addresses.iter().all(|address| admins(&membership).any(|it| it == *address));
         let known = RefCell::new(Known { addresses, leader: None, membership });
@@ -74,8 +74,8 @@ impl<'a> Remote<'a> {
 
     async fn view_of_members(&self) -> Result<View, Pending> {
         let addresses = self.known.borrow().addresses.clone();
-        let standing = Standing::ask(&addresses, self.config, self.control.lost.as_deref()).await;
-        let Standing { membership, charters, answering, is_settled } =
+        let standing = VerifiedMembership::ask(&addresses, self.config, self.control.lost.as_deref()).await;
+        let VerifiedMembership { membership, certificates, answering, is_settled } =
             standing.map_err(|failure| Pending::Waiting(failure.message))?;
         let mut known = self.known.borrow_mut();
         let is_stale = membership.epoch < known.membership.epoch;
@@ -87,7 +87,7 @@ impl<'a> Remote<'a> {
         }
         Ok(View {
             membership,
-            charters,
+            certificates,
             is_changing: !is_settled || is_stale,
             up: answering,
             ..View::default()
@@ -158,7 +158,7 @@ impl<'a> Remote<'a> {
     }
 
     async fn post(&self, address: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        Client::new(address, PATIENCE, Some(self.control.token.clone())).post_body(path, body).await
+        Client::new(address, HTTP_TIMEOUT, Some(self.control.token.clone())).post_body(path, body).await
     }
 
     async fn submit_to_leader(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending> {

@@ -113,7 +113,7 @@ pub struct Outcome {
     /// The members of group 1. A switch and a drain do not report them.
     pub membership: Membership,
     /// The epoch certificates that lead to them, if group 1 is Byzantine-tolerant.
-    pub charters: Vec<EpochCertificate>,
+    pub certificates: Vec<EpochCertificate>,
     /// The newest catalog, if the change has read one.
     pub catalog: Option<Catalog>,
     /// The result in a sentence.

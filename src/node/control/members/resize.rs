@@ -3,7 +3,7 @@
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
 use super::settings::active_class;
-use super::{Failure, Kind, PAUSE, patiently};
+use super::{Failure, Kind, PAUSE, with_retries};
 use crate::groups::copies::{Copying, Report};
 use crate::sync::env;
 use quorate_core::base::canary::{self, Canary};
@@ -125,7 +125,7 @@ impl Resizer<'_> {
     /// Returns whether this version has won.
     pub(super) async fn publish(&mut self, next: Catalog) -> Result<bool, Failure> {
         let (committed, has_won) =
-            patiently(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
+            with_retries(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
         *self.catalog = committed;
         Ok(has_won)
     }
@@ -137,7 +137,7 @@ impl Resizer<'_> {
         match self.fence(old).await {
             Ok(()) => self.publish(self.catalog.with_phase(Some(Phase::Switched))).await.map(drop),
             Err(why) => {
-                *self.catalog = patiently(driver.wait, || driver.refresh(self.catalog)).await?;
+                *self.catalog = with_retries(driver.wait, || driver.refresh(self.catalog)).await?;
                 if version < self.catalog.version { Ok(()) } else { Err(why) }
             }
         }
@@ -174,7 +174,7 @@ impl Resizer<'_> {
 
     pub(super) async fn fence(&self, class: u32) -> Result<(), Failure> {
         let path = &format!("/catalog/resize?fence={class}");
-        patiently(self.driver.wait, || self.driver.step(path, self.catalog.encode(), &[])).await.map(drop)
+        with_retries(self.driver.wait, || self.driver.step(path, self.catalog.encode(), &[])).await.map(drop)
     }
 
     /// The reports of all nodes, or of those that answered last, in the order of `answering`.

@@ -8,7 +8,7 @@ use super::nodes::ANSWER_WITHIN;
 use super::poll::object;
 use super::resize::Resizer;
 use super::settings::active_class;
-use super::{Control, Failure, Kind, PAUSE, contended, patiently};
+use super::{Control, Failure, Kind, PAUSE, contended, with_retries};
 use crate::control::backup::class::{ClassBackup, Target};
 use crate::control::backup::continuous::Status;
 use crate::sync::env::{self, Client};
@@ -336,7 +336,7 @@ impl<'a> Upload<'a> {
     async fn await_complete(&self, group: GroupId) -> Result<(), Failure> {
         let (path, driver) = (&format!("{PATH}?complete={group}"), self.driver);
         let Some(needed) = self.copies_needed else {
-            let answer = patiently(driver.wait, || driver.step(path, Vec::new(), &["complete"])).await?;
+            let answer = with_retries(driver.wait, || driver.step(path, Vec::new(), &["complete"])).await?;
             let message =
                 format!("the new group {group} lacks keys that a node has acknowledged; repeat the command");
             return if answer["complete"] == true {

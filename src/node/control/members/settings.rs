@@ -3,7 +3,7 @@
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
 use super::poll::{Answers, get, poll};
-use super::{Failure, Kind, Operator, PAUSE, Signing, patiently};
+use super::{Failure, Kind, Operator, PAUSE, Signing, with_retries};
 use crate::sync::env;
 use quorate_core::base::{SortedMap, SortedSet};
 use quorate_core::catalog::change::ChangeError;
@@ -111,7 +111,7 @@ impl Setting {
                 driver.distribute(catalog, "?durable", driver.needed).await;
                 return Ok(());
             };
-            *catalog = patiently(driver.wait, || driver.commit(catalog, next.clone())).await?.0;
+            *catalog = with_retries(driver.wait, || driver.commit(catalog, next.clone())).await?.0;
         }
         Err(super::contended())
     }

@@ -99,8 +99,8 @@ impl<'a> Control<'a> {
                 planned => planned?,
             };
             if options.dry_run {
-                let (View { membership, charters, .. }, catalog) = (view, Some(observed.catalog));
-                return Ok(Outcome { plan, membership, charters, catalog, ..Outcome::default() });
+                let (View { membership, certificates, .. }, catalog) = (view, Some(observed.catalog));
+                return Ok(Outcome { plan, membership, certificates, catalog, ..Outcome::default() });
             }
             let is_signed = remote.needs_signature || observed.catalog.needs_signature(&observed.catalog);
             let operator = match request {
@@ -117,12 +117,12 @@ impl<'a> Control<'a> {
             }
             let mut executor = Executor::new(self, &remote, operator, (&observed, view), (request, options))?;
             if let Ended::Complete = executor.run(&plan).await? {
-                let Executor { view: View { membership, charters, .. }, catalog, .. } = executor;
+                let Executor { view: View { membership, certificates, .. }, catalog, .. } = executor;
                 let summary = summary(request, &observed, (&membership, &catalog), remote.how_to_start);
                 return Ok(Outcome {
                     plan,
                     membership,
-                    charters,
+                    certificates,
                     catalog: Some(catalog),
                     summary,
                     unreached: Vec::new(),
@@ -143,7 +143,7 @@ impl<'a> Control<'a> {
         if !has_joined(new.id, &new.member, &view.membership) {
             return why;
         }
-        admitted(&view.charters, None).err().unwrap_or_else(|| {
+        admitted(&view.certificates, None).err().unwrap_or_else(|| {
             let (id, advice) = (new.id, remote.how_to_start);
             let cure = format!(
                 "; node {id} is a member already, so if it is not running, {advice}, and repeat the command"

@@ -4,7 +4,7 @@
 //! Users change in three steps: the catalog allows the new table beside the old one, group 1 stores it, and the catalog revokes the old one.
 
 use super::catalog::Driver;
-use super::{Failure, Kind, contended, patiently};
+use super::{Failure, Kind, contended, with_retries};
 use crate::sync::env;
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet, Stamp};
@@ -32,7 +32,7 @@ pub enum Trust {
     /// Changes users.
     Users {
         /// The arguments of `SETACL`.
-        words: Vec<Vec<u8>>,
+        argv: Vec<Vec<u8>>,
         /// Start from the initial table.
         resets: bool,
     },
@@ -42,19 +42,19 @@ pub enum Trust {
 
 impl Trust {
     /// The change that `ACL` with these words would make.
-    pub fn users(words: &[&[u8]], configured: Option<PasswordHash>, resets: bool) -> Result<Trust, Failure> {
-        let words = match words {
+    pub fn users(argv: &[&[u8]], configured: Option<PasswordHash>, resets: bool) -> Result<Trust, Failure> {
+        let argv = match argv {
             [] if resets => vec![DELETE_USERS.to_vec()],
-            _ => acl_change(words, configured, &|_| true).map_err(invalid)?,
+            _ => acl_change(argv, configured, &|_| true).map_err(invalid)?,
         };
-        Ok(Trust::Users { words, resets })
+        Ok(Trust::Users { argv, resets })
     }
 
     /// Gives a client these rules of `ACL SETUSER`, and no others.
     pub fn rules(client: NodeId, rules: &[&[u8]]) -> Result<Trust, Failure> {
-        let words = acl_change(&[&[&b"setuser"[..], b"client"], rules].concat(), None, &|_| false)
+        let argv = acl_change(&[&[&b"setuser"[..], b"client"], rules].concat(), None, &|_| false)
             .map_err(invalid)?;
-        let user = User::of_rules("", words[2..].iter().map(Vec::as_slice));
+        let user = User::of_rules("", argv[2..].iter().map(Vec::as_slice));
         let user = user.ok_or_else(|| {
             Failure::usage("the rules contradict each other; put no pattern after ~* or &*")
         })?;
@@ -100,8 +100,8 @@ impl Trust {
     pub(super) async fn commit(&self, driver: &Driver, catalog: &mut Catalog) -> Result<(), Failure> {
         let mut policy = self.apply(catalog)?;
         let users = match self {
-            Trust::Users { words, resets } => {
-                Some(next_users(driver, catalog, &mut policy, words, *resets).await?)
+            Trust::Users { argv, resets } => {
+                Some(next_users(driver, catalog, &mut policy, argv, *resets).await?)
             }
             // Deleting no user adds the salt.
             Trust::Enable(_) => {
@@ -112,7 +112,7 @@ impl Trust {
         publish(driver, catalog, policy.clone()).await?;
         if let Some(users) = users {
             driver.announce(catalog).await;
-            patiently(driver.wait, || driver.step(USERS_PATH, users.clone(), &["stored"])).await?;
+            with_retries(driver.wait, || driver.step(USERS_PATH, users.clone(), &["stored"])).await?;
             publish(driver, catalog, Policy { users: [policy.users[1]; 2], ..policy }).await?;
         }
         let query =
@@ -138,11 +138,11 @@ async fn next_users(
     driver: &Driver,
     catalog: &Catalog,
     policy: &mut Policy,
-    words: &[Vec<u8>],
+    argv: &[Vec<u8>],
     resets: bool,
 ) -> Result<Vec<u8>, Failure> {
     let answer =
-        patiently(driver.wait, || driver.step(USERS_PATH, Vec::new(), &["users", "healing"])).await?;
+        with_retries(driver.wait, || driver.step(USERS_PATH, Vec::new(), &["users", "healing"])).await?;
     let stored = answer["users"].as_str().and_then(from_hex).unwrap_or_default();
     if catalog.policy().is_none() {
         policy.healing = answer["healing"].as_str().and_then(HealingMode::named).map(|mode| mode as u8);
@@ -157,7 +157,7 @@ async fn next_users(
     }
     let before = if resets { encode_list(&[b""; 0]) } else { stored };
     let now = Stamp(env::unix_time().as_millis() as u64);
-    let users = edit_users(&before, words, now, env::random_bytes()).map_err(invalid)?;
+    let users = edit_users(&before, argv, now, env::random_bytes()).map_err(invalid)?;
     if CATALOG_BYTES_MAX < users.len() {
         return Err(Failure::usage(format!(
             "the users take {} bytes, but with zero trust at most {CATALOG_BYTES_MAX}; delete some",
@@ -170,7 +170,7 @@ async fn next_users(
 
 async fn publish(driver: &Driver, catalog: &mut Catalog, policy: Policy) -> Result<(), Failure> {
     let next = catalog.with_policy(policy);
-    *catalog = patiently(driver.wait, || driver.commit(catalog, next.clone())).await?.0;
+    *catalog = with_retries(driver.wait, || driver.commit(catalog, next.clone())).await?.0;
     if catalog.policy() == next.policy() { Ok(()) } else { Err(contended()) }
 }
 

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
 /// A request is repeated for this long. A node must give up early, so that another can take over.
 const REPEAT_FOR: Duration = Duration::from_secs(2);
-const REPEAT_PATIENTLY_FOR: Duration = Duration::from_secs(90);
+const LONG_REPEAT_FOR: Duration = Duration::from_secs(90);
 /// The pause between attempts doubles from the first to the second. Up to half of it is left out at random.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
 /// Shorter pauses are not reported.
@@ -109,7 +109,7 @@ impl Bucket {
         })
     }
 
-    pub fn be_patient(&mut self, report: Report) {
+    pub fn use_long_retries(&mut self, report: Report) {
         self.report = Some(report);
     }
 
@@ -195,10 +195,10 @@ impl Bucket {
                 Err(error) => error,
             };
             let report = self.report.as_ref().filter(|_| self.has_answered.load(Relaxed));
-            let patience = if report.is_some() { REPEAT_PATIENTLY_FOR } else { REPEAT_FOR };
+            let timeout = if report.is_some() { LONG_REPEAT_FOR } else { REPEAT_FOR };
             match cause {
                 Cause::Missing => return Err(io::Error::new(io::ErrorKind::NotFound, text)),
-                Cause::Transient if begun.elapsed() + pause < patience => {}
+                Cause::Transient if begun.elapsed() + pause < timeout => {}
                 Cause::Transient | Cause::Refused => return Err(io::Error::other(text)),
                 Cause::Permanent => {
                     *lock(&self.store) = None;

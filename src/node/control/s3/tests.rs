@@ -177,9 +177,9 @@ fn a_patient_bucket_outlasts_the_throttling_at_which_a_node_gives_up() {
             })
         };
     assert_eq!(get(&throttled().bucket(None, &KEYS)), "the store answered 503 SlowDown: Slower.");
-    let (mut patient, (sender, reports)) = (throttled().bucket(None, &KEYS), std::sync::mpsc::channel());
-    patient.be_patient(Box::new(move |why| sender.send(why.to_owned()).unwrap()));
-    assert_eq!(get(&patient), "ENV us-east-1");
+    let (mut retrying, (sender, reports)) = (throttled().bucket(None, &KEYS), std::sync::mpsc::channel());
+    retrying.use_long_retries(Box::new(move |why| sender.send(why.to_owned()).unwrap()));
+    assert_eq!(get(&retrying), "ENV us-east-1");
     assert!(reports.try_recv().unwrap().contains("SlowDown"));
 }
 

@@ -15,8 +15,8 @@ use quorate_core::catalog::Catalog;
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
 use quorate_core::protocol::ProtocolKind;
 use quorate_core::protocol::bft::{CertificateChain, EpochCertificate, Vote};
+use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::{Member, MemberId, Membership};
-use quorate_core::wire::roster::Roll;
 use quorate_runtime::config::{self, Resolved, text_file};
 use quorate_runtime::fs;
 use std::net::SocketAddr;
@@ -127,57 +127,59 @@ pub(crate) fn first(config: &Resolved) -> EpochCertificate {
 
 /// What a node begins with, last, and what came before it as far as it knows: its group's first members, or for one that came later what
 /// its charter's file says. One at least.
-pub fn charters(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
+pub fn certificates(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     if config.cluster.joined.is_none() {
         return Ok(vec![first(config)]);
     }
     let path = &config.node.charter_file;
     let wrong = |why: String| RunError::Charter { node: config.node.id, path: path.clone(), why };
     if has_learners(config) {
-        return anchor(config, path).map(|anchor| vec![anchor]).map_err(wrong);
+        return start_certificate(config, path).map(|start| vec![start]).map_err(wrong);
     }
-    let (charters, _) = read(config, path).map_err(wrong)?;
-    let begins = charters.last().expect("one at least");
+    let (certificates, _) = read(config, path).map_err(wrong)?;
+    let begins = certificates.last().expect("one at least");
     if !begins.membership.nodes().contains(config.node.id)
         || begins.membership.id_at(config.node.id) != config.member_id()
     {
         return Err(wrong(format!("node {} is not a member in its last epoch", config.member_id())));
     }
-    Ok(charters)
+    Ok(certificates)
 }
 
 /// The membership from which a node joins by joint consensus. It need not list the node, which may start before it is added.
-fn anchor(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
+fn start_certificate(config: &Resolved, path: &Path) -> Result<EpochCertificate, String> {
     let id = config.member_id();
     let written = if fs::exists(path) { read_certificates(path)?.pop() } else { None };
-    let anchor = written.unwrap_or_else(|| first(config));
+    let start = written.unwrap_or_else(|| first(config));
     // In an older membership, the node would take itself for an earlier holder of its position. The file is from the running cluster.
     let knows_position = id.generation() == 0 || fs::exists(path);
-    match plan::is_member(id, &anchor.membership) || (anchor.membership.is_free(id) && knows_position) {
-        true => Ok(anchor),
+    match plan::is_member(id, &start.membership) || (start.membership.is_free(id) && knows_position) {
+        true => Ok(start),
         false => Err(format!(
             "epoch {} neither lists node {id} nor shows that it can join",
-            anchor.membership.epoch
+            start.membership.epoch
         )),
     }
 }
 
 /// How the members came about, as whoever knows the first ones may believe it before anybody has shown anything.
-pub fn lineage(config: &Resolved) -> CertificateChain {
+pub fn initial_chain(config: &Resolved) -> CertificateChain {
     CertificateChain::new(GROUP_ONE, genesis(config))
 }
 
 /// The same with what such a file shows.
-pub fn lineage_of(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
+pub fn read_chain(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
     shown(read(config, path)?)
 }
 
-fn shown((charters, lineage): (Vec<EpochCertificate>, CertificateChain)) -> Result<CertificateChain, String> {
-    let begins = charters.last().expect("one at least").membership.epoch;
-    if lineage.latest().epoch != begins {
+fn shown(
+    (certificates, chain): (Vec<EpochCertificate>, CertificateChain),
+) -> Result<CertificateChain, String> {
+    let begins = certificates.last().expect("one at least").membership.epoch;
+    if chain.latest().epoch != begins {
         return Err(format!("it has no signed certificate for epoch {begins}"));
     }
-    Ok(lineage)
+    Ok(chain)
 }
 
 /// The same for a native client. Where nobody can show any more how the members came about, it begins with those that the file names, as a
@@ -193,23 +195,23 @@ pub fn beginning_of(config: &Resolved, path: &Path) -> Result<CertificateChain, 
 }
 
 /// Writes charters, rising, a line each.
-pub fn write(charters: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
-    write_with(charters, None, path)
+pub fn write(certificates: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
+    write_with(certificates, None, path)
 }
 
 /// The text of a charter file.
-pub(crate) fn lines(charters: &[EpochCertificate]) -> String {
-    charters.iter().map(|charter| to_hex(charter.body().bytes()) + "\n").collect()
+pub(crate) fn lines(certificates: &[EpochCertificate]) -> String {
+    certificates.iter().map(|certificate| to_hex(certificate.body().bytes()) + "\n").collect()
 }
 
 /// Writes the charter file of a new node: the certificates, and the catalog if that is signed.
 pub fn write_with(
-    charters: &[EpochCertificate],
+    certificates: &[EpochCertificate],
     catalog: Option<&Catalog>,
     path: &Path,
 ) -> std::io::Result<()> {
     let catalog = catalog.map(|catalog| format!("{CATALOG_LINE}{}\n", to_hex(&catalog.encode())));
-    let text = lines(charters) + &catalog.unwrap_or_default();
+    let text = lines(certificates) + &catalog.unwrap_or_default();
     // The operator may name a pipe or a terminal.
     if fs::exists(path) && !fs::is_file(path) {
         return std::fs::write(path, text);
@@ -220,8 +222,8 @@ pub fn write_with(
 fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
     let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     let lines = text.split_whitespace().filter(|line| !line.starts_with(CATALOG_LINE));
-    let charters: Option<Vec<_>> = lines.map(|line| EpochCertificate::decode(&from_hex(line)?)).collect();
-    charters.ok_or_else(|| "it is not an epoch certificate chain".into())
+    let certificates: Option<Vec<_>> = lines.map(|line| EpochCertificate::decode(&from_hex(line)?)).collect();
+    certificates.ok_or_else(|| "it is not an epoch certificate chain".into())
 }
 
 pub(crate) fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
@@ -237,31 +239,40 @@ pub(crate) fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
 /// Reads them, one at least, and the lineage that they make. What is signed must follow from the first members. What is not is what a
 /// newcomer begins with: whoever wrote it has it from more nodes than may lie.
 fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, CertificateChain), String> {
-    let charters = read_certificates(path)?;
-    if charters.is_empty() {
+    let certificates = read_certificates(path)?;
+    if certificates.is_empty() {
         return Err("it is not an epoch certificate chain".into());
     }
-    let mut lineage = lineage(config);
-    lineage.follow_all(charters.iter());
-    let foreign = charters.iter().find(|one| !one.signatures.is_empty() && !lineage.charters().contains(one));
+    let mut chain = initial_chain(config);
+    chain.follow_all(certificates.iter());
+    let foreign =
+        certificates.iter().find(|one| !one.signatures.is_empty() && !chain.charters().contains(one));
     match foreign {
         Some(one) => Err(format!(
             "its certificate for epoch {} is not signed by the members of the previous epoch",
             one.membership.epoch
         )),
-        None => Ok((charters, lineage)),
+        None => Ok((certificates, chain)),
     }
 }
 
 /// Where a group stands before its replica says so.
-pub(crate) fn roll(config: &Resolved, sizes: &Sizes, charter: &EpochCertificate) -> Roll {
+pub(crate) fn current_membership(
+    config: &Resolved,
+    sizes: &Sizes,
+    certificate: &EpochCertificate,
+) -> CurrentMembership {
     let settings =
         sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
     // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
     let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
-    let roll =
-        Roll::new(charter.membership.clone(), charter.vote, schedule.window, schedule.checkpoint_every);
-    let joining = waiting_to_join(config, &roll.membership).filter(|_| has_learners(config));
-    Roll { guests: joining.into_iter().collect(), ..roll }
+    let current = CurrentMembership::new(
+        certificate.membership.clone(),
+        certificate.vote,
+        schedule.window,
+        schedule.checkpoint_every,
+    );
+    let joining = waiting_to_join(config, &current.membership).filter(|_| has_learners(config));
+    CurrentMembership { guests: joining.into_iter().collect(), ..current }
 }

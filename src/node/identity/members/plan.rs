@@ -2,13 +2,13 @@
 //! that was interrupted resumes when it is requested again.
 //!
 //! A node always enters and leaves as a learner. It catches up before it counts for a quorum, and it can answer its last clients after
-//! it has stopped counting. The leader's core decides whether a step is safe now (`Lead::judge`).
+//! it has stopped counting. The leader's core decides whether a step is safe now (`ProtocolExt::judge`).
 
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::crypto::ClusterId;
-use quorate_core::protocol::{FollowerStanding, Unfit};
+use quorate_core::protocol::{ReconfigError, ReplicationStatus};
 use quorate_core::wire::Batch;
-use quorate_core::wire::members::{Amendment, Member, MemberId, MemberRole, Membership};
+use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership, ReconfigRequest};
 
 /// What an operator wants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -75,7 +75,7 @@ pub struct Observed {
     /// The newest committed slot.
     pub commit: Slot,
     /// At the leader, the progress of the other members.
-    pub followers: Vec<FollowerStanding>,
+    pub followers: Vec<ReplicationStatus>,
 }
 
 /// Why a node does not take a step.
@@ -88,17 +88,17 @@ pub struct Rejected {
     pub is_transient: bool,
 }
 
-impl From<Unfit> for Rejected {
-    fn from(unfit: Unfit) -> Rejected {
+impl From<ReconfigError> for Rejected {
+    fn from(unfit: ReconfigError) -> Rejected {
         // After another change, the next step is derived from the newer membership.
-        let is_transient = unfit.is_transient() || matches!(unfit, Unfit::Epoch { .. });
+        let is_transient = unfit.is_transient() || matches!(unfit, ReconfigError::Epoch { .. });
         Rejected { why: unfit.to_string(), is_transient }
     }
 }
 
 /// The batch that asks the leader for a membership.
 pub(crate) fn request(cluster: ClusterId, membership: Membership) -> Batch {
-    Amendment::immediate(cluster, membership).batch(1)
+    ReconfigRequest::immediate(cluster, membership).batch(1)
 }
 
 /// The next step from the committed membership `now`, or why the goal cannot be reached.
@@ -128,12 +128,12 @@ fn add(
         let (witnesses, data) = (next.witnesses.len(), next.voters().without(next.witnesses).len());
         // Refused here, so that no learner is left behind that could never be promoted.
         if is_witness && (0 < witnesses || data < 2) {
-            return Err(Unfit::Witnesses { data, witnesses: witnesses + 1 }.to_string());
+            return Err(ReconfigError::Witnesses { data, witnesses: witnesses + 1 }.to_string());
         }
         return admit(next, id, member, is_witness).map(Some);
     }
     if next.witnesses.contains(node) != is_witness {
-        return Err(Unfit::WitnessChanges { node }.to_string());
+        return Err(ReconfigError::WitnessChanges { node }.to_string());
     }
     match role {
         MemberRole::Learner if next.learners.contains(node) => Ok(None),
@@ -183,7 +183,7 @@ fn replace(
         return admit(next, id, member, is_witness).map(Some);
     }
     if next.witnesses.contains(member.id) != is_witness {
-        return Err(Unfit::WitnessChanges { node: member.id }.to_string());
+        return Err(ReconfigError::WitnessChanges { node: member.id }.to_string());
     }
     let swaps = !next.learners.contains(old) && promote(next, member.id).is_some();
     let action = remove(next, old);

@@ -5,8 +5,8 @@
 //! the log. `quorate ctl` also finds the current nodes in it.
 
 use quorate_core::base::Digest;
+use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::members::Membership;
-use quorate_core::wire::roster::Notice;
 use quorate_runtime::fs as durable;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

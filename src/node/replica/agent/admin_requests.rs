@@ -1,11 +1,11 @@
 //! The admin endpoint's requests to the replica agent: readiness probes, leadership transfers and reconfigurations.
 
 use super::{Question, ReplicaAgent, Verdict};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Reign, Slot, Stamp, level};
-use quorate_core::protocol::Lead;
+use quorate_core::base::{EpochTerm, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, level};
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::Batch;
 use quorate_core::wire::hop::Demand;
-use quorate_core::wire::members::{Amendment, MemberRole, Membership};
+use quorate_core::wire::members::{MemberRole, Membership, ReconfigRequest};
 
 /// An operator's leadership transfer in progress.
 pub(super) struct Transfer {
@@ -15,18 +15,20 @@ pub(super) struct Transfer {
     answer: Verdict,
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(super) fn answer_question(&mut self, now: Instant, clock: Stamp, question: Question) {
         match question {
             Question::Read(probe) => {
                 self.probe_next += 1;
                 self.probes.push((self.probe_next, None, probe));
-                let demand = Demand::Read { id: self.probe_next, body: bytes::Bytes::new() };
-                self.shard.demand(now, GROUP_ONE, demand);
+                let read = Demand::Read { id: self.probe_next, body: bytes::Bytes::new() };
+                self.shard.submit(now, GROUP_ONE, read);
             }
             Question::Transfer { to, answer } => self.begin_transfer(now, GROUP_ONE, to, answer),
             Question::TransferIn { group, to, answer } => self.begin_transfer(now, group, to, answer),
-            Question::Amend { batch, answer } => self.amend(now, clock, batch, answer),
+            Question::ReconfigureSigned { batch, answer } => {
+                self.reconfigure_signed(now, clock, batch, answer)
+            }
             Question::Members(answer) => {
                 if let Some(observed) = self.observe() {
                     answer(observed);
@@ -43,7 +45,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             Question::Relay { group, peer, packet, answer } => {
                 answer(self.relay_packet(now, group, peer, packet))
             }
-            Question::Leave => self.heard.drain.set(1),
+            Question::Leave => self.observed.drain.set(1),
             Question::Excuse { nodes, answer } => answer(self.excuse(clock, nodes)),
             Question::Move(request) => self.advance_moves(now, clock, request),
             Question::Hold(key) => self.hold(&key),
@@ -62,21 +64,21 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     /// Hands an operator's amendment to the core, unless it could not take effect.
-    fn amend(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
+    fn reconfigure_signed(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
         let epoch = batch.origin.boot;
         let submitted = || format!("the reconfiguration request for epoch {epoch} was submitted");
         if self.has_learners() {
             let outcome = self.reconfigure(now, clock, batch, false);
             return answer(outcome.map(|()| submitted()).map_err(|rejected| rejected.why));
         }
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
+        let Some(replica) = self.shard.replica(GROUP_ONE) else { return };
         // Who was a moment behind is handed it again, and another node may have had it ordered since.
-        let made = Amendment::decode(batch.body.bytes()).map(|amendment| amendment.membership);
+        let made = ReconfigRequest::decode(batch.body.bytes()).map(|reconfig| reconfig.membership);
         let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
-        if is_made(seat.engine.membership().map(|(now, _)| now)) {
+        if is_made(replica.engine.membership().map(|(now, _)| now)) {
             return answer(Ok(format!("the requested epoch {epoch} is in effect")));
         }
-        if is_made(seat.engine.coming()) {
+        if is_made(replica.engine.coming()) {
             return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
         }
         let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
@@ -86,29 +88,29 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 level::GROUPS
             )));
         }
-        if let Err(why) = seat.engine.judge(&batch) {
+        if let Err(why) = replica.engine.validate_reconfig(&batch) {
             return answer(Err(why.to_string()));
         }
-        self.shard.amend(now, clock, GROUP_ONE, batch);
+        self.shard.reconfigure(now, clock, GROUP_ONE, batch);
         answer(Ok(submitted()));
     }
 
     fn begin_transfer(&mut self, now: Instant, group: GroupId, to: Option<NodeId>, answer: Verdict) {
-        let Some(seat) = self.shard.seat(group) else {
+        let Some(replica) = self.shard.replica(group) else {
             return answer(Err(format!(
                 "this node is not a member of group {group}; send the request to its leader"
             )));
         };
-        let (members, whole) = (seat.members(), if group == GROUP_ONE { "cluster" } else { "group" });
-        let role_of = |node| seat.engine.membership().and_then(|(now, _)| now.role_of(node));
-        let refusal = match (to, seat.engine.standing().leader) {
-            _ if seat.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
+        let (members, whole) = (replica.members(), if group == GROUP_ONE { "cluster" } else { "group" });
+        let role_of = |node| replica.engine.membership().and_then(|(now, _)| now.role_of(node));
+        let refusal = match (to, replica.engine.standing().leader) {
+            _ if replica.capabilities.is_leaderless() => Some("this protocol has no leader".to_string()),
             _ if self.draining => {
                 Some("this node is shutting down and is already transferring leadership".to_string())
             }
             _ if self.transfers.contains_key(&group) => Some("another transfer is in progress".to_string()),
             (_, None) => Some("no leader is known".to_string()),
-            (_, Some(leader)) if !seat.engine.is_leader() => {
+            (_, Some(leader)) if !replica.engine.is_leader() => {
                 Some(format!("node {leader} is the leader; send the request there"))
             }
             (Some(to), Some(leader)) if to == leader => Some(format!("node {to} leads already")),
@@ -117,8 +119,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             (Some(to), _) if role_of(to).is_some_and(|role| role != MemberRole::Voter) => role_of(to)
                 .map(|role| format!("node {to} is a {}, and only a voter with data can lead", role.name())),
-            (Some(to), _) if seat.engine.heir().is_some_and(|heir| heir != to) => {
-                seat.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
+            (Some(to), _) if replica.engine.heir().is_some_and(|heir| heir != to) => {
+                replica.engine.heir().map(|heir| format!("only node {heir}, the next primary, can take over"))
             }
             (None, _) if members.len() == 1 => Some("there is no other member".to_string()),
             _ => None,
@@ -126,7 +128,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if let Some(why) = refusal {
             return answer(Err(why));
         }
-        let is_free_choice = to.is_none() && seat.engine.heir().is_none();
+        let is_free_choice = to.is_none() && replica.engine.heir().is_none();
         let may_lead = |node: &NodeId| role_of(*node).is_none_or(|role| role == MemberRole::Voter);
         let fallbacks = members.iter().filter(|node| is_free_choice && may_lead(node)).collect();
         self.shard.transfer(now, group, to);
@@ -137,31 +139,31 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn end_transfers(&mut self, now: Instant) -> bool {
         let mut has_stepped = false;
         for (group, Transfer { to, fallbacks, answer }) in std::mem::take(&mut self.transfers) {
-            let Some(seat) = self.shard.seat(group) else {
+            let Some(replica) = self.shard.replica(group) else {
                 answer(Err(format!("group {group} was dropped")));
                 continue;
             };
-            let standing = seat.engine.standing();
+            let standing = replica.engine.standing();
             // Between two leaders the outcome is still open.
-            let Some(leader) = standing.leader.filter(|_| !seat.engine.is_transferring()) else {
+            let Some(leader) = standing.leader.filter(|_| !replica.engine.is_transferring()) else {
                 self.transfers.insert(group, Transfer { to, fallbacks, answer });
                 continue;
             };
-            if let Some(next) = fallbacks.iter().find(|node| *node != leader && seat.engine.is_leader()) {
+            if let Some(next) = fallbacks.iter().find(|node| *node != leader && replica.engine.is_leader()) {
                 self.shard.transfer(now, group, Some(next));
                 let fallbacks = fallbacks.without(NodeSet::from_iter([next]));
                 self.transfers.insert(group, Transfer { to, fallbacks, answer });
                 has_stepped = true;
                 continue;
             }
-            let leads = format!("node {leader} leads {}", Reign::of(standing.term));
+            let leads = format!("node {leader} leads {}", EpochTerm::of(standing.term));
             let wished =
                 to.map_or("no other node took over".to_string(), |to| format!("node {to} did not take over"));
             answer(match to {
-                _ if seat.engine.is_leader() && seat.engine.heir().is_some() => Err(format!(
+                _ if replica.engine.is_leader() && replica.engine.heir().is_some() => Err(format!(
                     "{wished}; {leads} as before; a primary transfers only to the next primary, if that node responds, and at most once every few seconds"
                 )),
-                _ if seat.engine.is_leader() => Err(format!("{wished} in time; {leads} as before")),
+                _ if replica.engine.is_leader() => Err(format!("{wished} in time; {leads} as before")),
                 Some(to) if to != leader => Err(format!("{leads}, not node {to}")),
                 _ => Ok(leads),
             });

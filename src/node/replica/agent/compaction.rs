@@ -5,7 +5,7 @@ use crate::groups::Group;
 use crate::groups::compaction::{Kept, Steps};
 use quorate_core::base::{GroupId, Instant, SortedSet, lock};
 use quorate_core::catalog::switch::tagged;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::compaction::Marker;
 use quorate_runtime::io::driver::Doorbell;
 
@@ -38,7 +38,7 @@ fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
     (Marker::Purge, steps.purges_wanted.get().clamp(1, GROUP_MARKERS_MAX))
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(super) fn compact(&mut self, now: Instant) {
         let Some(hosting) = &mut self.hosting else { return };
         let compaction = hosting.directory.compaction();
@@ -54,7 +54,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         // A witness has only a log.
         let mut witnessed = SortedSet::new();
         for group in
-            groups.iter().filter(|it| self.shard.seat(it.id).is_some_and(|it| it.engine.is_witness()))
+            groups.iter().filter(|it| self.shard.replica(it.id).is_some_and(|it| it.engine.is_witness()))
         {
             let steps = &group.usage.compaction;
             witnessed.insert(group.id);
@@ -73,20 +73,21 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let (mut waiting, mut budget) = (Vec::new(), MARKERS_MAX);
         let turn = groups.partition_point(|group| group.id <= hosting.last_marked);
         for group in groups[turn..].iter().chain(&groups[..turn]) {
-            let (steps, floor) =
+            let (steps, trim_to) =
                 (&group.usage.compaction, shared.log.awaited(log_of(group)).filter(|_| !keeps_log));
-            if is_purged(group) && steps.saved.get() == number && floor.is_none() {
+            if is_purged(group) && steps.saved.get() == number && trim_to.is_none() {
                 continue;
             }
             waiting.push(group.id);
             if 0 < budget && steps.is_saving.get() == 0 && !witnessed.contains(&group.id) {
-                let is_alone = self.shard.seat(group.id).is_some_and(|seat| seat.members().len() == 1);
+                let is_alone =
+                    self.shard.replica(group.id).is_some_and(|replica| replica.members().len() == 1);
                 let (marker, count) = if is_purged(group) {
                     toward_snapshot(group)
                 } else {
                     toward_purge(steps, number, is_alone)
                 };
-                self.shard.send_markers(now, group.id, (marker, count), floor);
+                self.shard.send_markers(now, group.id, (marker, count), trim_to);
                 (hosting.last_marked, budget) = (group.id, budget.saturating_sub(count));
             }
         }

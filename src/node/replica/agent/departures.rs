@@ -2,11 +2,11 @@
 
 use super::ReplicaAgent;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Stamp};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::hop::Opened;
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Begins the handovers for which the directory withholds a catalog.
     pub(super) fn follow_departures(&mut self, now: Instant) {
         let Some((groups, shard)) = self.hosting.as_ref().map(|it| (it.groups.clone(), it.shard)) else {
@@ -22,7 +22,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     fn depart(&mut self, now: Instant, group: GroupId, recipients: NodeSet) {
         self.start_replica(now, group);
         // It waits for a repair of its files, which the hosts no longer give it.
-        let is_damaged = self.shard.seat(group).is_some_and(|seat| seat.is_suspended);
+        let is_damaged = self.shard.replica(group).is_some_and(|replica| replica.is_suspended);
         match &self.hosting {
             Some(hosting) if is_damaged => hosting.directory.note_handover(group),
             _ => self.shard.hand_over(group, recipients),

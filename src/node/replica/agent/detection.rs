@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use crate::observations::{Topic, unwrap_subscriptions};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
-use quorate_core::protocol::{FaultKind, Lead};
+use quorate_core::protocol::{FaultKind, ProtocolExt};
 use quorate_core::wire::forward;
 use quorate_core::wire::hop::Outgoing;
 use quorate_learn::detect::{Now, Sensor};
@@ -33,7 +33,7 @@ fn clocks(now: Instant, wall: Stamp) -> Now {
     Now { us: now.0 / 1000, clock_ms: wall.0 }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     fn has_admin_messages(&self) -> bool {
         self.monitor.as_ref().is_some_and(|monitor| level::GROUPS <= monitor.level())
     }
@@ -57,7 +57,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     #[cold]
     fn end_period(&mut self, now: Now) {
-        let mut peers = self.ports.roster.latest().membership.nodes();
+        let mut peers = self.ports.membership.latest().membership.nodes();
         peers.remove(self.shard.origin().node);
         let (window, probe) = self.probing.sensor.tick(now, peers.0, self.linked.0);
         self.send_admin(peers, &Topic::Probe.wrap(&probe));
@@ -73,7 +73,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// Times the log's writes. Without durability nobody waits for them.
     #[inline]
     pub(super) fn time_log(&mut self, now: Instant) {
-        if !self.heard.is_volatile {
+        if !self.observed.is_volatile {
             self.probing.sensor.follow_log(now.0 / 1000, self.shard.handed().0, self.durable_seen);
         }
     }

@@ -12,7 +12,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::catalog::clients::client_id;
 use quorate_core::limits::is_client;
 use quorate_core::machine::era::EraState;
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::hop::{Keep, Opened, Outgoing};
 use quorate_core::wire::{Message, Record, forward};
 use std::collections::VecDeque;
@@ -141,7 +141,7 @@ impl ReplicaAgent<Engine> {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Whether groups share this shard, so that none may hold up its rings or links.
     pub(super) fn is_shared(&self) -> bool {
         self.hosting.as_ref().is_some_and(|hosting| hosting.is_shared)
@@ -156,7 +156,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         // Deletions leave half of the ring to the work of live groups.
         while hosting.has_deletions(self.durable_seen)
-            && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.room()
+            && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.space()
         {
             self.effects.keeps.extend(hosting.dropping.pop_front().map(|(_, group)| Keep::Drop(group)));
             hosting.retired.1 = now;
@@ -193,7 +193,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.switches.follow(&groups);
         let exists = |group: GroupId| groups.all.contains_key(&group);
         let mut gone: SortedSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
-        gone.extend(self.shard.seats().map(|(group, _)| group).filter(|id| !exists(*id)));
+        gone.extend(self.shard.replicas().map(|(group, _)| group).filter(|id| !exists(*id)));
         let is_here = |id: &GroupId| groups.all[id].shard == hosting.shard;
         let retiring = groups.retiring.iter().copied().filter(is_here);
         gone.extend(retiring.filter(|id| hosting.retired.0.insert(*id)));
@@ -204,20 +204,20 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         hosting.remotes.follow(now, &groups, hosting.replicas.keys(), &mut self.effects);
         hosting.transitions.follow(&groups, hosting.shard);
-        self.barred.retain(|(group, _), _| exists(*group));
+        self.blocked_peers.retain(|(group, _), _| exists(*group));
         hosting.starting.clear();
         for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
             group.forwarded.is_ready.set(1);
             self.shard.set_hosts(group.id, &group.placement);
             self.shard.set_memory_max(group.id, group.admitted_memory_max());
-            match self.shard.seat(group.id) {
-                _ if !group.is_member => group.told.loaded.set(1),
+            match self.shard.replica(group.id) {
+                _ if !group.is_member => group.status.loaded.set(1),
                 Some(_) if self.progress.contains_key(&group.id) => {
                     self.progress.entry(group.id).and_modify(|it| it.tuning.clone_from(&group.tuning));
                 }
-                Some(seat) => {
+                Some(replica) => {
                     self.progress
-                        .insert(group.id, Progress::of(group, &hosting.directory, seat.engine.last()));
+                        .insert(group.id, Progress::of(group, &hosting.directory, replica.engine.last()));
                     self.applying.insert(group.id);
                 }
                 None => drop(hosting.starting.insert(group.id)),
@@ -271,7 +271,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if is_client(from) && !self.admits_native_clients() {
             return None;
         }
-        if self.shard.seat(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
+        if self.shard.replica(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
             // The sender may have a newer catalog. After silence it could not know that its batch was not appended.
             if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
                 && batch.origin.node == client_id(from)
@@ -287,7 +287,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if is_client(from) {
             // Only Byzantine-tolerant cores expect messages from clients.
             let is_expected = matches!(opened.message, Message::Forward(_))
-                || self.shard.seat(id)?.capabilities.is_byzantine();
+                || self.shard.replica(id)?.capabilities.is_byzantine();
             opened.from = client_id(from);
             return is_expected.then_some(opened);
         }
@@ -305,7 +305,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             Message::Forward(_) => !is_member,
             // A crash-tolerant replica that is behind must hear a leader that it does not know yet.
-            _ => !is_member && self.shard.seat(id)?.capabilities.is_byzantine(),
+            _ => !is_member && self.shard.replica(id)?.capabilities.is_byzantine(),
         };
         if is_from_client {
             opened.from = client_id(from);
@@ -319,11 +319,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let Some(body) = &hosting.encoded else { return };
         let peers = match hosting.groups.catalog.signature {
             Some(_) => peers,
-            None => peers.and(hosting.directory.roster().latest().membership.witnesses),
+            None => peers.and(hosting.directory.membership().latest().membership.witnesses),
         };
         hosting.resend.extend(peers.iter());
         let can_decode = self
-            .heard
+            .observed
             .peers
             .iter()
             .filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());

@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Origin, level};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::level::Vote;
@@ -11,7 +11,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// A vote wakes its group, and thousands of groups must not elect at once.
 pub(super) const VOTES_PER_PERIOD: usize = 64;
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Votes for group 1's `level` in the next groups that are below it. Each rises in its own log, at one slot on all its replicas.
     pub(super) fn raise_groups(&mut self, now: Instant, level: u64) {
         let Some(hosting) = &mut self.hosting else { return };
@@ -23,10 +23,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let groups = hosting.groups.all.range((Excluded(after), Unbounded)).map(|(_, group)| group);
         let behind = groups.filter(|group| group.shard == hosting.shard && group.store.level.get() < level);
         for (group, count) in behind.zip(1..=VOTES_PER_PERIOD) {
-            if !group.is_member || self.shard.seat(group.id).is_some_and(|seat| seat.engine.is_witness()) {
+            if !group.is_member
+                || self.shard.replica(group.id).is_some_and(|replica| replica.engine.is_witness())
+            {
                 // No store of this node publishes it.
                 group.store.level.set(level);
-            } else if group.told.loaded.get() != 0 {
+            } else if group.status.loaded.get() != 0 {
                 self.shard.wake(now, group.id);
                 self.shard.vote(group.id, vote);
             }
@@ -44,7 +46,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let me = self.shard.origin().node;
         match message {
             Message::Batch { batch, .. } => {
-                let is_answered = self.ports.roster.latest().membership.witnesses.contains(from)
+                let is_answered = self.ports.membership.latest().membership.witnesses.contains(from)
                     && Vote::of(batch.origin, batch.sequence)
                         .is_some_and(|vote| vote.level <= monitor.level());
                 let (Origin { boot, lane, .. }, sequence, body) = (batch.origin, batch.sequence, Body::EMPTY);

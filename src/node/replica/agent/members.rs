@@ -8,10 +8,10 @@ use crate::identity::members::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, SortedMap, Stamp, level};
 use quorate_core::limits::is_client;
 use quorate_core::protocol::bft::Vote;
-use quorate_core::protocol::{Lead, Unfit};
+use quorate_core::protocol::{ProtocolExt, ReconfigError};
+use quorate_core::wire::current_membership::{CurrentMembership, Notice};
 use quorate_core::wire::hop::Outgoing;
-use quorate_core::wire::members::{Amendment, Member, Membership};
-use quorate_core::wire::roster::{Notice, Roll};
+use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
 use quorate_core::wire::{Batch, forward};
 use std::time::Duration;
 
@@ -34,11 +34,11 @@ pub(super) struct Following {
     pub is_witness: bool,
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Whether this shard hosts group 1, and its members join and leave as learners.
     pub(super) fn has_learners(&self) -> bool {
-        let seat = self.shard.seat(GROUP_ONE);
-        seat.is_some_and(|seat| seat.capabilities.has_learners())
+        let replica = self.shard.replica(GROUP_ONE);
+        replica.is_some_and(|replica| replica.capabilities.has_learners())
     }
     fn is_trusted(&self, membership: &Membership) -> bool {
         self.hosting.as_ref().is_none_or(|hosting| hosting.directory.trusts(membership))
@@ -46,55 +46,58 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Publishes group 1's members when they change, or are about to.
     pub(super) fn publish_members(&mut self) {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        let epoch = seat.engine.epoch();
+        let Some(replica) = self.shard.replica(GROUP_ONE) else { return };
+        let epoch = replica.engine.epoch();
         if self.epoch == Some(epoch) {
             return;
         }
         self.epoch = Some(epoch);
-        let mut roll = Roll { boundary: epoch.1, ..(*self.ports.roster.latest()).clone() };
-        let committed = seat.engine.membership().map(|(membership, base)| (membership.clone(), base));
+        let mut current =
+            CurrentMembership { boundary: epoch.1, ..(*self.ports.membership.latest()).clone() };
+        let committed = replica.engine.membership().map(|(membership, base)| (membership.clone(), base));
         if self.has_learners() {
-            let appended = seat.engine.coming().filter(|coming| self.is_trusted(coming));
-            let appended = appended.filter(|coming| roll.membership.epoch < coming.epoch);
+            let appended = replica.engine.coming().filter(|coming| self.is_trusted(coming));
+            let appended = appended.filter(|coming| current.membership.epoch < coming.epoch);
             self.following.appended = appended.map(|coming| coming.members.clone()).unwrap_or_default();
-            committed.into_iter().for_each(|(membership, base)| self.adopt(&mut roll, membership, base));
+            committed.into_iter().for_each(|(membership, base)| self.adopt(&mut current, membership, base));
         } else {
-            roll.charters = seat.engine.charters();
-            (roll.membership, roll.base) = committed.unwrap_or((roll.membership, roll.base));
+            current.certificates = replica.engine.epoch_certificates();
+            (current.membership, current.base) = committed.unwrap_or((current.membership, current.base));
         }
-        self.put_roll(roll);
+        self.publish_membership(current);
     }
 
-    /// Moves `roll` to a committed membership, if that is newer and trusted.
-    fn adopt(&mut self, roll: &mut Roll, membership: Membership, base: Vote) {
-        if membership.epoch <= roll.membership.epoch || !self.is_trusted(&membership) {
+    /// Moves `current` to a committed membership, if that is newer and trusted.
+    fn adopt(&mut self, current: &mut CurrentMembership, membership: Membership, base: Vote) {
+        if membership.epoch <= current.membership.epoch || !self.is_trusted(&membership) {
             return;
         }
         let (stay, until) = (membership.nodes(), self.now.after(LINGER));
-        let before = std::mem::replace(&mut roll.membership, membership);
-        roll.base = base;
+        let before = std::mem::replace(&mut current.membership, membership);
+        current.base = base;
         // Links that never came up are not worth keeping, as after a start from old members.
         let is_kept =
             |id: NodeId| !stay.contains(id) && (self.linked.contains(id) || id == self.shard.origin().node);
         let removed = before.members.into_iter().filter(|member| is_kept(member.id));
         self.following.removed.extend(removed.map(|member| (member, until)));
-        self.send_notice(&roll.membership, self.linked);
+        self.send_notice(&current.membership, self.linked);
     }
 
-    fn put_roll(&mut self, mut roll: Roll) {
+    fn publish_membership(&mut self, mut current: CurrentMembership) {
         if self.has_learners() {
             let Following { appended, removed, .. } = &self.following;
-            let joining =
-                self.hosting.as_ref().and_then(|hosting| hosting.directory.waiting_to_join(&roll.membership));
-            let (mut listed, retired) = (roll.membership.nodes(), roll.membership.retired);
+            let joining = self
+                .hosting
+                .as_ref()
+                .and_then(|hosting| hosting.directory.waiting_to_join(&current.membership));
+            let (mut listed, retired) = (current.membership.nodes(), current.membership.retired);
             let appended = appended.iter().filter(|member| !retired.contains(member.id));
             let guests = joining.iter().chain(appended).chain(removed.iter().map(|(member, _)| member));
-            roll.guests = guests.filter(|guest| listed.insert(guest.id)).cloned().collect();
+            current.guests = guests.filter(|guest| listed.insert(guest.id)).cloned().collect();
         }
-        self.told.replicas.set(roll.membership.members.len() as u64);
-        if roll != *self.ports.roster.latest() {
-            self.ports.roster.put(roll);
+        self.status.replicas.set(current.membership.members.len() as u64);
+        if current != *self.ports.membership.latest() {
+            self.ports.membership.put(current);
             self.inform_clients();
         }
     }
@@ -103,7 +106,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn greet_members(&mut self, linked: NodeSet, lost: NodeSet) {
         self.following.resend.extend(lost.iter());
         if !linked.is_empty() && self.has_learners() {
-            self.send_notice(&self.ports.roster.latest().membership, linked);
+            self.send_notice(&self.ports.membership.latest().membership, linked);
         }
     }
 
@@ -114,7 +117,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         self.following.resend.extend(peers.iter());
         let body = Body::new(Notice::encode(membership).into());
-        let known = self.heard.peers.iter();
+        let known = self.observed.peers.iter();
         let can_decode = known.filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
         let message = || forward::Message::Members { body: body.clone() }.into();
         let outgoing = can_decode.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: message() });
@@ -123,7 +126,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     pub(super) fn receive_members(&mut self, from: NodeId, body: &Body) {
         let Some(Notice(membership)) = Notice::decode(body.bytes()) else { return };
-        let latest = self.ports.roster.latest();
+        let latest = self.ports.membership.latest();
         if !self.has_learners() || is_client(from) || membership.epoch <= latest.membership.epoch {
             return;
         }
@@ -136,9 +139,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Takes a committed membership from a peer or from the operator.
     pub(super) fn follow_members(&mut self, membership: Membership) {
-        let mut roll = (*self.ports.roster.latest()).clone();
-        self.adopt(&mut roll, membership, Vote::default());
-        self.put_roll(roll);
+        let mut current = (*self.ports.membership.latest()).clone();
+        self.adopt(&mut current, membership, Vote::default());
+        self.publish_membership(current);
     }
 
     /// Publishes the recovered epoch before any thread makes a link, or another shard would accept the revoked keys of the initial
@@ -155,17 +158,17 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if !self.has_learners() {
             return;
         }
-        let roll = self.ports.roster.latest();
-        self.send_notice(&roll.membership, self.following.resend);
+        let current = self.ports.membership.latest();
+        self.send_notice(&current.membership, self.following.resend);
         self.following.resend = NodeSet::default();
         self.following.received.clear();
         if self.following.removed.iter().any(|(_, until)| *until <= now) {
             self.following.removed.retain(|(_, until)| now < *until);
-            self.put_roll((*roll).clone());
+            self.publish_membership((*current).clone());
         }
         // The core refuses unless it takes changes and the learner has caught up.
-        for node in roll.membership.staged.iter() {
-            let step = plan::next_step(&Goal::Promote(roll.membership.id_at(node)), &roll.membership);
+        for node in current.membership.staged.iter() {
+            let step = plan::next_step(&Goal::Promote(current.membership.id_at(node)), &current.membership);
             if let (Ok(Step::Submit(_, next)), Some(hosting)) = (step, &self.hosting) {
                 let batch = plan::request(hosting.directory.config().cluster.id, *next);
                 let _: Result<(), Rejected> = self.reconfigure(now, clock, batch, false);
@@ -175,10 +178,10 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// `None` on a shard without group 1.
     pub(super) fn observe(&self) -> Option<Observed> {
-        let engine = &self.shard.seat(GROUP_ONE)?.engine;
+        let engine = &self.shard.replica(GROUP_ONE)?.engine;
         let initial = || match &self.hosting {
             Some(hosting) => hosting.directory.initial_nodes(),
-            None => self.ports.roster.latest().membership.clone(),
+            None => self.ports.membership.latest().membership.clone(),
         };
         Some(Observed {
             membership: engine.membership().map_or_else(initial, |(membership, _)| membership.clone()),
@@ -197,8 +200,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         batch: Batch,
         is_dry_run: bool,
     ) -> Result<(), Rejected> {
-        let seat = self.shard.seat(GROUP_ONE).filter(|_| self.has_learners()).ok_or(Unfit::Fixed)?;
-        let next = Amendment::decode(batch.body.bytes()).ok_or(Unfit::Malformed)?.membership;
+        let replica =
+            self.shard.replica(GROUP_ONE).filter(|_| self.has_learners()).ok_or(ReconfigError::Fixed)?;
+        let next = ReconfigRequest::decode(batch.body.bytes()).ok_or(ReconfigError::Malformed)?.membership;
         let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
         if level < level::GROUPS {
             let why = format!(
@@ -207,16 +211,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 level::GROUPS
             );
             // While the store replays the log, the level that it shows may be an old one.
-            return Err(Rejected { why, is_transient: self.told.loaded.get() == 0 });
+            return Err(Rejected { why, is_transient: self.status.loaded.get() == 0 });
         }
         if !self.is_trusted(&next) {
             let why = "the cluster has had a Byzantine-tolerant class, so this change needs the signature of the key in \
                        `cluster.operator`; make it with `quorate ctl members`";
             return Err(Rejected { why: why.into(), is_transient: false });
         }
-        seat.engine.judge(&batch)?;
+        replica.engine.validate_reconfig(&batch)?;
         if !is_dry_run {
-            self.shard.amend(now, clock, GROUP_ONE, batch);
+            self.shard.reconfigure(now, clock, GROUP_ONE, batch);
         }
         Ok(())
     }

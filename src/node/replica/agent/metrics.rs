@@ -2,9 +2,9 @@
 
 use super::ReplicaAgent;
 use crate::replica::fault_metrics;
-use crate::replica::group::Seat;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Reign, lock};
-use quorate_core::protocol::Lead;
+use crate::replica::group::GroupReplica;
+use quorate_core::base::{EpochTerm, GROUP_ONE, GroupId, NodeSet, lock};
+use quorate_core::protocol::ProtocolExt;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 
@@ -12,12 +12,12 @@ use quorate_runtime::meter::{Metered, Report};
 pub(super) struct Counts {
     pub messages_in: u64,
     pub messages_dropped: u64,
-    pub pieces_dropped: u64,
+    pub chunks_dropped: u64,
     pub decided: u64,
     pub catalogs_rejected: u64,
 }
 
-impl<E: Lead + Send> Metered for ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> Metered for ReplicaAgent<E> {
     fn report(&self, to: &mut dyn Report) {
         let shard = self.hosting.as_ref().map_or(self.shard.number(), |hosting| hosting.shard).to_string();
         let of_all: &[(&str, &str)] = &[("shard", &shard)];
@@ -37,7 +37,7 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
             "quorate_snapshot_pieces_dropped_total",
             "Snapshot chunks dropped because the snapshot manager's queue was full.",
             of_all,
-            self.counts.pieces_dropped,
+            self.counts.chunks_dropped,
         );
         to.counter(
             "quorate_messages_without_room_total",
@@ -58,7 +58,7 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
             of_all,
             self.shard.held() as f64,
         );
-        let members = self.ports.roster.latest().membership.nodes();
+        let members = self.ports.membership.latest().membership.nodes();
         fault_metrics::report_faults(to, &shard, members, &self.faults);
         self.report_monitor(to);
         self.classes.report(to);
@@ -67,27 +67,27 @@ impl<E: Lead + Send> Metered for ReplicaAgent<E> {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     fn report_groups(&self, to: &mut dyn Report, labels: &[(&'static str, &str)], nodes: NodeSet) {
         let last = self.hosting.as_ref().map_or(GROUP_ONE, |hosting| hosting.groups.last_with_metrics());
-        for (group, seat) in self.shard.seats().take_while(|(group, _)| *group <= last) {
-            report_group(to, group, seat);
-            if seat.capabilities.is_byzantine() {
-                let members = if group == GROUP_ONE { nodes } else { seat.members() };
-                fault_metrics::report_evidence(to, group, members, &seat.engine.convicted());
+        for (group, replica) in self.shard.replicas().take_while(|(group, _)| *group <= last) {
+            report_group(to, group, replica);
+            if replica.capabilities.is_byzantine() {
+                let members = if group == GROUP_ONE { nodes } else { replica.members() };
+                fault_metrics::report_evidence(to, group, members, &replica.engine.proven_faulty());
             }
         }
         let mut timings = self.is_shared().then(|| self.shard.past_timings.clone());
         for group in self.shard.awake() {
-            let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get(&group)) else {
+            let Some((replica, progress)) = self.shard.replica(group).zip(self.progress.get(&group)) else {
                 continue;
             };
             // The list is replaced whole, so a poisoned lock does no harm.
-            *lock(&progress.told.followers) = seat.engine.followers();
+            *lock(&progress.status.followers) = replica.engine.followers();
             timings
                 .iter_mut()
                 .filter(|_| group != GROUP_ONE)
-                .for_each(|sum| sum.add(&seat.quorum, seat.trips()));
+                .for_each(|sum| sum.add(&replica.quorum, replica.trips()));
         }
         if let Some(timings) = timings {
             Stage::Replicate.report(labels[0], &timings.replicate, to);
@@ -110,16 +110,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 }
 
-fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &Seat<E>) {
+fn report_group<E: ProtocolExt>(to: &mut dyn Report, group: GroupId, replica: &GroupReplica<E>) {
     let (is_first, group) = (group == GROUP_ONE, group.to_string());
-    let standing = seat.engine.standing();
+    let standing = replica.engine.standing();
     let labels: &[(&str, &str)] = &[("group", &group)];
-    let leads = f64::from(u8::from(seat.engine.is_leader()));
+    let leads = f64::from(u8::from(replica.engine.is_leader()));
     to.gauge("quorate_is_leader", "1 when this replica leads the group.", labels, leads);
-    if seat.capabilities.is_leaderless() {
+    if replica.capabilities.is_leaderless() {
         to.gauge("quorate_leaderless", "1 for a group whose protocol has no leader.", labels, 1.0);
     }
-    let Reign { epoch, term } = Reign::of(standing.term);
+    let EpochTerm { epoch, term } = EpochTerm::of(standing.term);
     to.gauge("quorate_epoch", "The current membership epoch.", labels, epoch as f64);
     to.gauge("quorate_term", "The group's term, or its view within the epoch.", labels, term as f64);
     to.gauge("quorate_commit_slot", "The newest committed slot.", labels, standing.commit.0 as f64);
@@ -136,7 +136,7 @@ fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &Seat<E>) {
         labels,
         standing.elections,
     );
-    for follower in seat.engine.followers() {
+    for follower in replica.engine.followers() {
         let peer = follower.id.to_string();
         let labels: &[(&str, &str)] = &[("group", &group), ("peer", &peer)];
         let behind = standing.last.0.saturating_sub(follower.matched.0) as f64;
@@ -144,7 +144,7 @@ fn report_group<E: Lead>(to: &mut dyn Report, group: GroupId, seat: &Seat<E>) {
     }
     // The latencies of the other groups are summed per shard.
     if is_first {
-        Stage::Replicate.report(("group", &group), seat.trips(), to);
-        Stage::Quorum.report(("group", &group), &seat.quorum, to);
+        Stage::Replicate.report(("group", &group), replica.trips(), to);
+        Stage::Quorum.report(("group", &group), &replica.quorum, to);
     }
 }

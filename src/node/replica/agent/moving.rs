@@ -9,15 +9,15 @@
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups};
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use crate::replica::remote::Remote;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, SortedSet, Stamp};
 use quorate_core::catalog::Configuration;
 use quorate_core::crypto::{HybridSignature, SigningKey};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::protocol::merging::Service;
 use quorate_core::wire::hop::{Opened, Outgoing};
-use quorate_core::wire::members::{Amendment, MemberRole, Membership};
+use quorate_core::wire::members::{MemberRole, Membership, ReconfigRequest};
 use quorate_core::wire::{Batch, Message, forward};
 
 /// One round of a move, for some groups of a shard.
@@ -72,30 +72,32 @@ impl Transitions {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// The path for a batch of a group other than group 1.
     #[inline]
     pub(super) fn choose_path(&mut self, now: Instant, id: GroupId) -> Path<'_> {
         let is_steady = self.hosting.as_ref().is_none_or(|hosting| !hosting.is_in_transition(id));
-        if is_steady && self.shard.seat(id).is_some_and(|seat| seat.engine.service() == Service::Local) {
+        if is_steady
+            && self.shard.replica(id).is_some_and(|replica| replica.engine.service() == Service::Local)
+        {
             return Path::Replica;
         }
         // The shard refuses the batches of a group that does not exist.
         let Some((group, hosting)) = self.find(now, id).zip(self.hosting.as_mut()) else {
             return Path::Replica;
         };
-        match self.shard.seat(id) {
-            Some(seat) if can_serve(&group, seat) => {
+        match self.shard.replica(id) {
+            Some(replica) if can_serve(&group, replica) => {
                 if hosting.remotes.is_busy(id) {
                     Path::Wait
                 } else {
                     Path::Replica
                 }
             }
-            Some(seat) if seat.engine.service() == Service::Undecided => Path::Wait,
-            Some(seat) if seat.waiting() != (0, 0) || !seat.modes.is_empty() => Path::Wait,
+            Some(replica) if replica.engine.service() == Service::Undecided => Path::Wait,
+            Some(replica) if replica.waiting() != (0, 0) || !replica.modes.is_empty() => Path::Wait,
             _ => match hosting.remotes.client(&group, hosting.replicas.keys()) {
-                remote if remote.has_room() => Path::Client(remote),
+                remote if remote.has_space() => Path::Client(remote),
                 _ => Path::Wait,
             },
         }
@@ -125,12 +127,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// A joining replica that the members address has been admitted in an epoch that it does not know. It asks how that epoch began.
     pub(super) fn request_certificates(&mut self, opened: &Opened) {
         let (id, to) = (opened.group, opened.from);
-        let Some((hosting, seat)) = self.hosting.as_mut().zip(self.shard.seat(id)) else { return };
+        let Some((hosting, replica)) = self.hosting.as_mut().zip(self.shard.replica(id)) else { return };
         let Some(group) = hosting.groups.all.get(&id) else { return };
         if !matches!(opened.message, Message::Forward(_))
-            && group.replica.is_some_and(|me| !seat.members().contains(me.position()))
+            && group.replica.is_some_and(|me| !replica.members().contains(me.position()))
             && !group.is_settled_member()
-            && let Some(message) = group.class.protocol.certificate_request(seat.engine.epoch().0)
+            && let Some(message) = group.class.protocol.certificate_request(replica.engine.epoch().0)
             && hosting.transitions.asked.insert((id, to))
         {
             self.effects.outgoing.push(Outgoing { to, group: id, message });
@@ -148,7 +150,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             hosting.replicas.hold(key.clone());
             hosting.remotes.hold(key);
         }
-        let groups: Vec<GroupId> = self.shard.seats().map(|(group, _)| group).collect();
+        let groups: Vec<GroupId> = self.shard.replicas().map(|(group, _)| group).collect();
         groups.into_iter().for_each(|group| self.shard.hold(group, key.clone()));
     }
 
@@ -182,7 +184,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         if group.class.protocol.capabilities().is_eventual() {
             let node = self.hosting.as_ref()?.directory.config().member_id();
-            let note = self.shard.seat(id)?.engine.move_obstacle().map(|why| format!("node {node} {why}"));
+            let note = self.shard.replica(id)?.engine.move_obstacle().map(|why| format!("node {node} {why}"));
             return Some(MoveReport { group: id, is_done: note.is_none(), note });
         }
         // A leader that is to leave hands over first, so that its own batches are answered before it is removed.
@@ -191,65 +193,69 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             self.shard.withdraw(now, id);
             return None;
         }
-        let seat = self.shard.seat(id)?;
+        let replica = self.shard.replica(id)?;
         let (is_done, request) = match group.class.is_changed_by_signature() {
-            true => signed_step(&group, target, seat, signed),
-            false => learner_step(&group, target, seat),
+            true => signed_step(&group, target, replica, signed),
+            false => learner_step(&group, target, replica),
         };
-        let refusal = request.as_ref().and_then(|batch| seat.engine.judge(batch).err());
+        let refusal = request.as_ref().and_then(|batch| replica.engine.validate_reconfig(batch).err());
         if let Some(batch) = request.filter(|_| refusal.is_none()) {
-            self.shard.amend(now, clock, id, batch);
+            self.shard.reconfigure(now, clock, id, batch);
         }
         Some(MoveReport { group: id, is_done, note: refusal.map(|why| why.to_string()) })
     }
 }
 
 /// Whether this node's batches should go through its replica.
-fn can_serve<E: Lead>(group: &Group, seat: &Seat<E>) -> bool {
+fn can_serve<E: ProtocolExt>(group: &Group, replica: &GroupReplica<E>) -> bool {
     let Some(me) = group.replica else { return false };
     match group.placement.goal().role_of(me.position()) {
-        _ if seat.capabilities.is_eventual() => seat.engine.service() == Service::Local,
+        _ if replica.capabilities.is_eventual() => replica.engine.service() == Service::Local,
         Some(MemberRole::Witness) => false,
         Some(_) if group.is_settled_member() => true,
         // A client cannot reach the replica on its own node, so a leader always serves.
         Some(_) => {
-            let has_joined = seat.engine.membership().is_some_and(|(membership, base)| {
+            let has_joined = replica.engine.membership().is_some_and(|(membership, base)| {
                 let is_listed = membership.nodes().contains(me.position());
-                is_listed && membership.id_at(me.position()) == me && base.slot <= seat.applied
+                is_listed && membership.id_at(me.position()) == me && base.slot <= replica.applied
             });
-            has_joined || seat.engine.is_leader()
+            has_joined || replica.engine.is_leader()
         }
-        None => seat.engine.is_leader() && !seat.engine.is_witness(),
+        None => replica.engine.is_leader() && !replica.engine.is_witness(),
     }
 }
 
 /// Whether the target is reached, and else the request to submit, where every member submits the operator's signed request.
-fn signed_step<E: Lead>(
+fn signed_step<E: ProtocolExt>(
     group: &Group,
     target: &Configuration,
-    seat: &Seat<E>,
+    replica: &GroupReplica<E>,
     (number, signature): (u64, Option<HybridSignature>),
 ) -> (bool, Option<Batch>) {
-    let engine = &seat.engine;
+    let engine = &replica.engine;
     if target.epoch <= engine.epoch().0 {
         let is_target = |membership: &Membership| *membership == target.membership(&group.class);
         return (
-            engine.membership().is_some_and(|(now, base)| is_target(now) && base.slot <= seat.applied),
+            engine.membership().is_some_and(|(now, base)| is_target(now) && base.slot <= replica.applied),
             None,
         );
     }
-    let is_member = group.replica.is_some_and(|me| seat.members().contains(me.position()));
+    let is_member = group.replica.is_some_and(|me| replica.members().contains(me.position()));
     let signature = signature.filter(|_| is_member && engine.coming().is_none());
-    (false, signature.map(|signature| group.amendment(target).batch_with(number, &signature)))
+    (false, signature.map(|signature| group.reconfig(target).batch_with(number, &signature)))
 }
 
 /// The same where members join as learners. Only the leader acts, or without one every voter.
-fn learner_step<E: Lead>(group: &Group, target: &Configuration, seat: &Seat<E>) -> (bool, Option<Batch>) {
-    let (engine, initial) = (&seat.engine, group.class.membership());
+fn learner_step<E: ProtocolExt>(
+    group: &Group,
+    target: &Configuration,
+    replica: &GroupReplica<E>,
+) -> (bool, Option<Batch>) {
+    let (engine, initial) = (&replica.engine, group.class.membership());
     let now = engine.membership().map_or(&initial, |(now, _)| now);
     let is_done = target.is_reached_by(now);
     let is_voter = group.replica.is_some_and(|me| now.voters().contains(me.position()));
-    let takes_changes = engine.is_leader() || (seat.capabilities.is_leaderless() && is_voter);
+    let takes_changes = engine.is_leader() || (replica.capabilities.is_leaderless() && is_voter);
     let may_change = !is_done && takes_changes && engine.coming().is_none() && !now.is_joint();
-    (is_done, may_change.then(|| Amendment::immediate(group.cluster(), target.step_from(now)).batch(1)))
+    (is_done, may_change.then(|| ReconfigRequest::immediate(group.cluster(), target.step_from(now)).batch(1)))
 }

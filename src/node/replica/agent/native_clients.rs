@@ -2,10 +2,10 @@
 
 use super::ReplicaAgent;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, level};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
+use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::forward::Message;
 use quorate_core::wire::hop::Outgoing;
-use quorate_core::wire::roster::Notice;
 use std::time::Duration;
 
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -31,20 +31,20 @@ impl Versions {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(super) fn inform_client(&mut self, to: NodeId, known: Versions, asked_at: Instant) {
         self.review_subscription_peers();
-        let (has_learners, roll) = (self.has_learners(), self.ports.roster.latest());
+        let (has_learners, current) = (self.has_learners(), self.ports.membership.latest());
         let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
         let (catalog, level) = (hosting.groups.catalog.version, hosting.groups.first().store.level.get());
         // Otherwise the client follows epoch certificates.
-        let epoch = if has_learners { roll.membership.epoch } else { 0 };
+        let epoch = if has_learners { current.membership.epoch } else { 0 };
         let own = Versions { catalog, epoch, level };
         hosting.native_clients.insert(to, (own, asked_at));
         let messages = [
             hosting.encoded.clone().filter(|_| known.catalog < catalog).map(|body| Message::Catalog { body }),
             (known.epoch < epoch)
-                .then(|| Message::Members { body: Body::new(Notice::encode(&roll.membership).into()) }),
+                .then(|| Message::Members { body: Body::new(Notice::encode(&current.membership).into()) }),
             Some(own.message()),
         ];
         let sent =

@@ -7,7 +7,7 @@ use super::{PROBE, ReplicaAgent};
 use quorate_core::base::GroupId;
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::is_client;
-use quorate_core::protocol::{Fault, FaultKind, Lead};
+use quorate_core::protocol::{Fault, FaultKind, ProtocolExt};
 use quorate_core::wire::Message;
 use quorate_core::wire::grouped::drain_selected;
 use quorate_core::wire::hop::{Answer, Decided, Keep, LogFetch, Outgoing, RecordKind, Stored};
@@ -37,7 +37,7 @@ impl Waiting {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Values that must not be lost wait when their ring is full.
     pub(super) fn hand_over(&mut self) {
         if !self.effects.faults.is_empty() {
@@ -45,7 +45,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         // Before the store can answer those reads.
         while let Some(group) = self.shard.read_policy.degraded.pop_first() {
-            self.progress.get(&group).into_iter().for_each(|progress| _ = progress.told.degraded.add(1));
+            self.progress.get(&group).into_iter().for_each(|progress| _ = progress.status.degraded.add(1));
         }
         let ReplicaAgent { effects, waiting, ports, selections, probes, shard, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| {
@@ -106,16 +106,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for (group, keep) in drain_selected(&mut effects.keeps) {
             // A slow disk must not stop this replica. The snapshot manager asks for a dropped chunk again once a later one arrives.
             match selections.keeps.push(&mut ports.keeps, group, keep) {
-                Err(Keep::Piece { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
-                    self.counts.pieces_dropped += 1
+                Err(Keep::PeerChunk { offset, total, body, .. }) if offset + (body.len() as u64) < total => {
+                    self.counts.chunks_dropped += 1
                 }
-                Err(Keep::Range { .. }) => self.counts.pieces_dropped += 1,
+                Err(Keep::Range { .. }) => self.counts.chunks_dropped += 1,
                 Err(Keep::Report(_)) => self.counts.messages_dropped += 1,
                 Err(keep) => waiting.keeps.push_back((group, keep)),
                 Ok(()) => {}
             }
         }
-        ports.keeper.ring();
+        ports.manager_bell.ring();
     }
 
     fn send(&mut self) {
@@ -151,12 +151,12 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let is_shared = self.is_shared();
         for fault in self.effects.faults.drain(..) {
             let fault = Fault { peer: sender_of(fault.group, fault.peer), ..fault };
-            match (&fault.kind, self.heard.peers.iter().find(|(peer, _)| *peer == fault.peer)) {
+            match (&fault.kind, self.observed.peers.iter().find(|(peer, _)| *peer == fault.peer)) {
                 // The other groups still need the link.
                 (FaultKind::Floods { until }, _) if is_shared && !is_client(fault.peer) => {
-                    self.barred.insert((fault.group, fault.peer), *until);
+                    self.blocked_peers.insert((fault.group, fault.peer), *until);
                 }
-                (FaultKind::Floods { until }, Some((_, numbers))) => numbers.barred.set(until.0),
+                (FaultKind::Floods { until }, Some((_, counters))) => counters.blocked_until.set(until.0),
                 _ => (),
             }
             self.probing.count_fault(fault.peer, &fault.kind);

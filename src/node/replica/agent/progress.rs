@@ -1,16 +1,16 @@
 //! The numbers that the replica agent exchanges with other agents for each group.
 
-use super::{Heard, ReplicaAgent};
-use crate::groups::status::Told;
+use super::{ObservedState, ReplicaAgent};
+use crate::groups::status::ReplicaStatus;
 use crate::groups::{Directory, Group, Handover};
 use crate::replica::catch_up::CatchUp;
 use crate::replica::invariants::{self, Observer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, Number, Slot, Stamp, Tuning, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, SharedCounter, Slot, Stamp, Tuning, lock};
 use quorate_core::protocol::merging::Replication;
-use quorate_core::protocol::{Lead, Standing};
+use quorate_core::protocol::{ConsensusStatus, ProtocolExt};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::grouped::append_selected;
-use quorate_core::wire::hop::{Keep, Opened, SnapshotId, StateHead};
+use quorate_core::wire::hop::{Keep, Opened, SnapshotId, SnapshotMeta};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,14 +20,14 @@ const FOLLOWERS_PERIOD: Duration = Duration::from_millis(50);
 
 /// One hosted group's numbers.
 pub(super) struct Progress {
-    pub told: Told,
+    pub status: ReplicaStatus,
     pub handover: Handover,
     pub tuning: Option<Arc<Tuning>>,
-    /// The store's numbers; see [`Heard`].
-    applied: Number,
-    memory: Number,
-    due: Number,
-    settled: Number,
+    /// The store's numbers; see [`ObservedState`].
+    applied: SharedCounter,
+    memory: SharedCounter,
+    due: SharedCounter,
+    settled: SharedCounter,
     /// What the store has for the core, if the group is eventual.
     packets: Option<Packets>,
     replication: Option<Arc<Mutex<Replication>>>,
@@ -36,38 +36,40 @@ pub(super) struct Progress {
     catch_up: CatchUp,
     observer: Observer,
     /// A received snapshot that is durable, and that the store has yet to load.
-    installing: Option<Box<(SnapshotId, u64, StateHead)>>,
+    installing: Option<Box<(SnapshotId, u64, SnapshotMeta)>>,
 }
 
 impl Progress {
     /// Of group 1, whose log ends at `last`.
-    pub fn of_first(heard: &Heard, told: Told, last: Slot) -> Progress {
-        Progress::new(told, [&heard.applied, &heard.memory, &heard.due, &heard.settled], last)
+    pub fn of_first(observed: &ObservedState, status: ReplicaStatus, last: Slot) -> Progress {
+        Progress::new(status, [&observed.applied, &observed.memory, &observed.due, &observed.settled], last)
     }
     pub fn of(
-        Group { id, told, store, handover, class, tuning, .. }: &Group,
+        Group { id, status, store, handover, class, tuning, .. }: &Group,
         directory: &Directory,
         last: Slot,
     ) -> Progress {
         let packets = class.protocol.capabilities().is_eventual().then(|| store.packets.clone());
-        let numbers = [&store.applied, &store.memory, &store.due, &store.settled];
+        let counters = [&store.applied, &store.memory, &store.due, &store.settled];
         Progress {
             handover: handover.clone(),
             tuning: tuning.clone(),
-            replication: packets.is_some().then(|| directory.routes().latest().fronts.add_replication(*id)),
+            replication: packets
+                .is_some()
+                .then(|| directory.routes().latest().front_ends.add_replication(*id)),
             packets,
-            ..Progress::new(told.clone(), numbers, last)
+            ..Progress::new(status.clone(), counters, last)
         }
     }
     /// The group has the core of another era, which hears of the store's state anew.
     pub fn restart(&mut self) {
         (self.applied_seen, self.observer, self.installing) = (Slot::ZERO, Observer::default(), None);
     }
-    fn new(told: Told, numbers: [&Number; 4], last: Slot) -> Progress {
-        let [applied, memory, due, settled] = numbers.map(Number::clone);
+    fn new(status: ReplicaStatus, counters: [&SharedCounter; 4], last: Slot) -> Progress {
+        let [applied, memory, due, settled] = counters.map(SharedCounter::clone);
         let (catch_up, observer) = (CatchUp::new(last), Observer::default());
         Progress {
-            told,
+            status,
             handover: Handover::default(),
             tuning: None,
             applied,
@@ -84,7 +86,7 @@ impl Progress {
     }
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Tells the cores how far their stores have come. Returns how many have moved.
     pub(super) fn hear_stores(&mut self, now: Instant) -> usize {
         let (mut count, shard, all) = (0, &mut self.shard, &mut self.progress);
@@ -110,14 +112,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             }
             // The core learns of a snapshot only once it is the store's state, because the next commit continues from it.
             if let Some(installing) = progress.installing.take_if(|installing| installing.0.slot <= applied) {
-                let (id, bytes, head) = *installing;
-                shard.installed(now, id, bytes, head, progress.settled.get());
+                let (id, bytes, meta) = *installing;
+                shard.installed(now, id, bytes, meta, progress.settled.get());
                 count += 1;
             }
             let is_behind = || {
                 shard
-                    .seat(group)
-                    .is_some_and(|seat| applied < seat.engine.commit() && !seat.engine.is_witness())
+                    .replica(group)
+                    .is_some_and(|replica| applied < replica.engine.commit() && !replica.engine.is_witness())
             };
             group == GROUP_ONE || progress.installing.is_some() || is_behind()
         });
@@ -125,9 +127,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     /// The snapshot manager has made a received snapshot durable and handed it to the store.
-    pub(super) fn begin_install(&mut self, now: Instant, id: SnapshotId, bytes: u64, head: StateHead) {
+    pub(super) fn begin_install(&mut self, now: Instant, id: SnapshotId, bytes: u64, meta: SnapshotMeta) {
         if let Some(progress) = self.progress.get_mut(&id.group) {
-            progress.installing = Some(Box::new((id, bytes, head)));
+            progress.installing = Some(Box::new((id, bytes, meta)));
             self.applying.insert(id.group);
             self.hear_stores(now);
         }
@@ -138,18 +140,18 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         for index in 0..self.shard.settled().len() {
             self.publish_group(self.shard.settled()[index]);
         }
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return };
-        if !seat.engine.is_leader() && !seat.capabilities.is_leaderless() {
+        let Some(replica) = self.shard.replica(GROUP_ONE) else { return };
+        if !replica.engine.is_leader() && !replica.capabilities.is_leaderless() {
             return;
         }
         if self.followers_at.is_none_or(|at| FOLLOWERS_PERIOD <= now.since(at)) {
             self.followers_at = Some(now);
-            for follower in seat.engine.followers() {
-                let numbers = self.told.members.iter().find(|(id, _)| *id == follower.id);
-                let Some((_, numbers)) = numbers else { continue };
-                numbers.matched.set(follower.matched.0);
-                numbers.heard.set(follower.heard.0);
-                numbers.restored.set(u64::from(follower.mode == "snapshot"));
+            for follower in replica.engine.followers() {
+                let counters = self.status.members.iter().find(|(id, _)| *id == follower.id);
+                let Some((_, counters)) = counters else { continue };
+                counters.matched.set(follower.matched.0);
+                counters.heard.set(follower.heard.0);
+                counters.restored.set(u64::from(follower.mode == "snapshot"));
             }
         }
     }
@@ -161,41 +163,41 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 self.shard.set_timeout(group, Duration::from_millis(millis));
             }
         }
-        let Some((seat, progress)) = self.shard.seat(group).zip(self.progress.get_mut(&group)) else {
+        let Some((replica, progress)) = self.shard.replica(group).zip(self.progress.get_mut(&group)) else {
             return;
         };
-        let standing = invariants::with_canaries(seat.engine.standing(), self.shard.origin().node);
-        let (told, is_changing) = (&progress.told, || seat.engine.is_transferring());
+        let standing = invariants::with_canaries(replica.engine.standing(), self.shard.origin().node);
+        let (status, is_changing) = (&progress.status, || replica.engine.is_transferring());
         // Each era counts its terms anew, and replicas compare the leaders of equal terms.
-        let term = standing.term.wrapping_add(u64::from(seat.era.number) << 48);
+        let term = standing.term.wrapping_add(u64::from(replica.era.number) << 48);
         if let Some(report) =
-            progress.observer.observe(&Standing { term, ..standing }, is_changing, &told.leaders)
+            progress.observer.observe(&ConsensusStatus { term, ..standing }, is_changing, &status.leaders)
         {
             append_selected(&mut self.effects.keeps, std::iter::once((group, Keep::Report(report))));
         }
-        told.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));
-        told.term.set(standing.term);
-        told.commit.set(standing.commit.0);
-        told.last.set(standing.last.0);
-        told.elections.set(standing.elections);
-        told.cause.set(standing.cause as u64);
-        told.confirmed.set(seat.modes.stale.confirmed_at().map_or(0, |at| at.0));
-        told.quiescent.set(seat.engine.is_quiescent().into());
+        status.leader.set(standing.leader.map_or(0, |n| u64::from(n.0)));
+        status.term.set(standing.term);
+        status.commit.set(standing.commit.0);
+        status.last.set(standing.last.0);
+        status.elections.set(standing.elections);
+        status.cause.set(standing.cause as u64);
+        status.confirmed.set(replica.modes.stale.confirmed_at().map_or(0, |at| at.0));
+        status.quiescent.set(replica.engine.is_quiescent().into());
         if let Some(shared) = &progress.replication {
-            let replication = seat.engine.replication();
-            if replication.has_handed_over && told.handed_over.get() == 0 {
+            let replication = replica.engine.replication();
+            if replication.has_handed_over && status.handed_over.get() == 0 {
                 self.hosting.iter().for_each(|hosting| hosting.directory.note_handover(group));
             }
             *lock(shared) = replication;
         }
-        let can_serve = standing.leader.is_some() || seat.capabilities.is_leaderless();
+        let can_serve = standing.leader.is_some() || replica.capabilities.is_leaderless();
         // A witness has nothing to apply.
-        let is_witness = seat.engine.is_witness();
+        let is_witness = replica.engine.is_witness();
         let applied =
             if is_witness { standing.last.max(standing.commit) } else { Slot(progress.applied.get()) };
         let is_loading = progress.catch_up.is_loading(can_serve, standing.commit, standing.last, applied);
-        told.loaded.set(u64::from(!is_loading && !seat.is_suspended));
-        if progress.applied_seen < seat.engine.commit() && !is_witness {
+        status.loaded.set(u64::from(!is_loading && !replica.is_suspended));
+        if progress.applied_seen < replica.engine.commit() && !is_witness {
             self.applying.insert(group);
         }
     }
@@ -206,6 +208,6 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             && self.backlogs.is_empty()
             && self.hosting.as_ref().is_none_or(|hosting| hosting.remotes.is_idle())
             && self.shard.is_quiet()
-            && self.shard.seats().all(|(_, seat)| seat.is_suspended || seat.engine.is_drained())
+            && self.shard.replicas().all(|(_, replica)| replica.is_suspended || replica.engine.is_drained())
     }
 }

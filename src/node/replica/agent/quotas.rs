@@ -7,12 +7,12 @@ use crate::groups::Group;
 use quorate_core::base::{GroupId, Instant, Stamp, level};
 use quorate_core::catalog::Catalog;
 use quorate_core::machine::memory_alarm::Lacks;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 
 /// Groups go on growing until they have the vote.
 const ALARMS_PER_PERIOD: usize = 4 * VOTES_PER_PERIOD;
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
     pub(super) fn vote_for_quotas(&mut self, now: Instant) {
         let has_quotas = |catalog: &Catalog| {
@@ -24,10 +24,11 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let after = std::mem::replace(&mut hosting.last_quota_vote, GroupId(0));
         let is_due = |group: &Group| {
             // A witness has no state that would show the result.
-            let has_state = || self.shard.seat(group.id).is_some_and(|seat| !seat.engine.is_witness());
+            let has_state =
+                || self.shard.replica(group.id).is_some_and(|replica| !replica.engine.is_witness());
             !group.has_applied_quota()
                 && has_state()
-                && group.told.loaded.get() != 0
+                && group.status.loaded.get() != 0
                 && level::METERING <= group.store.level.get()
         };
         let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id && is_due(group));
@@ -49,9 +50,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         let vote = |group: &Group| {
             let alarm =
                 Some(group.usage.alarm()).filter(|alarm| [lacks, alarm.lacks] != [Lacks::default(); 2])?;
-            let seat = self.shard.seat(group.id).filter(|seat| !seat.engine.is_witness())?;
-            let may_vote = group.told.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
-            alarm.next(lacks, seat.time.stamp(now, clock)).filter(|_| may_vote)
+            let replica = self.shard.replica(group.id).filter(|replica| !replica.engine.is_witness())?;
+            let may_vote = group.status.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
+            alarm.next(lacks, replica.time.timestamp(now, clock)).filter(|_| may_vote)
         };
         let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id);
         let due =

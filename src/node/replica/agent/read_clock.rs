@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use crate::replica::clock_guard::{ClockBounds, ClockGuard, Reading};
 use quorate_core::base::{Instant, NodeSet, Stamp, level};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_runtime::io::Driver;
 use quorate_runtime::meter::Report;
 
@@ -16,7 +16,7 @@ pub(super) fn read(guard: &mut Option<ClockGuard>, driver: &dyn Driver) -> (Inst
     (now, guard.as_mut().map_or(Instant::ZERO, |guard| guard.trusted_since(now, reading)))
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Without this, lease reads are linearizable ones and staleness bounds allow for no drift.
     pub(crate) fn with_clock_bounds(mut self, bounds: ClockBounds) -> ReplicaAgent<E> {
         self.clock_guard = Some(ClockGuard::new(bounds));
@@ -36,7 +36,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     pub(super) fn review_read_modes(&mut self, now: Instant, wall: Stamp, members: NodeSet, level: u64) {
         let Some(guard) = &mut self.clock_guard else { return };
         let linked =
-            self.heard.peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
+            self.observed.peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
         let clocks = linked.filter_map(|(id, peer)| Some((*id, peer.clock(now)?)));
         self.shard.read_policy.may_lease = guard.compare(now, wall, clocks) && level::GROUPS <= level;
         self.shard.refresh_read_indexes(now);

@@ -3,18 +3,18 @@
 use super::ReplicaAgent;
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet};
 use quorate_core::limits::is_client;
-use quorate_core::protocol::{FaultKind, Lead};
+use quorate_core::protocol::{FaultKind, ProtocolExt};
 use quorate_core::wire::compare::{Report, VALUES_RESPONSE};
 use quorate_core::wire::forward;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, Outgoing};
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Passes a member's message, or any node's values, to the snapshot manager.
     pub(super) fn relay_in(&mut self, group: GroupId, from: NodeId, body: Body) {
         let is_response = body.bytes().first() == Some(&VALUES_RESPONSE);
-        let seat = self.shard.seat(group).filter(|_| !is_client(from));
-        if seat.is_some_and(|seat| is_response || seat.members().contains(from)) {
+        let replica = self.shard.replica(group).filter(|_| !is_client(from));
+        if replica.is_some_and(|replica| is_response || replica.members().contains(from)) {
             let report = Keep::Report(Report::Received { from, body });
             append_selected(&mut self.effects.keeps, std::iter::once((group, report)));
         }
@@ -35,7 +35,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn step_down(&mut self, now: Instant, group: GroupId) {
-        if self.shard.seat(group).is_some_and(|seat| seat.engine.is_leader()) {
+        if self.shard.replica(group).is_some_and(|replica| replica.engine.is_leader()) {
             self.shard.transfer(now, group, None);
         }
     }

@@ -1,60 +1,62 @@
 //! Takes the front end's batches. With several groups, a group that takes no more gets a backlog, so that it does not block the ring.
 
 use super::moving::Path;
-use super::{BURST_MAX, ReplicaAgent};
+use super::{ReplicaAgent, TURN_INPUTS_MAX};
 use crate::replica::read_modes::allows_stale;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::hop::{Demand, Failure};
 use std::collections::VecDeque;
 
 /// The most batches in one group's backlog. The front ends' budgets bound their bytes.
 const BACKLOG_MAX: usize = 1024;
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Returns how many batches were taken. `fresh` reads the clock.
     pub(super) fn take_requests(&mut self, now: Instant, fresh: impl Fn() -> Instant) -> usize {
         let (mut count, mut taken) = (self.take_backlogs(now), None);
-        for _ in 0..BURST_MAX {
+        for _ in 0..TURN_INPUTS_MAX {
             if 0 < self.waiting.behind_store() || !self.is_shared() && self.blocks_ring() {
                 break;
             }
-            let Some((group, demand)) = self.selections.demands.pop(&mut self.ports.demands) else { break };
-            if let Demand::Write { left, .. } = &demand {
+            let Some((group, request)) = self.selections.requests.pop(&mut self.ports.requests) else {
+                break;
+            };
+            if let Demand::Write { left, .. } = &request {
                 let taken = *taken.get_or_insert_with(&fresh);
                 self.queue.saturating_record(taken.since(*left).as_nanos() as u64);
             }
-            self.classes.submitted(group, &demand);
-            self.take_request(now, group, demand);
+            self.classes.submitted(group, &request);
+            self.take_request(now, group, request);
             count += 1;
         }
         count
     }
 
-    fn take_request(&mut self, now: Instant, group: GroupId, demand: Demand) {
+    fn take_request(&mut self, now: Instant, group: GroupId, request: Demand) {
         if self.following.is_witness {
-            return self.shard.refuse(group, demand, Failure::Witness);
+            return self.shard.refuse(group, request, Failure::Witness);
         }
         // Writes too, because their replies would come from the wrong state.
-        if self.progress.get(&group).is_some_and(|progress| progress.told.repairing.get() != 0) {
-            return self.shard.refuse(group, demand, Failure::Repairing);
+        if self.progress.get(&group).is_some_and(|progress| progress.status.repairing.get() != 0) {
+            return self.shard.refuse(group, request, Failure::Repairing);
         }
         // A stale read needs no leader, so it overtakes the batches that do.
-        let is_next = |backlog: &VecDeque<_>| allows_stale(&demand) && !backlog.iter().any(allows_stale);
+        let is_next = |backlog: &VecDeque<_>| allows_stale(&request) && !backlog.iter().any(allows_stale);
         let may_go = self.backlogs.get(&group).is_none_or(is_next);
-        if let Err(demand) = if may_go { self.submit(now, group, demand) } else { Err(demand) } {
+        if let Err(request) = if may_go { self.submit(now, group, request) } else { Err(request) } {
             match self.backlogs.entry(group).or_default() {
-                backlog if backlog.len() < BACKLOG_MAX => backlog.push_back(demand),
-                _ => self.shard.refuse(group, demand, Failure::Overloaded),
+                backlog if backlog.len() < BACKLOG_MAX => backlog.push_back(request),
+                _ => self.shard.refuse(group, request, Failure::Overloaded),
             }
         }
     }
 
     /// Whether an only group holds the front end back. Without a leader it fills its backlog first, so that stale reads get through.
     fn blocks_ring(&self) -> bool {
-        let Some(seat) = self.shard.seat(GROUP_ONE) else { return false };
+        let Some(replica) = self.shard.replica(GROUP_ONE) else { return false };
         let is_backlog_full = || self.backlogs.get(&GROUP_ONE).is_some_and(|b| BACKLOG_MAX <= b.len());
-        !self.shard.has_room(GROUP_ONE) && (seat.proposer().is_some() || is_backlog_full())
+        !self.shard.has_space(GROUP_ONE) && (replica.proposer().is_some() || is_backlog_full())
     }
 
     pub(super) fn take_backlogs(&mut self, now: Instant) -> usize {
@@ -63,9 +65,9 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         }
         let mut count = 0;
         for (group, mut backlog) in std::mem::take(&mut self.backlogs) {
-            while let Some(demand) = backlog.pop_front() {
-                if let Err(demand) = self.submit(now, group, demand) {
-                    backlog.push_front(demand);
+            while let Some(request) = backlog.pop_front() {
+                if let Err(request) = self.submit(now, group, request) {
+                    backlog.push_front(request);
                     self.backlogs.insert(group, backlog);
                     break;
                 }
@@ -76,21 +78,21 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     /// Gives the batch back if its group has too many outstanding.
-    fn submit(&mut self, now: Instant, id: GroupId, demand: Demand) -> Result<(), Demand> {
+    fn submit(&mut self, now: Instant, id: GroupId, request: Demand) -> Result<(), Demand> {
         if id != GROUP_ONE {
             match self.choose_path(now, id) {
                 Path::Replica => (),
                 Path::Client(remote) => {
-                    remote.submit(now, demand);
+                    remote.submit(now, request);
                     return Ok(());
                 }
-                Path::Wait => return Err(demand),
+                Path::Wait => return Err(request),
             }
         }
-        if self.shard.seat(id).is_some() && !self.shard.has_room(id) && !allows_stale(&demand) {
-            return Err(demand);
+        if self.shard.replica(id).is_some() && !self.shard.has_space(id) && !allows_stale(&request) {
+            return Err(request);
         }
-        self.shard.demand(now, id, demand);
+        self.shard.submit(now, id, request);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
 use crate::groups::Group;
 use quorate_core::base::{Instant, Slot, Stamp, level};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 
 /// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
 const ENTRIES_MAX: u64 = 128;
@@ -16,19 +16,19 @@ fn holds_log(group: &Group) -> bool {
     group.snapshot.slot.get() + ENTRIES_MAX <= applied || may_trail && group.usage.is_trimmed.get() == 0
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Passes on at once what has changed about the disks, because a period of writes could use up a reserve. Returns how much that was.
     #[inline]
     pub(super) fn hear_disks(&mut self, now: Instant, wall: Stamp) -> usize {
-        let (room, news) = (self.heard.room.get(), self.disk_news.0.get());
-        if (self.room_seen, self.disk_news.1) == (room, news) {
+        let (log_space, news) = (self.observed.log_space.get(), self.disk_news.0.get());
+        if (self.log_space_seen, self.disk_news.1) == (log_space, news) {
             return 0;
         }
-        let before = std::mem::replace(&mut self.room_seen, room);
-        if before != room {
-            self.shard.room(room);
+        let before = std::mem::replace(&mut self.log_space_seen, log_space);
+        if before != log_space {
+            self.shard.set_log_space(log_space);
         }
-        if before == u64::MAX && room != u64::MAX {
+        if before == u64::MAX && log_space != u64::MAX {
             self.review_memory(now, self.shard.majority_time.unwrap_or(wall));
         }
         if std::mem::replace(&mut self.disk_news.1, news) != news {
@@ -46,8 +46,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             let own = storage.disk.is_short().then_some(hosting.directory.config().node.id);
             let short = group.usage.short_members().or(own.into_iter().collect());
             self.shard.set_short_members(group.id, short, self.linked);
-            if let Some(seat) = self.shard.seat(group.id) {
-                group.usage.is_quorum_short.set(seat.is_quorum_short().into());
+            if let Some(replica) = self.shard.replica(group.id) {
+                group.usage.is_quorum_short.set(replica.is_quorum_short().into());
             }
         }
     }
@@ -57,7 +57,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         self.tell_short_members();
         let Some(hosting) = &mut self.hosting else { return };
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
-        let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_checkpoint());
+        let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_snapshot());
         let mut budget = MARKERS_MAX;
         let turn = hosting.last_marked;
         let [later, earlier] = [true, false]
@@ -69,15 +69,15 @@ impl<E: Lead + Send> ReplicaAgent<E> {
                 usage.is_trimmed.set(0);
             }
             let is_due = if 0 < usage.logged_bytes.get() { can_store } else { is_short && holds_log(group) };
-            if is_due && !is_saving && usage.wanted_checkpoint.get() == 0 {
-                usage.wanted_checkpoint.set(1);
+            if is_due && !is_saving && usage.wanted_snapshot.get() == 0 {
+                usage.wanted_snapshot.set(1);
             }
-            let wanted = usage.wanted_checkpoint.get();
+            let wanted = usage.wanted_snapshot.get();
             if 0 < budget
                 && 0 < wanted
                 && !is_saving
                 && level::CAPACITY <= group.store.level.get()
-                && group.told.loaded.get() != 0
+                && group.status.loaded.get() != 0
             {
                 let (marker, count) = toward_snapshot(group);
                 let count = count.max(wanted.saturating_sub(applied).min(GROUP_MARKERS_MAX));

@@ -4,9 +4,9 @@ use super::ReplicaAgent;
 use super::detection::outgoing;
 use crate::observations::Subscriptions;
 use quorate_core::base::{Instant, NodeId};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(crate) fn sharing(self, subscriptions: Option<Subscriptions>) -> ReplicaAgent<E> {
         ReplicaAgent { subscriptions, ..self }
     }
@@ -38,7 +38,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     #[cold]
     pub(super) fn review_subscription_peers(&self) {
         if let Some(subscriptions) = &self.subscriptions {
-            subscriptions.choose_peers(self.shard.origin().node, &self.ports.roster.latest().membership);
+            subscriptions.choose_peers(self.shard.origin().node, &self.ports.membership.latest().membership);
         }
     }
 }

@@ -34,7 +34,7 @@ use quorate_core::base::{
 };
 use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
 use quorate_core::limits::is_client;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::protocol::offline::empty_log;
 use quorate_core::wire::hop::{Decided, Digested, Opened, Outgoing};
 use quorate_core::wire::members::client_position;
@@ -51,7 +51,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 const VOTE_EVERY: Duration = Duration::from_millis(500);
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(5);
 /// How long a replica that may leave still tries to reach the seal.
-const SEAL_WAIT: Duration = Duration::from_millis(100);
+const STOP_WAIT: Duration = Duration::from_millis(100);
 /// The messages of next eras that a shard holds, and their bytes.
 const EARLY_MAX: usize = 1024;
 const EARLY_BYTES_MAX: usize = 16 << 20;
@@ -89,7 +89,7 @@ struct Switch {
     begun: Option<Instant>,
     /// Since when the replica may leave.
     free_since: Option<Instant>,
-    /// When the next wait ends, be it the agreement's or `SEAL_WAIT`.
+    /// When the next wait ends, be it the agreement's or `STOP_WAIT`.
     expiry: Option<Instant>,
     /// Where the era begins, once the store was asked to go there, and the digest of that state.
     base: Option<Slot>,
@@ -113,7 +113,7 @@ impl Switches {
     }
 
     /// Begins the queued switch of a group, if it has one.
-    fn activate<E: Lead>(&mut self, id: GroupId, groups: &Groups, shard: &Shard<E>) {
+    fn activate<E: ProtocolExt>(&mut self, id: GroupId, groups: &Groups, shard: &Shard<E>) {
         if self.queued.remove(&id)
             && let Some(next) = next_era(id, groups, shard)
         {
@@ -122,7 +122,7 @@ impl Switches {
     }
 
     fn hold(&mut self, opened: Opened) {
-        let mut bytes = codec::heads_bound(&opened.message);
+        let mut bytes = codec::headers_bound(&opened.message);
         codec::for_each_body(&opened.message, |body| bytes += body.len());
         self.early_bytes += bytes;
         self.early.push_back((opened, bytes));
@@ -140,7 +140,7 @@ impl Switches {
 
 impl Switch {
     fn new(next: Arc<Group>, me: NodeId) -> Switch {
-        let class = next.class.sealed_by();
+        let class = next.class.switch_deciders();
         let mut agreement = Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty());
         if class.counts_regions() {
             // A distant region learns of the seal late. If it is left behind, its clients lose the replies to their last writes.
@@ -177,9 +177,9 @@ impl Switch {
         self.ready.map(|_| Record::Drop { group: ready_marker(self.next.id, self.era()) })
     }
     /// The seal that the store has reached, if the next era follows it.
-    fn seal(&self) -> Option<Slot> {
+    fn stop_slot(&self) -> Option<Slot> {
         let state = self.next.handover.state();
-        state.seal.filter(|_| state.number + 1 == self.era())
+        state.stop_slot.filter(|_| state.number + 1 == self.era())
     }
     fn request_snapshot(&mut self, now: Instant, slot: Slot, decided: &mut Vec<Decided>) -> bool {
         let is_due = self.snapshot_at <= now;
@@ -192,8 +192,8 @@ impl Switch {
 }
 
 /// The group in the era that its replica is to enter next. One that has missed whole switches goes to the last that has ended.
-fn next_era<'a, E: Lead>(id: GroupId, groups: &'a Groups, shard: &Shard<E>) -> Option<&'a Arc<Group>> {
-    let (group, era) = (groups.all.get(&id)?, shard.seat(id)?.era.number);
+fn next_era<'a, E: ProtocolExt>(id: GroupId, groups: &'a Groups, shard: &Shard<E>) -> Option<&'a Arc<Group>> {
+    let (group, era) = (groups.all.get(&id)?, shard.replica(id)?.era.number);
     group.previous.iter().chain([group]).find(|group| era < group.class.era.number)
 }
 
@@ -212,13 +212,13 @@ fn report(group: GroupId, era: u32, stage: Stage, to: NodeSet) -> impl Iterator<
     to.iter().map(move |to| Outgoing { to, group, message: message.clone() })
 }
 
-impl<E: Lead + Send> ReplicaAgent<E> {
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// The era in which this node talks to a group, as a replica or as a client.
     #[inline]
     fn era_of(&self, id: GroupId) -> u32 {
         let Some(hosting) = self.hosting.as_ref().filter(|_| self.switches.has_eras) else { return 0 };
-        match (self.shard.seat(id), hosting.groups.all.get(&id)) {
-            (Some(seat), _) => seat.era.number,
+        match (self.shard.replica(id), hosting.groups.all.get(&id)) {
+            (Some(replica), _) => replica.era.number,
             (None, Some(group)) if group.is_member => group.earliest().class.era.number,
             (None, group) => group.map_or(0, |group| group.class.era.number),
         }
@@ -275,8 +275,8 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     }
 
     fn receive_stage(&mut self, now: Instant, id: GroupId, from: NodeId, (era, stage): (u32, Stage)) {
-        let Some((hosting, seat)) = self.hosting.as_ref().zip(self.shard.seat(id)) else { return };
-        let own = seat.era.number;
+        let Some((hosting, replica)) = self.hosting.as_ref().zip(self.shard.replica(id)) else { return };
+        let own = replica.era.number;
         if own < era {
             self.switches.activate(id, &hosting.groups, &self.shard);
             if let Some(switch) = self.switches.active.get_mut(&id).filter(|switch| switch.era() == era) {
@@ -316,7 +316,7 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             });
             let is_queued =
                 |id: &GroupId| !switches.active.contains_key(id) && next_era(*id, groups, shard).is_some();
-            switches.queued = shard.seats().map(|(id, _)| id).filter(is_queued).collect();
+            switches.queued = shard.replicas().map(|(id, _)| id).filter(is_queued).collect();
         }
         while switches.active.len() < ACTIVE_MAX
             && let Some(id) = switches.queued.first().copied()
@@ -343,16 +343,16 @@ impl<E: Lead + Send> ReplicaAgent<E> {
 
     /// Returns whether it has done anything.
     fn advance_switch(&mut self, now: Instant, switch: &mut Switch) -> bool {
-        let (id, me, seal) = (switch.next.id, self.shard.origin().node, switch.seal());
-        let is_draining = seal.is_none() && self.is_leaver_draining(now, switch);
+        let (id, me, stop_slot) = (switch.next.id, self.shard.origin().node, switch.stop_slot());
+        let is_draining = stop_slot.is_none() && self.is_leaver_draining(now, switch);
         if is_draining && switch.next.leaves_with_era() {
             switch.reported.1 = now.after(REPORT_EVERY);
             return false;
         }
-        let mut has_acted = match (switch.base, seal) {
+        let mut has_acted = match (switch.base, stop_slot) {
             (Some(base), _) => switch.request_snapshot(now, base, &mut self.effects.decided),
             (None, _) if switch.has_ended() => false,
-            (None, Some(seal)) => self.keep_seal(now, switch, seal),
+            (None, Some(stop_slot)) => self.persist_stop(now, switch, stop_slot),
             (None, None) if switch.votes.1 <= now && !is_draining => {
                 switch.votes = (switch.votes.0 + 1, now.after(VOTE_EVERY));
                 self.shard.vote_for_era(now, id, switch.votes.0);
@@ -368,8 +368,13 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         has_acted |= was_marked != switch.ready.is_some();
         if switch.reported.0 != Some(stage) || switch.reported.1 <= now {
             switch.reported = (Some(stage), now.after(REPORT_EVERY));
-            let others =
-                switch.next.class.sealed_by().members.and(self.linked).without([me].into_iter().collect());
+            let others = switch
+                .next
+                .class
+                .switch_deciders()
+                .members
+                .and(self.linked)
+                .without([me].into_iter().collect());
             self.effects.outgoing.extend(report(id, switch.era(), stage, others));
             has_acted = true;
         }
@@ -378,17 +383,17 @@ impl<E: Lead + Send> ReplicaAgent<E> {
         if is_logged && !switch.next.leaves_with_era() && (switch.has_ended() || switch.agreement.may_leave())
         {
             switch.free_since.get_or_insert(now);
-            if let Some(seal) = seal.filter(|_| switch.base.is_none()) {
-                let base = switch.next.era_start(seal).0;
+            if let Some(stop_slot) = stop_slot.filter(|_| switch.base.is_none()) {
+                let base = switch.next.era_start(stop_slot).0;
                 (switch.base, switch.snapshot_at) = (Some(base), Instant::ZERO);
                 self.shard.end_era_before(id, base);
                 has_acted |= switch.request_snapshot(now, base, &mut self.effects.decided);
             }
         }
         // A wait that has ended must not wake the thread again.
-        let seal_wait = switch.free_since.map(|since| since.after(SEAL_WAIT));
+        let stop_wait = switch.free_since.map(|since| since.after(STOP_WAIT));
         switch.expiry =
-            switch.agreement.grace_end().into_iter().chain(seal_wait).filter(|at| now < *at).min();
+            switch.agreement.grace_end().into_iter().chain(stop_wait).filter(|at| now < *at).min();
         has_acted
     }
 
@@ -396,29 +401,29 @@ impl<E: Lead + Send> ReplicaAgent<E> {
     /// stage only when it has none.
     fn is_leaver_draining(&self, now: Instant, switch: &mut Switch) -> bool {
         let (next, begun) = (&switch.next, *switch.begun.get_or_insert(now));
-        let leaving = next.class.sealed_by().members.without(next.class.members);
+        let leaving = next.class.switch_deciders().members.without(next.class.members);
         now.since(begun) < next.waits().1 / 4
             && match next.leaves_with_era() {
-                true => self.shard.seat(next.id).is_some_and(|seat| seat.waiting() != (0, 0)),
+                true => self.shard.replica(next.id).is_some_and(|replica| replica.waiting() != (0, 0)),
                 false => !leaving.and(self.linked).without(switch.agreement.at(Stage::Open)).is_empty(),
             }
     }
 
     /// Makes sure that the replica would reach the seal again without its peers. Returns whether it has done anything.
-    fn keep_seal(&mut self, now: Instant, switch: &mut Switch, seal: Slot) -> bool {
+    fn persist_stop(&mut self, now: Instant, switch: &mut Switch, stop_slot: Slot) -> bool {
         let (id, me) = (switch.next.id, self.shard.origin().node);
         let is_kept = match switch.decisions {
-            _ if seal <= switch.next.handover.saved() => true,
+            _ if stop_slot <= switch.next.handover.saved() => true,
             Some(ticket) => self.shard.is_durable(ticket),
-            None if self.shard.seat(id).is_some_and(|seat| seat.capabilities.logs_decisions()) => {
+            None if self.shard.replica(id).is_some_and(|replica| replica.capabilities.logs_decisions()) => {
                 switch.decisions = Some(self.shard.log_decisions(id));
                 return true;
             }
             // After a restart this core would need a quorum to learn what is committed.
-            None => return switch.request_snapshot(now, seal, &mut self.effects.decided),
+            None => return switch.request_snapshot(now, stop_slot, &mut self.effects.decided),
         };
         if is_kept {
-            switch.agreement.report(me, Stage::Sealed);
+            switch.agreement.report(me, Stage::Stopped);
         }
         false
     }
@@ -431,11 +436,14 @@ impl<E: Lead + Send> ReplicaAgent<E> {
             return Some(Some((next.handover.take_start(base)?, digest)));
         }
         // Before a restart this replica may have reported the seal, so it first applies all that its log shows as decided.
-        let seat = self.shard.seat(next.id)?;
-        let decided =
-            if seat.capabilities.is_asynchronous() { seat.engine.last() } else { seat.engine.commit() };
+        let replica = self.shard.replica(next.id)?;
+        let decided = if replica.capabilities.is_asynchronous() {
+            replica.engine.last()
+        } else {
+            replica.engine.commit()
+        };
         let has_replayed = switch.has_ended() || decided.0 <= next.store.applied.get();
-        (has_replayed && switch.seal().is_none() && SEAL_WAIT <= now.since(free_since)).then_some(None)
+        (has_replayed && switch.stop_slot().is_none() && STOP_WAIT <= now.since(free_since)).then_some(None)
     }
 
     fn enter_era(&mut self, now: Instant, wall: Stamp, switch: &Switch, start: Option<(Start, Digest)>) {

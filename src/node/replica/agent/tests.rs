@@ -6,9 +6,9 @@ use quorate_core::base::ring::ring;
 use quorate_core::base::{JobId, NodeSet};
 use quorate_core::protocol::Engine;
 use quorate_core::protocol::raft::{self, Raft, Setup};
+use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::Vote;
-use quorate_core::wire::roster::Roll;
 use quorate_runtime::io::driver::NoDoorbell;
 use quorate_runtime::io::memory::{Disk, MemoryDriver};
 
@@ -34,7 +34,7 @@ fn ports(kept: Consumer<Kept>, keeps: Producer<Keep>) -> Ports {
     let membership = Membership::default();
     Ports {
         opened: ring(4).1,
-        demands: ring(4).1,
+        requests: ring(4).1,
         fetched: ring(4).1,
         feedback: ring(4).1,
         kept,
@@ -44,24 +44,24 @@ fn ports(kept: Consumer<Kept>, keeps: Producer<Keep>) -> Ports {
         fetches: ring(4).0,
         decided: ring(64).0,
         keeps,
-        keeper: Arc::new(NoDoorbell),
+        manager_bell: Arc::new(NoDoorbell),
         answers: ring(4).0,
-        roster: Roster::new(Roll::new(membership, Vote::default(), 1, 1)),
+        membership: SharedMembership::new(CurrentMembership::new(membership, Vote::default(), 1, 1)),
     }
 }
 
-fn heard(is_volatile: bool) -> Heard {
-    let number = Number::default;
-    Heard {
-        durable: number(),
+fn observed(is_volatile: bool) -> ObservedState {
+    let counter = SharedCounter::default;
+    ObservedState {
+        durable: counter(),
         is_volatile,
-        room: Number::new(u64::MAX),
-        applied: number(),
-        memory: number(),
-        due: number(),
-        settled: number(),
+        log_space: SharedCounter::new(u64::MAX),
+        applied: counter(),
+        memory: counter(),
+        due: counter(),
+        settled: counter(),
         peers: Vec::new(),
-        drain: number(),
+        drain: counter(),
     }
 }
 
@@ -69,25 +69,25 @@ fn heard(is_volatile: bool) -> Heard {
 #[test]
 fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
     for is_volatile in [false, true] {
-        let (heard, told) = (heard(is_volatile), Told::default());
-        let (durable, drain) = (heard.durable.clone(), heard.drain.clone());
-        let mut agent = ReplicaAgent::new(shard(1), ports(ring(4).1, ring(4).0), heard, told.clone());
+        let (observed, status) = (observed(is_volatile), ReplicaStatus::default());
+        let (durable, drain) = (observed.durable.clone(), observed.drain.clone());
+        let mut agent = ReplicaAgent::new(shard(1), ports(ring(4).1, ring(4).0), observed, status.clone());
         let mut driver = MemoryDriver::new(Disk::shared());
         agent.start(0, &mut driver).unwrap();
         for _ in 0..4 {
             driver.park(agent.deadline());
             agent.work(&mut driver);
         }
-        assert_eq!(told.commit.get(), u64::from(is_volatile));
+        assert_eq!(status.commit.get(), u64::from(is_volatile));
         drain.set(1);
         agent.work(&mut driver);
-        assert_eq!(told.drained.get(), u64::from(!is_volatile), "what was acknowledged is not written yet");
+        assert_eq!(status.drained.get(), u64::from(!is_volatile), "what was acknowledged is not written yet");
         // Each answer of the log may be followed by another record.
         for _ in 0..4 {
             durable.set(agent.shard.handed().0);
             agent.work(&mut driver);
         }
-        assert_eq!(told.drained.get(), 1);
+        assert_eq!(status.drained.get(), 1);
     }
 }
 
@@ -96,12 +96,13 @@ fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
 #[test]
 fn the_keepers_answers_are_taken_although_its_errands_wait() {
     let (mut answer, kept) = ring(4);
-    let (keeps, _errands) = ring(4);
-    let mut agent = ReplicaAgent::new(shard(3), ports(kept, keeps), heard(false), Told::default());
+    let (keeps, _requests) = ring(4);
+    let mut agent =
+        ReplicaAgent::new(shard(3), ports(kept, keeps), observed(false), ReplicaStatus::default());
     let mut driver = MemoryDriver::new(Disk::shared());
-    let errand = |job| Keep::Fetch { job: JobId(job), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 };
-    agent.waiting.keeps.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(|job| (GROUP_ONE, errand(job))));
-    let gone = |job| Kept::Fetched { job: JobId(job), group: GROUP_ONE, piece: None };
+    let fetch = |job| Keep::Fetch { job: JobId(job), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 };
+    agent.waiting.keeps.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(|job| (GROUP_ONE, fetch(job))));
+    let gone = |job| Kept::Fetched { job: JobId(job), group: GROUP_ONE, chunk: None };
     for job in 1..=40 {
         assert!(answer.push(gone(job)).is_ok(), "the keeper is kept waiting with answer {job}");
         agent.work(&mut driver);
@@ -113,7 +114,7 @@ fn the_keepers_answers_are_taken_although_its_errands_wait() {
 fn requests_outlast_pauses_but_not_an_endless_series() {
     let (mut shard, mut effects) = (shard(3), Effects::default());
     let at = |seconds| Instant::ZERO.after(std::time::Duration::from_secs(seconds));
-    shard.demand(
+    shard.submit(
         at(0),
         GROUP_ONE,
         Demand::Write { sequence: 1, body: Body::default(), growth: 0, left: at(0) },
@@ -131,9 +132,9 @@ fn requests_outlast_pauses_but_not_an_endless_series() {
 #[test]
 fn a_long_command_reaches_the_store_one_turn_after_its_commit() {
     use quorate_resp::{Op, batch::encode};
-    let (heard, (decided, mut store)) = (heard(true), ring(64));
+    let (observed, (decided, mut store)) = (observed(true), ring(64));
     let ports = Ports { decided, ..ports(ring(4).1, ring(4).0) };
-    let mut agent = ReplicaAgent::new(shard(1), ports, heard, Told::default());
+    let mut agent = ReplicaAgent::new(shard(1), ports, observed, ReplicaStatus::default());
     let mut driver = MemoryDriver::new(Disk::shared());
     agent.start(0, &mut driver).unwrap();
     while store.pop().is_none() {
@@ -143,7 +144,7 @@ fn a_long_command_reaches_the_store_one_turn_after_its_commit() {
     for (sequence, op) in [(1, Op::Set), (2, Op::Copy)] {
         let (now, body) = (driver.now(), encode(Op::Exec, &[b"", &encode(op, &[b"a", b"b"])]));
         agent.shard.applied(now, GROUP_ONE, Slot(sequence), 16 << 20, None);
-        agent.shard.demand(
+        agent.shard.submit(
             now,
             GROUP_ONE,
             Demand::Write { sequence, body: Body::new(body.into()), growth: 0, left: now },

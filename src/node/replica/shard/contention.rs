@@ -3,9 +3,9 @@
 //! A coordinator learns from its node's replica that its locks are free. Only the origin of an entry usually hears of its commit at once,
 //! so a waiting coordinator would stand still until the next heartbeat.
 
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use quorate_core::base::{Instant, NodeId};
-use quorate_core::protocol::{Lead, Outbox};
+use quorate_core::protocol::{Outbox, ProtocolExt};
 use quorate_resp::coordination::OPCODE;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(in crate::replica) struct Contention {
     until: Instant,
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     #[inline]
     pub(super) fn announce_to_coordinators(&mut self, now: Instant, out: &mut Outbox) {
         let mut is_due = false;

@@ -1,17 +1,17 @@
 //! The shard's part in switching protocols: it replaces a group's core, and keeps each core from the input of other eras.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use crate::replica::route::Dispatch;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Slot, Ticket};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::machine::era::{self, EraState};
-use quorate_core::protocol::{Input, Lead, ReadAt};
+use quorate_core::protocol::{Input, ProtocolExt, ReadAt};
 use quorate_core::wire::{Entry, Record};
 use std::ops::Range;
 
 /// The era of a group's core.
-pub(in crate::replica) struct SeatEra {
+pub(in crate::replica) struct ReplicaEra {
     pub number: u32,
     /// The slots that can belong to it.
     slots: Range<Slot>,
@@ -20,7 +20,7 @@ pub(in crate::replica) struct SeatEra {
     /// The log may be sealed. Only the store knows whether a batch has taken effect, and leases are not used.
     is_closing: bool,
     /// The store has reported the seal, so this node's batches wait for the next core.
-    pub is_sealed: bool,
+    pub is_stopped: bool,
     /// The last slot that was passed to the store, and whether the core had committed more after its last burst.
     delivered: Slot,
     has_backlog: bool,
@@ -33,15 +33,15 @@ pub(in crate::replica) struct SeatEra {
     reads: Vec<ReadAt>,
 }
 
-impl SeatEra {
+impl ReplicaEra {
     /// An era whose state the store does not have, unless it is the first.
-    pub fn new(number: u32) -> SeatEra {
-        SeatEra {
+    pub fn new(number: u32) -> ReplicaEra {
+        ReplicaEra {
             number,
             slots: Slot::ZERO..Slot(u64::MAX),
             is_empty: 0 < number,
             is_closing: false,
-            is_sealed: false,
+            is_stopped: false,
             delivered: Slot::ZERO,
             has_backlog: false,
             vote: None,
@@ -82,13 +82,13 @@ impl SeatEra {
             if std::mem::take(&mut self.is_empty) {
                 self.slots.start = state.base;
             }
-            self.is_sealed = state.seal.is_some();
-            self.is_closing |= self.is_sealed;
+            self.is_stopped = state.stop_slot.is_some();
+            self.is_closing |= self.is_stopped;
         }
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// Ends a burst. The seal may be among the entries that the core has committed and not yet delivered.
     #[inline]
     pub(super) fn note_backlog(&mut self) {
@@ -98,11 +98,11 @@ impl<E: Lead> Seat<E> {
     /// Keeps only the read indexes that are known to lie before the seal. The next core answers the others. If it has other members,
     /// the quorums of the two eras need not share a correct one, so this core could miss its writes.
     #[inline]
-    pub(super) fn hold_reads_at_seal(&mut self, granted: &mut Vec<ReadAt>) {
+    pub(super) fn hold_reads_at_stop(&mut self, granted: &mut Vec<ReadAt>) {
         if self.era.is_closing && self.capabilities.changes_keys_by_era() {
             self.era.reads.append(granted);
             let reached = self.era.reads.extract_if(.., |read| read.slot <= self.applied);
-            granted.extend(reached.filter(|_| !self.era.is_sealed));
+            granted.extend(reached.filter(|_| !self.era.is_stopped));
         }
     }
 
@@ -115,7 +115,7 @@ impl<E: Lead> Seat<E> {
     }
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// The id under which the group's records are logged.
     #[inline]
     pub(in crate::replica) fn log_id(&self, group: GroupId) -> GroupId {
@@ -129,7 +129,7 @@ impl<E: Lead> Shard<E> {
     /// Sets the era of a core that was just added, whose store is at `state`.
     pub(in crate::replica) fn set_era(&mut self, group: GroupId, number: u32, state: EraState) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.era = SeatEra::new(number);
+        replica.era = ReplicaEra::new(number);
         replica.era.follow_store(state);
         match number {
             0 => self.eras.remove(&group),

@@ -5,14 +5,14 @@ use crate::replica::route;
 use quorate_core::base::{GroupId, Instant, Origin, Stamp};
 use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::hop::{Failure, Outgoing};
 use quorate_core::wire::{Batch, forward};
 
 /// Takes a batch's group and commands, and why it has failed.
 pub(crate) type CountRefusal = Box<dyn Fn(GroupId, &[u8], Failure) + Send>;
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// Proposes a batch that its origin has sent, or tells the origin why not.
     pub(super) fn propose_forwarded(
         &mut self,

@@ -1,14 +1,14 @@
 //! Moves leadership off this node: for a drain, a removal, or an operator's transfer.
 
-use super::{Seat, Shard};
+use super::{GroupReplica, Shard};
 use quorate_core::base::{GroupId, Instant, NodeId};
-use quorate_core::protocol::{Input, Lead};
+use quorate_core::protocol::{Input, ProtocolExt};
 use std::time::Duration;
 
 /// A group takes no writes while its leader asks a member to take over, so repeated drains begin new attempts only this often.
 const YIELD_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// Makes a replica that is about to be removed from its group transfer leadership, and not seek it again.
     pub(in super::super) fn withdraw(&mut self, now: Instant, group: GroupId) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
@@ -24,7 +24,7 @@ impl<E: Lead> Shard<E> {
         if yields_again {
             self.yield_again_at = now.after(YIELD_AGAIN_AFTER);
         }
-        for Seat { engine, .. } in self.replicas.values_mut() {
+        for GroupReplica { engine, .. } in self.replicas.values_mut() {
             // An ineligible leader asks each member once, and one may have been drained or stopping then. This makes it forget them.
             if yields_again && !engine.is_transferring() {
                 engine.set_eligible(true);

@@ -1,10 +1,10 @@
 //! Sends the markers of a compaction or a checkpoint, and those that advance the log's time for a read.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use crate::replica::route::Dispatch;
 use quorate_core::base::{GroupId, Instant, Slot};
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::Entry;
 use quorate_core::wire::compaction::Marker;
 use std::ops::Range;
@@ -58,7 +58,7 @@ impl Markers {
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// Like votes, they go as retries. They are dropped if there is no node to send them to.
     #[cold]
     pub(super) fn take_markers(&mut self, dispatches: &mut Vec<Dispatch>) {
@@ -72,7 +72,7 @@ impl<E: Lead> Seat<E> {
     }
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// Every later marker has at least this sequence number, and every earlier one a lower.
     pub(in crate::replica) fn next_marker(&self) -> u64 {
         Marker::Purge.batch(self.origin(), self.markers + 1).sequence
@@ -89,16 +89,16 @@ impl<E: Lead> Shard<E> {
         self.send_markers(now, group, (first, count), None);
     }
 
-    /// Sends `first`, and its followers up to `count` markers. The log is to lose its entries up to `floor`.
+    /// Sends `first`, and its followers up to `count` markers. The log is to lose its entries up to `trim_to`.
     pub(in crate::replica) fn send_markers(
         &mut self,
         now: Instant,
         group: GroupId,
         (first, count): (Marker, u64),
-        floor: Option<Slot>,
+        trim_to: Option<Slot>,
     ) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        floor.into_iter().for_each(|floor| replica.engine.trim_log(floor));
+        trim_to.into_iter().for_each(|trim_to| replica.engine.trim_log(trim_to));
         replica.markers.request(first, self.markers + 1..self.markers + 1 + count);
         self.markers += count;
         self.wake(now, group);

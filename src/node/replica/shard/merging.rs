@@ -1,14 +1,14 @@
 //! What a shard tells the core of an eventual group: its hosts, its removal, and the time.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::catalog::Placement;
 use quorate_core::protocol::merging::TimeBounds;
-use quorate_core::protocol::{Input, Lead, Outbox};
+use quorate_core::protocol::{Input, Outbox, ProtocolExt};
 use quorate_core::wire::crdt::Packet;
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// `placement` is that of the catalog that was logged last.
     pub(crate) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
         if let Some(replica) =
@@ -20,7 +20,7 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// See `Lead::hand_over`.
+    /// See `ProtocolExt::hand_over`.
     pub(crate) fn hand_over(&mut self, group: GroupId, recipients: NodeSet) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.engine.hand_over(recipients);
@@ -28,20 +28,20 @@ impl<E: Lead> Shard<E> {
         }
     }
 
-    /// See `Lead::take_relayed`.
+    /// See `ProtocolExt::take_relayed`.
     pub(crate) fn take_relayed(&mut self, group: GroupId, to: NodeId) -> Option<Packet> {
         self.replicas.get_mut(&group)?.engine.take_relayed(to)
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// The log's time runs on while it is ahead of the corrected `clock`, unless `ceiling` proves it wrong.
     pub(super) fn tell_time(&mut self, now: Instant, clock: Stamp, ceiling: Option<Stamp>, out: &mut Outbox) {
         let bounds = ceiling.map(|ceiling| TimeBounds { earliest: clock, latest: clock.max(ceiling) });
-        if bounds.is_some_and(|bounds| bounds.is_exceeded_by(self.time.stamp(now, clock))) {
+        if bounds.is_some_and(|bounds| bounds.is_exceeded_by(self.time.timestamp(now, clock))) {
             self.time = Default::default();
         }
         self.engine.set_time_bounds(bounds);
-        self.step(now, Input::Clock { clock: self.time.stamp(now, clock) }, out);
+        self.step(now, Input::Clock { clock: self.time.timestamp(now, clock) }, out);
     }
 }

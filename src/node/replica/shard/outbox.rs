@@ -2,12 +2,12 @@
 
 use super::{Effects, Shard};
 use quorate_core::base::{GROUP_ONE, Ticket};
-use quorate_core::protocol::bft::Conviction;
-use quorate_core::protocol::{Fetch, Lead, Outbox, Send, Target};
+use quorate_core::protocol::bft::FaultProof;
+use quorate_core::protocol::{Fetch, Outbox, ProtocolExt, Send, Target};
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, LogFetch, Outgoing, SnapshotId};
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     pub(super) fn collect_effects(&mut self, effects: &mut Effects) {
         let first = self.last_ticket.0 + 1;
         let records = self.outbox.records.drain(..);
@@ -39,8 +39,8 @@ impl<E: Lead> Shard<E> {
         if !self.answers.is_empty() {
             append_selected(&mut effects.answers, self.answers.drain(..));
         }
-        let Outbox { faults, ships, convictions, installs, .. } = &self.outbox;
-        if !(faults.is_empty() && ships.is_empty() && convictions.is_empty() && installs.is_empty()) {
+        let Outbox { faults, ships, fault_proofs, installs, .. } = &self.outbox;
+        if !(faults.is_empty() && ships.is_empty() && fault_proofs.is_empty() && installs.is_empty()) {
             self.collect_rare_effects(effects);
         }
     }
@@ -58,20 +58,20 @@ impl<E: Lead> Shard<E> {
                 Fetch::Ranges { slot, ranges, offset, bytes } => {
                     effects.keeps.push(Keep::FetchRange { job, group, slot, ranges, offset, bytes });
                 }
-                Fetch::Piece { slot, offset, bytes } => {
+                Fetch::Chunk { slot, offset, bytes } => {
                     effects.keeps.push(Keep::Fetch { job, group, slot, offset, bytes });
                 }
             }
         }
         let proof =
-            |c: Conviction| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
-        append_selected(&mut effects.keeps, self.outbox.convictions.drain(..).map(proof));
+            |c: FaultProof| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
+        append_selected(&mut effects.keeps, self.outbox.fault_proofs.drain(..).map(proof));
         for i in self.outbox.installs.drain(..) {
             let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
             let (offset, total, body) = (i.offset, i.total, i.body);
             effects.keeps.push(match i.certified {
                 Some(certified) => Keep::Range { id, offset, total, body, certified },
-                None => Keep::Piece { id, offset, total, body },
+                None => Keep::PeerChunk { id, offset, total, body },
             });
         }
     }

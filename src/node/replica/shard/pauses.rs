@@ -12,9 +12,9 @@
 //! Only timeouts move. Leases and staleness bounds count the whole pause.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use quorate_core::base::Instant;
-use quorate_core::protocol::{Lead, Outbox};
+use quorate_core::protocol::{Outbox, ProtocolExt};
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(in crate::replica) struct Pauses {
     until: Instant,
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     pub(crate) fn set_store_apart(&mut self, is_apart: bool) {
         self.pauses.is_store_apart = is_apart;
     }
@@ -54,15 +54,15 @@ impl<E: Lead> Shard<E> {
         }
         *until = now.after(pause).max(*until).min(since.after(GRACE_MAX));
         for group in self.awake.iter() {
-            if let Some(seat) = self.replicas.get_mut(group) {
-                seat.excused_until = *until;
-                seat.engine.excuse_silence(*until);
+            if let Some(replica) = self.replicas.get_mut(group) {
+                replica.excused_until = *until;
+                replica.engine.excuse_silence(*until);
             }
         }
     }
 }
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     pub(super) fn follow_store_pause(&mut self, now: Instant) {
         if !self.capabilities.is_byzantine() || self.engine.commit() <= self.applied {
             return;

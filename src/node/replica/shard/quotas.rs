@@ -1,14 +1,14 @@
 //! The shard's part in changing a group's memory quota, and in its memory alarm.
 
 use super::Shard;
-use crate::replica::group::Seat;
+use crate::replica::group::GroupReplica;
 use crate::replica::route::Dispatch;
 use quorate_core::base::{GroupId, Instant};
 use quorate_core::machine::memory_alarm::Alarm;
 use quorate_core::machine::quota::Quota;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// This node's vote, once there is a node to send it to. It goes as a retry, so that all replicas suspect a dead primary.
     #[inline]
     pub(super) fn take_quota_vote(&mut self) -> Option<Dispatch> {
@@ -25,7 +25,7 @@ impl<E: Lead> Seat<E> {
     }
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// Sends this node's vote. The caller repeats it.
     pub(in crate::replica) fn vote_for_quota(&mut self, now: Instant, group: GroupId, quota: Quota) {
         self.replicas.entry(group).and_modify(|replica| replica.quota_vote = Some(quota));

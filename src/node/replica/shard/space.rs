@@ -2,15 +2,15 @@
 
 use super::Shard;
 use crate::groups::disk::adds_data;
-use crate::replica::group::{ROOM_MIN, Seat};
+use crate::replica::group::{GroupReplica, LOG_SPACE_MIN};
 use quorate_core::base::{GroupId, NodeSet};
-use quorate_core::protocol::{Lead, Room};
+use quorate_core::protocol::{LogSpace, ProtocolExt};
 
-impl<E: Lead> Seat<E> {
+impl<E: ProtocolExt> GroupReplica<E> {
     /// Whether a batch adds data while this node's disk is short, or those of a quorum are.
     #[inline]
-    pub(in crate::replica) fn lacks_space_for(&self, room: u64, growth: u64, body: &[u8]) -> bool {
-        (room < ROOM_MIN || self.is_quorum_short()) && adds_data(growth, body)
+    pub(in crate::replica) fn lacks_space_for(&self, log_space: u64, growth: u64, body: &[u8]) -> bool {
+        (log_space < LOG_SPACE_MIN || self.is_quorum_short()) && adds_data(growth, body)
     }
 
     /// Whether the members whose disks have space are too few for a quorum.
@@ -25,7 +25,7 @@ impl<E: Lead> Seat<E> {
     }
 }
 
-impl<E: Lead> Shard<E> {
+impl<E: ProtocolExt> Shard<E> {
     /// While a member is short, those that cannot be reached count as short too, because the quorum has no space from them.
     ///
     /// A short member gives up leadership only while the others can go on. Otherwise it would pass from one to the next for ever.
@@ -44,10 +44,10 @@ impl<E: Lead> Shard<E> {
             return;
         }
         replica.short_members = members;
-        replica.engine.set_room(match () {
-            _ if is_low => Room::None,
-            _ if members.contains(me) && !replica.is_quorum_short() => Room::Little,
-            _ => Room::Enough,
+        replica.engine.set_log_space(match () {
+            _ if is_low => LogSpace::None,
+            _ if members.contains(me) && !replica.is_quorum_short() => LogSpace::Little,
+            _ => LogSpace::Enough,
         });
         self.touched.push(group);
     }

@@ -2,10 +2,10 @@
 
 use super::fingerprints::{Fingerprint, Fingerprints, Search};
 use super::layout::{BLOCK_BYTES, Copied, Layout};
-use super::{CHAIN_FILES_MAX, CHECKPOINT_FILES_MAX};
+use super::{CHAIN_FILES_MAX, STUB_CHAIN_FILES_MAX};
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_store::snapshot::merge::{base_of, is_checkpoint};
+use quorate_store::snapshot::merge::{base_of, uses_stubs};
 use quorate_store::snapshot::pieces::Splitter;
 use std::rc::Rc;
 
@@ -31,17 +31,17 @@ pub(crate) struct Baseline {
 
 impl Baseline {
     /// That of a checkpoint with the length of its full file, and that of all its files. `None` if the next must be full.
-    pub(super) fn of_checkpoint(
+    pub(super) fn with_stubs(
         slot: Slot,
         checksum: Digest,
         (bytes, literal_bytes): (u64, u64),
         files: usize,
     ) -> Option<Baseline> {
-        let may_grow = BASE_BYTES_MIN <= bytes && literal_bytes < 2 * bytes && files < CHECKPOINT_FILES_MAX;
+        let may_grow = BASE_BYTES_MIN <= bytes && literal_bytes < 2 * bytes && files < STUB_CHAIN_FILES_MAX;
         may_grow.then_some(Baseline { slot, checksum, bytes, files, literal_bytes, fingerprints: None })
     }
 
-    pub fn is_checkpoint(&self) -> bool {
+    pub fn uses_stubs(&self) -> bool {
         self.fingerprints.is_none()
     }
 
@@ -63,7 +63,7 @@ pub(crate) struct Encoder {
     splitter: Splitter,
     packer: Packer,
     /// `None` before the first bytes.
-    is_checkpoint: Option<bool>,
+    uses_stubs: Option<bool>,
     /// It is a delta on another checkpoint than the base.
     pub lacks_base: bool,
 }
@@ -87,15 +87,15 @@ impl Encoder {
         let layout = Layout::new(id);
         let sample = base.is_some().then(Vec::new);
         let packer = Packer { base, output: layout.header(), layout, ..Packer::default() };
-        Encoder { sample, splitter: Splitter::default(), packer, is_checkpoint: None, lacks_base: false }
+        Encoder { sample, splitter: Splitter::default(), packer, uses_stubs: None, lacks_base: false }
     }
 
     /// Takes the next bytes of the snapshot.
     pub fn feed(&mut self, chunk: &[u8]) {
-        if self.is_checkpoint.is_none() {
+        if self.uses_stubs.is_none() {
             self.begin(chunk);
         }
-        if self.is_checkpoint == Some(true) {
+        if self.uses_stubs == Some(true) {
             return self.packer.literal(chunk);
         }
         let Some(sample) = &mut self.sample else {
@@ -109,12 +109,10 @@ impl Encoder {
 
     fn begin(&mut self, beginning: &[u8]) {
         let (wanted, base) = (base_of(beginning), &mut self.packer.base);
-        let is_checkpoint = *self.is_checkpoint.insert(wanted.is_some() || is_checkpoint(beginning));
-        base.take_if(|base| {
-            base.is_checkpoint() != is_checkpoint || (is_checkpoint && wanted != Some(base.slot))
-        });
+        let uses_stubs = *self.uses_stubs.insert(wanted.is_some() || uses_stubs(beginning));
+        base.take_if(|base| base.uses_stubs() != uses_stubs || (uses_stubs && wanted != Some(base.slot)));
         self.lacks_base = wanted.is_some() && base.is_none();
-        self.sample.take_if(|_| is_checkpoint || base.is_none());
+        self.sample.take_if(|_| uses_stubs || base.is_none());
     }
 
     /// Whether the file is a delta; `None` until that is decided.
@@ -168,9 +166,8 @@ impl Encoder {
         let full_bytes = base.as_ref().map_or(bytes, |base| base.bytes);
         let (files, literal_bytes) = base.map(|base| (base.files, base.literal_bytes)).unwrap_or_default();
         let (files, literal_bytes) = (files + 1, literal_bytes + layout.literal_bytes);
-        if self.is_checkpoint == Some(true) {
-            let baseline =
-                Baseline::of_checkpoint(layout.id.slot, checksum, (full_bytes, literal_bytes), files);
+        if self.uses_stubs == Some(true) {
+            let baseline = Baseline::with_stubs(layout.id.slot, checksum, (full_bytes, literal_bytes), files);
             return (output, literal_bytes, baseline);
         }
         let is_base = BASE_BYTES_MIN <= bytes && !fingerprints.is_empty();

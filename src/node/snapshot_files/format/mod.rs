@@ -28,7 +28,7 @@ use quorate_core::wire::hop::SnapshotId;
 /// The most files in a chain.
 const CHAIN_FILES_MAX: usize = 16;
 /// The same for a checkpoint. So a full one adds at most a 64th of its size to each delta.
-pub(crate) const CHECKPOINT_FILES_MAX: usize = 64;
+pub(crate) const STUB_CHAIN_FILES_MAX: usize = 64;
 /// The bytes of the magic and the id, with which plain and packed files begin.
 const ID_BYTES: usize = 36;
 

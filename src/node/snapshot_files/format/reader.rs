@@ -1,12 +1,12 @@
 //! [`Reader`]: reads a stored snapshot of any form, with blocking calls.
 
 use super::layout::{BLOCK_BYTES, Layout, MAGIC, damage};
-use super::{Baseline, CHECKPOINT_FILES_MAX, ID_BYTES, id_of};
+use super::{Baseline, ID_BYTES, STUB_CHAIN_FILES_MAX, id_of};
 use crate::snapshot_files::path_of;
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs::{self, File};
-use quorate_store::snapshot::merge::{Merge, base_of, is_checkpoint};
+use quorate_store::snapshot::merge::{Merge, base_of, uses_stubs};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
@@ -102,8 +102,8 @@ impl Reader {
         let (id, bytes, mut parts) = (layout.id, layout.bytes, part(layout.id));
         let mut layers = vec![(file, layout)];
         while let Some((part, layer)) = open_base(path, &layers[layers.len() - 1].1)? {
-            if CHECKPOINT_FILES_MAX <= layers.len() {
-                return Err(damage(format!("its chain has more than {CHECKPOINT_FILES_MAX} files")));
+            if STUB_CHAIN_FILES_MAX <= layers.len() {
+                return Err(damage(format!("its chain has more than {STUB_CHAIN_FILES_MAX} files")));
             }
             parts.push(part);
             layers.push(layer);
@@ -112,7 +112,7 @@ impl Reader {
         let beginning = if 0 < layout.literal_bytes { layout.read_block(file, 0)? } else { Vec::new() };
         let merge = base_of(&beginning).map(|_| Box::new(Merge::new(layers.len())));
         let bytes = if merge.is_some() { layers.iter().map(|(_, layout)| layout.bytes).sum() } else { bytes };
-        let checksum = (merge.is_some() || is_checkpoint(&beginning)).then_some(checksum);
+        let checksum = (merge.is_some() || uses_stubs(&beginning)).then_some(checksum);
         Ok(Reader {
             id,
             bytes,
@@ -128,7 +128,7 @@ impl Reader {
     pub(crate) fn baseline(&self) -> Option<Baseline> {
         let Form::Packed(layers, _) = &self.form else { return None };
         let lengths = (layers.last()?.1.bytes, layers.iter().map(|(_, layout)| layout.bytes).sum());
-        Baseline::of_checkpoint(self.id.slot, self.checksum?, lengths, layers.len())
+        Baseline::with_stubs(self.id.slot, self.checksum?, lengths, layers.len())
     }
 
     /// The exact `size`. For the delta of a checkpoint, this reads all files.

@@ -29,8 +29,10 @@ impl Bench {
         let (mut body, origin) = (Vec::new(), Origin { node: NodeId(1), lane: 0, boot: 1 });
         batch::write(&mut body, op, 0, words.iter().map(|word| word.as_bytes()));
         let (slot, kind, body) = (self.store.applied().next(), EntryKind::Batch, Body::new(body.into()));
-        self.store
-            .apply(&Entry { slot, kind, origin, sequence: slot.0, floor: 1, body, ..Entry::default() }, None);
+        self.store.apply(
+            &Entry { slot, kind, origin, sequence: slot.0, min_pending: 1, body, ..Entry::default() },
+            None,
+        );
     }
     fn set(&mut self, key: u64) {
         let value = format!("{:016x}", self.random.next_u64()).repeat(6);

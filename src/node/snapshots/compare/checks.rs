@@ -4,8 +4,8 @@
 //! group a quorum is f + 1 members and includes a correct one, so f members cannot fence a correct replica.
 
 use super::message::History;
-use super::rounds::Electorate;
-use quorate_core::base::{NodeId, NodeSet, Reign, Slot};
+use super::rounds::Participants;
+use quorate_core::base::{EpochTerm, NodeId, NodeSet, Slot};
 use quorate_core::wire::compare::LogFingerprint;
 
 /// The fingerprints that are remembered of each replica.
@@ -38,31 +38,31 @@ pub(super) type Violation = (Check, String);
 /// The checks of one group at one replica.
 #[derive(Default)]
 pub(super) struct Checks {
-    electorate: Option<Electorate>,
+    participants: Option<Participants>,
     /// What each replica, this one included, says: who led a term, and which entries led to a slot. Oldest first.
     leaders: Vec<(NodeId, u64, NodeId)>,
     logs: Vec<(NodeId, Slot, LogFingerprint)>,
     /// The own terms and slots whose violation was reported.
     reported_terms: Vec<u64>,
     reported_slots: Vec<Slot>,
-    leader: Judgement,
-    log: Judgement,
+    leader: Decision,
+    log: Decision,
     /// The commit index before it fell, until a state at or after it has matched a quorum's.
     fell_from: Option<Slot>,
 }
 
 /// The newest term or slot on which a quorum has decided.
 #[derive(Default)]
-struct Judgement {
+struct Decision {
     position: u64,
     is_wrong: bool,
 }
 
-impl Judgement {
+impl Decision {
     /// Compares this replica's claim about `position` with all `claims`. Returns the replicas that differ from it.
     fn update<T: PartialEq>(
         &mut self,
-        electorate: &Electorate,
+        participants: &Participants,
         position: u64,
         own: &T,
         claims: &[(NodeId, T)],
@@ -70,10 +70,10 @@ impl Judgement {
         let holders = |value: &T| -> NodeSet {
             claims.iter().filter(|(_, other)| other == value).map(|(node, _)| *node).collect()
         };
-        let has_quorum = |value: &T| electorate.quorum <= holders(value).and(electorate.voters).len();
+        let has_quorum = |value: &T| participants.quorum <= holders(value).and(participants.voters).len();
         let is_contradicted = claims.iter().any(|(_, value)| value != own && has_quorum(value));
         if self.position <= position && has_quorum(own) != is_contradicted {
-            *self = Judgement { position, is_wrong: is_contradicted };
+            *self = Decision { position, is_wrong: is_contradicted };
         }
         claims.iter().map(|(node, _)| *node).collect::<NodeSet>().without(holders(own))
     }
@@ -92,16 +92,16 @@ impl Checks {
 
     /// What this replica sends with its digest of `slot`.
     pub fn history(&self, slot: Slot) -> Option<History> {
-        let me = self.electorate?.me;
+        let me = self.participants?.me;
         let (.., log) = *self.logs.iter().find(|(node, its, _)| (*node, *its) == (me, slot))?;
         let own = self.leaders.iter().filter(|(node, ..)| *node == me);
         Some(History { log, leaders: own.map(|(_, term, leader)| (*term, *leader)).collect() })
     }
 
     /// Takes this replica's history at `slot`.
-    pub fn own(&mut self, electorate: Electorate, slot: Slot, history: History) -> Vec<Violation> {
-        self.electorate = Some(electorate);
-        self.claim(electorate.me, slot, history)
+    pub fn own(&mut self, participants: Participants, slot: Slot, history: History) -> Vec<Violation> {
+        self.participants = Some(participants);
+        self.claim(participants.me, slot, history)
     }
 
     /// Takes a peer's history at `slot`.
@@ -115,8 +115,8 @@ impl Checks {
             self.logs.remove(of_sender[0]);
         }
         self.logs.push((from, slot, history.log));
-        let Some(electorate) = self.electorate else { return Vec::new() };
-        [self.check_leaders(&electorate), self.check_logs(&electorate)].concat()
+        let Some(participants) = self.participants else { return Vec::new() };
+        [self.check_leaders(&participants), self.check_logs(&participants)].concat()
     }
 
     /// Only the first fall is a violation until the fence is lifted.
@@ -133,19 +133,19 @@ impl Checks {
         // The wrong entries are behind a repair, or two intervals old and without effect on the state.
         let after = self.history(slot).map(|history| history.log.after.0);
         if let Some(after) = after.filter(|after| self.log.position <= *after) {
-            self.log = Judgement { position: after + 1, is_wrong: false };
+            self.log = Decision { position: after + 1, is_wrong: false };
         }
     }
 
-    fn check_leaders(&mut self, electorate: &Electorate) -> Vec<Violation> {
+    fn check_leaders(&mut self, participants: &Participants) -> Vec<Violation> {
         let (mut violations, reported) = (Vec::new(), std::mem::take(&mut self.reported_terms));
-        for (_, term, own) in self.leaders.iter().filter(|(node, ..)| *node == electorate.me) {
+        for (_, term, own) in self.leaders.iter().filter(|(node, ..)| *node == participants.me) {
             let about =
-                self.leaders.iter().filter(|(node, its, _)| its == term && electorate.all.contains(*node));
+                self.leaders.iter().filter(|(node, its, _)| its == term && participants.all.contains(*node));
             let claims: Vec<_> = about.map(|(node, _, leader)| (*node, *leader)).collect();
-            let others = self.leader.update(electorate, *term, own, &claims);
+            let others = self.leader.update(participants, *term, own, &claims);
             if !others.is_empty() && !reported.contains(term) {
-                let (term, others) = (Reign::of(*term), listed(others));
+                let (term, others) = (EpochTerm::of(*term), listed(others));
                 let what = format!(
                     "this node has node {own} as the leader of {term}, and node {others} has another"
                 );
@@ -156,15 +156,15 @@ impl Checks {
         violations
     }
 
-    fn check_logs(&mut self, electorate: &Electorate) -> Vec<Violation> {
+    fn check_logs(&mut self, participants: &Participants) -> Vec<Violation> {
         let (mut violations, reported) = (Vec::new(), std::mem::take(&mut self.reported_slots));
-        for (_, slot, own) in self.logs.iter().filter(|(node, ..)| *node == electorate.me) {
+        for (_, slot, own) in self.logs.iter().filter(|(node, ..)| *node == participants.me) {
             let is_comparable = |(node, its, log): &&(NodeId, Slot, LogFingerprint)| {
-                (its, log.after) == (slot, own.after) && electorate.all.contains(*node)
+                (its, log.after) == (slot, own.after) && participants.all.contains(*node)
             };
             let claims: Vec<_> =
                 self.logs.iter().filter(is_comparable).map(|(node, _, log)| (*node, *log)).collect();
-            let others = self.log.update(electorate, slot.0, own, &claims);
+            let others = self.log.update(participants, slot.0, own, &claims);
             if !others.is_empty() && !reported.contains(slot) {
                 let (first, others) = (own.after.next(), listed(others));
                 let what = format!(
@@ -182,9 +182,9 @@ impl Checks {
 mod tests {
     use super::*;
 
-    fn electorate(count: u8, quorum: usize) -> Electorate {
+    fn participants(count: u8, quorum: usize) -> Participants {
         let all: NodeSet = (1..=count).map(NodeId).collect();
-        Electorate { me: NodeId(1), all, voters: all, quorum }
+        Participants { me: NodeId(1), all, voters: all, quorum }
     }
 
     fn history(after: u64, sum: u64, leaders: &[(u64, u8)]) -> History {
@@ -193,11 +193,11 @@ mod tests {
     }
 
     /// Node 1 takes everybody's history at `slot`, its own last. Returns the checks that fail.
-    fn round(checks: &mut Checks, electorate: Electorate, slot: u64, all: Vec<History>) -> Vec<Check> {
+    fn round(checks: &mut Checks, participants: Participants, slot: u64, all: Vec<History>) -> Vec<Check> {
         let mut found = Vec::new();
         for (index, history) in all.into_iter().enumerate().rev() {
             found.extend(match index as u8 + 1 {
-                1 => checks.own(electorate, Slot(slot), history),
+                1 => checks.own(participants, Slot(slot), history),
                 node => checks.claim(NodeId(node), Slot(slot), history),
             });
         }
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_a_majority_contradicts_is_fenced_until_a_later_term_agrees() {
-        let (mut checks, three) = (Checks::default(), electorate(3, 2));
+        let (mut checks, three) = (Checks::default(), participants(3, 2));
         let with =
             |slot, leaders: [&[(u64, u8)]; 3]| leaders.map(|leaders| history(0, slot, leaders)).to_vec();
         assert_eq!(round(&mut checks, three, 5, with(5, [&[(1, 1)], &[(1, 2)], &[]])), [Check::Leader]);
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_log_that_differs_is_fenced_until_it_is_repaired_and_other_ranges_are_not_compared() {
-        let (mut checks, three) = (Checks::default(), electorate(3, 2));
+        let (mut checks, three) = (Checks::default(), participants(3, 2));
         let with = |logs: [(u64, u64); 3]| logs.map(|(after, sum)| history(after, sum, &[])).to_vec();
         assert_eq!(round(&mut checks, three, 5, with([(2, 7), (0, 8), (0, 8)])), []);
         assert_eq!(round(&mut checks, three, 9, with([(5, 7), (5, 8), (5, 8)])), [Check::Log]);
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn f_members_cannot_fence_a_correct_one_however_often_they_try() {
-        let (mut checks, seven) = (Checks::default(), electorate(7, 3));
+        let (mut checks, seven) = (Checks::default(), participants(7, 3));
         assert_eq!(checks.own(seven, Slot(5), history(0, 1, &[(1, 1)])), []);
         let mut found = Vec::new();
         // Node 9 is not a member.

@@ -61,8 +61,9 @@ impl Core {
         let mut suspects = self.comparisons.suspects.borrow_mut();
         if !self.is_fenced(group) {
             if let Some(suspect) = suspects.get_mut(&group).filter(|suspect| suspect.confirmed.is_none()) {
-                let judged = self.comparisons.groups.borrow().get(&group).map(Rounds::judged);
-                (suspect.confirmed, suspect.retry_at) = (Some(judged.unwrap_or(suspect.slot)), env::now());
+                let verdict_slot = self.comparisons.groups.borrow().get(&group).map(Rounds::verdict_slot);
+                (suspect.confirmed, suspect.retry_at) =
+                    (Some(verdict_slot.unwrap_or(suspect.slot)), env::now());
             }
         } else if suspects.get(&group).is_none_or(|suspect| suspect.confirmed.is_some()) {
             let slot = Slot(self.group(group).map_or(0, |group| group.store.applied.get()));
@@ -103,8 +104,8 @@ impl Core {
             return;
         }
         // A follower could otherwise go on with the transfer of a wrong snapshot.
-        if let Some(shelf) = self.shelves.borrow_mut().get_mut(&group) {
-            shelf.forget_older();
+        if let Some(set) = self.snapshot_sets.borrow_mut().get_mut(&group) {
+            set.forget_older();
         }
         self.remove_mark(Mark::Fence, group);
     }

@@ -53,7 +53,7 @@ pub(super) enum Message {
     /// Requests a piece of the export of `slot`: of its manifest if `ranges` is empty, or else of those ranges.
     Fetch { request: u64, slot: Slot, offset: u64, ranges: Bytes },
     /// The requested piece of a response of `total` bytes.
-    Piece { request: u64, total: u64, bytes: Bytes },
+    Chunk { request: u64, total: u64, bytes: Bytes },
 }
 
 impl Message {
@@ -66,7 +66,7 @@ impl Message {
             Message::Fetch { request, slot, offset, ranges } => {
                 (3, &[*request, slot.0, *offset], None, None, ranges)
             }
-            Message::Piece { request, total, bytes } => (4, &[*request, *total], None, None, bytes),
+            Message::Chunk { request, total, bytes } => (4, &[*request, *total], None, None, bytes),
         };
         let mut out = vec![tag];
         numbers.iter().for_each(|number| out.put_u64_le(*number));
@@ -103,7 +103,7 @@ impl Message {
                 let is_valid = bytes.len().is_multiple_of(4) && bytes.len() / 4 <= RANGES_MAX;
                 is_valid.then_some(Message::Fetch { request, slot, offset, ranges: bytes })
             }
-            4 => Some(Message::Piece { request: number()?, total: number()?, bytes }),
+            4 => Some(Message::Chunk { request: number()?, total: number()?, bytes }),
             _ => None,
         }
     }
@@ -135,7 +135,7 @@ mod tests {
             ),
             (Message::Assist { at: Stamp(5), is_source: false }, [&[2], &five[..], &[0]].concat()),
             (fetch, [&[3], &five[..], five, &zeros, b"rang"].concat()),
-            (Message::Piece { request: 0, total: 5, bytes: Bytes::new() }, [&[4], &zeros[..], five].concat()),
+            (Message::Chunk { request: 0, total: 5, bytes: Bytes::new() }, [&[4], &zeros[..], five].concat()),
         ] {
             let bytes = Bytes::from(bytes);
             assert_eq!(message.encode(), bytes);

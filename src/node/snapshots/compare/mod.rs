@@ -31,7 +31,7 @@ use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::compare::{Report, StateHolders};
 use quorate_core::wire::hop::Kept;
 use repair::Repairs;
-use rounds::{Effect, Electorate, Rounds, Turn, Verdict};
+use rounds::{Effect, Participants, Rounds, Turn, Verdict};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -70,14 +70,14 @@ impl Core {
         };
         match report {
             Report::Digest { slot, digest, log, holders, is_due } => {
-                let electorate = self.electorate(&group, holders);
-                let history = History { log, leaders: group.told.leaders.get() };
-                self.run_checks(id, |checks| checks.own(electorate, slot, history)).await;
+                let participants = self.participants(&group, holders);
+                let history = History { log, leaders: group.status.leaders.get() };
+                self.run_checks(id, |checks| checks.own(participants, slot, history)).await;
                 // Whether copies are tracked is decided only now, because a new member learns the feature level from the snapshot.
                 let is_copy = self.is_copy(id, slot);
                 let own = |rounds: &mut Rounds, turn: &mut Turn| {
-                    rounds.set_copy(electorate.me, slot, is_copy);
-                    rounds.own(turn, slot, digest, electorate, is_due);
+                    rounds.set_copy(participants.me, slot, is_copy);
+                    rounds.own(turn, slot, digest, participants, is_due);
                 };
                 self.step(id, own).await;
             }
@@ -85,7 +85,7 @@ impl Core {
             Report::CommitFell { from, to } => {
                 self.run_checks(id, |checks| checks.commit_fell(from, to)).await
             }
-            Report::Armed { at, holders } => self.armed(id, at, self.electorate(&group, holders)),
+            Report::Armed { at, holders } => self.armed(id, at, self.participants(&group, holders)),
             Report::Paused(slot) => self.paused(id, slot),
             Report::Received { from, body } => self.received(id, from, &body).await,
             Report::Position { .. } => {}
@@ -109,8 +109,8 @@ impl Core {
             Some(Message::Fetch { request, slot, offset, ranges }) => {
                 self.serve(group, from, request, slot, offset, ranges)
             }
-            Some(Message::Piece { request, total, bytes }) => {
-                self.piece_received(group, from, request, total, bytes)
+            Some(Message::Chunk { request, total, bytes }) => {
+                self.chunk_received(group, from, request, total, bytes)
             }
             None => {}
         }
@@ -200,7 +200,7 @@ impl Core {
         self.directory.as_ref().map_or(Duration::ZERO, |directory| directory.config().store.compare_interval)
     }
 
-    fn electorate(&self, group: &Group, holders: Option<StateHolders>) -> Electorate {
+    fn participants(&self, group: &Group, holders: Option<StateHolders>) -> Participants {
         let first = StateHolders {
             voters: group.class.members,
             learners: NodeSet::default(),
@@ -210,7 +210,7 @@ impl Core {
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
         let quorum = if is_byzantine { usize::from(faulty) + 1 } else { voters.len() / 2 + 1 };
         let me = self.position().expect("a manager with groups has a directory");
-        Electorate { me, all: NodeSet(voters.0 | learners.0), voters, quorum }
+        Participants { me, all: NodeSet(voters.0 | learners.0), voters, quorum }
     }
 
     async fn send(&self, group: GroupId, to: NodeSet, message: &Message) {
@@ -341,7 +341,7 @@ impl Core {
         let (verdict, is_fenced) = (self.verdict(id), self.fence(id).is_some());
         let (is_diverged, is_disputed) = (verdict == Verdict::Diverged, verdict == Verdict::Disputed);
         let refuses_reads = u64::from(is_diverged || is_fenced);
-        self.group(id).into_iter().for_each(|group| group.told.repairing.set(refuses_reads));
+        self.group(id).into_iter().for_each(|group| group.status.repairing.set(refuses_reads));
         self.counts.of(id, |tally| {
             (tally.diverged, tally.disputed, tally.fenced) =
                 (is_diverged.into(), is_disputed.into(), refuses_reads);

@@ -8,7 +8,7 @@
 //! After a failure the store continues with the state that it has, and the next attempt uses another source.
 
 use super::message::Message;
-use super::rounds::Electorate;
+use super::rounds::Participants;
 use crate::events::Event;
 use crate::snapshots::Core;
 use crate::snapshots::gather::Gathered;
@@ -24,7 +24,7 @@ use quorate_core::base::{
 use quorate_core::wire::compare::Command;
 use quorate_core::wire::hop::{Kept, Load};
 use quorate_runtime::io::driver::Doorbell;
-use quorate_store::keyspace::transfer::{Next, Then, Took};
+use quorate_store::keyspace::transfer::{ChunkOutcome, Next, ResponseState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -85,11 +85,11 @@ impl Repairs {
 #[derive(Default)]
 struct Inputs {
     bell: Bell,
-    armed: Cell<Option<(Stamp, Electorate)>>,
+    armed: Cell<Option<(Stamp, Participants)>>,
     paused: Cell<Option<Slot>>,
     /// The request that is outstanding, and its source.
     request: Cell<Option<(u64, NodeId)>>,
-    piece: Cell<Option<(u64, Bytes)>>,
+    chunk: Cell<Option<(u64, Bytes)>>,
 }
 
 /// One attempt to repair a group.
@@ -125,7 +125,7 @@ impl Core {
             // A replica that still replays its log would choose a rendezvous that its peers have passed.
             if self
                 .group(group)
-                .is_some_and(|group| group.told.loaded.get() == 0 || group.store.applied.get() == 0)
+                .is_some_and(|group| group.status.loaded.get() == 0 || group.store.applied.get() == 0)
             {
                 env::sleep(PAUSE_MIN).await;
                 continue;
@@ -159,15 +159,15 @@ impl Core {
         }
     }
 
-    pub(super) fn armed(&self, group: GroupId, at: Stamp, electorate: Electorate) {
-        self.comparisons.repairs.deliver(group, |inputs| inputs.armed.set(Some((at, electorate))));
+    pub(super) fn armed(&self, group: GroupId, at: Stamp, participants: Participants) {
+        self.comparisons.repairs.deliver(group, |inputs| inputs.armed.set(Some((at, participants))));
     }
 
     pub(super) fn paused(&self, group: GroupId, slot: Slot) {
         self.comparisons.repairs.deliver(group, |inputs| inputs.paused.set(Some(slot)));
     }
 
-    pub(super) fn piece_received(
+    pub(super) fn chunk_received(
         &self,
         group: GroupId,
         from: NodeId,
@@ -177,7 +177,7 @@ impl Core {
     ) {
         self.comparisons.repairs.deliver(group, |inputs| {
             if inputs.request.get() == Some((request, from)) {
-                inputs.piece.set(Some((total, bytes)));
+                inputs.chunk.set(Some((total, bytes)));
             }
         });
     }
@@ -224,7 +224,7 @@ impl Core {
             match answer {
                 Ok(Some((total, bytes))) => {
                     core.counts.of(group, |tally| tally.shipped_bytes += bytes.len() as u64);
-                    core.send(group, only(to), &Message::Piece { request, total, bytes }).await;
+                    core.send(group, only(to), &Message::Chunk { request, total, bytes }).await;
                 }
                 Ok(None) => {}
                 Err(error) => core.disk_error(group, "reading a snapshot", &error),
@@ -242,10 +242,10 @@ impl Attempt<'_> {
         core.delete_export(group).await;
         self.step_down().await;
         core.hand_over(group, Load::Command(Command::Repair(lead))).await;
-        let (at, electorate) =
+        let (at, participants) =
             self.wait(self.timeout, "the store does not respond", || inputs.armed.take()).await?;
-        let source = self.source(electorate).ok_or("no other replica has a state")?;
-        let others = electorate.others().iter().filter(|node| *node != source).collect();
+        let source = self.source(participants).ok_or("no other replica has a state")?;
+        let others = participants.others().iter().filter(|node| *node != source).collect();
         core.send(group, only(source), &Message::Assist { at, is_source: true }).await;
         core.send(group, others, &Message::Assist { at, is_source: false }).await;
 
@@ -269,7 +269,7 @@ impl Attempt<'_> {
     async fn step_down(&self) {
         let (core, me) =
             (self.core, self.core.directory.as_ref().map(|directory| directory.config().node.id.0.into()));
-        let leader = || core.group(self.group).map(|group| group.told.leader.get());
+        let leader = || core.group(self.group).map(|group| group.status.leader.get());
         if leader() == me {
             core.tell(Kept::StepDown(self.group)).await;
             let _ = self
@@ -281,7 +281,7 @@ impl Attempt<'_> {
     }
 
     /// Attempts take the peers in turn. The leader comes last, because an export costs it most.
-    fn source(&self, electorate: Electorate) -> Option<NodeId> {
+    fn source(&self, participants: Participants) -> Option<NodeId> {
         let sound = self
             .core
             .comparisons
@@ -289,9 +289,9 @@ impl Attempt<'_> {
             .borrow()
             .get(&self.group)?
             .sound_peers()
-            .unwrap_or(electorate.voters);
-        let mut peers: Vec<NodeId> = electorate.others().iter().collect();
-        let leader = self.core.group(self.group)?.told.leader.get();
+            .unwrap_or(participants.voters);
+        let mut peers: Vec<NodeId> = participants.others().iter().collect();
+        let leader = self.core.group(self.group)?.status.leader.get();
         peers.arrange_by_key(|peer| (!sound.contains(*peer), u64::from(peer.0) == leader));
         peers.get(self.number as usize % peers.len().max(1)).copied()
     }
@@ -353,18 +353,20 @@ impl Attempt<'_> {
             let took = gathered.gathering.take(offset, total, &bytes, &ranges);
             (offset, fetched) = (offset + bytes.len() as u64, fetched + bytes.len() as u64);
             match took {
-                Took::Part => continue,
-                Took::Nothing | Took::Again(_) => return Err("a piece is out of order".into()),
-                Took::Poisoned(why) => return Err(why),
-                Took::Ranges(_, Then::Poisoned(why)) => return Err(why.into()),
-                Took::Ranges(verified, then) => {
+                ChunkOutcome::Part => continue,
+                ChunkOutcome::Nothing | ChunkOutcome::Again(_) => {
+                    return Err("a piece is out of order".into());
+                }
+                ChunkOutcome::Poisoned(why) => return Err(why),
+                ChunkOutcome::Ranges(_, ResponseState::Poisoned(why)) => return Err(why.into()),
+                ChunkOutcome::Ranges(verified, then) => {
                     core.write_ranges(gathered, &verified).await?;
-                    if then == Then::Part {
+                    if then == ResponseState::Part {
                         continue;
                     }
                 }
-                Took::Outlined(head) => {
-                    core.write_ranges(gathered, &head).await?;
+                ChunkOutcome::Manifest(preamble) => {
+                    core.write_ranges(gathered, &preamble).await?;
                     // A damaged state may give a snapshot that cannot be parsed. Then everything is fetched.
                     if let Ok(index) = own.index(&core.read_pace).await {
                         core.copy_had(gathered, own, &index).await?;
@@ -389,12 +391,12 @@ impl Attempt<'_> {
         let (requests, began) = (&self.core.comparisons.repairs.requests, env::now());
         let request = requests.replace(requests.get() + 1);
         self.inputs.request.set(Some((request, source)));
-        self.inputs.piece.set(None);
+        self.inputs.chunk.set(None);
         let message = Message::Fetch { request, slot, offset, ranges: ranges.bytes().clone() };
         while self.core.is_diverged(self.group) && env::since(began) < self.timeout {
             self.core.send(self.group, only(source), &message).await;
-            if let Ok(piece) = self.wait(REQUEST_AGAIN_AFTER, "", || self.inputs.piece.take()).await {
-                return Ok(piece);
+            if let Ok(chunk) = self.wait(REQUEST_AGAIN_AFTER, "", || self.inputs.chunk.take()).await {
+                return Ok(chunk);
             }
         }
         Err("it does not respond".into())
@@ -411,7 +413,7 @@ impl Attempt<'_> {
             return loaded.map(drop);
         }
         // A snapshot of this very slot holds the divergent state.
-        core.shelves.borrow_mut().get_mut(&id.group).map(|shelf| shelf.lose(id.slot));
+        core.snapshot_sets.borrow_mut().get_mut(&id.group).map(|set| set.lose(id.slot));
         let Some(volume) = core.publish(writer).await? else { return Ok(()) };
         core.load(Load::Repair(id), &volume).await?;
         core.tell(Kept::Snapshotted { id, bytes: volume.bytes }).await;

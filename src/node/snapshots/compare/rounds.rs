@@ -19,7 +19,7 @@ const DOUBLINGS_MAX: u32 = 12;
 
 /// Who takes part in a round.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Electorate {
+pub(super) struct Participants {
     pub me: NodeId,
     /// All replicas with a state, and those whose digests count.
     pub all: NodeSet,
@@ -28,7 +28,7 @@ pub(super) struct Electorate {
     pub quorum: usize,
 }
 
-impl Electorate {
+impl Participants {
     pub fn others(&self) -> NodeSet {
         self.all.iter().filter(|node| *node != self.me).collect()
     }
@@ -64,7 +64,7 @@ pub(super) enum Effect {
 struct Round {
     slot: Slot,
     own: Digest,
-    electorate: Electorate,
+    participants: Participants,
     /// At most one digest of each peer.
     claims: Vec<(NodeId, Digest)>,
     is_announced: bool,
@@ -75,12 +75,12 @@ struct Round {
 
 impl Round {
     fn holders(&self, digest: Digest) -> NodeSet {
-        let all = self.claims.iter().copied().chain([(self.electorate.me, self.own)]);
+        let all = self.claims.iter().copied().chain([(self.participants.me, self.own)]);
         all.filter(|(_, other)| *other == digest).map(|(node, _)| node).collect()
     }
     fn has_quorum(&self, digest: Digest) -> bool {
-        self.electorate.quorum
-            <= self.holders(digest).iter().filter(|node| self.electorate.voters.contains(*node)).count()
+        self.participants.quorum
+            <= self.holders(digest).iter().filter(|node| self.participants.voters.contains(*node)).count()
     }
     /// Another digest than the own one that has a quorum.
     fn rival(&self) -> Option<Digest> {
@@ -93,7 +93,7 @@ impl Round {
         self.claims.iter().filter(|(_, digest)| *digest != self.own).map(|(node, _)| *node).collect()
     }
     fn missing(&self) -> NodeSet {
-        self.electorate
+        self.participants
             .others()
             .iter()
             .filter(|node| self.claims.iter().all(|(other, _)| other != node))
@@ -104,17 +104,18 @@ impl Round {
     }
     /// The holders of a digest that all voters have, or a quorum without `copies`.
     fn confirmed(&self, copies: NodeSet) -> Option<NodeSet> {
-        let (holders, voters) = (self.holders(self.rival().unwrap_or(self.own)), self.electorate.voters);
+        let (holders, voters) = (self.holders(self.rival().unwrap_or(self.own)), self.participants.voters);
         let independent = holders.and(voters).without(copies);
-        (voters.without(holders).is_empty() || self.electorate.quorum <= independent.len()).then_some(holders)
+        (voters.without(holders).is_empty() || self.participants.quorum <= independent.len())
+            .then_some(holders)
     }
     /// Whether a voter that is not among `copies` differs from the quorum.
     fn has_dissent(&self, copies: NodeSet) -> bool {
         let holders = self.holders(self.rival().unwrap_or(self.own));
-        !self.electorate.voters.without(self.missing()).without(holders).without(copies).is_empty()
+        !self.participants.voters.without(self.missing()).without(holders).without(copies).is_empty()
     }
     /// With `is_late`, the missing digests are no longer waited for.
-    fn judge(&self, is_late: bool) -> Option<Verdict> {
+    fn evaluate(&self, is_late: bool) -> Option<Verdict> {
         match (self.has_quorum(self.own), self.rival().is_some()) {
             (true, false) => Some(Verdict::Sound),
             (false, true) => Some(Verdict::Diverged),
@@ -138,7 +139,7 @@ pub(super) struct Rounds {
     pub copied: Slot,
     verdict: Verdict,
     /// The slot of `verdict`. Earlier rounds no longer change it.
-    judged: Slot,
+    verdict_slot: Slot,
     /// When the digest of an idle group may be announced next.
     quiet_until: Option<Instant>,
     /// When the last announcement is repeated, and how often it was.
@@ -151,8 +152,8 @@ impl Rounds {
     }
 
     /// The slot of the verdict.
-    pub fn judged(&self) -> Slot {
-        self.judged
+    pub fn verdict_slot(&self) -> Slot {
+        self.verdict_slot
     }
 
     /// The digest that a quorum has at `slot` if this replica has another, and who has it.
@@ -188,18 +189,26 @@ impl Rounds {
     }
 
     /// Takes an own digest. Unless it `is_due`, it is announced no sooner than `interval` after the last.
-    pub fn own(&mut self, turn: &mut Turn, slot: Slot, own: Digest, electorate: Electorate, is_due: bool) {
+    pub fn own(
+        &mut self,
+        turn: &mut Turn,
+        slot: Slot,
+        own: Digest,
+        participants: Participants,
+        is_due: bool,
+    ) {
         let is_again = self.rounds.back().is_some_and(|round| round.slot == slot);
         let earlier = if is_again { self.rounds.pop_back() } else { None };
         if let Some(same) = earlier.as_ref().filter(|round| round.own == own && round.is_announced) {
             // A rendezvous at an idle slot. Peers may have restarted since, or have been repaired.
             if self.verdict == Verdict::Diverged {
-                turn.send(electorate.others(), same.message(true));
+                turn.send(participants.others(), same.message(true));
             }
             return self.rounds.extend(earlier);
         }
         let mut claims = earlier.map(|round| round.claims).unwrap_or_default();
-        let early = self.early.iter().filter(|(node, its, _)| *its == slot && electorate.all.contains(*node));
+        let early =
+            self.early.iter().filter(|(node, its, _)| *its == slot && participants.all.contains(*node));
         claims.extend(early.map(|(node, _, digest)| (*node, *digest)));
         self.early.retain(|(_, its, _)| slot < *its);
         let is_due = is_due || !claims.is_empty() || self.quiet_until.is_none_or(|until| until <= turn.now);
@@ -207,7 +216,7 @@ impl Rounds {
         if ROUNDS_MAX <= self.rounds.len() {
             self.rounds.pop_front();
         }
-        self.rounds.push_back(Round { slot, own, electorate, claims, is_announced, verdict, reported });
+        self.rounds.push_back(Round { slot, own, participants, claims, is_announced, verdict, reported });
         if is_due {
             self.announce(turn, self.rounds.len() - 1);
         }
@@ -219,7 +228,7 @@ impl Rounds {
             return self.keep_early(from, slot, digest);
         };
         let round = &mut self.rounds[index];
-        if !round.electorate.others().contains(from) {
+        if !round.participants.others().contains(from) {
             return;
         }
         round.claims.retain(|(node, _)| *node != from);
@@ -230,12 +239,12 @@ impl Rounds {
         if wants_reply {
             turn.send([from].into_iter().collect(), round.message(false));
         }
-        self.judge(turn, index, false);
+        self.evaluate(turn, index, false);
     }
 
     /// The protocol has found that a quorum has another state at `slot`.
     pub fn diverged(&mut self, turn: &mut Turn, slot: Slot) {
-        if self.judged < slot {
+        if self.verdict_slot < slot {
             self.conclude(turn, slot, Verdict::Diverged);
         }
     }
@@ -246,7 +255,7 @@ impl Rounds {
             let (round, count) = (&self.rounds[index], DOUBLINGS_MAX.min(count + 1));
             turn.send(round.missing(), round.message(true));
             self.retry = Some((turn.now + RETRY_AFTER * (1 << count), count));
-            self.judge(turn, index, true);
+            self.evaluate(turn, index, true);
         }
         let is_deferred = self.rounds.back().is_some_and(|round| !round.is_announced);
         if is_deferred && self.quiet_until.is_none_or(|until| until <= turn.now) {
@@ -272,16 +281,16 @@ impl Rounds {
         turn.send(round.missing(), round.message(true));
         turn.send(round.claims.iter().map(|(node, _)| *node).collect(), round.message(false));
         (self.quiet_until, self.retry) = (Some(turn.now + turn.interval), Some((turn.now + RETRY_AFTER, 0)));
-        self.judge(turn, index, false);
+        self.evaluate(turn, index, false);
     }
 
-    fn judge(&mut self, turn: &mut Turn, index: usize, is_late: bool) {
+    fn evaluate(&mut self, turn: &mut Turn, index: usize, is_late: bool) {
         let is_last = self.rounds.iter().skip(index + 1).all(|round| !round.is_announced);
         let copies = self.copies_at(self.rounds[index].slot);
         let round = &mut self.rounds[index];
-        let (slot, mut verdict) = (round.slot, round.judge(is_late));
+        let (slot, mut verdict) = (round.slot, round.evaluate(is_late));
         if let Some(holders) = round.confirmed(copies) {
-            let newer = (slot < self.copied).then_some(round.electorate.me);
+            let newer = (slot < self.copied).then_some(round.participants.me);
             self.copies
                 .retain(|(node, since)| slot < *since || !holders.contains(*node) || newer == Some(*node));
         } else if self.verdict != Verdict::Diverged && round.has_dissent(copies) {
@@ -300,14 +309,15 @@ impl Rounds {
         if round.verdict.replace(verdict) != Some(verdict) {
             turn.effects.push(Effect::Compared(slot));
             // Only a quorum that agrees with this replica lifts the suspicion.
-            if self.judged <= slot && (self.verdict, verdict) != (Verdict::Diverged, Verdict::Disputed) {
+            if self.verdict_slot <= slot && (self.verdict, verdict) != (Verdict::Diverged, Verdict::Disputed)
+            {
                 self.conclude(turn, slot, verdict);
             }
         }
     }
 
     fn conclude(&mut self, turn: &mut Turn, slot: Slot, to: Verdict) {
-        self.judged = slot;
+        self.verdict_slot = slot;
         let from = std::mem::replace(&mut self.verdict, to);
         turn.effects.extend((from != to).then_some(Effect::Changed { slot, from, to }));
     }

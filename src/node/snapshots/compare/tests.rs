@@ -1,7 +1,7 @@
 //! Replicas that exchange their digests over a network that the test controls.
 
 use super::message::Message;
-use super::rounds::{Effect, Electorate, Rounds, Turn, Verdict};
+use super::rounds::{Effect, Participants, Rounds, Turn, Verdict};
 use Verdict::{Disputed, Diverged, Sound};
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
 use std::collections::VecDeque;
@@ -52,9 +52,9 @@ impl Net {
         let first = |count: u8| (1..=count).map(NodeId).collect::<NodeSet>();
         let (all, voters, quorum) = (first(self.replicas.len() as u8), first(self.voters), self.quorum);
         for (node, state) in (1..).zip(states.bytes()).filter(|(_, state)| *state != b'-') {
-            let electorate = Electorate { me: NodeId(node), all, voters, quorum };
+            let participants = Participants { me: NodeId(node), all, voters, quorum };
             self.run(node, |rounds, turn| {
-                rounds.own(turn, Slot(slot), Digest([state; 32]), electorate, false)
+                rounds.own(turn, Slot(slot), Digest([state; 32]), participants, false)
             });
         }
     }

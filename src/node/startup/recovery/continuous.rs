@@ -186,9 +186,9 @@ pub fn extract_from(
 /// Gives `directory` the catalog in the state of group 1, and returns the cluster's shape.
 fn describe(directory: &Directory, first: &Store, nodes: Vec<Description>) -> (Manifest, Locations) {
     first.catalog().into_iter().for_each(|catalog| directory.restore((**catalog).clone()));
-    let (config, roll, catalog) =
-        (directory.config(), directory.roster().latest(), directory.latest().catalog.clone());
-    let membership = first.sessions().members().now().map_or(&roll.membership, |(_, now)| now);
+    let (config, current, catalog) =
+        (directory.config(), directory.membership().latest(), directory.latest().catalog.clone());
+    let membership = first.sessions().members().now().map_or(&current.membership, |(_, now)| now);
     let mut locations = Locations::of(config, &catalog, membership);
     locations.deployment.settings.clear();
     for Description { mut deployment, .. } in nodes {
@@ -411,7 +411,7 @@ impl<'a> Replay<'a> {
         let mut scans = SortedMap::new();
         for group in groups {
             let (slot, from_ms) =
-                self.routes[&group.id].checkpoint.map_or((0, 0), |it| (it.slot, it.stamp_ms));
+                self.routes[&group.id].checkpoint.map_or((0, 0), |it| (it.slot, it.timestamp_ms));
             let mut scan = Scan::new(slot, from_ms);
             let mut first_switch = None;
             self.entries(group.id, |entry| {
@@ -556,7 +556,7 @@ impl<'a> Replay<'a> {
         self.entries(group.id, |entry| {
             let applier = BorrowMut::<Applier<Keyspace>>::borrow_mut(&mut store);
             if let Some(Switch { members, after, .. }) =
-                Switch::of(&entry).filter(|_| entry.slot.0 <= last && applier.era().seal.is_some())
+                Switch::of(&entry).filter(|_| entry.slot.0 <= last && applier.era().stop_slot.is_some())
             {
                 applier.begin_era(entry.slot, entry.term, members);
                 applier.machine_mut().follow_protocol(after);

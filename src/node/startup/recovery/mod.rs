@@ -43,7 +43,7 @@ pub struct Known {
     /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
     /// With which members it begins, last, and how they came about.
-    charters: Vec<EpochCertificate>,
+    certificates: Vec<EpochCertificate>,
     begun: Instant,
     /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
     oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
@@ -58,8 +58,8 @@ impl Known {
         self.repairs = repairs;
     }
     /// With which members it begins.
-    pub fn charter(&self) -> &EpochCertificate {
-        self.charters.last().expect("one at least")
+    pub fn certificate(&self) -> &EpochCertificate {
+        self.certificates.last().expect("one at least")
     }
 }
 
@@ -78,7 +78,7 @@ pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) ->
         superblock,
         identity,
         origin,
-        charters: members::charters(config)?,
+        certificates: members::certificates(config)?,
         begun,
         oldest_snapshots: BTreeMap::new(),
         observer: None,

@@ -1,7 +1,7 @@
 //! Runs the writes that survivors have queued on a recovered state. Their clients hold receipts, and the old group will never take them.
 
 use super::survivor::{Recovered, Survivor, combine};
-use crate::control::partition::{Queue, open_queue};
+use crate::control::network_split::{Queue, open_queue};
 use crate::error::RunError;
 use quorate_core::base::{GROUP_ONE, NodeId, Origin, Stamp};
 use quorate_core::catalog::Router;
@@ -44,7 +44,7 @@ impl QueuedWrites {
     /// Reads them without changing any file.
     pub fn read(survivors: &[Survivor]) -> Result<QueuedWrites, RunError> {
         let (mut queues, users) =
-            (Vec::new(), survivors[0].directory.routes().latest().fronts.users().clone());
+            (Vec::new(), survivors[0].directory.routes().latest().front_ends.users().clone());
         for survivor in survivors {
             let config = survivor.directory.config();
             queues.push((survivor.id(), config.node.id, open_queue(config)?));
@@ -64,7 +64,7 @@ impl QueuedWrites {
     /// Runs those of one group, which recognises any that it has run already. Those that fail are counted in its warnings.
     pub fn run(&self, recovered: &mut Recovered) {
         let store = &recovered.store;
-        let (group, now) = (store.group(), store.stamp().max(Stamp(crate::status::audit::now_ms())));
+        let (group, now) = (store.group(), store.timestamp().max(Stamp(crate::status::audit::now_ms())));
         for (id, node, queue) in &self.queues {
             let mut failed = 0;
             for body in queue.batches_for(group, &self.router, &self.users) {

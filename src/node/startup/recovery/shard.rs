@@ -19,7 +19,7 @@ use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::protocol::offline::era_records;
 use quorate_core::protocol::registry::{Recovery, logged_entry};
-use quorate_core::protocol::{Engine, Hole, Lead, ProtocolKind, Reconfiguration};
+use quorate_core::protocol::{Engine, ProtocolExt, ProtocolKind, Reconfiguration, RecoveryError};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::{RecordKind, SnapshotId, Stored};
 use quorate_runtime::config::Durability;
@@ -167,9 +167,9 @@ fn log_id(group: &Group) -> GroupId {
 
 /// A Raft core starts compacted up to its snapshot, and logs that only with its next one.
 fn drop_covered_log(group: &Group, engine: &mut Engine, snapshot: Slot) {
-    let floor = snapshot.next();
-    engine.trim_log(floor);
-    group.usage.want_checkpoint(floor.next(), floor);
+    let trim_to = snapshot.next();
+    engine.trim_log(trim_to);
+    group.usage.want_snapshot(trim_to.next(), trim_to);
 }
 
 fn begin_recovery(group: &Group) -> Recovery {
@@ -221,7 +221,7 @@ fn replay_or_restore<'a>(
 
 fn has_peers(known: &Known, directory: &Directory) -> bool {
     let stored = members::stored::read(&directory.config().node.dir);
-    known.repairs && 1 < stored.as_ref().unwrap_or(&known.charter().membership).members.len()
+    known.repairs && 1 < stored.as_ref().unwrap_or(&known.certificate().membership).members.len()
 }
 
 fn is_damage(error: &LogError) -> bool {
@@ -323,7 +323,7 @@ impl Replay<'_> {
             }
             record => {
                 if let Some(entry) = logged_entry(&record).filter(|_| id == GROUP_ONE) {
-                    self.directory.routes().latest().fronts.users().note_logged(entry);
+                    self.directory.routes().latest().front_ends.users().note_logged(entry);
                 }
                 let own = untagged(id);
                 match self.groups.all.get(&own).filter(|group| group.is_member && group.shard == self.shard) {
@@ -471,11 +471,16 @@ impl<'a> Loader<'a> {
         Ok(Recovered { group: group.id, engine, store })
     }
 
-    fn start_core(&mut self, group: &Group, recovery: Recovery, start: Start) -> Result<Engine, Hole> {
+    fn start_core(
+        &mut self,
+        group: &Group,
+        recovery: Recovery,
+        start: Start,
+    ) -> Result<Engine, RecoveryError> {
         let mut seed = || self.entropy.seed();
         let mut startup = start.complete(self.replicas.startup(group, self.now, &mut seed));
         if group.id == GROUP_ONE {
-            startup.certificates.clone_from(&self.known.charters);
+            startup.certificates.clone_from(&self.known.certificates);
         }
         recovery.finish(startup)
     }
@@ -493,9 +498,9 @@ impl<'a> Loader<'a> {
     ) -> Result<Recovery, RunError> {
         let keeps_values = group.class.protocol.capabilities().reconfiguration == Reconfiguration::Windowed;
         if let Some(SnapshotId { slot, term, stamp, .. }) = snapshot.filter(|_| keeps_values) {
-            let floor = Record::Floor { group: log_id(group), slot, term, stamp, reset: false };
-            recovery.record(floor.clone())?;
-            self.logged.owed.push(floor);
+            let record = Record::Compaction { group: log_id(group), slot, term, stamp, reset: false };
+            recovery.record(record.clone())?;
+            self.logged.owed.push(record);
         }
         Ok(recovery)
     }
@@ -503,13 +508,13 @@ impl<'a> Loader<'a> {
     /// The slot of a snapshot that would fill the hole, if peers can be asked for one.
     fn slot_to_fill(
         &self,
-        hole: Hole,
+        hole: RecoveryError,
         snapshot: SnapshotId,
         passed_over: &mut Vec<PassedOver>,
     ) -> Result<Slot, RunError> {
         let slot = match hole {
-            Hole::Snapshot { floor, .. } => floor,
-            Hole::Entries { found, .. } => found.prev(),
+            RecoveryError::Snapshot { compacted, .. } => compacted,
+            RecoveryError::Entries { found, .. } => found.prev(),
             _ => return Err(hole.into()),
         };
         match passed_over.iter().position(|it| !self.has_peers() || it.damage().is_none()) {
@@ -542,19 +547,19 @@ impl<'a> Loader<'a> {
             (None, None) => format!("the snapshot of slot {slot} is missing"),
         };
         let held = self.log.index().group(log_id(group));
-        let floor = held.map(|it| it.floor_place()).unwrap_or_default();
+        let compacted = held.map(|it| it.compacted_slot()).unwrap_or_default();
         let needed = match () {
             // Nothing of the old replica may be applied to the new one.
             _ if group.class.protocol.capabilities().is_eventual() => {
-                let end = Slot(held.map_or(0, |it| it.places().end)).max(slot).max(floor);
+                let end = Slot(held.map_or(0, |it| it.places().end)).max(slot).max(compacted);
                 damaged.iter().map(|(slot, ..)| *slot).fold(end, Slot::max).next()
             }
-            _ if bodies.is_empty() => slot.max(floor),
-            _ => floor,
+            _ if bodies.is_empty() => slot.max(compacted),
+            _ => compacted,
         };
         let snapshot_from = self.directory.may_take_snapshot(group).then_some(needed);
         let unusable = damaged.into_iter().map(|(slot, path, _)| (slot, path)).collect();
-        group.told.repairing.set(1);
+        group.status.repairing.set(1);
         let is_discarded = self.is_discarded && bodies.is_empty();
         let lack = Lack { bodies, snapshot_from, unusable, what, is_discarded, ..Lack::default() };
         self.directory.storage().damage.suspend(group.id, lack);

@@ -12,7 +12,7 @@ use quorate_runtime::fs;
 use quorate_store as store;
 use quorate_store::Store;
 use quorate_store::snapshot::inspect::Inspection;
-use quorate_store::snapshot::merge::is_checkpoint;
+use quorate_store::snapshot::merge::uses_stubs;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -221,7 +221,7 @@ fn hold_values(
     files: &ValueFiles,
 ) -> bool {
     let (mut inspection, mut is_whole) = (Inspection::of_any(), true);
-    if !is_checkpoint(&chunk) {
+    if !uses_stubs(&chunk) {
         return true;
     }
     inspection.take_values();

@@ -68,7 +68,7 @@ impl Survivor {
         let file = superblock::path(data);
         let bytes = quorate_runtime::fs::read(&file)
             .map_err(|error| SuperblockError::Io { file: file.clone(), error })?;
-        let found = superblock::judge(&file, &bytes, Some(identity))?;
+        let found = superblock::validate(&file, &bytes, Some(identity))?;
         if found.membership != [0; 32] && found.membership != config.membership().0 {
             return Err(SuperblockError::Regrouped { file }.into());
         }
@@ -77,7 +77,7 @@ impl Survivor {
             Err(error) if error.kind() == ErrorKind::NotFound => BTreeMap::new(),
             found => found.map_err(|error| RunError::Unreadable { path, error })?,
         };
-        let certificates = members::charters(config)?;
+        let certificates = members::certificates(config)?;
         let directory = Directory::new(config, sizes, certificates.last().expect("one at least"));
         membership::restore(&directory)?;
         let (logs, lacking, skips) = (SortedMap::new(), SortedMap::new(), Skips::read(data)?);
@@ -171,7 +171,7 @@ impl Survivor {
         let group = self.directory.latest().all.get(&id).filter(|group| group.is_member)?.clone();
         // A new witness has no marker in its log yet.
         let witnesses = if id == GROUP_ONE {
-            self.directory.roster().latest().membership.witnesses
+            self.directory.membership().latest().membership.witnesses
         } else {
             group.placement.goal().witnesses
         };
@@ -268,7 +268,7 @@ pub(crate) fn without_forgets(entry: &Entry, kept: &SortedSet<Id>) -> Option<Ent
 pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunError> {
     let directories = || survivors.iter().map(|survivor| &survivor.directory);
     let catalog = directories().map(|it| it.latest().catalog.clone()).max_by_key(|catalog| catalog.version);
-    let stored = directories().map(|it| it.roster().latest()).max_by_key(|it| it.membership.epoch);
+    let stored = directories().map(|it| it.membership().latest()).max_by_key(|it| it.membership.epoch);
     let (catalog, stored) = catalog.zip(stored).expect("there is a survivor");
     let first = combine(survivors, GROUP_ONE)?;
     let changed = first.as_ref().and_then(|(first, _)| first.store.sessions().members().now());

@@ -45,7 +45,7 @@ fn standing(states: &mut States, id: &Id, groups: &[GroupId]) -> (bool, bool) {
 }
 
 fn send(recovered: &mut Recovered, message: &[u8]) -> quorate_core::machine::Replies {
-    let now = recovered.store.stamp();
+    let now = recovered.store.timestamp();
     apply(recovered, (NodeId(1), now), message)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::agent::NodeAgent;
 use crate::apply::StoreAgent;
-use crate::byzantine::{Mouth, behind};
+use crate::byzantine::{Interceptor, behind};
 use crate::replica::ReplicaAgent;
 use crate::replica::agent::Tap;
 use quorate_core::protocol::Engine;
@@ -43,7 +43,7 @@ pub(super) struct Agents {
     pub rx: Rx,
     pub open: Vec<Open>,
     pub replica: ReplicaAgent<Engine>,
-    pub mouth: Option<Mouth>,
+    pub interceptor: Option<Interceptor>,
     pub log: LogAgent,
     pub seal: Vec<Seal>,
     pub tx: Tx,
@@ -56,7 +56,7 @@ impl Agents {
         let mut agents = Vec::from_iter(rx.map(|rx| boxed(Role::Rx, rx)));
         agents.extend(self.open.into_iter().map(|open| boxed(Role::Open, open)));
         agents.extend(take.map(|take| (Role::Take, take)));
-        agents.push((Role::Replica, behind(self.mouth, self.replica.tapped(tap))));
+        agents.push((Role::Replica, behind(self.interceptor, self.replica.tapped(tap))));
         agents.extend([boxed(Role::Log, self.log), (Role::Store, store)]);
         agents.extend(self.seal.into_iter().map(|seal| boxed(Role::Seal, seal)));
         agents.push(boxed(Role::Tx, self.tx));

@@ -9,29 +9,29 @@
 //! ```
 
 mod agents;
-mod front;
+mod front_end;
 mod ports;
 mod relay;
 mod rings;
 mod spread;
 
 pub(crate) use agents::Application;
-pub use front::{Begun, begin};
-pub(crate) use front::{ClientEnds, client_options, passwordless};
-pub(crate) use spread::Crossing;
+pub use front_end::{Begun, begin};
+pub(crate) use front_end::{ClientEnds, client_options, passwordless};
+pub(crate) use spread::CrossThreadRing;
 pub use spread::Helper;
 
 use super::probe::DataPlaneProbe;
 use super::recovery::{BootedShard, Recovered};
 use crate::agent::NodeAgent;
 use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent};
-use crate::byzantine::Gang;
-use crate::event_loop::reporting::ReplicaSight;
+use crate::byzantine::Coalition;
+use crate::event_loop::reporting::ReplicaReporter;
 use crate::groups::status::StoreStatus;
 use crate::groups::{Directory, Group, Replicas};
 use crate::identity::keys::{Maker, Secrets};
 use crate::observations::Subscriptions;
-use crate::replica::agent::Heard;
+use crate::replica::agent::ObservedState;
 use crate::replica::monitor::Monitor;
 use crate::replica::offload::Offload;
 use crate::replica::{ReplicaAgent, Shard, group, shard};
@@ -40,22 +40,22 @@ use agents::Agents;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, NodeId, Number, Origin};
+use quorate_core::base::{GROUP_ONE, NodeId, Origin, SharedCounter};
 use quorate_core::catalog::Class;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::protocol::Engine;
-use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerNumbers, SealLink, SealedFrame};
-use quorate_core::wire::roster::{Roll, Roster};
+use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
+use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerCounters, SealLink, SealedFrame};
 use quorate_front::replies::NativeTally;
 use quorate_front::shared::caller::Caller;
 use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
-use quorate_runtime::auth::{Judge, Open, Seal};
+use quorate_runtime::auth::{Open, Seal, SignatureVerifier};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::Entropy;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::superblock::Superblock;
-use quorate_runtime::log::{LogAgent, Told as LogTold};
+use quorate_runtime::log::{LogAgent, LogStatus};
 use quorate_runtime::net::continuity::Continuity;
 use quorate_runtime::net::handshake::Identity;
 use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
@@ -83,17 +83,17 @@ pub struct Wired {
     pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
     /// The agents that connect a role's several threads. There are none unless the shard was begun with a placement.
     pub helpers: Vec<Helper>,
-    pub(crate) crossings: Vec<Crossing>,
+    pub(crate) crossings: Vec<CrossThreadRing>,
     /// For the keeper of snapshots.
-    pub keeper: snapshots::Ports,
+    pub manager_ports: snapshots::Ports,
     /// Lets the admin thread send requests to the data plane.
     pub probe: Arc<DataPlaneProbe>,
     /// Who is in the group, as the replica says.
-    pub roster: Roster,
+    pub membership: SharedMembership,
     /// Makes this node's next keys.
     pub keys: Maker,
     /// What the core of the replica shows operators.
-    pub sight: ReplicaSight,
+    pub reporter: ReplicaReporter,
     /// What the store has applied, and the digest that it made of it.
     pub store: StoreStatus,
     /// What the core of the network shows operators.
@@ -101,7 +101,7 @@ pub struct Wired {
     /// The numbers of an orderly end.
     pub ending: Ending,
     /// What is known of each peer.
-    pub peers: BTreeMap<NodeId, PeerNumbers>,
+    pub peers: BTreeMap<NodeId, PeerCounters>,
     pub(crate) levels: Levels,
     /// The node's groups.
     pub directory: Directory,
@@ -113,77 +113,87 @@ pub struct Wired {
 #[derive(Clone, Default)]
 pub struct Ending {
     /// Set to 1: nothing more is taken in, leadership is handed over, everything pending is answered.
-    pub drain: Number,
+    pub drain: SharedCounter,
     /// 1 when the replica has nothing to do any more.
-    pub replica: Number,
+    pub replica: SharedCounter,
     /// 1 when every client is answered.
-    pub clients: Number,
+    pub clients: SharedCounter,
 }
 
 /// What wakes each role's core.
 pub type Doorbells<'a> = &'a dyn Fn(Role) -> Arc<dyn Doorbell>;
 
 /// What agents need of the world around them.
-pub struct Surroundings<'a> {
+pub struct AgentEnv<'a> {
     /// What wakes the agents.
     pub doorbells: Doorbells<'a>,
     /// What wakes the keeper of snapshots.
-    pub keeper: Arc<dyn Doorbell>,
+    pub manager_bell: Arc<dyn Doorbell>,
     /// The source of randomness for handshakes.
     pub entropy: Box<dyn Entropy>,
-    /// What this node says instead of what its replica wants to, where a test makes it lie, and which of it now (`liar::watch`); or, where
+    /// What this node says instead of what its replica wants to, where a test makes it lie, and which of it now (`attacker::watch`); or, where
     /// it is correct and simulated, who overhears it.
-    pub liars: Option<(Vec<Gang>, Number)>,
+    pub attackers: Option<(Vec<Coalition>, SharedCounter)>,
     /// Whether signatures are checked where frames are opened, before the replica sees them.
-    pub judges: bool,
+    pub verifies_ahead: bool,
 }
 
 /// Makes the other agents of one shard, and connects them all.
-pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: Surroundings) -> Wired {
+pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: AgentEnv) -> Wired {
     wire_embedded(begun, secrets, booted, around, None)
 }
 
 /// Builds the application of a node that runs inside another program.
 pub(crate) type Embedding =
-    Box<dyn FnOnce(Directory, Origin, crate::apply::Ports, &BTreeMap<NodeId, PeerNumbers>) -> Application>;
+    Box<dyn FnOnce(Directory, Origin, crate::apply::Ports, &BTreeMap<NodeId, PeerCounters>) -> Application>;
 
 /// Like `wire_shard`. An `embedding` replaces the Redis store and the client port.
 pub(crate) fn wire_embedded(
     begun: Begun,
     secrets: Secrets,
     booted: BootedShard,
-    around: Surroundings,
+    around: AgentEnv,
     embedding: Option<Embedding>,
 ) -> Wired {
-    let Begun { clients, ending, directory, caller, shard, front, view, numbers, told, .. } = begun;
-    let Begun { peer_port, store_told, mut spread, more_clients, .. } = begun;
-    let Surroundings { doorbells, keeper: bell, entropy, liars, judges } = around;
-    let (config, sizes, roster) = (directory.config(), directory.sizes(), directory.roster().clone());
-    let (rings, mouth) = Rings::new(sizes).around(&directory, liars);
+    let Begun { clients, ending, directory, caller, shard, shard_ends, view, peer_counters, status, .. } =
+        begun;
+    let Begun { peer_port, store_status, mut spread, more_clients, .. } = begun;
+    let AgentEnv { doorbells, manager_bell: bell, entropy, attackers, verifies_ahead } = around;
+    let (config, sizes, membership) = (directory.config(), directory.sizes(), directory.membership().clone());
+    let (rings, interceptor) = Rings::new(sizes).around(&directory, attackers);
     let BootedShard { origin, log, rest, .. } = booted;
-    let (ask, questions) = crossbeam::channel::bounded(sizes.errands_max);
-    let (ends, keeper) = rings.connect(front, questions, &roster, (bell, doorbells), &mut spread);
-    let (durable, log_told) = (ends.log.durable.clone(), ends.log.told.clone());
-    let heard = heard(!log.is_durable(), &durable, &log_told, &store_told, &numbers, &ending);
+    let (ask, questions) = crossbeam::channel::bounded(sizes.disk_requests_max);
+    let (ends, manager_ports) =
+        rings.connect(shard_ends, questions, &membership, (bell, doorbells), &mut spread);
+    let (durable, log_status) = (ends.log.durable.clone(), ends.log.status.clone());
+    let observed = observed(!log.is_durable(), &durable, &log_status, &store_status, &peer_counters, &ending);
     let probe = Arc::new(DataPlaneProbe::new(ask, doorbells(Role::Replica)));
     let replicas = Replicas::new(config.cluster.id, origin, &secrets);
     let (rx, keys) =
-        make_links(&directory, Identified { secrets, origin, entropy }, &numbers, ends.rx, &probe);
+        make_links(&directory, Identified { secrets, origin, entropy }, &peer_counters, ends.rx, &probe);
     let first = directory.latest().first().clone();
-    let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_told, &first.store);
-    let (levels, peers) = (continuity.levels.clone(), numbers.clone());
-    let (open, offload) = make_open(ends.open, &numbers, &directory, judges.then_some(&mut spread));
-    let seal = |(outgoing, links, out)| make_seal(config, config.node.id, outgoing, links, out, &numbers);
+    let (continuity, monitor) = own_state(config, &rest.superblock, rest.history, &log_status, &first.store);
+    let (levels, peers) = (continuity.levels.clone(), peer_counters.clone());
+    let (open, offload) =
+        make_open(ends.open, &peer_counters, &directory, verifies_ahead.then_some(&mut spread));
+    let seal =
+        |(outgoing, links, out)| make_seal(config, config.node.id, outgoing, links, out, &peer_counters);
     let seal = ends.seal.into_iter().map(seal).collect();
-    let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, numbers);
-    let mut sight =
-        ReplicaSight::new(config.node.id, (&told, &store_told), &view.facts, roster.clone(), log_told);
-    sight.peers = peers.clone();
+    let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, peer_counters);
+    let mut reporter = ReplicaReporter::new(
+        config.node.id,
+        (&status, &store_status),
+        &view.facts,
+        membership.clone(),
+        log_status,
+    );
+    reporter.peers = peers.clone();
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
     let members = (config.node.id, config.cluster.nodes());
-    let replies = ReplySender::new(GROUP_ONE, ends.replies, told.leader.clone(), members, std::iter::empty());
-    let store_ports = StorePorts { vouching: Some(replies), ..ends.store };
-    let replica = ReplicaAgent::new(core, ends.replica, heard, told).monitoring(monitor);
+    let replies =
+        ReplySender::new(GROUP_ONE, ends.replies, status.leader.clone(), members, std::iter::empty());
+    let store_ports = StorePorts { reply_sender: Some(replies), ..ends.store };
+    let replica = ReplicaAgent::new(core, ends.replica, observed, status).monitoring(monitor);
     let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
     let replica = replica.sharing(subscriptions(&directory, shard, &peers, doorbells));
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
@@ -197,18 +207,18 @@ pub(crate) fn wire_embedded(
     let rx =
         peer_port.into_iter().fold(rx.checking(continuity), |rx, port| port.give_to(rx, doorbells(Role::Rx)));
     let log = make_log(log, ends.log, directory.clone());
-    let mut agents = Agents { rx, open, replica, mouth, log, seal, tx }.around(application);
+    let mut agents = Agents { rx, open, replica, interceptor, log, seal, tx }.around(application);
     agents.extend(more_clients.into_iter().flat_map(|pair| [Role::Take, Role::Reply].into_iter().zip(pair)));
-    let (links, store, Spread { helpers, crossings, .. }) = (ends.links, store_told, spread);
+    let (links, store, Spread { helpers, crossings, .. }) = (ends.links, store_status, spread);
     Wired {
         agents,
         helpers,
         crossings,
-        roster,
+        membership,
         keys,
-        keeper,
+        manager_ports,
         probe,
-        sight,
+        reporter,
         store,
         links,
         ending,
@@ -229,8 +239,8 @@ fn make_log(
     LogAgent::new(log, rings)
         .with_erasure(erasure)
         .with_health(health)
-        .with_room_max(
-            directory.storage().disk.log_room_max.clone(),
+        .with_space_max(
+            directory.storage().disk.log_space_max.clone(),
             directory.storage().disk.log_may_grow.clone(),
         )
         .with_flush_delay(directory.flush_delay_nanos().clone())
@@ -261,7 +271,7 @@ fn make_shard(
     });
     shard.set_times(config.times.clone());
     shard.set_offload(offload);
-    let tally = NativeTally::new(directory.routes().latest().fronts.clone());
+    let tally = NativeTally::new(directory.routes().latest().front_ends.clone());
     shard.count_native_refusal =
         Some(Box::new(move |group, batch, why| tally.count_refused(group, batch, why)));
     shard.suspend(directory.storage().damage.suspended().into_keys());
@@ -285,11 +295,11 @@ fn own_state(
     config: &Resolved,
     superblock: &Superblock,
     history: History,
-    log: &LogTold,
+    log: &LogStatus,
     store: &StoreStatus,
 ) -> (Continuity, Monitor) {
-    let (in_force, stored) = (store.level.clone(), Number::new(superblock.level));
-    let levels = Levels { in_force, wanted: Number::default(), stored };
+    let (in_force, stored) = (store.level.clone(), SharedCounter::new(superblock.level));
+    let levels = Levels { in_force, wanted: SharedCounter::default(), stored };
     let continuity = Continuity {
         history,
         position: log.position.clone(),
@@ -303,15 +313,16 @@ fn own_state(
 /// expensive computations.
 fn make_open(
     ends: Vec<(Consumer<Incoming>, Producer<Opened>)>,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: &BTreeMap<NodeId, PeerCounters>,
     directory: &Directory,
     apart: Option<&mut Spread>,
 ) -> (Vec<Open>, Option<Offload>) {
-    let open = |(incoming, out)| Open::new(incoming, out, numbers.clone());
+    let open = |(incoming, out)| Open::new(incoming, out, peer_counters.clone());
     let Some(spread) = apart else { return (ends.into_iter().map(open).collect(), None) };
     let mut all =
-        Vec::from_iter(ends.into_iter().map(|ends| open(ends).judging(Some(make_judge(directory)))));
-    let (tasks, results) = (ring(directory.sizes().errands_max), ring(directory.sizes().errands_max));
+        Vec::from_iter(ends.into_iter().map(|ends| open(ends).with_verifier(Some(make_verifier(directory)))));
+    let (tasks, results) =
+        (ring(directory.sizes().disk_requests_max), ring(directory.sizes().disk_requests_max));
     let replica = spread.placement.core_of(Role::Replica);
     let last = spread.placement.threads_of(Role::Open).last().unwrap_or(replica);
     spread.cross(replica, last, tasks.0.arrivals());
@@ -322,16 +333,17 @@ fn make_open(
 }
 
 /// Checks the signatures of all Byzantine-tolerant groups that this node hosts.
-fn make_judge(directory: &Directory) -> Judge {
+fn make_verifier(directory: &Directory) -> SignatureVerifier {
     let (directory, mut groups, mut seen) = (directory.clone(), directory.latest(), 0);
-    let judge = Judge::new(directory.roster().clone(), groups.first().told.leader.clone());
+    let verifier =
+        SignatureVerifier::new(directory.membership().clone(), groups.first().status.leader.clone());
     let is_signed = |group: &Group| group.is_member && group.class.protocol.capabilities().is_byzantine();
-    judge.finding_groups(Box::new(move |id| {
+    verifier.finding_groups(Box::new(move |id| {
         if let Some(newer) = directory.news(&mut seen) {
             groups = newer;
         }
         let group = groups.all.get(&id).filter(|group| is_signed(group))?;
-        Some(((group.class.clone(), group.placement.clone()), NodeId(group.told.leader.get() as u8)))
+        Some(((group.class.clone(), group.placement.clone()), NodeId(group.status.leader.get() as u8)))
     }))
 }
 
@@ -341,12 +353,12 @@ pub(crate) fn make_seal(
     outgoing: [Consumer<Outgoing>; 2],
     links: Consumer<SealLink>,
     out: Producer<SealedFrame>,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: &BTreeMap<NodeId, PeerCounters>,
 ) -> Seal {
     let settings =
         SealSettings { node, queue_bytes_max: config.peer.queue_bytes_max, keep_alive: KEEP_ALIVE };
     let renewal = Renewal { after: config.peer.rekey_after, bytes: config.peer.rekey_bytes };
-    Seal::new(settings, outgoing, links, out, numbers.clone()).renewing(renewal)
+    Seal::new(settings, outgoing, links, out, peer_counters.clone()).renewing(renewal)
 }
 
 /// As what a node, or a native client, shakes hands.
@@ -359,26 +371,26 @@ pub(crate) struct Identified {
 fn subscriptions(
     directory: &Directory,
     shard: u8,
-    links: &BTreeMap<NodeId, PeerNumbers>,
+    links: &BTreeMap<NodeId, PeerCounters>,
     doorbells: Doorbells,
 ) -> Option<Subscriptions> {
-    let hub = (shard == 0).then(|| directory.routes().latest().fronts.hub().clone())?;
+    let hub = (shard == 0).then(|| directory.routes().latest().front_ends.hub().clone())?;
     Some(Subscriptions::new(hub, links.clone(), doorbells(Role::Replica)))
 }
 
 /// The numbers that flow back to the replica.
-fn heard(
+fn observed(
     is_volatile: bool,
-    durable: &Number,
-    log: &LogTold,
+    durable: &SharedCounter,
+    log: &LogStatus,
     store: &StoreStatus,
-    peers: &BTreeMap<NodeId, PeerNumbers>,
+    peers: &BTreeMap<NodeId, PeerCounters>,
     ending: &Ending,
-) -> Heard {
-    Heard {
+) -> ObservedState {
+    ObservedState {
         durable: durable.clone(),
         is_volatile,
-        room: log.room.clone(),
+        log_space: log.space.clone(),
         applied: store.applied.clone(),
         memory: store.memory.clone(),
         due: store.due.clone(),
@@ -386,7 +398,7 @@ fn heard(
         peers: peers
             .iter()
             .filter(|(peer, _)| usize::from(peer.0) <= NODES_MAX)
-            .map(|(peer, numbers)| (*peer, numbers.clone()))
+            .map(|(peer, peer_counters)| (*peer, peer_counters.clone()))
             .collect(),
         drain: ending.drain.clone(),
     }
@@ -396,19 +408,20 @@ fn heard(
 fn make_links(
     directory: &Directory,
     identified: Identified,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: &BTreeMap<NodeId, PeerCounters>,
     rings: RxRings,
     probe: &Arc<DataPlaneProbe>,
 ) -> (Rx, Maker) {
-    let (config, roster, probe) = (directory.config(), directory.roster(), probe.clone());
-    let (maker, keys) = Maker::new(config, roster.clone(), Box::new(move |key| probe.hold(&key)));
+    let (config, membership, probe) = (directory.config(), directory.membership(), probe.clone());
+    let (maker, keys) = Maker::new(config, membership.clone(), Box::new(move |key| probe.hold(&key)));
     let mut seen = 0;
-    let roll = roster.news(&mut seen).expect("nobody has looked before");
-    let following = Following { roster: roster.clone(), numbers: numbers.clone(), keys, seen };
+    let current = membership.news(&mut seen).expect("nobody has looked before");
+    let following =
+        Following { membership: membership.clone(), peer_counters: peer_counters.clone(), keys, seen };
     let (moves, directory) = (directory.unlogged().addresses.clone(), directory.clone());
     let is_byzantine = |class: &Class| class.protocol.capabilities().is_byzantine();
     let has_byzantine_group = move || directory.latest().catalog.active().any(is_byzantine);
-    let rx = make_rx(config, identified, numbers, rings, &roll);
+    let rx = make_rx(config, identified, peer_counters, rings, &current);
     (rx.following(following).following_moves(moves).distrusting(has_byzantine_group), maker)
 }
 
@@ -416,9 +429,9 @@ fn make_links(
 pub(crate) fn make_rx(
     config: &Resolved,
     Identified { secrets, origin, entropy }: Identified,
-    numbers: &BTreeMap<NodeId, PeerNumbers>,
+    peer_counters: &BTreeMap<NodeId, PeerCounters>,
     rings: RxRings,
-    roll: &Roll,
+    current: &CurrentMembership,
 ) -> Rx {
     let settings = RxSettings {
         listen: (origin.node == config.node.id).then(|| config.peer.listen.clone()),
@@ -427,10 +440,10 @@ pub(crate) fn make_rx(
         handshake_max: HANDSHAKE_MAX,
         silence_max: KEEP_ALIVE * SILENT_KEEP_ALIVES,
     };
-    let others: Vec<_> = roll.linked().filter(|(id, ..)| numbers.contains_key(id)).collect();
+    let others: Vec<_> = current.linked().filter(|(id, ..)| peer_counters.contains_key(id)).collect();
     let mut identity = Identity {
         node: origin.node,
-        boot: origin.boot,
+        incarnation: origin.boot,
         cluster: config.cluster.id,
         fingerprint: config.fingerprint(),
         secret: secrets.own,
@@ -439,10 +452,10 @@ pub(crate) fn make_rx(
         encrypt: config.peer.encrypt,
         peers: others.iter().map(|(id, key, _)| (*id, *key)).collect(),
     };
-    if let Some(own) = roll.membership.members.iter().find(|member| member.id == origin.node) {
+    if let Some(own) = current.membership.members.iter().find(|member| member.id == origin.node) {
         identity.take_up(own.key);
     }
-    let address = |(id, _, address)| (id, PeerAddress { address, numbers: numbers[&id].clone() });
+    let address = |(id, _, address)| (id, PeerAddress { address, peer_counters: peer_counters[&id].clone() });
     let addresses = others.into_iter().map(address).collect();
     let configured = config.cluster.members.iter().map(|member| (member.id, member.peer.clone())).collect();
     Rx::new(settings, identity, addresses, entropy, rings).also_dialling(&configured)

@@ -33,9 +33,13 @@ impl PeerPort {
     }
 }
 
-/// Each front end's end of the client address; `None` for an only one. `fronts` wakes each.
-pub(super) fn for_clients(fronts: &[Arc<dyn Doorbell>]) -> Vec<Option<SharedPort>> {
-    if fronts.len() == 1 { vec![None] } else { SharedPort::among(fronts).into_iter().map(Some).collect() }
+/// Each front end's end of the client address; `None` for an only one. `front_ends` wakes each.
+pub(super) fn for_clients(front_ends: &[Arc<dyn Doorbell>]) -> Vec<Option<SharedPort>> {
+    if front_ends.len() == 1 {
+        vec![None]
+    } else {
+        SharedPort::among(front_ends).into_iter().map(Some).collect()
+    }
 }
 
 /// Each shard's end of the peer address; `None` for an only shard.

@@ -42,7 +42,7 @@ impl<T> Relay<T> {
         let (peer, bytes) = (self.classify)(self.inputs[input].waiting().next()?);
         let (count, is_joining) = (self.outputs.len(), 1 < self.inputs.len());
         let (ring, load) = &mut self.outputs[usize::from(peer.0) % count];
-        let is_full = ring.room() == 0 || is_joining && JOINED_MAX <= ring.capacity() - ring.room();
+        let is_full = ring.space() == 0 || is_joining && JOINED_MAX <= ring.capacity() - ring.space();
         if is_full || DIVIDED_BYTES_MAX <= load.bytes(ring) {
             return Some(false);
         }

@@ -1,22 +1,22 @@
 //! The rings within one shard.
 
 use super::Doorbells;
-use super::front::FrontEnds;
+use super::front_end::ShardEnds;
 use super::spread::Spread;
 use crate::apply::Ports as StorePorts;
-use crate::byzantine::{Gang, Mouth};
+use crate::byzantine::{Coalition, Interceptor};
 use crate::groups::Directory;
 use crate::replica::agent::{Ports as ReplicaPorts, Question};
 use crate::sizes::Sizes;
 use crate::snapshots;
 use crossbeam::channel::Receiver;
-use quorate_core::base::Number;
+use quorate_core::base::SharedCounter;
 use quorate_core::base::ring::{Consumer, Producer, ring};
+use quorate_core::wire::current_membership::SharedMembership;
 use quorate_core::wire::hop::{
     Decided, Feedback, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
     SealLink, SealedFrame, SendLink, Stored,
 };
-use quorate_core::wire::roster::Roster;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::Rings as LogRings;
@@ -37,7 +37,7 @@ pub(super) struct Rings {
     fetched: (Producer<LogFetched>, Consumer<LogFetched>),
     decided: (Producer<Decided>, Consumer<Decided>),
     feedback: (Producer<Feedback>, Consumer<Feedback>),
-    vouched: (Producer<Outgoing>, Consumer<Outgoing>),
+    store_outgoing: (Producer<Outgoing>, Consumer<Outgoing>),
     store_keeps: (Producer<Keep>, Consumer<Keep>),
     replica_keeps: (Producer<Keep>, Consumer<Keep>),
     kept: (Producer<Kept>, Consumer<Kept>),
@@ -62,7 +62,7 @@ pub(super) struct Ends {
 
 impl Rings {
     pub fn new(sizes: &Sizes) -> Rings {
-        let Sizes { ring_values, errands_max, few, .. } = *sizes;
+        let Sizes { ring_values, disk_requests_max, few, .. } = *sizes;
         Rings {
             incoming: ring(ring_values),
             seal_links: ring(few),
@@ -72,15 +72,15 @@ impl Rings {
             outgoing: ring(ring_values),
             sealed: ring(ring_values),
             records: ring(ring_values),
-            fetches: ring(errands_max),
-            fetched: ring(errands_max),
+            fetches: ring(disk_requests_max),
+            fetched: ring(disk_requests_max),
             decided: ring(ring_values),
             // Each value that waits to be applied may be one after which a digest is asked for.
             feedback: ring(ring_values),
-            vouched: ring(ring_values),
+            store_outgoing: ring(ring_values),
             store_keeps: ring(few),
-            replica_keeps: ring(errands_max),
-            kept: ring(errands_max),
+            replica_keeps: ring(disk_requests_max),
+            kept: ring(disk_requests_max),
             loads: ring(few),
         }
     }
@@ -88,13 +88,14 @@ impl Rings {
     pub fn around(
         mut self,
         directory: &Directory,
-        liars: Option<(Vec<Gang>, Number)>,
-    ) -> (Rings, Option<Mouth>) {
-        let (opened, ways) = (&mut self.opened.1, [&mut self.outgoing.0, &mut self.vouched.0]);
-        let mouth = liars.map(|(gangs, turn)| {
-            Mouth::between(directory.config().node.id, gangs, turn, opened, ways).in_all_groups(directory)
+        attackers: Option<(Vec<Coalition>, SharedCounter)>,
+    ) -> (Rings, Option<Interceptor>) {
+        let (opened, ways) = (&mut self.opened.1, [&mut self.outgoing.0, &mut self.store_outgoing.0]);
+        let interceptor = attackers.map(|(coalitions, turn)| {
+            Interceptor::between(directory.config().node.id, coalitions, turn, opened, ways)
+                .in_all_groups(directory)
         });
-        (self, mouth)
+        (self, interceptor)
     }
 
     /// Notes the rings between roles that have one agent each. The log wakes the replica itself.
@@ -109,14 +110,14 @@ impl Rings {
     /// Hands out the ends. `bell` wakes the snapshot manager.
     pub fn connect(
         self,
-        front: FrontEnds,
+        shard_ends: ShardEnds,
         questions: Receiver<Question>,
-        roster: &Roster,
+        membership: &SharedMembership,
         (bell, doorbells): (Arc<dyn Doorbell>, Doorbells),
         spread: &mut Spread,
     ) -> (Ends, snapshots::Ports) {
         self.note_crossings(spread);
-        let keeper = snapshots::Ports {
+        let manager_ports = snapshots::Ports {
             from_store: self.store_keeps.1,
             from_replica: self.replica_keeps.1,
             to_replica: self.kept.0,
@@ -125,7 +126,7 @@ impl Rings {
         };
         let replica = ReplicaPorts {
             opened: self.opened.1,
-            demands: front.demands,
+            requests: shard_ends.requests,
             fetched: self.fetched.1,
             feedback: self.feedback.1,
             kept: self.kept.1,
@@ -135,26 +136,26 @@ impl Rings {
             fetches: self.fetches.0,
             decided: self.decided.0,
             keeps: self.replica_keeps.0,
-            keeper: bell.clone(),
-            answers: front.refusals,
-            roster: roster.clone(),
+            manager_bell: bell.clone(),
+            answers: shard_ends.refusals,
+            membership: membership.clone(),
         };
         let log = LogRings {
             records: self.records.1,
             fetches: self.fetches.1,
             fetched: self.fetched.0,
             durable: Default::default(),
-            told: Default::default(),
+            status: Default::default(),
             doorbell: Some(doorbells(Role::Replica)),
         };
         let store = StorePorts {
             decided: self.decided.1,
             loads: self.loads.1,
-            answers: front.answers,
+            answers: shard_ends.answers,
             feedback: self.feedback.0,
             keeps: self.store_keeps.0,
-            keeper: bell,
-            vouching: None,
+            manager_bell: bell,
+            reply_sender: None,
         };
         let (open, seal, tx, events) =
             (self.incoming.0, self.seal_links.0, self.send_links.0, self.link_events.0);
@@ -164,12 +165,15 @@ impl Rings {
             replica,
             log,
             store,
-            replies: self.vouched.0,
-            seal: seal_ends(spread, ([self.outgoing.1, self.vouched.1], self.seal_links.1, self.sealed.0)),
+            replies: self.store_outgoing.0,
+            seal: seal_ends(
+                spread,
+                ([self.outgoing.1, self.store_outgoing.1], self.seal_links.1, self.sealed.0),
+            ),
             tx: (self.sealed.1, self.send_links.1),
             links: self.link_events.1,
         };
-        (ends, keeper)
+        (ends, manager_ports)
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Helper {
 }
 
 /// A ring between two threads of a shard.
-pub(crate) struct Crossing {
+pub(crate) struct CrossThreadRing {
     pub from: usize,
     pub to: usize,
     pub arrivals: Arrivals,
@@ -26,7 +26,7 @@ pub(crate) struct Crossing {
 pub(super) struct Spread {
     pub placement: Placement,
     pub helpers: Vec<Helper>,
-    pub crossings: Vec<Crossing>,
+    pub crossings: Vec<CrossThreadRing>,
 }
 
 impl Spread {
@@ -36,7 +36,7 @@ impl Spread {
     }
 
     pub fn cross(&mut self, from: usize, to: usize, arrivals: Arrivals) {
-        self.crossings.extend((from != to).then_some(Crossing { from, to, arrivals }));
+        self.crossings.extend((from != to).then_some(CrossThreadRing { from, to, arrivals }));
     }
 
     pub fn add(&mut self, host: Role, runs_first: bool, agent: impl NodeAgent + 'static) {

@@ -4,7 +4,7 @@ use super::{Audit, Kind, Running};
 use crate::sync::env;
 use quorate_core::base::{NodeSet, SortedMap, lock};
 use quorate_core::catalog::Catalog;
-use quorate_core::wire::members::{Amendment, Signed};
+use quorate_core::wire::members::{ReconfigRequest, Signed};
 use quorate_runtime::http::message::{Method, Request};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -168,7 +168,8 @@ fn describe(request: &Request, before: Option<&Catalog>) -> Option<String> {
     let field = |name: &str| serde_json::from_slice::<Value>(&request.body).ok()?.get(name).cloned();
     match request.path.as_str() {
         "/members" => {
-            let next = Amendment::decode(Signed::decode(&request.body)?.body.bytes())?.membership.target();
+            let next =
+                ReconfigRequest::decode(Signed::decode(&request.body)?.body.bytes())?.membership.target();
             let ids = |nodes: NodeSet| nodes.iter().map(|node| next.id_at(node).get()).collect::<Vec<_>>();
             Some(format!(
                 "epoch {}: voters {:?}, learners {:?}",

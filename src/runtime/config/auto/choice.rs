@@ -109,12 +109,13 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     let nodes = candidates(machine, request, &allowed);
     let budget = usable(cores.len());
     // Each NUMA node keeps cores free, because a network card's interrupts are best handled on its own node.
-    let room = |node: &[usize]| {
+    let usable_cores = |node: &[usize]| {
         let cores = cores.iter().filter(|cpu| machine.numa_node_of(**cpu) == machine.numa_node_of(node[0]));
         node.len().min(usable(cores.count()))
     };
-    let on_first_node = request.threads_on(room(&nodes[0]).min(budget));
-    let fits = |threads: &usize| request.shards <= nodes.iter().map(|node| room(node) / threads).sum();
+    let on_first_node = request.threads_on(usable_cores(&nodes[0]).min(budget));
+    let fits =
+        |threads: &usize| request.shards <= nodes.iter().map(|node| usable_cores(node) / threads).sum();
     // Shards exchange batches, so further NUMA nodes are used only if that doubles the threads.
     let spread = (2 * on_first_node..=request.threads_on(budget)).rev().find(fits);
     let threads = spread.unwrap_or(on_first_node);
@@ -128,7 +129,7 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     let mut cpus: Vec<usize> = match spread {
         Some(_) => nodes
             .iter()
-            .flat_map(|node| node[..room(node)].chunks_exact(threads))
+            .flat_map(|node| node[..usable_cores(node)].chunks_exact(threads))
             .flatten()
             .copied()
             .collect(),

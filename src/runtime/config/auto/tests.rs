@@ -3,7 +3,7 @@
 use super::*;
 use crate::config::cores::Cores;
 use crate::config::cpus;
-use crate::config::tests::{HEAD, load, member};
+use crate::config::tests::{PREAMBLE, load, member};
 
 fn set(list: &str) -> Cpus {
     cpus::parse(list).unwrap().into_iter().collect()
@@ -121,7 +121,7 @@ fn isolated_cores_whole_cores_and_the_cards_numa_node_are_preferred() {
 /// The choice for node 2 of a cluster with one member on each of `hosts`.
 fn configured(hosts: &[&str], settings: &[(&str, &str)]) -> String {
     let on_host = |(host, id): (&&str, u8)| member(id, 7000 + 10 * u16::from(id)).replace("127.0.0.1", host);
-    let text = HEAD.to_owned() + &hosts.iter().zip(1..).map(on_host).collect::<String>();
+    let text = PREAMBLE.to_owned() + &hosts.iter().zip(1..).map(on_host).collect::<String>();
     let mut layers = Layers::from_text(&text, "node.toml".as_ref()).unwrap();
     settings.iter().for_each(|(key, value)| layers.add_flag("--set", key, value).unwrap());
     short(layers.choose_placement(&host(1, 16, 2)).unwrap())
@@ -146,7 +146,7 @@ fn other_settings_and_nodes_on_the_same_host_narrow_the_choice() {
 
 #[test]
 fn auto_resolves_to_ordinary_settings_and_a_misspelling_names_it() {
-    let text = [HEAD, &member(2, 7000)].concat();
+    let text = [PREAMBLE, &member(2, 7000)].concat();
     let placement = |flags: &[(&str, &str)]| load(&text, &[], flags).map(|config| config.placement);
     let listed = placement(&[("placement.cores", " Auto"), ("placement.cpus", "5,3")]).unwrap();
     assert_eq!((listed.cores, listed.cpus, listed.pin), (Cores::Number(2), vec![5, 3], true));

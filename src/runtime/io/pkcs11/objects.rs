@@ -15,7 +15,7 @@ use zeroize::{Zeroize, Zeroizing};
 const ED25519: [u8; 5] = [6, 3, 43, 101, 112];
 const X25519: [u8; 5] = [6, 3, 43, 101, 110];
 /// The head of a DER octet string of 32 bytes.
-const POINT_HEAD: [u8; 2] = [4, 32];
+const POINT_PREFIX: [u8; 2] = [4, 32];
 const ID_BYTES: u32 = 8;
 
 /// One of a key's objects.
@@ -138,7 +138,7 @@ fn import_twins(session: &Session, uri: &Uri) -> Result<(), Error> {
     let mut seed = Zeroizing::new([0; 32]);
     session.generate_random_slice(&mut *seed)?;
     let create = |part: Part, more: Vec<Attribute>| session.create_object(&part.template(uri, more).0);
-    let point = [&POINT_HEAD[..], &SigningKey::from_entropy(*seed).public().0].concat();
+    let point = [&POINT_PREFIX[..], &SigningKey::from_entropy(*seed).public().0].concat();
     create(Part::Public, vec![Attribute::EcParams(ED25519.into()), Attribute::EcPoint(point)])?;
     create(Part::Signing, vec![Attribute::EcParams(ED25519.into()), Attribute::Value(seed.to_vec())])?;
     let agreement = |kind| {
@@ -156,7 +156,7 @@ pub(super) fn public_key(key: &KeySession, uri: &Uri) -> Result<VerifyingKey, Er
     let bytes = match &key.session.get_attributes(object, &[AttributeType::EcPoint])?[..] {
         [Attribute::EcPoint(point)] if point.len() == 32 => point[..].try_into().ok(),
         [Attribute::EcPoint(point)] => {
-            point.strip_prefix(&POINT_HEAD).and_then(|point| point.try_into().ok())
+            point.strip_prefix(&POINT_PREFIX).and_then(|point| point.try_into().ok())
         }
         _ => None,
     };

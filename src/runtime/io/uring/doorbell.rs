@@ -64,7 +64,7 @@ impl Bell {
     }
 
     /// Whether somebody rang since `answer`; for a driver that spins.
-    pub(super) fn heard(&self) -> bool {
+    pub(super) fn has_rung(&self) -> bool {
         self.shared.state.load(Ordering::Acquire) == RUNG
     }
 }

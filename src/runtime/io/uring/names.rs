@@ -54,7 +54,7 @@ impl Names {
 
     fn ask(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, format!("{name} is still being looked up"));
-        let (tell, told) = sync_channel(1);
+        let (tell, receiver) = sync_channel(1);
         if std::mem::replace(&mut self.known().entry(name.to_owned()).or_default().is_asked, true) {
             return Err(silent());
         }
@@ -73,7 +73,7 @@ impl Names {
             let _gone = tell.send(found);
         };
         match std::thread::Builder::new().name("names".into()).spawn(look) {
-            Ok(_) => told.recv_timeout(self.within).unwrap_or_else(|_| Err(silent())),
+            Ok(_) => receiver.recv_timeout(self.within).unwrap_or_else(|_| Err(silent())),
             Err(error) => {
                 self.known().entry(asked).or_default().is_asked = false;
                 Err(error)

@@ -159,9 +159,9 @@ fn push_random(world: &mut World, prng: &mut Prng) {
     let dropped = |id: &GroupId| world.history.iter().any(|r| r.group == *id && r.kind == RecordKind::Drop);
     let group = (2..).map(GroupId).filter(|id| !dropped(id)).nth(prng.below(5) as usize).unwrap();
     let state = states.get(&group).cloned().unwrap_or_default();
-    let floor = state.floor.map_or(0, |floor| floor.place.0);
-    let last = state.entries.keys().chain(state.values.keys()).next_back().copied().unwrap_or(floor);
-    let within = floor + prng.below(last - floor + 1);
+    let compacted = state.compaction.map_or(0, |compacted| compacted.place.0);
+    let last = state.entries.keys().chain(state.values.keys()).next_back().copied().unwrap_or(compacted);
+    let within = compacted + prng.below(last - compacted + 1);
     let body = vec![prng.below(256) as u8; [0, 50, 3000, 14_000][prng.below(4) as usize]];
     match prng.below(40) {
         0 => world.push(group, RecordKind::Drop, 0, vec![]),

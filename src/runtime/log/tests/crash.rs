@@ -147,7 +147,7 @@ fn a_crash_while_the_segment_changes_recovers_a_prefix() {
     for survivors in 0..16usize {
         let mut world = World::new();
         let mut place = 1;
-        while 3 * (12 << 10) < world.log.active().room() {
+        while 3 * (12 << 10) < world.log.active().space() {
             world.entries(place, place + 1, 11 << 10);
             place += 1;
         }

@@ -5,12 +5,12 @@ use crate::io::driver::ALIGN;
 use quorate_core::base::Prng;
 
 /// Thirty batches over several segments; the last one sealed or not.
-fn written(sealed: bool) -> World {
+fn written(is_marked: bool) -> World {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![]);
     world.entries(1, 30, 4500);
-    if sealed {
-        world.seal();
+    if is_marked {
+        world.write_marker();
     }
     world
 }
@@ -64,10 +64,10 @@ fn a_flipped_bit_in_the_unsealed_tail_cuts_it() {
 #[test]
 fn a_seal_makes_the_last_batch_certain_and_is_written_once() {
     let mut world = written(true);
-    let seals = world.log.figures.seals;
-    assert!(world.log.is_quiet() && world.log.seal_at().is_none());
-    assert!(!world.log.seal(&mut world.driver));
-    assert_eq!(world.log.figures.seals, seals);
+    let markers = world.log.figures.markers;
+    assert!(world.log.is_quiet() && world.log.marker_at().is_none());
+    assert!(!world.log.write_marker(&mut world.driver));
+    assert_eq!(world.log.figures.markers, markers);
     let (number, at, _) = batches(&world)[batches(&world).len() - 2];
     world.disk.borrow_mut().tamper(&file(number), &mut |c| c[at + 500] ^= 4);
     assert!(matches!(world.recover(), Err(LogError::Damaged { .. })));

@@ -19,7 +19,7 @@ impl World {
         (0..turns).any(|_| {
             self.driver.advance(Duration::from_millis(2));
             self.log.erase(erasure, &mut self.driver);
-            self.log.seal(&mut self.driver);
+            self.log.write_marker(&mut self.driver);
             self.turn();
             erasure.is_done(1)
         })
@@ -41,9 +41,9 @@ fn world(groups: &[GroupId]) -> (World, Erasure) {
     erasure.begin(1);
     assert!(!world.erase(&erasure, 50) && world.has_secret());
     for group in groups {
-        let floor = erasure.awaited(*group).expect("it has entries").0;
-        world.entry(*group, floor + 1, 100);
-        world.push(*group, RecordKind::Floor, floor, Vec::new());
+        let compacted = erasure.awaited(*group).expect("it has entries").0;
+        world.entry(*group, compacted + 1, 100);
+        world.push(*group, RecordKind::Floor, compacted, Vec::new());
     }
     (world, erasure)
 }

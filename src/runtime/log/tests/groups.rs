@@ -42,7 +42,7 @@ impl World {
         self.turn();
         if self.taken == self.history.len() {
             self.append();
-            self.log.seal(&mut self.driver);
+            self.log.write_marker(&mut self.driver);
         }
     }
     pub(super) fn assert_bounded(&self) {
@@ -54,7 +54,7 @@ impl World {
         let mut live = 0;
         for (group, state) in fold(&self.history) {
             let records =
-                state.vote.iter().chain(&state.floor).chain(state.entries.values()).chain(&state.notes);
+                state.vote.iter().chain(&state.compaction).chain(state.entries.values()).chain(&state.notes);
             live += records.map(|r| crate::log::record::record_bytes(r) as u64).sum::<u64>();
             let mut wanted = state.values;
             wanted.extend(state.entries);
@@ -246,7 +246,7 @@ fn a_gap_between_the_archive_and_the_segments_is_no_damage() {
         while !world.log.is_quiet() {
             world.reap();
             world.append();
-            world.log.seal(&mut world.driver);
+            world.log.write_marker(&mut world.driver);
         }
         assert_eq!(world.log.segments[0].sequence, 2);
         world.lose_power(|_| Survival::Old);

@@ -1,12 +1,12 @@
 //! The log's external interfaces: the agent's rings and counters, and offline inspection.
 
 use super::super::inspect::{self, Line};
-use super::super::{LogAgent, Rings, Told};
+use super::super::{LogAgent, LogStatus, Rings};
 use super::*;
 use crate::io::Agent;
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{JobId, Number};
+use quorate_core::base::{JobId, SharedCounter};
 use quorate_core::wire::hop::{LogFetch, LogFetched};
 
 /// Writes the disk's files below a directory of the real file system, for as long as it lives.
@@ -33,7 +33,7 @@ fn inspection_tells_what_recovery_finds_and_fails_where_it_fails() {
     world.entries(1, 30, 4500);
     world.push(G1, RecordKind::Floor, 4, vec![]);
     world.settle();
-    world.seal();
+    world.write_marker();
     let exported = Exported::of(&world, "whole");
     let (mut lines, mut last) = (Vec::new(), (0, 0));
     let tell = &mut |line| lines.push(line);
@@ -97,22 +97,22 @@ struct Ends {
     records: Producer<Stored>,
     fetches: Producer<LogFetch>,
     fetched: Consumer<LogFetched>,
-    durable: Number,
-    told: Told,
+    durable: SharedCounter,
+    status: LogStatus,
 }
 
 fn agent(log: Log) -> (LogAgent, Ends) {
     let (records, fetches, fetched) = (ring(64), ring(8), ring(1));
-    let (durable, told) = (Number::new(0), Told::default());
+    let (durable, status) = (SharedCounter::new(0), LogStatus::default());
     let rings = Rings {
         records: records.1,
         fetches: fetches.1,
         fetched: fetched.0,
         durable: durable.clone(),
-        told: told.clone(),
+        status: status.clone(),
         doorbell: None,
     };
-    let ends = Ends { records: records.0, fetches: fetches.0, fetched: fetched.1, durable, told };
+    let ends = Ends { records: records.0, fetches: fetches.0, fetched: fetched.1, durable, status };
     (LogAgent::new(log, rings), ends)
 }
 
@@ -128,7 +128,7 @@ fn turn(driver: &mut MemoryDriver, agent: &mut LogAgent) -> usize {
 #[test]
 fn the_agent_publishes_the_ticket_answers_errands_and_rests() {
     let World { mut driver, log, .. } = World::new();
-    let (mut agent, Ends { mut records, mut fetches, mut fetched, durable, told }) = agent(log);
+    let (mut agent, Ends { mut records, mut fetches, mut fetched, durable, status }) = agent(log);
     agent.start(2, &mut driver).unwrap();
     let turns = |driver: &mut MemoryDriver, agent: &mut LogAgent| {
         let mut idle = 0;
@@ -148,8 +148,8 @@ fn the_agent_publishes_the_ticket_answers_errands_and_rests() {
     world.history.iter().for_each(|r| records.push(r.clone()).unwrap());
     turns(&mut driver, &mut agent);
     assert_eq!((durable.get(), agent.log().durable()), (40, Ticket(40)));
-    assert_eq!(told.room.get(), u64::MAX, "segments can be made: there is always more");
-    assert_eq!((told.segments.get(), told.first.get()), (agent.log().segment_count() as u64, 1));
+    assert_eq!(status.space.get(), u64::MAX, "segments can be made: there is always more");
+    assert_eq!((status.segments.get(), status.first.get()), (agent.log().segment_count() as u64, 1));
     assert!(agent.failure().is_none() && agent.deadline().is_none(), "at rest nothing is due");
 
     // Answers wait when nobody takes them, and none is lost.
@@ -208,7 +208,7 @@ fn the_agent_rewrites_by_its_own_deadlines_and_reports_the_archive() {
     assert!(
         12 * 3120 < value("archive_bytes") && value("archive_bytes") == value("archive_written_bytes_total")
     );
-    assert_eq!(ends.told.bytes.get(), ends.told.segments.get() * (64 << 10) + value("archive_bytes"));
+    assert_eq!(ends.status.bytes.get(), ends.status.segments.get() * (64 << 10) + value("archive_bytes"));
     let groups = series.0.keys().filter_map(|key| key.strip_prefix("quorate_log_entries "));
     assert_eq!(groups.collect::<Vec<_>>(), ["group=1,shard=2", "group=3,shard=2"]);
 }
@@ -245,7 +245,7 @@ fn a_flush_delay_holds_the_durable_ticket_back_until_it_is_over_or_lifted() {
     let World { mut driver, log, .. } = World::new();
     let (agent, mut ends) = agent(log);
     let delay = std::time::Duration::from_secs(5);
-    let nanos = Number::new(delay.as_nanos() as u64);
+    let nanos = SharedCounter::new(delay.as_nanos() as u64);
     let mut agent = agent.with_flush_delay(nanos.clone());
     agent.start(2, &mut driver).unwrap();
     let mut world = World::new();

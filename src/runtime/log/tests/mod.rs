@@ -46,7 +46,7 @@ fn options(generation: u64) -> Options {
 #[derive(Clone, Default, PartialEq, Debug)]
 struct State {
     vote: Option<Stored>,
-    floor: Option<Stored>,
+    compaction: Option<Stored>,
     entries: BTreeMap<u64, Stored>,
     /// The newest of each place.
     values: BTreeMap<u64, Stored>,
@@ -81,7 +81,7 @@ fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
                     s.notes.clear();
                 }
                 s.notes.retain(|note| r.place < note.place);
-                s.floor = Some(Stored { kind: RecordKind::Floor, ..r.clone() });
+                s.compaction = Some(Stored { kind: RecordKind::Floor, ..r.clone() });
             }
         }
     }
@@ -172,9 +172,9 @@ impl World {
             self.turn();
         }
     }
-    fn seal(&mut self) {
-        while self.log.seal_at().is_some() {
-            self.log.seal(&mut self.driver);
+    fn write_marker(&mut self) {
+        while self.log.marker_at().is_some() {
+            self.log.write_marker(&mut self.driver);
             self.reap();
         }
     }

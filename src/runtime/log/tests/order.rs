@@ -7,7 +7,7 @@ use quorate_core::base::Prng;
 impl World {
     /// Fills the active segment until less than `bytes` are left in it, with entries of group 1 from `place`; the next place.
     fn fill(&mut self, mut place: u64, bytes: usize) -> u64 {
-        while bytes < self.log.active().room() {
+        while bytes < self.log.active().space() {
             self.entries(place, place + 1, 3000);
             place += 1;
         }
@@ -30,7 +30,7 @@ fn what_followed_a_lost_seal_stays_dead() {
     let mut world = World::new();
     world.entries(1, 3, 100);
     world.hold();
-    assert!(world.log.seal(&mut world.driver));
+    assert!(world.log.write_marker(&mut world.driver));
     world.append_one(3, 100);
     world.lose_power_but(&[1]);
     for _ in 0..3 {
@@ -55,7 +55,7 @@ fn a_batch_torn_over_a_remnant_of_its_own_number_and_place_is_never_a_mixture() 
             world.append();
         };
         world.hold();
-        assert!(world.log.seal(&mut world.driver));
+        assert!(world.log.write_marker(&mut world.driver));
         several(&mut world);
         world.lose_power_but(&[1]);
         world.restart();
@@ -131,7 +131,7 @@ fn a_preamble_torn_in_its_middle_is_written_whole_by_the_next_life() {
         let place = world.history.len() as u64 - 120 + 1;
         world.push(G1, RecordKind::Floor, place - 1, vec![]);
         world.settle();
-        world.seal();
+        world.write_marker();
         assert_eq!(world.log.segment_count(), 1, "the segments before are gone");
         let length = world.history.len();
         world.restart();
@@ -204,7 +204,7 @@ fn a_remnant_in_the_next_segment_does_not_hide_newer_statements() {
     assert_eq!(world.history.len() as u64, place - 1);
     world.push(G1, RecordKind::Floor, place - 2, vec![]);
     world.settle();
-    world.seal();
+    world.write_marker();
     world.settle();
     assert_eq!((world.log.segments[0].sequence, world.log.segment_count()), (2, 1));
     // The freed file has become a spare behind the remnant.

@@ -11,7 +11,7 @@ enum Act {
     Entries { group: u8, count: u8, bytes: u16, back: u8 },
     Note { group: u8, ahead: u8, is_value: bool },
     Vote { group: u8 },
-    Floor { group: u8, keep: u8, reset: bool },
+    Compact { group: u8, keep: u8, reset: bool },
     Turns(u8),
     Rest,
     Fetch { group: u8, back: u8 },
@@ -27,7 +27,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
             .prop_map(|(group, ahead, is_value)| Act::Note { group, ahead, is_value }),
         2 => (0..3u8).prop_map(|group| Act::Vote { group }),
         3 => (0..3u8, 0..12u8, prop::bool::weighted(0.1))
-            .prop_map(|(group, keep, reset)| Act::Floor { group, keep, reset }),
+            .prop_map(|(group, keep, reset)| Act::Compact { group, keep, reset }),
         8 => (1..6u8).prop_map(Act::Turns),
         2 => Just(Act::Rest),
         2 => (0..3u8, 0..20u8).prop_map(|(group, back)| Act::Fetch { group, back }),
@@ -42,28 +42,28 @@ impl World {
     fn last(&self, group: GroupId) -> (u64, u64) {
         let states = fold(&self.history);
         let state = states.get(&group).cloned().unwrap_or_default();
-        let floor = state.floor.map_or(0, |f| f.place.0);
-        (floor, state.entries.keys().next_back().copied().unwrap_or(floor))
+        let compacted = state.compaction.map_or(0, |f| f.place.0);
+        (compacted, state.entries.keys().next_back().copied().unwrap_or(compacted))
     }
     fn act(&mut self, act: &Act, seed: u64) {
         match *act {
             Act::Entries { group, count, bytes, back } => {
-                let (floor, last) = self.last(GroupId(group.into()));
-                let from = last.saturating_sub(u64::from(back / 2)).max(floor) + 1;
+                let (compacted, last) = self.last(GroupId(group.into()));
+                let from = last.saturating_sub(u64::from(back / 2)).max(compacted) + 1;
                 for place in from..from + u64::from(count) {
                     self.entry(GroupId(group.into()), place, bytes.into());
                 }
             }
             Act::Note { group, ahead, is_value } => {
-                let (floor, last) = self.last(GroupId(group.into()));
-                let place = floor.max(last.saturating_sub(3)) + 1 + u64::from(ahead);
+                let (compacted, last) = self.last(GroupId(group.into()));
+                let place = compacted.max(last.saturating_sub(3)) + 1 + u64::from(ahead);
                 let kind = if is_value { RecordKind::Value } else { RecordKind::Note };
                 self.push(GroupId(group.into()), kind, place, vec![ahead; 9]);
             }
             Act::Vote { group } => self.push(GroupId(group.into()), RecordKind::Vote, 0, vec![group]),
-            Act::Floor { group, keep, reset } => {
-                let (floor, last) = self.last(GroupId(group.into()));
-                let place = last.saturating_sub(u64::from(keep)).max(floor) + if reset { 7 } else { 0 };
+            Act::Compact { group, keep, reset } => {
+                let (compacted, last) = self.last(GroupId(group.into()));
+                let place = last.saturating_sub(u64::from(keep)).max(compacted) + if reset { 7 } else { 0 };
                 let kind = if reset { RecordKind::Reset } else { RecordKind::Floor };
                 self.push(GroupId(group.into()), kind, place, vec![]);
             }
@@ -71,7 +71,7 @@ impl World {
             Act::Rest => {
                 self.driver.set_order(Order::Submitted);
                 self.settle();
-                self.seal();
+                self.write_marker();
                 self.driver.set_order(Order::Shuffled(Prng::from_seed(seed)));
             }
             Act::Fetch { group, back } => self.check_fetch(GroupId(group.into()), back.into()),

@@ -45,13 +45,13 @@ fn live(data: &Data, count: u64) -> (u64, Vec<Stored>) {
 fn a_node_lives_three_times_on_a_real_disk() {
     let data = Data(std::env::temp_dir().join(format!("quorate-log-real-{}", std::process::id())));
     superblock::create(&data.0, identity(), 1).unwrap();
-    for (life, count) in [(1, 260), (2, 120), (3, 1)] {
+    for (run, count) in [(1, 260), (2, 120), (3, 1)] {
         let (generation, recovered) = live(&data, count);
-        assert_eq!(generation, life);
-        let expected = [0, 0, 260, 380][life as usize];
+        assert_eq!(generation, run);
+        let expected = [0, 0, 260, 380][run as usize];
         assert_eq!(recovered.len(), expected);
         assert!(recovered.iter().zip(1..).all(|(r, place)| r.place == Slot(place)));
-        assert_eq!(recovered.iter().filter(|r| r.body.len() == 1 << 20).count(), [0, 0, 5, 7][life as usize]);
+        assert_eq!(recovered.iter().filter(|r| r.body.len() == 1 << 20).count(), [0, 0, 5, 7][run as usize]);
     }
 }
 
@@ -75,7 +75,7 @@ fn the_archive_is_written_compacted_and_recovered_on_a_real_disk() {
         while taken < script.history.len() || !log.is_quiet() || log.is_rewriting() {
             let mut rest = script.history[taken..].iter().cloned();
             taken += log.append(&mut driver, &mut || rest.next());
-            log.seal(&mut driver);
+            log.write_marker(&mut driver);
             log.prepare(&mut driver);
             driver.park(Some(driver.now().after(Duration::from_millis(1))));
             driver.reap(&mut completions);

@@ -15,7 +15,17 @@ fn entry(slot: u64, term: u64, prng: &mut Prng) -> Entry {
     let body = Body::new(Bytes::from(vec![prng.below(256) as u8; 1 + prng.below(3000) as usize]));
     let (origin, kind) = (Origin { node: NodeId(1), lane: 0, boot: 1 }, EntryKind::Batch);
     let (term, stamp, sequence) = (Term(term), Stamp(slot), slot);
-    Entry { term, slot: Slot(slot), stamp, kind, origin, sequence, floor: sequence, body, ..Entry::default() }
+    Entry {
+        term,
+        slot: Slot(slot),
+        stamp,
+        kind,
+        origin,
+        sequence,
+        min_pending: sequence,
+        body,
+        ..Entry::default()
+    }
 }
 
 /// Appends a few records of group 2 at a time among those of a busy group, and compares `state` of all of them
@@ -44,10 +54,10 @@ fn check<S: PartialEq + std::fmt::Debug>(
 #[test]
 fn raft_rebuilds_its_vote_and_its_log() {
     // The term of each slot, from 0.
-    let (mut terms, mut floor, mut term) = (vec![0], 0, 1);
+    let (mut terms, mut compacted, mut term) = (vec![0], 0, 1);
     let next = |prng: &mut Prng| {
         let (group, mut records) = (G2, Vec::new());
-        let within = floor + prng.below(terms.len() as u64 - floor);
+        let within = compacted + prng.below(terms.len() as u64 - compacted);
         match prng.below(8) {
             0..3 => {
                 term += 1;
@@ -60,13 +70,14 @@ fn raft_rebuilds_its_vote_and_its_log() {
             }
             choice @ 3..6 => {
                 let reset = choice == 3;
-                floor = within + if reset { 2 } else { 0 };
+                compacted = within + if reset { 2 } else { 0 };
                 if reset {
-                    terms.truncate(floor as usize);
-                    terms.resize(floor as usize + 1, term);
+                    terms.truncate(compacted as usize);
+                    terms.resize(compacted as usize + 1, term);
                 }
-                let (slot, term, stamp) = (Slot(floor), Term(terms[floor as usize]), Stamp(floor));
-                return vec![Record::Floor { group, slot, term, stamp, reset }];
+                let (slot, term, stamp) =
+                    (Slot(compacted), Term(terms[compacted as usize]), Stamp(compacted));
+                return vec![Record::Compaction { group, slot, term, stamp, reset }];
             }
             _ => {}
         }
@@ -80,27 +91,27 @@ fn raft_rebuilds_its_vote_and_its_log() {
         let options = raft::Options::default();
         let (mut replay, mut snapshot) = (raft::Replay::new(&options), raft::Mark::ZERO);
         for record in records {
-            if let Record::Floor { slot, term, stamp, .. } = record {
+            if let Record::Compaction { slot, term, stamp, .. } = record {
                 snapshot = raft::Mark { slot, term, stamp };
             }
             replay.record(record).unwrap();
         }
         let setup = raft::Setup { me: NodeId(1), members: members(), options, seed: 1 };
         let core = raft::Raft::recover(setup, Instant::ZERO, snapshot, replay).unwrap();
-        let entries = core.tail().slice(snapshot.slot.next(), usize::MAX, usize::MAX);
-        (core.status(), core.vote(), core.tail().floor(), entries)
+        let entries = core.log().slice(snapshot.slot.next(), usize::MAX, usize::MAX);
+        (core.status(), core.vote(), core.log().compacted(), entries)
     });
 }
 
 #[test]
 fn pbft_rebuilds_its_decisions_and_its_checkpoint() {
-    let (mut last, mut floor) = (0, 0);
+    let (mut last, mut compacted) = (0, 0);
     let next = |prng: &mut Prng| {
         let (view, mut notes) = (View::ZERO, Vec::new());
-        if floor + 4 <= last && prng.chance(1, 3) {
-            floor += 4;
-            let (slot, term, stamp) = (Slot(floor), Term::ZERO, Stamp(floor));
-            return vec![Record::Floor { group: G2, slot, term, stamp, reset: false }];
+        if compacted + 4 <= last && prng.chance(1, 3) {
+            compacted += 4;
+            let (slot, term, stamp) = (Slot(compacted), Term::ZERO, Stamp(compacted));
+            return vec![Record::Compaction { group: G2, slot, term, stamp, reset: false }];
         }
         last += 1;
         let (first, second) = (entry(last, 0, prng), entry(last, 0, prng));
@@ -121,15 +132,16 @@ fn pbft_rebuilds_its_decisions_and_its_checkpoint() {
             pbft::Options { window: 8, checkpoint_every: 4, snapshot_every: 16, ..pbft::Options::default() };
         let (mut replay, mut snapshot) = (pbft::Replay::new(&options), (Slot::ZERO, Stamp::ZERO));
         for record in records {
-            if let Record::Floor { slot, stamp, .. } = record {
+            if let Record::Compaction { slot, stamp, .. } = record {
                 snapshot = (slot, stamp);
             }
             replay.record(record).unwrap();
         }
         let key = |node: NodeId| SigningKey::from_entropy([node.0; 32]);
-        let (me, members, (cluster, anchor, state)) = (NodeId(4), members(), Default::default());
+        let (me, members, (cluster, start_epoch, state)) = (NodeId(4), members(), Default::default());
         let keys = Keyring::new(key(me), members.iter().map(|node| (node, key(node).public())));
-        let setup = pbft::Setup { cluster, group: G2, me, members, anchor, state, boot: 1, options, keys };
+        let setup =
+            pbft::Setup { cluster, group: G2, me, members, start_epoch, state, boot: 1, options, keys };
         let (mut core, mut out) =
             (pbft::Pbft::recover(setup, Instant::ZERO, snapshot, replay).unwrap(), Outbox::default());
         out.enter(G2);

@@ -60,9 +60,9 @@ fn a_view_longer_than_a_batch_outlives_segments_and_restarts() {
     world.settle();
     world.push(G1, RecordKind::View, 0, vec![7; 15 << 10]);
     world.settle();
-    for life in 0..4 {
+    for run in 0..4 {
         world.restart();
-        world.entries(1 + 8 * life, 9 + 8 * life, 4_000);
+        world.entries(1 + 8 * run, 9 + 8 * run, 4_000);
     }
     world.restart();
     assert_eq!(world.history.iter().map(|stored| stored.kind).next(), Some(RecordKind::View));
@@ -80,7 +80,7 @@ fn segments_below_the_floor_are_used_again_and_votes_outlive_them() {
         world.entries(10 * round + 1, 10 * round + 11, 3000);
         world.push(G1, RecordKind::Floor, 10 * round + 8, vec![]);
         world.settle();
-        world.seal();
+        world.write_marker();
     }
     // 400 entries of 8 KiB would take 50 segments.
     assert!(world.disk.borrow().paths().len() < 8, "{:?}", world.disk.borrow().paths());
@@ -103,7 +103,7 @@ fn a_segment_that_someone_still_needs_stays() {
         world.entries(10 * round + 1, 10 * round + 11, 3000);
         world.push(G1, RecordKind::Floor, 10 * round + 8, vec![]);
         world.settle();
-        world.seal();
+        world.write_marker();
     }
     assert_eq!(world.log.figures.recycled, 0);
     assert_eq!(world.log.segments[0].sequence, 1);
@@ -123,7 +123,7 @@ fn a_reset_voids_what_lies_above_it_and_a_cut_what_it_replaces() {
     world.push(G1, RecordKind::Entry, 102, b"other".to_vec());
     world.settle();
     let group = world.log.index().group(G1).unwrap();
-    assert_eq!((group.places(), group.floor_place()), (101..103, Slot(100)));
+    assert_eq!((group.places(), group.compacted_slot()), (101..103, Slot(100)));
     world.restart();
     assert_eq!(world.log.index().group(G1).unwrap().places(), 101..103);
 }
@@ -213,7 +213,7 @@ fn a_failed_write_ends_the_log_and_acknowledges_nothing_more() {
     // Never tried again: a second sync might say yes to what the kernel has dropped.
     world.entry(G1, 4, 100);
     world.append();
-    assert!(!world.log.seal(&mut world.driver) && !world.log.prepare(&mut world.driver));
+    assert!(!world.log.write_marker(&mut world.driver) && !world.log.prepare(&mut world.driver));
     assert_eq!(world.driver.outstanding(), 0);
 }
 
@@ -226,7 +226,7 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     world.disk.borrow_mut().limit(Some(held as u64 + 10_000));
     let mut place = 1;
     // The front refuses writes when the room falls below what may be on its way.
-    while 20_000 < world.log.room() {
+    while 20_000 < world.log.space() {
         world.entry(G1, place, 3000);
         place += 1;
         world.turns(3);
@@ -257,7 +257,7 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
     let pause = |world: &mut World| {
         world.reap();
         assert!(world.log.is_disk_full() && world.log.failed().is_none());
-        assert_eq!((world.log.durable(), world.log.room_known()), (Ticket(2), 0));
+        assert_eq!((world.log.durable(), world.log.known_space()), (Ticket(2), 0));
         assert_eq!(world.log.retry(&mut world.driver), 0, "not at once");
         world.driver.advance(world.log.retry_at().unwrap().since(world.driver.now()));
     };
@@ -270,7 +270,7 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
     pause(&mut world);
     assert_eq!(world.log.retry(&mut world.driver), 1);
     world.settle();
-    assert_eq!((world.log.durable(), world.log.room_known()), (Ticket(4), u64::MAX));
+    assert_eq!((world.log.durable(), world.log.known_space()), (Ticket(4), u64::MAX));
     world.restart();
     assert_eq!(world.history.len(), 4);
 }
@@ -367,8 +367,8 @@ fn no_record_is_written_beside_zeros_that_are_on_their_way() {
 fn at_rest_nothing_is_due() {
     let mut world = World::new();
     world.entries(1, 5, 100);
-    world.seal();
-    assert_eq!((world.log.seal_at(), world.log.prepare_at()), (None, None));
+    world.write_marker();
+    assert_eq!((world.log.marker_at(), world.log.prepare_at()), (None, None));
     world.driver.set_order(Order::Shuffled(Prng::from_seed(1)));
     assert_eq!(world.turn(), 0);
 }

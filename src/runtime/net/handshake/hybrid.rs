@@ -53,7 +53,7 @@ impl Handshake {
             );
             return Err(refused(RefusalCode::Handshake, text));
         }
-        self.judge_greeting(identity, member)?;
+        self.check_greeting(identity, member)?;
         if self.side == Side::Dialer {
             self.state = State::Ready(noise);
             return Ok(None);
@@ -70,7 +70,7 @@ impl Handshake {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Lives;
+    use super::super::Incarnations;
     use super::super::tests::{identity, refusal, run};
     use super::*;
     use quorate_core::base::NodeId;
@@ -105,7 +105,7 @@ mod tests {
             }
             let (handshake, identity, is_linked) = &mut sides[receiver];
             *is_linked |=
-                matches!(handshake.receive(identity, &Lives::new(), &passed, &mut bytes), Ok(Some(_)));
+                matches!(handshake.receive(identity, &Incarnations::new(), &passed, &mut bytes), Ok(Some(_)));
         }
         sides.map(|side| side.2)
     }
@@ -116,8 +116,8 @@ mod tests {
         for step in [100, usize::MAX] {
             let (dialed, accepted) = run(&dialer, &acceptor, step);
             let (dialed, accepted) = (dialed.unwrap().unwrap(), accepted.unwrap().unwrap());
-            assert_eq!(dialed.keys.send.tagger().tag(), accepted.keys.receive.tagger().tag());
-            assert_eq!(dialed.keys.receive.tagger().tag(), accepted.keys.send.tagger().tag());
+            assert_eq!(dialed.keys.send.mac_hasher().mac(), accepted.keys.receive.mac_hasher().mac());
+            assert_eq!(dialed.keys.receive.mac_hasher().mac(), accepted.keys.send.mac_hasher().mac());
         }
     }
 

@@ -38,8 +38,8 @@ impl Rx {
         let state = self.peers.get_mut(&peer).expect("links are of peers");
         if state.connection == Some(id) {
             state.connection = None;
-            state.numbers.level.set(0);
-            state.numbers.clock_offset.set(0);
+            state.peer_counters.level.set(0);
+            state.peer_counters.clock_offset.set(0);
         }
         // A link that never lasts is no reason to hurry.
         if linked.since.after(self.settings.reconnect_max) <= driver.now() {
@@ -54,7 +54,7 @@ impl Rx {
             self.announcements.push_back(Announcement::Down { peer, link, fd });
         } else {
             self.announcements
-                .retain(|told| !matches!(told, Announcement::Up { link: waiting, .. } if *waiting == link));
+                .retain(|announcement| !matches!(announcement, Announcement::Up { link: waiting, .. } if *waiting == link));
             driver.submit(Op::Close { fd }, self.token(Kind::Send, 0));
         }
         self.tell(LinkEvent::Down { peer, why: why.into() });
@@ -63,7 +63,7 @@ impl Rx {
     pub(super) fn dial_later(&mut self, to: NodeId, now: Instant) {
         let peer = self.peers.get_mut(&to).expect("only peers are dialled");
         if peer.dials && peer.connection.is_none() && !peer.dialling {
-            let at = now.after(peer.backoff.pause(&mut self.prng)).max(peer.barred_until());
+            let at = now.after(peer.backoff.pause(&mut self.prng)).max(peer.blocked_until());
             peer.dial_at = Some(at);
             self.due_by(at);
         }
@@ -75,12 +75,12 @@ impl Rx {
 
     /// Tells why there is no link, unless that has been told.
     pub(super) fn tell_refused(&mut self, peer: Option<NodeId>, why: String) {
-        let told = match peer.and_then(|peer| self.peers.get_mut(&peer)) {
+        let reported = match peer.and_then(|peer| self.peers.get_mut(&peer)) {
             Some(peer) => &mut peer.refused,
-            None => &mut self.stranger_refused,
+            None => &mut self.last_refusal,
         };
-        if *told != why {
-            told.clone_from(&why);
+        if *reported != why {
+            reported.clone_from(&why);
             let who = peer.map_or("an unidentified peer".into(), |peer| format!("node {peer}"));
             self.tell(LinkEvent::Refused { who, why });
         }

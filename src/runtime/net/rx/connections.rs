@@ -1,6 +1,6 @@
 //! Dials, accepts and reads connections.
 
-use super::{Announcement, Kind, Rx, STRANGERS_MAX};
+use super::{Announcement, Kind, Rx, UNAUTHENTICATED_MAX};
 use crate::io::unauthenticated::source_of;
 use crate::io::{Driver, Fd, Op, Outcome};
 use crate::net::connection::{BACKLOG_BYTES_MAX, Connection, Receiving, Stage};
@@ -14,12 +14,12 @@ impl Rx {
     pub(super) fn admit(&mut self, fd: Fd, driver: &mut dyn Driver) -> u64 {
         // The connections of all shards arrive at the one that listens.
         let shards = self.port.as_ref().filter(|_| self.listener.is_some()).map_or(1, |port| port.shards());
-        if STRANGERS_MAX * usize::from(shards)
-            <= self.connections.values().filter(|c| c.is_stranger()).count()
+        if UNAUTHENTICATED_MAX * usize::from(shards)
+            <= self.connections.values().filter(|c| c.is_unauthenticated()).count()
         {
             self.counters.evicted += 1;
             self.end(
-                self.stranger_to_evict().expect("there are many"),
+                self.handshake_to_evict().expect("there are many"),
                 "too many unauthenticated connections",
                 driver,
             );
@@ -136,7 +136,7 @@ impl Rx {
         match outcome {
             Outcome::Closed { stopped: true } => {
                 connection.receiving = Receiving::Off;
-                if connection.is_stranger() {
+                if connection.is_unauthenticated() {
                     self.shaking.push_back(id);
                 }
                 self.hold_back(id, driver);

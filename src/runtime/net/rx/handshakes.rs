@@ -1,6 +1,6 @@
 //! Advances a few handshakes per turn, until each ends in a link or a refusal.
 
-use super::{BARRED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
+use super::{BLOCKED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
 use crate::io::Driver;
 use crate::net::connection::{Linked, Stage};
 use crate::net::continuity::Greeting;
@@ -36,10 +36,10 @@ impl Rx {
         let bytes = std::mem::take(inbox);
         let clock = driver.clock();
         let greeting = |peer| {
-            let numbers = self.peers.get(&peer).map(|peer| &peer.numbers);
-            let (incarnation, position) = numbers.map_or((0, 0), |numbers| numbers.seen());
-            let shards =
-                numbers.map_or(Vec::new(), |numbers| self.shards.seen(peer, numbers.generation.get()));
+            let peer_counters = self.peers.get(&peer).map(|peer| &peer.peer_counters);
+            let (incarnation, position) = peer_counters.map_or((0, 0), |peer_counters| peer_counters.seen());
+            let shards = peer_counters
+                .map_or(Vec::new(), |peer_counters| self.shards.seen(peer, peer_counters.generation.get()));
             Greeting { incarnation, position, clock, shards }
         };
         let member =
@@ -47,7 +47,7 @@ impl Rx {
         match handshake.receive_as(
             &self.identity,
             member.as_ref(),
-            &self.lives,
+            &self.incarnations,
             &bytes,
             &mut connection.outbox,
         ) {
@@ -60,18 +60,18 @@ impl Rx {
     }
 
     pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
-        let Established { peer, boot, keys, rest, level, clock } = established;
+        let Established { peer, incarnation, keys, rest, level, clock } = established;
         // A late handshake of a process that has ended must not pair its incarnation with the log position of its successor.
-        if self.lives.get(&peer).is_some_and(|seen| boot < *seen) {
+        if self.incarnations.get(&peer).is_some_and(|seen| incarnation < *seen) {
             return self.end(id, "a later incarnation of the peer has connected before", driver);
         }
-        self.lives.insert(peer, boot);
+        self.incarnations.insert(peer, incarnation);
         // The level may have risen during the handshake.
         if level < self.level_checked && !is_client(peer) {
             return self.end(id, OUTDATED, driver);
         }
-        if driver.now() < self.peers[&peer].barred_until() {
-            return self.end(id, BARRED, driver);
+        if driver.now() < self.peers[&peer].blocked_until() {
+            return self.end(id, BLOCKED, driver);
         }
         let older = self.peers[&peer].connection.filter(|older| *older != id);
         if let Some(older) = older {
@@ -84,9 +84,9 @@ impl Rx {
         connection.stage = Stage::Linked(Box::new(linked));
         let state = self.peers.get_mut(&peer).expect("the handshake knows members only");
         (state.connection, state.dial_at) = (Some(id), None);
-        state.numbers.incarnation.set(boot);
-        state.numbers.level.set(level);
-        clock.into_iter().for_each(|clock| state.numbers.set_clock(now, clock));
+        state.peer_counters.incarnation.set(incarnation);
+        state.peer_counters.level.set(level);
+        clock.into_iter().for_each(|clock| state.peer_counters.set_clock(now, clock));
         self.contradicted_by.remove(peer);
         self.rejections.forget(peer);
         self.due_by(now.after(self.settings.silence_max));
@@ -148,7 +148,7 @@ impl Rx {
         }
         self.level_checked = needed;
         let members = self.peers.iter().filter(|(id, _)| !is_client(**id)).map(|(_, peer)| peer);
-        let outdated = members.filter(|peer| (1..needed).contains(&peer.numbers.level.get()));
+        let outdated = members.filter(|peer| (1..needed).contains(&peer.peer_counters.level.get()));
         let links: Vec<u64> = outdated.filter_map(|peer| peer.connection).collect();
         links.iter().for_each(|id| self.end(*id, OUTDATED, driver));
         links.len()

@@ -36,7 +36,7 @@ impl Rejections {
     ) -> Option<String> {
         let faulty = nodes.saturating_sub(1) / 3;
         match error {
-            HandshakeError::RefusedByPeer { code: Some(RefusalCode::Life), .. } => {
+            HandshakeError::RefusedByPeer { code: Some(RefusalCode::StaleIncarnation), .. } => {
                 self.displaced.insert(node);
                 (faulty < self.displaced.len()).then(|| {
                     format!(
@@ -74,10 +74,16 @@ mod tests {
     #[test]
     fn one_node_of_four_cannot_displace_a_client() {
         let rejections = &mut Rejections::default();
-        assert!(!ends(rejections, 0, 1, RefusalCode::Life) && !ends(rejections, 99, 1, RefusalCode::Life));
+        assert!(
+            !ends(rejections, 0, 1, RefusalCode::StaleIncarnation)
+                && !ends(rejections, 99, 1, RefusalCode::StaleIncarnation)
+        );
         rejections.forget(NodeId(1));
-        assert!(!ends(rejections, 99, 2, RefusalCode::Life) && !ends(rejections, 99, 3, RefusalCode::Key));
-        assert!(ends(rejections, 99, 3, RefusalCode::Life));
+        assert!(
+            !ends(rejections, 99, 2, RefusalCode::StaleIncarnation)
+                && !ends(rejections, 99, 3, RefusalCode::Key)
+        );
+        assert!(ends(rejections, 99, 3, RefusalCode::StaleIncarnation));
     }
 
     #[test]

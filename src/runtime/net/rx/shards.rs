@@ -22,8 +22,8 @@ impl Rx {
     #[must_use]
     pub fn among(self, shards: Shards) -> Rx {
         let peers = match &self.following {
-            Some(following) => following.numbers.clone(),
-            None => self.peers.iter().map(|(id, peer)| (*id, peer.numbers.clone())).collect(),
+            Some(following) => following.peer_counters.clone(),
+            None => self.peers.iter().map(|(id, peer)| (*id, peer.peer_counters.clone())).collect(),
         };
         if let Some(own) = self.continuity.clone() {
             shards.0[usize::from(self.shard())].get_or_init(|| ShardState { own, peers });

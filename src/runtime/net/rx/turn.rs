@@ -29,7 +29,7 @@ impl Waiting {
         self.all.add(bytes);
         self.of_clients.add(if is_client(peer) { bytes } else { 0 });
     }
-    fn has_room(&mut self, ring: &mut Producer<Incoming>, peer: NodeId) -> bool {
+    fn has_space(&mut self, ring: &mut Producer<Incoming>, peer: NodeId) -> bool {
         // Both are asked each time, for they forget only then what was taken out.
         let (all, of_clients) = (self.all.bytes(ring), self.of_clients.bytes(ring));
         all < INCOMING_BYTES_MAX && (!is_client(peer) || of_clients < OF_CLIENTS_MAX)
@@ -38,7 +38,7 @@ impl Waiting {
 
 impl Rx {
     /// Ends links that others have found beyond use.
-    pub(super) fn heed_numbers(&mut self, driver: &mut dyn Driver) -> usize {
+    pub(super) fn poll_peer_counters(&mut self, driver: &mut dyn Driver) -> usize {
         let (now, mut done) = (driver.now(), 0);
         while let Some((id, why)) = self.peers.values().find_map(|peer| peer.beyond_use(now)) {
             self.end(id, why, driver);
@@ -98,9 +98,9 @@ impl Rx {
     pub(super) fn announce(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = 0;
         while !self.announcements.is_empty()
-            && 0 < self.rings.open.room()
-            && 0 < self.rings.seal.room()
-            && 0 < self.rings.tx.room()
+            && 0 < self.rings.open.space()
+            && 0 < self.rings.seal.space()
+            && 0 < self.rings.tx.space()
         {
             done += 1;
             match self.announcements.pop_front().expect("not empty") {
@@ -132,7 +132,7 @@ impl Rx {
         let state = self.peers.get_mut(&peer).expect("links are of peers");
         state.refused.clear();
         self.alternatives.confirm(peer, &state.address);
-        state.numbers.lost.add(1);
+        state.peer_counters.lost.add(1);
         let address = driver.peer_address(fd).unwrap_or_default();
         state.source = unauthenticated::source_of(&address);
         self.tell(LinkEvent::Up { peer, address });
@@ -165,9 +165,9 @@ impl Rx {
         let Some(Connection { stage: Stage::Linked(linked), .. }) = self.connections.get_mut(&id) else {
             return (0, false);
         };
-        let is_taken = linked.is_announced() && self.load.has_room(&mut self.rings.open, linked.peer);
+        let is_taken = linked.is_announced() && self.load.has_space(&mut self.rings.open, linked.peer);
         let mut done = 0;
-        while is_taken && done < TURN_FRAMES_MAX && linked.bytes() != 0 && self.rings.open.room() != 0 {
+        while is_taken && done < TURN_FRAMES_MAX && linked.bytes() != 0 && self.rings.open.space() != 0 {
             let frame = linked.pop().expect("there are bytes of frames");
             let frame = Incoming::Frame { peer: linked.peer, link: LinkId(id), frame };
             pass(&mut self.rings.open, &mut self.load, frame);
@@ -204,11 +204,11 @@ mod tests {
         let (member, client) = (1, NODES_MAX as u8 + 1);
         for _ in 0..100 {
             pass(&mut tx, &mut waiting, frame(member));
-            assert!(waiting.has_room(&mut tx, NodeId(client)), "a member takes no client's part");
+            assert!(waiting.has_space(&mut tx, NodeId(client)), "a member takes no client's part");
             rx.pop().expect("it was passed on");
         }
         pass(&mut tx, &mut waiting, frame(client));
-        assert_eq!([member, client].map(|peer| waiting.has_room(&mut tx, NodeId(peer))), [true, false]);
+        assert_eq!([member, client].map(|peer| waiting.has_space(&mut tx, NodeId(peer))), [true, false]);
         assert_eq!([&waiting.all, &waiting.of_clients].map(Load::remembered), [1, 1]);
     }
 }

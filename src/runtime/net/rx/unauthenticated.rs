@@ -29,7 +29,7 @@ const REFUSALS_MAX: usize = 1024;
 
 /// An accepted connection during its handshake.
 #[derive(Clone, Copy)]
-struct Stranger {
+struct PendingHandshake {
     /// Rises with each connection.
     id: u64,
     source: Source,
@@ -59,16 +59,16 @@ impl RefusedKeys {
 
 impl Rx {
     /// The unauthenticated connection to close for a new one.
-    pub(super) fn stranger_to_evict(&self) -> Option<u64> {
-        let stranger = |(id, connection): (&u64, &Connection)| match &connection.stage {
+    pub(super) fn handshake_to_evict(&self) -> Option<u64> {
+        let pending = |(id, connection): (&u64, &Connection)| match &connection.stage {
             Stage::Shaking { handshake, dialled: None, .. } => {
-                Some(Stranger { id: *id, source: handshake.source(), step: handshake.step() })
+                Some(PendingHandshake { id: *id, source: handshake.source(), step: handshake.step() })
             }
             _ => None,
         };
-        let strangers: Vec<Stranger> = self.connections.iter().filter_map(stranger).collect();
+        let handshakes: Vec<PendingHandshake> = self.connections.iter().filter_map(pending).collect();
         let known = self.peers.values().flat_map(|peer| [source_of(&peer.address), peer.source]);
-        victim(&strangers, &known.flatten().collect())
+        victim(&handshakes, &known.flatten().collect())
     }
 
     /// Remembers that the dialer of an accepted connection has refused the key that it was shown.
@@ -82,37 +82,38 @@ impl Rx {
 }
 
 /// The oldest connection in the fullest step of the heaviest source. `known` has the addresses of peers.
-fn victim(strangers: &[Stranger], known: &SortedSet<IpAddr>) -> Option<u64> {
+fn victim(handshakes: &[PendingHandshake], known: &SortedSet<IpAddr>) -> Option<u64> {
     let (mut by_source, mut by_step) = (SortedMap::<_, usize>::new(), SortedMap::<_, usize>::new());
-    for Stranger { source, step, .. } in strangers {
+    for PendingHandshake { source, step, .. } in handshakes {
         let is_known = source.is_some_and(|address| known.contains(&address));
         *by_source.entry(*source).or_default() += if is_known { 1 } else { UNKNOWN_SOURCE_WEIGHT };
         *by_step.entry((*source, *step)).or_default() += 1;
     }
-    let rank = |it: &&Stranger| (by_source[&it.source], by_step[&(it.source, it.step)], Reverse(it.id));
-    strangers.iter().max_by_key(rank).map(|stranger| stranger.id)
+    let rank =
+        |it: &&PendingHandshake| (by_source[&it.source], by_step[&(it.source, it.step)], Reverse(it.id));
+    handshakes.iter().max_by_key(rank).map(|pending| pending.id)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::rx::STRANGERS_MAX;
+    use crate::net::rx::UNAUTHENTICATED_MAX;
 
     const MEMBER: &str = "10.0.0.1:1";
 
     /// Whether a member's handshake in `step` outlives 1,000 later connections.
     fn survives(is_known: bool, step: u8, flood: impl Fn(u64) -> (String, u8)) -> bool {
         let known = source_of(MEMBER).filter(|_| is_known).into_iter().collect();
-        let mut strangers = vec![Stranger { id: 0, source: source_of(MEMBER), step }];
+        let mut handshakes = vec![PendingHandshake { id: 0, source: source_of(MEMBER), step }];
         for id in 1..=1000 {
-            if strangers.len() == STRANGERS_MAX {
-                let evicted = victim(&strangers, &known).unwrap();
-                strangers.retain(|stranger| stranger.id != evicted);
+            if handshakes.len() == UNAUTHENTICATED_MAX {
+                let evicted = victim(&handshakes, &known).unwrap();
+                handshakes.retain(|pending| pending.id != evicted);
             }
             let (address, step) = flood(id);
-            strangers.push(Stranger { id, source: source_of(&address), step });
+            handshakes.push(PendingHandshake { id, source: source_of(&address), step });
         }
-        strangers[0].id == 0
+        handshakes[0].id == 0
     }
 
     #[test]

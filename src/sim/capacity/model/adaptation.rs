@@ -4,7 +4,7 @@ use super::*;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Raft};
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use quorate_learn::adapt::batching::{Period, SETTINGS, Tuner};
 use quorate_learn::adapt::links::Links;
 use quorate_learn::adapt::placement::{Forecast, Layout, Placer, Site};
@@ -86,7 +86,7 @@ impl Model<'_> {
     }
 
     fn leads(&self, node: usize) -> bool {
-        self.nodes[node].partitions[0].host.shard.seat(GROUP_ONE).unwrap().engine.leader()
+        self.nodes[node].partitions[0].host.shard.replica(GROUP_ONE).unwrap().engine.leader()
             == Some(NodeId(node as u8 + 1))
     }
 
@@ -120,7 +120,7 @@ impl Model<'_> {
             own.timeout_ms = next;
             partition.host.shard.set_timeout(GROUP_ONE, Duration::from_millis(next));
         }
-        let leader = partition.host.shard.seat(GROUP_ONE).unwrap().engine.leader();
+        let leader = partition.host.shard.replica(GROUP_ONE).unwrap().engine.leader();
         own.periods_led = if self.leads(me) { own.periods_led + 1 } else { 0 };
         let found = leader
             .and_then(|it| own.placer.step(&Layout { group: 1, voters: &voters, sites }, it.0 - 1, &voters));
@@ -193,7 +193,7 @@ fn an_adapted_leader_leaves_a_slow_site() {
 }
 
 #[test]
-fn floors_hold_for_leaders() {
+fn full_tier_floors_hold_for_leaders() {
     let mut misses = Vec::new();
     for (name, shape, slows) in [
         ("steady, even", (1, 60, 20), false),
@@ -244,7 +244,7 @@ fn batched(seed: u64, setup: &Setup, fixed: Option<usize>) -> f64 {
 }
 
 #[test]
-fn floors_hold_for_batching() {
+fn full_tier_floors_hold_for_batching() {
     let setup = |protocol: ProtocolName, nodes| Setup {
         connections: 32,
         in_flight: 4,

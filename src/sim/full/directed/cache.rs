@@ -20,8 +20,8 @@ fn job(number: usize) -> String {
 fn with_queue(protocol: ProtocolName) -> Run {
     let mut run = Run::with(protocol, 30, |_| ());
     for node in 0..NODES {
-        let life = run.world.nodes[node].life.as_ref().expect("no fault is injected");
-        life.directory.storage().set_limits(CACHE_BYTES, u64::MAX);
+        let instance = run.world.nodes[node].instance.as_ref().expect("no fault is injected");
+        instance.directory.storage().set_limits(CACHE_BYTES, u64::MAX);
         run.values(node).expect("it runs").slack_bytes.set(CACHE_BYTES);
     }
     for number in 0..JOBS {
@@ -40,8 +40,8 @@ fn run_without_spinning(run: &mut Run, milliseconds: usize) {
     let mut busy_ms = 0;
     for _ in 0..milliseconds {
         run.world.run_for(1);
-        let mut lives = run.world.nodes.iter().flat_map(|node| &node.life);
-        busy_ms = if lives.any(|life| !life.restless().is_empty()) { busy_ms + 1 } else { 0 };
+        let mut instances = run.world.nodes.iter().flat_map(|node| &node.instance);
+        busy_ms = if instances.any(|instance| !instance.restless().is_empty()) { busy_ms + 1 } else { 0 };
         hold!(PROGRESS, busy_ms < 10, "a node has worked without a pause for {busy_ms} ms");
     }
 }
@@ -88,11 +88,11 @@ fn a_command_that_holds_its_whole_collection_is_noticed() {
 
 /// Zeroes the files of a node's values.
 fn damage_values(run: &mut Run, node: usize) {
-    let shelf = &mut run.world.nodes[node].shelf;
-    let paths = shelf.paths().filter(|path| path.extension().is_some_and(|it| it == "values"));
+    let data_disk = &mut run.world.nodes[node].data_disk;
+    let paths = data_disk.paths().filter(|path| path.extension().is_some_and(|it| it == "values"));
     for path in Vec::from_iter(paths.map(std::path::Path::to_owned)) {
-        let len = shelf.readable_content(&path).len();
-        shelf.corrupt((&path, 0), &vec![0; len], false, 0);
+        let len = data_disk.readable_content(&path).len();
+        data_disk.corrupt((&path, 0), &vec![0; len], false, 0);
     }
 }
 
@@ -108,12 +108,12 @@ fn ask_at(run: &mut Run, node: usize, command: &str, mode: Option<ReadMode>) -> 
 fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
     for protocol in [Raft, Pbft] {
         let mut run = with_queue(protocol);
-        for life in run.world.nodes.iter().flat_map(|node| &node.life) {
-            life.directory.storage().set_limits(0, u64::MAX);
+        for instance in run.world.nodes.iter().flat_map(|node| &node.instance) {
+            instance.directory.storage().set_limits(0, u64::MAX);
         }
         // The checkpoints make the values durable.
         run.load(150);
-        let lives = run.world.nodes[1].lives;
+        let starts = run.world.nodes[1].starts;
         damage_values(&mut run, 1);
         let read = "EVAL_RO return(redis.call('lindex','a:jobs',100)) 0";
         let replies = [(); 2].map(|()| ask_at(&mut run, 1, read, Some(ReadMode::default())));
@@ -123,7 +123,7 @@ fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
         let write =
             "EVAL redis.call('incr','a:n')redis.call('lrem','a:jobs',0,0)return(redis.call('get','a:n')) 0";
         assert_eq!(ask_at(&mut run, 1, write, None).as_deref(), Some("1"), "{protocol:?}");
-        assert!(run.world.lives(1, lives));
+        assert!(run.world.is_running_as(1, starts));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Nodes repair their logs from each other, and a cluster whose disks are full can still read and delete.
 
 use super::storage::{NODES, Run};
-use crate::full::damage::Harm;
+use crate::full::damage::DiskDamage;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Paxos, Pbft, Raft};
 use crate::violation::catch;
 use hdrhistogram::Histogram;
@@ -41,13 +41,13 @@ fn damaged_snapshots_and_values_come_from_peers() {
         for (node, extension) in [(0, "qs"), (1, "values"), (2, "index")] {
             run.load(150);
             run.crash(node);
-            let shelf = &mut run.world.nodes[node].shelf;
-            let paths = shelf.paths().filter(|path| path.extension().is_some_and(|it| it == extension));
+            let data_disk = &mut run.world.nodes[node].data_disk;
+            let paths = data_disk.paths().filter(|path| path.extension().is_some_and(|it| it == extension));
             let paths = Vec::from_iter(paths.map(std::path::Path::to_owned));
             assert!(!paths.is_empty(), "{protocol:?} has no {extension}");
             for path in paths {
-                let half = shelf.readable_content(&path).len() / 2;
-                shelf.corrupt((&path, half), &vec![0; half / 2], false, 0);
+                let half = data_disk.readable_content(&path).len() / 2;
+                data_disk.corrupt((&path, half), &vec![0; half / 2], false, 0);
             }
             run.await_repairs();
         }
@@ -66,7 +66,7 @@ fn truncating_at_the_first_damaged_entry_is_noticed() {
     for node in 0..2 {
         let batches = run.world.batches(node);
         for batch in &batches[batches.len() - 12..] {
-            run.world.damage(node, batch, Harm::Zero);
+            run.world.damage(node, batch, DiskDamage::Zero);
             run.world.nodes[node].disk().corrupt(
                 (&batch.path, batch.range.start),
                 &vec![0; batch.range.len()],
@@ -74,9 +74,9 @@ fn truncating_at_the_first_damaged_entry_is_noticed() {
                 0,
             );
         }
-        let shelf = &mut run.world.nodes[node].shelf;
-        let copies = shelf.paths().filter(|path| path.starts_with("data/headers"));
-        Vec::from_iter(copies.map(std::path::Path::to_owned)).iter().for_each(|path| shelf.remove(path));
+        let data_disk = &mut run.world.nodes[node].data_disk;
+        let copies = data_disk.paths().filter(|path| path.starts_with("data/headers"));
+        Vec::from_iter(copies.map(std::path::Path::to_owned)).iter().for_each(|path| data_disk.remove(path));
     }
     run.world.nodes.iter_mut().for_each(|node| node.forget_peers());
     [0, 1, 3].into_iter().for_each(|node| run.world.outside[node].is_stopped = false);
@@ -98,8 +98,8 @@ fn full_disks_refuse_only_what_adds_data() {
             (swarm.segment, swarm.clients, swarm.think_us) = (4 << 20, 2, 100_000)
         });
         for free in [0, 1 << 30] {
-            for life in run.world.nodes.iter().flat_map(|node| &node.life) {
-                life.directory.storage().assume_space([free, 1 << 30]);
+            for instance in run.world.nodes.iter().flat_map(|node| &node.instance) {
+                instance.directory.storage().assume_space([free, 1 << 30]);
             }
             run.world.run_for(2500);
             let before = run.world.account.refused;
@@ -119,17 +119,17 @@ fn a_damaged_entry_below_a_snapshot_leaves_the_log() {
     let batch =
         run.world.batches(0).into_iter().find(|batch| !batch.bodies.is_empty()).expect("it has entries");
     run.world.stop(0);
-    run.world.damage(0, &batch, Harm::Zero);
+    run.world.damage(0, &batch, DiskDamage::Zero);
     run.world.end_outages();
     run.await_repairs();
-    let mut floor = Floor(0.0);
-    run.world.nodes[0].life.as_ref().expect("it runs").report(&mut floor);
-    assert!(batch.bodies.iter().all(|(_, slot, _)| slot.0 as f64 <= floor.0), "{}", floor.0);
+    let mut gauge = CompactedGauge(0.0);
+    run.world.nodes[0].instance.as_ref().expect("it runs").report(&mut gauge);
+    assert!(batch.bodies.iter().all(|(_, slot, _)| slot.0 as f64 <= gauge.0), "{}", gauge.0);
 }
 
-struct Floor(f64);
+struct CompactedGauge(f64);
 
-impl Report for Floor {
+impl Report for CompactedGauge {
     fn counter(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: u64) {}
     fn gauge(&mut self, name: &'static str, _: &'static str, _: &[(&'static str, &str)], value: f64) {
         self.0 = if name == "quorate_log_floor_slot" { value } else { self.0 };

@@ -40,7 +40,7 @@ pub fn unfit_removals() {
 }
 
 /// The replicas of an eventual class are cut off from each other during a backup.
-pub fn backups_during_a_partition() {
+pub fn backups_during_a_split() {
     let mut world = world(3, ProtocolKind::Eventual);
     world.network.split(1);
     world.run_for(1000);

@@ -52,7 +52,7 @@ impl Outage {
 
     /// Sends a command whose reply nobody awaits.
     fn post(&mut self, coordination: Coordination, command: &str) {
-        let caller = &self.world.nodes[self.node].life.as_ref().expect("it runs").caller;
+        let caller = &self.world.nodes[self.node].instance.as_ref().expect("it runs").caller;
         caller.coordinate(self.class.first_group, coordination, encode(&[command]).into(), drop);
         self.world.turn(self.node);
     }

@@ -133,7 +133,7 @@ impl Run {
     ) -> Option<Vec<String>> {
         self.world.calls.last = None;
         self.world.submit(to, &Vec::from_iter(commands.iter().map(String::as_str)), mode, Waiter::Scenario);
-        while self.world.calls.last.is_none() && self.world.nodes[to.0].life.is_some() {
+        while self.world.calls.last.is_none() && self.world.nodes[to.0].instance.is_some() {
             self.step();
         }
         let replies = self.world.calls.last.take()?.ok();

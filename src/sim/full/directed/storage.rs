@@ -1,7 +1,7 @@
 //! Long values that are overwritten all the time, so that checkpoints and garbage collection run between crashes, power cuts and full disks.
 
 use crate::full::inspect::Waiter;
-use crate::full::node::Life;
+use crate::full::node::Instance;
 use crate::full::world::Event;
 use crate::full::{Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
@@ -58,17 +58,17 @@ impl Run {
     }
 
     pub fn values(&self, node: usize) -> Option<Arc<Values>> {
-        let storage = self.world.nodes[node].life.as_ref()?.directory.storage();
+        let storage = self.world.nodes[node].instance.as_ref()?.directory.storage();
         Some(storage.values(0)?.values)
     }
 
     pub fn ask(&mut self, command: &str) -> Option<String> {
         let node = self.prng.below(NODES as u64) as usize;
-        let life = self.world.nodes[node].lives;
+        let run_id = self.world.nodes[node].starts;
         self.world.run_for(1);
         self.world.calls.last = None;
         self.world.submit((node, GROUP_ONE), &[command], None, Waiter::Scenario);
-        while self.world.calls.last.is_none() && self.world.lives(node, life) {
+        while self.world.calls.last.is_none() && self.world.is_running_as(node, run_id) {
             self.world.run_for(1);
         }
         self.world.calls.last.take()?.ok()?.pop()
@@ -116,8 +116,8 @@ impl Run {
             0 => self.crash(node),
             1 => (0..NODES).for_each(|node| self.crash(node)),
             _ => {
-                let shelf = &mut self.world.nodes[node].shelf;
-                shelf.capacity = Some(shelf.held() + 2000);
+                let data_disk = &mut self.world.nodes[node].data_disk;
+                data_disk.capacity = Some(data_disk.held() + 2000);
                 self.world.plan_within(500_000, Event::DiskWell { node });
             }
         }
@@ -128,8 +128,8 @@ impl Run {
         self.world.run_for(5000);
         let is_repaired = (0..300).any(|_| {
             self.world.run_for(100);
-            let is_whole = |life: &Life| life.directory.storage().repair_state() == [false; 2];
-            self.world.nodes.iter().all(|node| node.life.as_ref().is_some_and(is_whole))
+            let is_whole = |instance: &Instance| instance.directory.storage().repair_state() == [false; 2];
+            self.world.nodes.iter().all(|node| node.instance.as_ref().is_some_and(is_whole))
         });
         hold!(REPAIRED, is_repaired, "{}", self.world.standing());
     }
@@ -177,7 +177,13 @@ fn a_read_of_a_key_in_memory_overtakes_one_that_waits_for_the_disk() {
     let mut run = Run::new(ProtocolName::Raft, 30);
     assert_eq!(run.ask("SET a:short 1").as_deref(), Some("OK"));
     let world = &mut run.world;
-    world.nodes[0].life.as_ref().expect("no fault is injected").directory.storage().set_limits(0, u64::MAX);
+    world.nodes[0]
+        .instance
+        .as_ref()
+        .expect("no fault is injected")
+        .directory
+        .storage()
+        .set_limits(0, u64::MAX);
     world.run_for(3000);
     // No read of the disk ends within the test.
     (world.swarm.read_us, world.calls.last) = (1 << 50, None);
@@ -202,8 +208,8 @@ fn replicas_refuse_the_same_writes_while_a_third_of_them_are_out_of_memory() {
     for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
         let mut run = Run::new(protocol, 30);
         for (full, is_refused) in [(1, false), (2, true), (0, false)] {
-            for (node, life) in run.world.nodes.iter().flat_map(|node| &node.life).enumerate() {
-                life.directory.storage().set_limits(0, if node < full { 1 } else { u64::MAX });
+            for (node, instance) in run.world.nodes.iter().flat_map(|node| &node.instance).enumerate() {
+                instance.directory.storage().set_limits(0, if node < full { 1 } else { u64::MAX });
             }
             run.world.run_for(2500);
             let reply = run.ask("SET a:new 1").expect("no fault is injected");

@@ -41,18 +41,18 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], who: Stalled) 
     let mut world = World::new(1, swarm);
     let load = |world: &mut World, rounds| {
         for round in 0..rounds {
-            if world.nodes[round % 4].life.is_some() {
+            if world.nodes[round % 4].instance.is_some() {
                 world.count(round % 4, GROUP_ONE, (round % 3 == 0).then_some(ReadMode::Linearizable));
             }
             world.run_for(10);
         }
     };
     let terms = |world: &World| {
-        Vec::from_iter(world.nodes.iter().flat_map(|it| &it.life).map(|it| it.told.term.get()))
+        Vec::from_iter(world.nodes.iter().flat_map(|it| &it.instance).map(|it| it.status.term.get()))
     };
     world.run_for(2000);
     load(&mut world, 40);
-    let leader = world.nodes[0].life.as_ref().unwrap().told.leader.get() as usize - 1;
+    let leader = world.nodes[0].instance.as_ref().unwrap().status.leader.get() as usize - 1;
     if who == Stalled::LeaderWithNodeDown {
         world.stop((leader + 1) % 4);
         load(&mut world, 40);
@@ -60,7 +60,7 @@ fn stall(protocol: ProtocolName, agents: &'static [&'static str], who: Stalled) 
     let before = terms(&world);
     for (names, rounds) in [(agents, 400), (&[], 100)] {
         for node in (0..4).filter(|node| who == Stalled::All || *node == leader) {
-            world.nodes[node].life.as_mut().unwrap().stalled = names;
+            world.nodes[node].instance.as_mut().unwrap().stalled = names;
             world.nudge(node);
         }
         load(&mut world, rounds);

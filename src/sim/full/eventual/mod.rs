@@ -25,9 +25,9 @@ const RENEWAL: &str = "renewed keys stay";
 
 const STRINGS: u64 = 6;
 const ELEMENTS: u64 = 3;
-const SHORT_LIFE_MS_MAX: u64 = 1000;
+const SHORT_TTL_MS_MAX: u64 = 1000;
 /// Longer than any run.
-const LONG_LIFE_MS: u64 = 86_400_000;
+const LONG_TTL_MS: u64 = 86_400_000;
 const CONVERGENCE_SECONDS_MAX: u64 = 120;
 
 pub(super) struct Call {
@@ -101,7 +101,7 @@ fn draw_write(prng: &mut Prng, prefix: &str, number: usize) -> (String, Vec<(Tar
 /// Any write, on a key whose types and deadlines conflict. Such keys are checked only for convergence.
 fn draw_mixed(prng: &mut Prng, key: &str, number: usize) -> String {
     let element = prng.below(2);
-    let millis = if prng.chance(1, 2) { 1 + prng.below(SHORT_LIFE_MS_MAX) } else { LONG_LIFE_MS };
+    let millis = if prng.chance(1, 2) { 1 + prng.below(SHORT_TTL_MS_MAX) } else { LONG_TTL_MS };
     match prng.below(13) {
         0 => format!("SET {key} {number}"),
         1 => format!("SET {key} text PX {millis}"),
@@ -142,10 +142,10 @@ impl World {
         let renews = prng.chance(1, 3).then(|| expiring.remove(&group)).flatten();
         let (command, effects) = match &renews {
             Some(key) if prng.chance(1, 2) => (format!("PERSIST {key}"), Vec::new()),
-            Some(key) => (format!("PEXPIRE {key} {LONG_LIFE_MS}"), Vec::new()),
+            Some(key) => (format!("PEXPIRE {key} {LONG_TTL_MS}"), Vec::new()),
             None if prng.chance(1, 6) => {
                 expiring.insert(group, format!("{prefix}e{number}"));
-                (format!("SET {prefix}e{number} 1 PX {}", 1 + prng.below(SHORT_LIFE_MS_MAX)), Vec::new())
+                (format!("SET {prefix}e{number} 1 PX {}", 1 + prng.below(SHORT_TTL_MS_MAX)), Vec::new())
             }
             None => draw_write(prng, &prefix, number),
         };
@@ -207,7 +207,7 @@ impl World {
             }
         }
         let eventual = std::mem::take(&mut self.eventual);
-        let stranded = self.members.stranded.or(eventual.rebuilt).or(self.liars);
+        let stranded = self.members.stranded.or(eventual.rebuilt).or(self.byzantine);
         for &node in nodes {
             let (store, name) =
                 (self.store(node, group).expect("it was compared"), format!("node {}", node + 1));

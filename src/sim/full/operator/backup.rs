@@ -99,15 +99,24 @@ impl Backup {
                 let (path, bytes) =
                     (path_of(&snapshots(&data()), group, seed.id.slot), Vec::from_iter(chunks).concat());
                 for node in seed.members.iter() {
-                    world.nodes[index(node)].shelf.put_whole(&path, &bytes).expect("an empty disk has room");
+                    world.nodes[index(node)]
+                        .data_disk
+                        .put_whole(&path, &bytes)
+                        .expect("an empty disk has room");
                 }
                 seeds.push(seed);
             }
         });
         for node in &mut world.nodes {
             let disk = std::mem::take(node.disk());
-            let mut driver =
-                SimDriver::starting(disk, self.swarm.manners, Instant::ZERO, Stamp(node.wall), seed, None);
+            let mut driver = SimDriver::starting(
+                disk,
+                self.swarm.driver_options,
+                Instant::ZERO,
+                Stamp(node.wall),
+                seed,
+                None,
+            );
             write_logs(&mut driver, &world.common.of(node.index), &world.common.sizes, &seeds, seed)
                 .expect("no write fails");
             *node.disk() = driver.die(false);
@@ -157,7 +166,7 @@ impl World {
         let mut swarm = self.swarm.clone();
         swarm.heal();
         (swarm.nodes, swarm.members, swarm.regions, swarm.clients) = (RESTORED_NODES, None, 0, 0);
-        swarm.pbft.iter_mut().for_each(|pbft| (pbft.faulty, pbft.liars) = (1, NodeSet::default()));
+        swarm.pbft.iter_mut().for_each(|pbft| (pbft.faulty, pbft.byzantine) = (1, NodeSet::default()));
         swarm.has_large_values = false;
         swarm.groups = swarm.groups.map(|mix| GroupMix {
             classes,

@@ -98,8 +98,8 @@ impl Command {
         addresses: &[String],
         terminal: &Terminal,
     ) -> Result<Done, Stopped> {
-        let admitted = |charters: &[EpochCertificate], catalog: Option<&Catalog>| {
-            terminal.charter.replace(Some((charters.to_vec(), catalog.cloned())));
+        let admitted = |certificates: &[EpochCertificate], catalog: Option<&Catalog>| {
+            terminal.charter.replace(Some((certificates.to_vec(), catalog.cloned())));
             Ok(())
         };
         let token =

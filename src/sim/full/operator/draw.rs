@@ -86,7 +86,7 @@ impl World {
             Operation::Remove => Request::Remove(member_id(node)),
             Operation::Replace => {
                 // A node that is down is evicted before its groups move. Beside a Byzantine one, that can be more faults than they tolerate.
-                let node = self.liars.and(now.nodes()).iter().next().unwrap_or(node);
+                let node = self.byzantine.and(now.nodes()).iter().next().unwrap_or(node);
                 Request::Replace(member_id(node), self.joiner(Some(node))?)
             }
             Operation::Move => self.draw_move(now.nodes())?,

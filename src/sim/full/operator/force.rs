@@ -51,7 +51,7 @@ impl World {
     fn copy_node(&mut self, node: usize, to: &mut Disk) -> Resolved {
         let home = PathBuf::from(format!("node-{}", node + 1));
         let moved = |path: &Path| home.join(path.strip_prefix(data()).unwrap_or(path));
-        for mut disk in [self.nodes[node].disk().clone(), self.nodes[node].shelf.clone()] {
+        for mut disk in [self.nodes[node].disk().clone(), self.nodes[node].data_disk.clone()] {
             disk.lose_power([].into_iter(), &mut self.prng);
             for path in disk.paths() {
                 to.put_whole(&moved(path), &disk.readable_content(path)).expect("it has no limit");
@@ -67,7 +67,7 @@ impl World {
     pub(in crate::full) fn force_new_cluster(&mut self) {
         let mut acknowledged = self.acknowledged();
         acknowledged.violate = |what| fail(COMPLETE, format_args!("{what}"));
-        let members = self.members.newest().nodes().without(self.members.destroyed).without(self.liars);
+        let members = self.members.newest().nodes().without(self.members.destroyed).without(self.byzantine);
         let nodes = Vec::from_iter(
             (0..self.nodes.len())
                 .filter(|node| members.contains(id(*node)) && self.outside[*node].has_started),
@@ -83,7 +83,7 @@ impl World {
             .unwrap_or_else(|error| fail(COMPLETE, format_args!("{error}")));
         self.check_source(
             (&manifest, Source::Survivors(manifest.clone(), snapshots)),
-            (self.liars.or(cut), &[]),
+            (self.byzantine.or(cut), &[]),
             acknowledged,
         );
     }

@@ -171,7 +171,7 @@ impl World {
         self.say_of_network(format_args!("operator {index} runs {command:?}"));
         let accepts_loss = match &command {
             // The members that never return may be a quorum of the class.
-            Command::Groups(_) => !self.lost().is_empty() || !self.liars.is_empty(),
+            Command::Groups(_) => !self.lost().is_empty() || !self.byzantine.is_empty(),
             _ => leaver(&command).is_some_and(|old| self.members.destroyed.contains(old)),
         };
         let (terminal, config) = (
@@ -186,8 +186,8 @@ impl World {
         let process = self.spawn_process(async move {
             shared.result.set(Some(own.run(&config, &addresses, &shared).await));
         });
-        let life_us = 20_000 << self.prng.below(8);
-        let dies_at = (0 < self.swarm.crash && self.prng.chance(1, 3)).then(|| self.after_us(life_us));
+        let lifetime_us = 20_000 << self.prng.below(8);
+        let dies_at = (0 < self.swarm.crash && self.prng.chance(1, 3)).then(|| self.after_us(lifetime_us));
         let is_settled = !is_unfinished && before.0.staged.is_empty() && !before.0.is_joint();
         let is_alone = is_settled
             && self.operators.len() == 1
@@ -199,10 +199,10 @@ impl World {
     }
 
     fn watch(&mut self, index: usize, attempt: Attempt) {
-        if let Some(((charters, catalog), new)) =
+        if let Some(((certificates, catalog), new)) =
             attempt.terminal.charter.take().zip(attempt.command.joiner())
         {
-            self.start_joiner(new.member.id, &charters, catalog.as_ref());
+            self.start_joiner(new.member.id, &certificates, catalog.as_ref());
         }
         if !self.is_running(attempt.process) {
             let result = attempt.terminal.result.take().expect("a process leaves its result");
@@ -263,7 +263,7 @@ impl World {
         }
         // A primary hands over only to the next one, and a Byzantine one need not take over.
         if let Command::Submit(Request::Drain { node, undo: false }) = command
-            && !self.liars.is_empty()
+            && !self.byzantine.is_empty()
             && failure.message.contains("still leads")
         {
             return Some(Command::Submit(Request::Drain { node, undo: true }));

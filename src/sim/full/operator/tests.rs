@@ -9,7 +9,7 @@ use quorate_core::crypto::threshold::with_stand_in;
 use quorate_node::control::members::Failure;
 
 #[test]
-fn every_operation_succeeds_beside_all_seven_kinds_of_class() {
+fn full_tier_every_operation_succeeds_beside_all_seven_kinds_of_class() {
     use Operation::*;
     let options = Options { faults: Faults::NONE, nodes: Some(5), ..Options::of(0).with_operations() };
     let has_all = |swarm: &Swarm| {

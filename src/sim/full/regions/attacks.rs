@@ -1,14 +1,14 @@
 //! A Byzantine region. It either runs twice, after Twins (Bano and others, 2021), or makes one of PBFT's attacks on the overlay. Each false
 //! message may come from any of its nodes.
 
-use crate::byzantine::{Attack, Liars};
+use crate::byzantine::{Attack, PbftAttackers};
 use crate::full::inspect::{id, index};
 use crate::full::node::Node;
 use crate::full::world::{Event, World};
 use crate::network::Network;
 use quorate_core::base::{GroupId, Instant, Prng, Slot, Term, level};
 use quorate_core::crypto::Keyring;
-use quorate_core::protocol::bft::{Fate, Quorum, Word};
+use quorate_core::protocol::bft::{MessageFate, Outbound, Quorum};
 use quorate_core::protocol::pbft;
 use quorate_core::protocol::registry::Settings;
 use quorate_core::wire::hop::Outgoing;
@@ -16,7 +16,7 @@ use quorate_core::wire::{Message, raft};
 use std::time::Duration;
 
 pub(in crate::full) enum Byzantine {
-    Attacks(Box<Liars>),
+    Attacks(Box<PbftAttackers>),
     /// The regions that each copy reaches, as bits.
     Twinned([u64; 2]),
 }
@@ -32,9 +32,10 @@ impl World {
         settings.pbft.sizes = self.swarm.sizes.pbft;
         let (prng, options) =
             (Prng::from_seed(self.prng.next_u64()), pbft::Options::from_settings(&settings));
-        let liars = Liars::new(prng, self.swarm.regions, options, [(id(region), keys)].into(), &[attack]);
+        let attackers =
+            PbftAttackers::new(prng, self.swarm.regions, options, [(id(region), keys)].into(), &[attack]);
         self.regions.byzantine =
-            Some(Byzantine::Attacks(Box::new(liars.in_group(group).with_leader_offset(Some(region)))));
+            Some(Byzantine::Attacks(Box::new(attackers.in_group(group).with_leader_offset(Some(region)))));
     }
 
     fn add_twins(&mut self, region: usize) {
@@ -74,40 +75,44 @@ impl World {
             }
             _ => return (!self.is_twin(from)).then_some(outgoing),
         };
-        let (mut words, corrupted, message) = (Vec::new(), attacker.corrupted(), outgoing.message.clone());
+        let (mut sends, corrupted, message) = (Vec::new(), attacker.corrupted(), outgoing.message.clone());
         let fate = if corrupted.contains(sender) {
             attacker.instead(
                 now,
-                Word { from: sender, to: receiver, message, after: Duration::ZERO },
-                &mut words,
+                Outbound { from: sender, to: receiver, message, after: Duration::ZERO },
+                &mut sends,
             );
-            Fate::Lose
+            MessageFate::Lose
         } else {
             // The attacker learns of every message, but controls only its own links.
             attacker.fate(now, sender, receiver, &message);
-            if corrupted.contains(receiver) { attacker.hears(now, sender, &message) } else { Fate::Pass }
+            if corrupted.contains(receiver) {
+                attacker.hears(now, sender, &message)
+            } else {
+                MessageFate::Pass
+            }
         };
-        attacker.unasked(&mut words);
-        for word in words.into_iter().filter(|word| !corrupted.contains(word.to)) {
-            let is_replacement = corrupted.contains(sender) && word.to == receiver;
-            self.send_false(is_replacement.then_some((from, to)), group, &word);
+        attacker.unasked(&mut sends);
+        for send in sends.into_iter().filter(|send| !corrupted.contains(send.to)) {
+            let is_replacement = corrupted.contains(sender) && send.to == receiver;
+            self.send_false(is_replacement.then_some((from, to)), group, &send);
         }
-        if let Fate::Hold(time) = fate {
+        if let MessageFate::Hold(time) = fate {
             self.transmit(from, to, outgoing.clone(), time.as_nanos() as u64);
         }
-        (fate == Fate::Pass).then_some(outgoing)
+        (fate == MessageFate::Pass).then_some(outgoing)
     }
 
     /// The two copies never meet, and each reaches only its audience.
     fn send_among_twins(&mut self, from: usize, outgoing: &Outgoing, audiences: [u64; 2]) {
-        if let Some(life) = self.nodes[from].life.as_ref().filter(|_| self.is_twin(from)) {
+        if let Some(instance) = self.nodes[from].instance.as_ref().filter(|_| self.is_twin(from)) {
             // A replica that believes that it has no links does not lead.
-            life.peers[0].values().for_each(|peer| peer.level.set(level::NEWEST));
+            instance.peers[0].values().for_each(|peer| peer.level.set(level::NEWEST));
         }
         for to in 0..self.nodes.len() {
             let reaches =
                 |copy, other| audiences[usize::from(self.is_twin(copy))] >> self.region_of(other) & 1 == 1;
-            let is_heard = match (self.is_liar(from), self.is_liar(to)) {
+            let is_heard = match (self.is_byzantine(from), self.is_byzantine(to)) {
                 (true, true) => self.is_twin(from) == self.is_twin(to),
                 (true, false) => reaches(from, to),
                 (false, true) => reaches(to, from),
@@ -120,14 +125,14 @@ impl World {
     }
 
     /// Sends over `link`, or else to all nodes of the addressed region.
-    fn send_false(&mut self, link: Option<(usize, usize)>, group: GroupId, word: &Word) {
-        let own = self.nodes_of(index(word.from));
+    fn send_false(&mut self, link: Option<(usize, usize)>, group: GroupId, send: &Outbound) {
+        let own = self.nodes_of(index(send.from));
         let any = own[self.prng.below(own.len() as u64) as usize];
         let (from, targets) =
-            link.map_or((any, self.nodes_of(index(word.to))), |(from, to)| (from, vec![to]));
+            link.map_or((any, self.nodes_of(index(send.to))), |(from, to)| (from, vec![to]));
         for to in targets {
             let outgoing = |message| Outgoing { to: id(to), group, message };
-            self.transmit(from, to, outgoing(word.message.clone()), word.after.as_nanos() as u64);
+            self.transmit(from, to, outgoing(send.message.clone()), send.after.as_nanos() as u64);
             if self.prng.chance(1, 50) {
                 // A node that believed this would follow a leader of another region.
                 let forged = raft::Message::Heartbeat { term: Term(1 << 20), commit: Slot::ZERO, round: 0 };

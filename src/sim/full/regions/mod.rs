@@ -13,7 +13,7 @@ use consistency::Consistency;
 use quorate_core::base::{GroupId, Slot, SortedMap, SortedSet};
 use quorate_core::catalog::switch::tagged;
 use quorate_core::protocol::hierarchical::Hierarchical;
-use quorate_core::protocol::{Engine, Lead};
+use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::{Message, raft};
 
@@ -54,7 +54,7 @@ impl World {
 
     /// After a turn of `node`.
     pub(super) fn check_region(&mut self, node: usize, output: &Output) {
-        let Some(own) = self.regions.group.filter(|_| !self.is_liar(node)) else { return };
+        let Some(own) = self.regions.group.filter(|_| !self.is_byzantine(node)) else { return };
         let is_behind = self.hierarchical(node).and_then(|core| {
             core.overlay().map(|overlay| overlay.executed() < core.commit().max(overlay.low_watermark()))
         });
@@ -82,7 +82,7 @@ impl World {
                 }
                 Message::Raft(message) => {
                     hold!(ISOLATION, is_local(*to), "node {} sends {message:?} to node {to}", node + 1);
-                    regions.regional_snapshots += u64::from(matches!(message, raft::Message::Piece { .. }));
+                    regions.regional_snapshots += u64::from(matches!(message, raft::Message::Chunk { .. }));
                 }
                 _ => (),
             }

@@ -41,7 +41,7 @@
 //! - A successful operation on a key of another type is a violation.
 //! - Bytes that are not UTF-8 are written as the characters U+F780 to U+F7FF, one per byte.
 
-use super::super::event::{Builder, Invocation, Literal, Misfit, Outcome, Verb};
+use super::super::event::{Builder, InvalidEvent, Invocation, Literal, Outcome, Verb};
 use super::super::models::Model;
 use super::FormatError;
 use serde::Deserialize;
@@ -159,7 +159,7 @@ fn whole(builder: &mut Builder, line: Line<'_>, number: u64) -> Result<(), Forma
     };
     let end = match (outcome, line.end) {
         (_, Some(end)) if end < start => {
-            return Err(FormatError::at(number, Misfit::Backwards { start, end }));
+            return Err(FormatError::at(number, InvalidEvent::Backwards { start, end }));
         }
         (_, Some(end)) => end,
         (Outcome::Ok, None) => return Err(lacks(number, "end")),

@@ -10,7 +10,7 @@ pub(crate) mod edn;
 pub(crate) mod jepsen;
 pub(crate) mod jsonl;
 
-use super::event::{Builder, History, Misfit};
+use super::event::{Builder, History, InvalidEvent};
 use quorate_runtime::config::text_file;
 use std::io::BufRead;
 
@@ -104,16 +104,16 @@ impl FormatError {
     fn at(line: u64, problem: impl ToString) -> FormatError {
         FormatError::Line { line, problem: problem.to_string() }
     }
-    fn misfit(line: u64) -> impl Fn(Misfit) -> FormatError {
+    fn misfit(line: u64) -> impl Fn(InvalidEvent) -> FormatError {
         move |misfit| FormatError::at(line, misfit)
     }
 }
 
-/// Reads a history. `told` is told now and then how many bytes are read.
+/// Reads a history. `progress` is told now and then how many bytes are read.
 pub fn read(
     input: impl BufRead,
     format: Option<Format>,
-    told: &mut dyn FnMut(u64),
+    progress: &mut dyn FnMut(u64),
 ) -> Result<(History, Format), FormatError> {
     let mut input = std::io::BufReader::new(text_file::decoder(input));
     let mut beginning = Vec::new();
@@ -140,7 +140,7 @@ pub fn read(
         }
         total += bytes as u64;
         if line % 1024 == 0 {
-            told(total);
+            progress(total);
         }
         let not_utf8 =
             |_| FormatError::at(line + 1, "the text is not UTF-8; convert the file, for example with iconv");
@@ -158,7 +158,7 @@ pub fn read(
     if format == Format::Kv {
         builder.suggest(super::models::Model::Text);
     }
-    told(total);
+    progress(total);
     let history = builder.finish();
     // Refused operations are operations: a history of nothing but refusals is a true one.
     let is_empty = history.operations.is_empty() && history.refused == 0;

@@ -20,11 +20,11 @@ use quorate_resp::batch::{Args, Command};
 use quorate_resp::command::Flags;
 use quorate_resp::events::{
     MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_NEWEST_CLIENT,
-    PEEK_TIME, RelayHead,
+    PEEK_TIME, RelayHeader,
 };
 use quorate_resp::named::Name;
 use quorate_resp::waiting::{
-    CONSUMERS, LIST, NOTICE_HEAD, Notice, SORTED_SET, Status, connection_of, kind, stream_option,
+    CONSUMERS, LIST, NOTICE_HEADER, Notice, SORTED_SET, Status, connection_of, kind, stream_option,
 };
 
 /// Relayed messages are dropped once they are this old, because a replica that catches up relays what is long past.
@@ -53,15 +53,17 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
 
 /// RELAY head messages.
 pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (head, messages) = (next(&mut args)?, next(&mut args)?);
-    let stamp = RelayHead::decode(head).ok_or(CommandError::Syntax)?.stamp;
-    if RelayHead::decode(head) == Some(NOTICE_HEAD)
+    let (header, messages) = (next(&mut args)?, next(&mut args)?);
+    let timestamp = RelayHeader::decode(header).ok_or(CommandError::Syntax)?.timestamp;
+    if RelayHeader::decode(header) == Some(NOTICE_HEADER)
         && let Some(notice) = Notice::decode(messages)
     {
         waiters::update(state, &notice, b"");
     }
-    if state.local.events.wants(Class::Relayed) && state.now.0.saturating_sub(stamp.0) < RELAYED_AGE_MS_MAX {
-        state.local.events.push(Class::Relayed, head, [messages]);
+    if state.local.events.wants(Class::Relayed)
+        && state.now.0.saturating_sub(timestamp.0) < RELAYED_AGE_MS_MAX
+    {
+        state.local.events.push(Class::Relayed, header, [messages]);
     }
     reply.ok();
     Ok(())
@@ -145,6 +147,6 @@ pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command
     }
     waiters::update(state, &notice, group);
     if state.local.events.wants(Class::Relayed) {
-        state.local.events.push(Class::Relayed, &NOTICE_HEAD.encode(), [&notice.encode()[..]]);
+        state.local.events.push(Class::Relayed, &NOTICE_HEADER.encode(), [&notice.encode()[..]]);
     }
 }

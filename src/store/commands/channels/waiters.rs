@@ -29,16 +29,16 @@ struct Waiter<'a> {
 impl<'a> Waiter<'a> {
     /// `None` once its node has missed two renewals.
     fn decode(state: &State, value: &'a [u8]) -> Option<Waiter<'a>> {
-        let (mut head, rest) = value.split_at_checked(32)?;
-        let [renewed, since, kind, length] = [(); 4].map(|()| head.get_u64_le());
+        let (mut header, rest) = value.split_at_checked(32)?;
+        let [renewed, since, kind, length] = [(); 4].map(|()| header.get_u64_le());
         let (group, keys) = rest.split_at_checked(length as usize)?;
         let waiter = Waiter { renewed, since, kind, group, keys: keys.as_chunks().0 };
         (state.now.0.saturating_sub(renewed) < 3 * RENEW_MS).then_some(waiter)
     }
 
     fn encode(&self) -> Vec<u8> {
-        let head = [self.renewed, self.since, self.kind, self.group.len() as u64].map(u64::to_le_bytes);
-        [head.as_flattened(), self.group, self.keys.as_flattened()].concat()
+        let header = [self.renewed, self.since, self.kind, self.group.len() as u64].map(u64::to_le_bytes);
+        [header.as_flattened(), self.group, self.keys.as_flattened()].concat()
     }
 }
 

@@ -64,16 +64,17 @@ pub struct BackupSource<'a> {
 }
 
 impl<'a> BackupSource<'a> {
-    /// `table` has the partition as it was at `stamp`. The keys that `keeps` accepts, and that have not expired, are added to `contents`.
+    /// `table` has the partition as it was at `timestamp`. The keys that `keeps` accepts, and that have not expired, are added to `contents`.
     pub(crate) fn new(
-        (table, stamp): (Table, Stamp),
+        (table, timestamp): (Table, Stamp),
         order: RestoreOrder<'a>,
         keeps: &mut dyn FnMut(&[u8]) -> bool,
         contents: &mut Contents,
     ) -> Result<BackupSource<'a>, String> {
         let mut state = State::new(GroupId(GROUP_ONE.0 + order.partition), table);
         // A source ends once its group is frozen.
-        (state.routing, state.now) = (Routing { fences: vec![String::new()], ..Routing::default() }, stamp);
+        (state.routing, state.now) =
+            (Routing { fences: vec![String::new()], ..Routing::default() }, timestamp);
         let mut backup = BackupSource { state, order, cursor: (0, 0, 0), writes: SortedMap::new() };
         backup.select(keeps, contents)?;
         if !backup.is_eventual() {

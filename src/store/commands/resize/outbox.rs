@@ -81,14 +81,14 @@ impl Outbox {
     pub fn take(&mut self, table: &Table, stream: &[u8]) -> Bytes {
         let mut body = Vec::new();
         while let Some(item) = self.items.front() {
-            let has_room = |bytes: usize| body.is_empty() || body.len() + bytes <= self.piece_bytes;
+            let has_space = |bytes: usize| body.is_empty() || body.len() + bytes <= self.piece_bytes;
             match item {
-                Item::Operations(bytes) if has_room(bytes.len()) => {
+                Item::Operations(bytes) if has_space(bytes.len()) => {
                     self.held_bytes -= bytes.len();
                     body.extend_from_slice(bytes);
                 }
                 // A chunk that is gone reads as zeros. Its value was replaced, which a later operation repeats.
-                Item::Chunk(part) if has_room(part.len) => {
+                Item::Chunk(part) if has_space(part.len) => {
                     write_frame(&mut body, CHUNK, 0, [&blob::copy(table, *part)[..]].into_iter())
                 }
                 _ => break,

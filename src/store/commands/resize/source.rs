@@ -325,7 +325,7 @@ impl Source {
                 chunks = Some((reference.count() as u32).to_le_bytes());
             }
             taken.push((
-                carry::head(if chunks.is_some() { STAGED } else { 0 }, tree, key),
+                carry::header(if chunks.is_some() { STAGED } else { 0 }, tree, key),
                 key.name,
                 value,
                 chunks,
@@ -339,8 +339,8 @@ impl Source {
         let splice = splice.map(|numbers| numbers.map(|number| (number as u64).to_le_bytes()));
         let mut args = SmallVec::<[&[u8]; 8]>::from_slice(&[record.key(), &deadline, meta]);
         args.extend(splice.as_ref().map(|numbers| numbers.as_flattened()));
-        for (head, name, value, chunks) in &taken {
-            args.extend([&head[..], *name, chunks.as_ref().map_or(*value, |count| count)]);
+        for (header, name, value, chunks) in &taken {
+            args.extend([&header[..], *name, chunks.as_ref().map_or(*value, |count| count)]);
         }
         outbox.push((kind, if splice.is_some() { SPLICE } else { 0 }), &args);
         self.work += bytes;

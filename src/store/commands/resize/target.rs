@@ -64,15 +64,15 @@ pub(crate) fn open(state: &mut State, catalog: &Catalog) -> Option<()> {
     Some(())
 }
 
-fn signed_bytes(group: GroupId, head: &[u8], body: &[u8]) -> Vec<u8> {
-    [&b"quorate v1 restored piece"[..], &group.0.to_le_bytes(), head, &Digest::of(body).0].concat()
+fn signed_bytes(group: GroupId, header: &[u8], body: &[u8]) -> Vec<u8> {
+    [&b"quorate v1 restored piece"[..], &group.0.to_le_bytes(), header, &Digest::of(body).0].concat()
 }
 
 /// Adds the signature to a piece of a restore.
 pub(super) fn sign(group: GroupId, piece: &[u8], key: &SigningKey) -> Bytes {
     let mut args = Frames::new(piece).next().expect("a piece is a frame").args();
-    let (head, body) = args.next().zip(args.next()).expect("a piece has a head and a body");
-    batch(IMPORT, &[head, body, &key.sign(&signed_bytes(group, head, body)).0])
+    let (header, body) = args.next().zip(args.next()).expect("a piece has a head and a body");
+    batch(IMPORT, &[header, body, &key.sign(&signed_bytes(group, header, body)).0])
 }
 
 /// A piece of a restore from no source. A group replies `+OK` only once all its sources have ended.
@@ -87,9 +87,9 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     if signature.is_none() {
         author::admit_copy(state)?;
     }
-    let (head, body) =
-        args.next().filter(|head| head.len() == 20).zip(args.next()).ok_or(CommandError::Syntax)?;
-    let (source, position) = head.split_at(4);
+    let (header, body) =
+        args.next().filter(|header| header.len() == 20).zip(args.next()).ok_or(CommandError::Syntax)?;
+    let (source, position) = header.split_at(4);
     let foreign = || CommandError::text("ERR another node has begun to copy this group");
     let known = match sources(state).map(|all| all.get(state.table.field_mark(source), source)) {
         None if 0 < state.routing.version => return Ok(true),
@@ -100,7 +100,7 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     let is_signed_by = |key: [u8; 32]| {
         let signature =
             signature.and_then(|bytes| bytes.try_into().ok()).map(Signature).map(HybridSignature::from);
-        signature.is_some_and(|it| it.is_by(VerifyingKey(key), &signed_bytes(state.group, head, body)))
+        signature.is_some_and(|it| it.is_by(VerifyingKey(key), &signed_bytes(state.group, header, body)))
     };
     if !signer.map_or(signature.is_none(), is_signed_by) {
         return Err(CommandError::text("ERR the piece is not from the command that fills this group"));
@@ -166,9 +166,9 @@ fn upload_key(source: &[u8]) -> Vec<u8> {
 }
 
 /// The chunks of earlier pieces that a piece may read.
-pub(crate) fn joined_parts(table: &Table, head: &[u8], body: &[u8]) -> Option<Vec<Part>> {
+pub(crate) fn joined_parts(table: &Table, header: &[u8], body: &[u8]) -> Option<Vec<Part>> {
     let count = Frames::new(body).find(|it| it.opcode == JOIN)?.args().next()?.try_get_u32_le().ok()?;
-    let upload = upload_key(head.get(..4)?);
+    let upload = upload_key(header.get(..4)?);
     let staged = chunks::reference_in(table.peek(table.place(&upload), &upload)?)?;
     Some(staged.parts().skip(staged.count().saturating_sub(count as usize)).collect())
 }

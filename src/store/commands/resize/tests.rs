@@ -9,7 +9,7 @@ use crate::table::hidden::is_hidden;
 use crate::tests::named::{name, wrap};
 use crate::tests::support::{OPTIONS, apply_batch, ask, call, keyspace, tick};
 use crate::tests::transactions::batch_of;
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Options, Store};
 use quorate_core::base::{GroupId, NodeSet, Prng, Stamp, level};
 use quorate_core::catalog::resize::{Phase, Size};
@@ -62,9 +62,9 @@ impl Rig {
     }
 
     fn write(&mut self, line: &str) -> String {
-        let (words, now) = (words(line), self.now);
-        let key = words.iter().find(|word| word.starts_with(b"a")).unwrap();
-        call(self.store(self.order.from.group_of_slot(key_slot(key))), now, 0, &words)
+        let (argv, now) = (argv(line), self.now);
+        let key = argv.iter().find(|word| word.starts_with(b"a")).unwrap();
+        call(self.store(self.order.from.group_of_slot(key_slot(key))), now, 0, &argv)
     }
 
     fn begin(&mut self) {
@@ -201,7 +201,7 @@ fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
     let (commands, program) = Default::default();
     let part = Part {
         priority: 1000,
-        patience_ms: 200,
+        timeout_ms: 200,
         is_barrier: false,
         groups,
         locks,
@@ -269,8 +269,8 @@ fn a_group_that_a_restore_fills_takes_only_pieces_that_the_command_has_signed_fo
     let (group, fence) = (rig.order.to.first_group, batch(FENCE, &[&rig.catalog.encode()]));
     assert_eq!(rig.send(group, &fence), "+OK\r\n");
 
-    let head = [&1_u32.to_le_bytes()[..], &0_u64.to_le_bytes(), &1_u64.to_le_bytes()].concat();
-    let last = batch(IMPORT, &[&head, &batch(super::END, &[])]);
+    let header = [&1_u32.to_le_bytes()[..], &0_u64.to_le_bytes(), &1_u64.to_le_bytes()].concat();
+    let last = batch(IMPORT, &[&header, &batch(super::END, &[])]);
     let other_key = SigningKey::from_entropy([2; 32]);
     for forged in
         [last.clone(), target::sign(group, &last, &other_key), target::sign(GroupId(9), &last, &key)]
@@ -284,12 +284,19 @@ fn a_group_that_a_restore_fills_takes_only_pieces_that_the_command_has_signed_fo
 
 /// The value after a queued `INCR` has run before a resize, and was submitted again after it.
 fn queued_twice() -> String {
-    use quorate_resp::deferred::{Condition, Head};
+    use quorate_resp::deferred::{Condition, DeferredHeader};
     let (mut rig, [old, new]) = (Rig::new(1, 1), [2, 3].map(GroupId));
     let queued = |origin| {
-        let head = Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always, origin };
+        let header = DeferredHeader {
+            queue: 7,
+            sequence: 1,
+            min_pending: 1,
+            quota: 0,
+            condition: Condition::Always,
+            origin,
+        };
         let mut batch = Vec::new();
-        head.write(&mut batch, &batch_of(&["INCR a"]));
+        header.write(&mut batch, &batch_of(&["INCR a"]));
         batch
     };
     rig.send(old, &queued(None));

@@ -17,7 +17,7 @@ use quorate_core::limits::MIB;
 /// Changing these numbers needs a new feature level.
 pub(super) const SCRIPTS_MAX: usize = 2048;
 const BYTES_MAX: usize = 4 * MIB;
-const HEAD_BYTES: usize = 9;
+const HEADER_BYTES: usize = 9;
 
 /// The key of the record.
 pub(crate) fn key() -> Vec<u8> {
@@ -33,7 +33,7 @@ fn stored<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
 }
 
 pub(super) fn get<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
-    stored(state, sha)?.get(HEAD_BYTES..)
+    stored(state, sha)?.get(HEADER_BYTES..)
 }
 
 fn is_pinned(value: &[u8]) -> bool {
@@ -79,7 +79,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     let mut candidates: Vec<_> = others.filter(|field| !is_pinned(field.value())).collect();
     let mut evicted = Vec::new();
     while SCRIPTS_MAX < count || BYTES_MAX < bytes {
-        let age = |at: &usize| (candidates[*at].value().get(..HEAD_BYTES), candidates[*at].name());
+        let age = |at: &usize| (candidates[*at].value().get(..HEADER_BYTES), candidates[*at].name());
         let Some(oldest) = (0..candidates.len()).min_by_key(age) else {
             return Err(CommandError::limit(format!(
                 "ERR the loaded scripts would exceed {SCRIPTS_MAX} scripts or {BYTES_MAX} bytes; send SCRIPT FLUSH, \

@@ -108,16 +108,16 @@ impl Run {
 
 impl Host<'_> {
     /// The reply to a command, and its cost in steps.
-    pub fn call(&mut self, words: &[Vec<u8>]) -> (Vec<u8>, u64) {
+    pub fn call(&mut self, argv: &[Vec<u8>]) -> (Vec<u8>, u64) {
         let mut replies = Replies::default();
-        if let Err(error) = self.dispatch(words, &mut replies) {
+        if let Err(error) = self.dispatch(argv, &mut replies) {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
         // No `pcall` catches the end of the budget.
         if self.is_suspended() {
             return (replies.bytes, STEPS_MAX + 1);
         }
-        let bytes = replies.spent + words.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
+        let bytes = replies.spent + argv.iter().map(|word| word.len() + 8 * STEP_BYTES).sum::<usize>();
         let work = std::mem::take(&mut self.state.entry.work) as usize;
         (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
     }
@@ -135,9 +135,9 @@ impl Host<'_> {
         text
     }
 
-    fn dispatch(&mut self, words: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
+    fn dispatch(&mut self, argv: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let (name, args) =
-            words.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
+            argv.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let level = self.state.level;
         let is_known = |kind| match kind {
             Kind::Data(op) => op.level() <= level,
@@ -148,7 +148,7 @@ impl Host<'_> {
             return Err(support::refusal(name, level)
                 .map_or("ERR Unknown Redis command called from script".into(), Cow::from));
         };
-        if !command.accepts(words.len()) {
+        if !command.accepts(argv.len()) {
             return Err(WRONG_NUMBER.into());
         }
         scope::check_call(self.state, command, args)?;
@@ -185,13 +185,13 @@ impl Host<'_> {
 
     /// Gives the keys among `args` their stored form.
     fn with_database<'a>(&self, op: Op, args: &'a [Vec<u8>]) -> Result<Cow<'a, [Vec<u8>]>, Refused> {
-        let (words, mut stored) = (args.iter().map(Vec::as_slice), Cow::from(args));
+        let (argv, mut stored) = (args.iter().map(Vec::as_slice), Cow::from(args));
         if self.run.database != 0 {
-            for at in database::key_positions(op, words) {
+            for at in database::key_positions(op, argv) {
                 stored.to_mut()[at] = database::stored(&args[at], self.run.database).into();
             }
         } else if self.state.entry.access.scope.is_some()
-            && op.keys(words).any(|key| database::split(key).1 != 0)
+            && op.keys(argv).any(|key| database::split(key).1 != 0)
         {
             return Err(database::RESERVED_KEY.into());
         }
@@ -207,13 +207,13 @@ impl Host<'_> {
         replies: &mut Replies,
     ) -> Result<(), Refused> {
         let max = name_bytes_max(self.state.level);
-        let (State { entry: EntryContext { mode: Mode::Script(replay), .. }, share, local, .. }, words) =
+        let (State { entry: EntryContext { mode: Mode::Script(replay), .. }, share, local, .. }, argv) =
             (&mut *self.state, args.iter().map(Vec::as_slice))
         else {
             return Err(NOT_ALLOWED.into());
         };
         if let Some(key) =
-            op.keys(words.clone()).map(database::name).find(|key| !replay.declared.contains(*key))
+            op.keys(argv.clone()).map(database::name).find(|key| !replay.declared.contains(*key))
         {
             return Err(self.stop(format!(
                 "CROSSSLOT Script attempted to access the undeclared key '{}', and its KEYS span partitions; pass that key in KEYS \
@@ -226,15 +226,15 @@ impl Host<'_> {
             return Ok(());
         }
         // `run` refuses such a call in any partition.
-        let is_valid = mark_values(op, words.clone())
+        let is_valid = mark_values(op, argv.clone())
             .all(|(arg, is_value)| if is_value { !is_reference(arg) } else { arg.len() <= max });
         if replay.call.is_none()
             && is_valid
-            && share.as_ref().is_some_and(|share| op.keys(words.clone()).any(|key| !share.contains(key)))
+            && share.as_ref().is_some_and(|share| op.keys(argv.clone()).any(|key| !share.contains(key)))
         {
-            write(replay.call.insert(Vec::new()), op, self.run.command_flags(), words.clone());
+            write(replay.call.insert(Vec::new()), op, self.run.command_flags(), argv.clone());
             // With one key, the script goes on in that key's partition, and reports the call there.
-            if let (Some(observer), Some(_)) = (&local.statistics.observer, op.keys(words).nth(1)) {
+            if let (Some(observer), Some(_)) = (&local.statistics.observer, op.keys(argv).nth(1)) {
                 observer.note_call(op, args);
             }
         }
@@ -253,7 +253,7 @@ impl Host<'_> {
     }
 
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
-        let (words, args) = (args, args.iter().map(Vec::as_slice));
+        let (argv, args) = (args, args.iter().map(Vec::as_slice));
         self.check_keys(op, args.clone()).map_err(|text| self.stop(text))?;
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
         if !op.is_read() {
@@ -292,7 +292,7 @@ impl Host<'_> {
             let writes_remain = self.run.has_written && !self.state.entry.atomic.is_active;
             return Err(self.stop(if writes_remain { LOCKED_AFTER_WRITES } else { STUCK }));
         }
-        self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, words));
+        self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, argv));
         // As in a staged command, the references among the values are genuine.
         self.state.entry.staged = Some(0);
         // Each call has replies of its own.

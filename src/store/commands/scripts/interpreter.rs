@@ -20,7 +20,7 @@ use crate::error::{CommandError, Outcome};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
 use quorate_core::base::level;
-use quorate_lua::Checkpoint;
+use quorate_lua::RestorePoint;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::is_reference;
 
@@ -82,7 +82,7 @@ pub(super) struct Interpreter {
     /// What compiling its script has cost.
     pub steps: u64,
     /// `None` below feature level 4, because taking one changes the memory that a script pays for.
-    checkpoint: Option<Checkpoint>,
+    restore_point: Option<RestorePoint>,
 }
 
 fn new_state() -> Lua {
@@ -125,10 +125,10 @@ impl Interpreter {
         if has_libraries {
             libraries::add(&lua).expect("there is no memory limit yet");
         }
-        let checkpoint = budget.is_metered().then(|| {
+        let restore_point = budget.is_metered().then(|| {
             // A run that adds these could resize the table.
             ["KEYS", "ARGV"].into_iter().try_for_each(|name| lua.globals().raw_set(name, false)).ok()?;
-            Checkpoint::take(&lua, if chunk.is_none() { SCRIPT_STRINGS } else { 0 })
+            RestorePoint::take(&lua, if chunk.is_none() { SCRIPT_STRINGS } else { 0 })
         });
         Interpreter {
             lua,
@@ -136,7 +136,7 @@ impl Interpreter {
             main,
             _handles: (sandbox, natives),
             steps: budget.steps(),
-            checkpoint: checkpoint.flatten(),
+            restore_point: restore_point.flatten(),
         }
     }
 
@@ -144,13 +144,13 @@ impl Interpreter {
     ///
     /// A `Budget` must exist, because it decides how Lua hashes the script's strings.
     pub fn load(&mut self, code: &Bytecode, stays: bool) -> Result<(), CommandError> {
-        let checkpoint = self.checkpoint.take().expect("a blank interpreter has a checkpoint");
+        let restore_point = self.restore_point.take().expect("a blank interpreter has a checkpoint");
         let chunk = self.lua.load(&code.bytes[..]).set_name(CHUNK_NAME).set_mode(ChunkMode::Binary);
-        let chunk = checkpoint.extend(|| chunk.into_function());
+        let chunk = restore_point.extend(|| chunk.into_function());
         self.chunk =
             Some(chunk.map_err(|_| compile_error("user_script: the script is too complex; simplify it"))?);
-        (self.steps, self.checkpoint) =
-            (code.steps, if stays { checkpoint.advance() } else { Some(checkpoint) });
+        (self.steps, self.restore_point) =
+            (code.steps, if stays { restore_point.advance() } else { Some(restore_point) });
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl Interpreter {
     /// Undoes the last run, and the `load` of a script unless it `stays`. Returns whether the interpreter can be used again.
     pub fn reset(&mut self, stays: bool) -> bool {
         self.chunk.take_if(|_| !stays);
-        self.checkpoint.as_ref().is_some_and(Checkpoint::restore)
+        self.restore_point.as_ref().is_some_and(RestorePoint::restore)
     }
 
     /// Runs the script. The first `count` of `args` are its `KEYS`.

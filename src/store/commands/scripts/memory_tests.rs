@@ -4,7 +4,7 @@ use super::sha1;
 use super::tests::{NOW, batch};
 use crate::commands::execute;
 use crate::tests::support::{OPTIONS, apply_batch, store_at};
-use crate::transcript::{render, words};
+use crate::transcript::{argv, render};
 use crate::{Keyspace, Store};
 use quorate_core::base::level::{GROUPS, METERING};
 use quorate_resp::Op;
@@ -37,7 +37,7 @@ fn named(body: Vec<u8>) -> Vec<u8> {
 }
 
 fn with_quota(body: Vec<u8>) -> Vec<u8> {
-    [encode(Op::Scope, &[&encode_list(&words("u ~* +@all memory=1048576"))]), body].concat()
+    [encode(Op::Scope, &[&encode_list(&argv("u ~* +@all memory=1048576"))]), body].concat()
 }
 
 /// The last reply.
@@ -65,7 +65,7 @@ fn a_full_store_runs_scripts_by_the_rules_of_redis_and_grows_only_by_the_overdra
         [(alone, 1, "OOM"), (in_transaction, 1, "OOM"), (named, 1, "OOM"), (with_quota, 0, "QUOTA")];
     for (way, (wrap, mib, code)) in ways.into_iter().enumerate() {
         let mut store = full_store(METERING);
-        let mut ask = |words: &[&str]| apply(&mut store, mib, wrap(batch(&[words])));
+        let mut ask = |argv: &[&str]| apply(&mut store, mib, wrap(batch(&[argv])));
         let (refused, stopped) =
             (&*format!("-{code} "), &*format!("-ERR the script failed after it had written: {code}"));
         for (script, expected) in [

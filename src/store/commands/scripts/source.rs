@@ -157,11 +157,12 @@ fn is_in_name(byte: &u8) -> bool {
 
 /// The length of the `[==[ ... ]==]` that `code` begins with, if it does.
 fn long_bracket(code: &[u8]) -> Option<usize> {
-    let level = |from: usize| code[from..].iter().take_while(|byte| **byte == b'=').count();
+    let count_equals = |from: usize| code[from..].iter().take_while(|byte| **byte == b'=').count();
     let count =
-        code.starts_with(b"[").then(|| level(1)).filter(|count| code.get(count + 1) == Some(&b'['))?;
-    let closes =
-        |at: &usize| code[*at] == b']' && level(at + 1) == count && code.get(at + count + 1) == Some(&b']');
+        code.starts_with(b"[").then(|| count_equals(1)).filter(|count| code.get(count + 1) == Some(&b'['))?;
+    let closes = |at: &usize| {
+        code[*at] == b']' && count_equals(at + 1) == count && code.get(at + count + 1) == Some(&b']')
+    };
     Some((count + 2..code.len()).find(closes).map_or(code.len(), |at| at + count + 2))
 }
 

@@ -12,12 +12,12 @@ use quorate_core::base::level::{GROUPS, METERING};
 
 pub(super) const NOW: Stamp = Stamp(1_795_000_000_123);
 
-fn owned(words: &[&str]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+fn owned(argv: &[&str]) -> Vec<Vec<u8>> {
+    argv.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-pub(super) fn ask(store: &mut Store, words: &[&str]) -> String {
-    call(store, NOW, 0, &owned(words))
+pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
+    call(store, NOW, 0, &owned(argv))
 }
 
 pub(super) fn eval(script: &str) -> String {
@@ -30,7 +30,7 @@ fn eval_at(level: u64, script: &str) -> String {
 
 pub(super) fn batch(commands: &[&[&str]]) -> Vec<u8> {
     let mut body = Vec::new();
-    commands.iter().for_each(|words| _ = command(&mut body, 0, &owned(words)));
+    commands.iter().for_each(|argv| _ = command(&mut body, 0, &owned(argv)));
     body
 }
 

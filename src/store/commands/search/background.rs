@@ -4,7 +4,7 @@ use super::containment::contain;
 use super::index::Index;
 use super::saved::{IndexId, IndexImage, SavedIndex};
 use super::vectors::Vectors;
-use super::{Demand, Search};
+use super::{IndexUsage, Search};
 use crate::table::Table;
 use quorate_core::base::Stamp;
 use quorate_learn::nearest::Batch;
@@ -111,7 +111,7 @@ impl Search {
             } else {
                 UNSAVED_WORK_MAX.max(WORK_PER_SAVE * cost)
             };
-            let is_whole = index.demand != Demand::Suspended && index.is_built(table, now);
+            let is_whole = index.usage != IndexUsage::Suspended && index.is_built(table, now);
             is_whole && work_min <= index.unsaved_work && index.all_vectors().all(Vectors::may_be_saved)
         };
         let index =

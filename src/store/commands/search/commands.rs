@@ -10,7 +10,7 @@ use super::admission::{admit_index, free_bytes};
 use super::aliases;
 use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::containment::contain;
-use super::index::Demand;
+use super::index::IndexUsage;
 use super::job::Job;
 use super::partitions::{MARKER, Question, spans_partitions};
 use super::prepare::Planned;
@@ -354,7 +354,7 @@ fn definitions_changed(state: &mut State) {
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     let State { local: LocalCaches { search, .. }, table, now, level, .. } = state;
     let index = search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?;
-    index.demand = Demand::Used;
+    index.usage = IndexUsage::Used;
     if level::ATOMICITY <= *level {
         index.raise_limit(table);
     }

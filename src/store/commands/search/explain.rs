@@ -19,9 +19,9 @@ pub(super) fn figures(evaluator: Evaluator<'_>, progress: &Progress, has_counts:
     let mut add = |name: &str, value: &dyn ToString| {
         [name, &value.to_string()].iter().for_each(|it| put(&mut out, it.as_bytes()))
     };
-    add("Method", &progress.outline.method);
+    add("Method", &progress.summary.method);
     add("Documents", &evaluator.index.slots.len());
-    add("Candidates", &progress.outline.candidates);
+    add("Candidates", &progress.summary.candidates);
     if has_counts {
         add("Vectors compared", &progress.compared());
         add("Documents tested", &progress.tested);

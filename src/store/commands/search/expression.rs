@@ -198,7 +198,7 @@ impl Expression {
         resolve: &mut dyn FnMut(&[u8]) -> Parsed<usize>,
     ) -> Parsed<Expression> {
         let mut parser = Parser { rest: text, resolve, program: Vec::new(), is_legacy };
-        parser.level(0, 0)?;
+        parser.binary(0, 0)?;
         if parser.rest.trim_ascii().is_empty() {
             Ok(Expression { program: parser.program, is_legacy })
         } else {
@@ -262,9 +262,9 @@ impl Parser<'_, '_> {
         self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
     }
 
-    fn level(&mut self, level: usize, depth: usize) -> Parsed<()> {
-        let Some(operators) = OPERATORS.get(level) else { return self.operand(depth + 1) };
-        self.level(level + 1, depth)?;
+    fn binary(&mut self, precedence: usize, depth: usize) -> Parsed<()> {
+        let Some(operators) = OPERATORS.get(precedence) else { return self.operand(depth + 1) };
+        self.binary(precedence + 1, depth)?;
         while let Some((_, operator)) = operators.iter().find(|(symbol, _)| self.take(symbol)) {
             let start = self.program.len();
             if let Binary::Logic(decisive) = *operator
@@ -272,7 +272,7 @@ impl Parser<'_, '_> {
             {
                 self.program.push(Instruction::Shortcut { decisive, end: 0 });
             }
-            self.level(level + 1, depth)?;
+            self.binary(precedence + 1, depth)?;
             self.program.push(Instruction::Binary(*operator));
             let len = self.program.len();
             if let Instruction::Shortcut { end, .. } = &mut self.program[start] {
@@ -283,7 +283,7 @@ impl Parser<'_, '_> {
     }
 
     fn enclosed(&mut self, depth: usize) -> Parsed<()> {
-        self.level(0, depth)?;
+        self.binary(0, depth)?;
         if self.take(")") { Ok(()) } else { Err(self.expected("')'")) }
     }
 
@@ -294,7 +294,7 @@ impl Parser<'_, '_> {
         let instruction = if self.take("(") {
             return self.enclosed(depth);
         } else if self.take("!") {
-            self.level(if self.is_legacy { OPERATORS.len() } else { COMPARISONS }, depth)?;
+            self.binary(if self.is_legacy { OPERATORS.len() } else { COMPARISONS }, depth)?;
             Instruction::Unary(Unary::Not)
         } else if self.take("-") {
             self.operand(depth + 1)?;
@@ -326,7 +326,7 @@ impl Parser<'_, '_> {
         };
         let mut count = 0;
         while count == 0 || self.take(",") {
-            self.level(0, depth)?;
+            self.binary(0, depth)?;
             count += 1;
         }
         if !(min..=max).contains(&count) {

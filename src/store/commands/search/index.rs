@@ -80,12 +80,12 @@ pub(crate) struct Index {
     journal: VecDeque<u32>,
     /// The number of changes so far.
     pub version: u64,
-    pub demand: Demand,
+    pub usage: IndexUsage,
 }
 
 /// Whether a command has read the index on this replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Demand {
+pub(crate) enum IndexUsage {
     Unused,
     /// It stays empty until one does.
     Suspended,
@@ -144,7 +144,7 @@ impl Index {
             unsaved_work: 0,
             journal: VecDeque::new(),
             version: 0,
-            demand: Demand::Unused,
+            usage: IndexUsage::Unused,
         }
     }
 
@@ -187,7 +187,7 @@ impl Index {
     /// Returns the contents, to be freed.
     pub fn suspend(&mut self) -> Index {
         let empty = Index::new(self.id, self.schema.clone(), self.account.take());
-        std::mem::replace(self, Index { demand: Demand::Suspended, ..empty })
+        std::mem::replace(self, Index { usage: IndexUsage::Suspended, ..empty })
     }
 
     /// Begins with the contents of an index of the same definition, which the scan then compares with the records.
@@ -198,7 +198,7 @@ impl Index {
             id: self.id,
             schema: self.schema.clone(),
             account: self.account.take(),
-            demand: self.demand,
+            usage: self.usage,
             version: self.version + 1,
             next_bucket: 0,
             unverified: other.live.clone(),
@@ -229,7 +229,7 @@ impl Index {
     }
 
     pub fn is_scanned(&self, table: &Table) -> bool {
-        self.demand == Demand::Suspended || self.next_bucket == table.bucket_count()
+        self.usage == IndexUsage::Suspended || self.next_bucket == table.bucket_count()
     }
 
     /// Whether it has every record as of `now`, apart from the changed keys.
@@ -291,7 +291,7 @@ impl Index {
 
     /// Whether the scan has passed the key. Otherwise its changes can wait for the scan.
     pub fn follows(&self, table: &Table, key: &[u8]) -> bool {
-        self.demand != Demand::Suspended && (table.place(key).bucket as usize) < self.next_bucket
+        self.usage != IndexUsage::Suspended && (table.place(key).bucket as usize) < self.next_bucket
     }
 
     /// Follows a change of the record of `key`.
@@ -363,7 +363,7 @@ impl Index {
             quarantined: std::mem::take(&mut self.quarantined),
             rebuilds: self.rebuilds + 1,
             has_restarted: true,
-            demand: self.demand,
+            usage: self.usage,
             bytes_max: self.bytes_max,
             failed_searches: self.failed_searches,
             version: self.version + 1,

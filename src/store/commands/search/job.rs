@@ -177,7 +177,7 @@ impl Job {
 
     #[cfg(test)]
     pub fn method(&self) -> Option<&'static str> {
-        self.progress.as_ref().map(|progress| progress.outline.method)
+        self.progress.as_ref().map(|progress| progress.summary.method)
     }
 }
 

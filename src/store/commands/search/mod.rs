@@ -82,7 +82,7 @@ use account::{Account, Cost};
 use background::{GraphWork, IndexHold};
 use coverage::Coverage;
 use document::Key;
-use index::{Demand, Index};
+use index::{Index, IndexUsage};
 use prepare::{Planned, Preparation};
 use saved::IndexId;
 use scan::{Pass, Scan};
@@ -467,7 +467,7 @@ impl Search {
             (UNCHARGED_BYTES_MIN + UNCHARGED_BYTES_PER_RECORD_BYTE * table.memory()).max(self.memory_max);
         self.count_resident();
         if bytes_max < self.resident_bytes {
-            let unused = self.indexes.values_mut().filter(|index| index.demand == Demand::Unused);
+            let unused = self.indexes.values_mut().filter(|index| index.usage == IndexUsage::Unused);
             let contents: Vec<Index> = unused.map(Index::suspend).collect();
             contents.into_iter().for_each(|index| self.discard(index));
         }

@@ -7,7 +7,7 @@ use super::admission::free_bytes;
 use super::containment::contain;
 use super::cost::BATCH_WORK_MAX;
 use super::coverage::Coverage;
-use super::index::{Demand, Index};
+use super::index::{Index, IndexUsage};
 use super::job::Job;
 use super::partitions::Question;
 use super::request::RESULTS_MAX;
@@ -181,7 +181,7 @@ impl Task {
         let (name, search, table) =
             (alias.as_deref().unwrap_or(name), &mut state.local.search, &mut state.table);
         let Some(index) = search.indexes.get_mut(name) else { return true };
-        index.demand = Demand::Used;
+        index.usage = IndexUsage::Used;
         let is_counted = self.op != Op::FtInfo || search.scan_accounts(table, Pass::ExactCharges, budget);
         if !is_counted || !search.build(table, state.now, Some(name), budget) {
             return false;
@@ -300,11 +300,11 @@ impl Preparation {
         }
         let is_exact = kind != BatchKind::Read || state.local.search.is_compared;
         while let Some(task) = self.tasks.get_mut(self.next) {
-            let has_room = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
+            let has_space = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
             let may_give_up = task.op == Op::FtInfo && !is_exact && level::CAPACITY <= state.level;
             let (before, gives_up) = (budget.spent, may_give_up && INFO_WORK_MAX < task.spent);
             self.shows_progress |= gives_up;
-            if !gives_up && (budget.is_spent() || !task.step(state, has_room.then_some(is_exact), budget)) {
+            if !gives_up && (budget.is_spent() || !task.step(state, has_space.then_some(is_exact), budget)) {
                 task.spent += budget.spent - before;
                 return;
             }

@@ -9,7 +9,7 @@ use super::postings::{Slots, add};
 use super::rank::{Hit, Rank};
 use super::records::FETCHED_BYTES_MAX;
 use super::request::{Order, Request};
-use super::sources::{Filled, Outline, Plan, Source};
+use super::sources::{Filled, Plan, PlanSummary, Source};
 use crate::values::Readiness;
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub(super) struct Progress {
     first_version: u64,
     version: u64,
     source: Source,
-    pub outline: Outline,
+    pub summary: PlanSummary,
     /// The slots that have changed since the start. What the source says of them does not count.
     changed: Slots,
     /// The slots that are to be tested, and those whose test waits for a cold record.
@@ -48,7 +48,7 @@ impl Progress {
         Progress::of(evaluator, Plan::of(evaluator, request, !is_exact, budget))
     }
 
-    fn of(evaluator: Evaluator<'_>, Plan { source, matches, outline }: Plan) -> Progress {
+    fn of(evaluator: Evaluator<'_>, Plan { source, matches, summary }: Plan) -> Progress {
         let (version, is_counted, matched) =
             (evaluator.index.version, matches.is_some(), matches.unwrap_or_default());
         let (changed, queue, deferred, hits, cutoff, tested) = Default::default();
@@ -56,7 +56,7 @@ impl Progress {
             first_version: version,
             version,
             source,
-            outline,
+            summary,
             changed,
             queue,
             deferred,
@@ -70,7 +70,7 @@ impl Progress {
 
     /// The codes that were compared.
     pub fn compared(&self) -> usize {
-        self.outline.walked + self.source.compared()
+        self.summary.walked + self.source.compared()
     }
 
     /// The number of matches, and the wanted ones by their rank.
@@ -104,7 +104,7 @@ impl Progress {
             } else {
                 progress.hits.iter().map(|hit| hit.slot).collect()
             };
-            let mut again = Progress::of(evaluator, Plan::scan(slots, progress.outline.method));
+            let mut again = Progress::of(evaluator, Plan::scan(slots, progress.summary.method));
             again.advance(evaluator, request, budget);
             progress.hits = again.hits;
         }

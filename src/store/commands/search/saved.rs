@@ -172,7 +172,7 @@ fn write_vectors(
         owner.into_iter().for_each(|slot| out.put_u32_le(slot));
         out.extend(if state == 0 { &[] } else { code });
         if let Some(graph) = graph.filter(|_| state & IS_IN_GRAPH != 0) {
-            for layer in 0..=Graph::level(row) {
+            for layer in 0..=Graph::top_layer(row) {
                 out.put_u32_le(graph.links(layer, row).count() as u32);
                 graph.links(layer, row).for_each(|link| out.put_u32_le(link));
             }
@@ -266,7 +266,7 @@ impl Reader<'_> {
                 Some(_) => {}
                 None => add(deleted, row),
             }
-            for layer in (0..=Graph::level(row)).filter(|_| state & IS_IN_GRAPH != 0) {
+            for layer in (0..=Graph::top_layer(row)).filter(|_| state & IS_IN_GRAPH != 0) {
                 let count = self.number()? as usize;
                 links.clear();
                 links.extend(

@@ -4,7 +4,7 @@ use super::Budget;
 use super::account::Account;
 use super::coverage::Coverage;
 use super::excess;
-use super::index::{Demand, Index};
+use super::index::{Index, IndexUsage};
 use super::source::cold_parts;
 use crate::table::Table;
 use crate::table::hidden::is_hidden;
@@ -39,7 +39,7 @@ impl Pass {
             Pass::ExactCharges => {
                 index.account.as_ref().filter(|account| account.has_bounds())?.next_exact_bucket
             }
-            Pass::Documents if index.demand == Demand::Suspended => return None,
+            Pass::Documents if index.usage == IndexUsage::Suspended => return None,
             Pass::Documents => index.next_bucket,
         };
         Some(next).filter(|next| *next < table.bucket_count())

@@ -27,7 +27,9 @@ use quorate_core::catalog::clients::sender_of;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Command, FLAG_RESP3};
-use quorate_resp::deferred::{self, BATCH_WRITES_MAX, Condition, HANDED_OVER, Head, Status, version_text};
+use quorate_resp::deferred::{
+    self, BATCH_WRITES_MAX, Condition, DeferredHeader, HANDED_OVER, Status, version_text,
+};
 use quorate_resp::reply::{Version, Writer};
 
 const LAST: &[u8] = b"last";
@@ -106,14 +108,14 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
         return replies.into_iter().for_each(|replies| write_error(replies, &state.routing.frozen_error()));
     }
     let mut args = command.args();
-    let (head, commands) = (args.next().and_then(Head::decode), args.next().unwrap_or_default());
+    let (header, commands) = (args.next().and_then(DeferredHeader::decode), args.next().unwrap_or_default());
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
     // Older replicas cannot read a command of a later level. Released entries were not checked, and keep their results.
     let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::METERING);
-    let head = head.filter(|head| head.origin.is_none() || level::ATOMICITY <= state.level);
-    let write = head.zip(deferred::command_of(commands).filter(is_known));
-    let result = write.map(|(head, inner)| match acl::author::admit(state, command) {
-        Ok(()) => run_once(state, &head, &inner.as_op(inner.op, FLAG_RESP3), scope),
+    let header = header.filter(|header| header.origin.is_none() || level::ATOMICITY <= state.level);
+    let write = header.zip(deferred::command_of(commands).filter(is_known));
+    let result = write.map(|(header, inner)| match acl::author::admit(state, command) {
+        Ok(()) => run_once(state, &header, &inner.as_op(inner.op, FLAG_RESP3), scope),
         Err(error) => deferred::Outcome::error(Status::Failed, &error.to_string()).encode(),
     });
     match (replies, result) {
@@ -124,22 +126,28 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
 }
 
 /// The encoded result of the first attempt.
-fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option<Command<'_>>) -> Vec<u8> {
-    if let Some(origin) = head.origin {
-        return inherited::run_once(state, origin, head, command, scope);
+fn run_once(
+    state: &mut State,
+    header: &DeferredHeader,
+    command: &Command<'_>,
+    scope: Option<Command<'_>>,
+) -> Vec<u8> {
+    if let Some(origin) = header.origin {
+        return inherited::run_once(state, origin, header, command, scope);
     }
-    let is_handed_over = level::CAPACITY <= state.level && head.floor & HANDED_OVER != 0;
-    let (node, name) = (sender_of(state.group, state.entry.origin.node), head.sequence.to_be_bytes());
-    let key = if is_handed_over { former_key(head.queue) } else { position_key(node.0) };
+    let is_handed_over = level::CAPACITY <= state.level && header.min_pending & HANDED_OVER != 0;
+    let (node, name) = (sender_of(state.group, state.entry.origin.node), header.sequence.to_be_bytes());
+    let key = if is_handed_over { former_key(header.queue) } else { position_key(node.0) };
     // The removed node may have submitted the write itself, without hearing the result.
     let positions = (0..=u8::MAX).filter(|_| is_handed_over).map(position_key);
     for key in std::iter::once(key.clone()).chain(positions) {
-        if last_of(state, &key).is_some_and(|(queue, last)| queue == head.queue && head.sequence <= last) {
+        if last_of(state, &key).is_some_and(|(queue, last)| queue == header.queue && header.sequence <= last)
+        {
             let forgotten = || deferred::Outcome::error(Status::Failed, FORGOTTEN).encode();
             return field(state, &key, &name).map_or_else(forgotten, <[u8]>::to_vec);
         }
     }
-    let other = last_of(state, &key).filter(|(queue, _)| *queue != head.queue);
+    let other = last_of(state, &key).filter(|(queue, _)| *queue != header.queue);
     if let Some((queue, last)) = other {
         state.remove(&key);
         // The node that had this position may still return.
@@ -149,9 +157,9 @@ fn run_once(state: &mut State, head: &Head, command: &Command<'_>, scope: Option
             put_last(state, &former_key(queue), queue, last);
         }
     }
-    let result = attempt(state, head, command, scope).encode();
-    put_last(state, &key, head.queue, head.sequence);
-    forget(state, &key, if is_handed_over { head.floor & !HANDED_OVER } else { head.floor });
+    let result = attempt(state, header, command, scope).encode();
+    put_last(state, &key, header.queue, header.sequence);
+    forget(state, &key, if is_handed_over { header.min_pending & !HANDED_OVER } else { header.min_pending });
     state.put_object_field(&key, Kind::Audit, &name, &result);
     result
 }
@@ -177,11 +185,11 @@ fn put_last(state: &mut State, key: &[u8], queue: u64, sequence: u64) {
 
 fn attempt(
     state: &mut State,
-    head: &Head,
+    header: &DeferredHeader,
     command: &Command<'_>,
     scope: Option<Command<'_>>,
 ) -> deferred::Outcome {
-    let refusal = match head.condition {
+    let refusal = match header.condition {
         Condition::Always => None,
         Condition::Denied => Some((Status::Failed, DENIED.to_string())),
         Condition::Claim => Some((Status::Failed, format!("{CLAIMED}{}", state.now.0))),
@@ -199,7 +207,7 @@ fn attempt(
     }
     let (mut made, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.entry.memory_max);
     if memory_max == 0 {
-        state.entry.memory_max = head.quota;
+        state.entry.memory_max = header.quota;
     }
     if let Some(scope) = scope {
         acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made));
@@ -241,15 +249,15 @@ fn field<'s>(state: &'s State, key: &[u8], name: &[u8]) -> Option<&'s [u8]> {
     state.look_object(key, Kind::Audit).ok()??.get(state.table.field_mark(name), name)
 }
 
-/// Removes the results below `floor`, and leaves space for one more.
-fn forget(state: &mut State, key: &[u8], floor: u64) {
+/// Removes the results below `min_pending`, and leaves space for one more.
+fn forget(state: &mut State, key: &[u8], min_pending: u64) {
     let fields =
         state.look_object(key, Kind::Audit).ok().flatten().into_iter().flat_map(|fields| fields.items());
     let mut sequences: Vec<u64> =
         fields.filter_map(|field| Some(u64::from_be_bytes(field.name().try_into().ok()?))).collect();
     sequences.arrange();
     let excess = (sequences.len() + 1).saturating_sub(BATCH_WRITES_MAX);
-    for sequence in &sequences[..sequences.partition_point(|sequence| *sequence < floor).max(excess)] {
+    for sequence in &sequences[..sequences.partition_point(|sequence| *sequence < min_pending).max(excess)] {
         state.remove_object_field(key, &sequence.to_be_bytes());
     }
 }
@@ -313,28 +321,34 @@ mod tests {
     use crate::tests::support::{OPTIONS, call, command, entry_after};
     use quorate_core::base::hex::to_hex;
 
-    const HEAD: Head =
-        Head { queue: 7, sequence: 1, floor: 1, quota: 0, condition: Condition::Always, origin: None };
+    const HEADER: DeferredHeader = DeferredHeader {
+        queue: 7,
+        sequence: 1,
+        min_pending: 1,
+        quota: 0,
+        condition: Condition::Always,
+        origin: None,
+    };
 
-    fn words(line: &str) -> Vec<Vec<u8>> {
-        line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
+    fn argv(line: &str) -> Vec<Vec<u8>> {
+        line.split(' ').map(|arg| arg.as_bytes().to_vec()).collect()
     }
-    fn batch(head: Head, line: &str) -> Vec<u8> {
+    fn batch(header: DeferredHeader, line: &str) -> Vec<u8> {
         let (mut inner, mut batch) = (Vec::new(), Vec::new());
-        command(&mut inner, 0, &words(line));
-        head.write(&mut batch, &inner);
+        command(&mut inner, 0, &argv(line));
+        header.write(&mut batch, &inner);
         batch
     }
     /// The status, and the reply in RESP2. Each entry is a day after the last.
-    fn submit(store: &mut Store, head: Head, line: &str) -> (Status, String) {
+    fn submit(store: &mut Store, header: DeferredHeader, line: &str) -> (Status, String) {
         let (mut replies, day) = (Replies::default(), Stamp(86_400_000 * (1 + store.applied().0)));
-        store.apply(&entry_after(store, day, batch(head, line)), Some(&mut replies));
+        store.apply(&entry_after(store, day, batch(header, line)), Some(&mut replies));
         let outcome = deferred::Outcome::of_reply(&replies.bytes).expect("a result");
         (outcome.status, String::from_utf8_lossy(&outcome.replies[0]).trim_end().to_string())
     }
     fn ask(store: &mut Store, line: &str) -> String {
-        let stamp = Stamp(86_400_000 * (1 + store.applied().0));
-        call(store, stamp, 0, &words(line))
+        let timestamp = Stamp(86_400_000 * (1 + store.applied().0));
+        call(store, timestamp, 0, &argv(line))
     }
     fn version_of(store: &mut Store, key: &str) -> u64 {
         let text = ask(store, &format!("KEYVERSION {key}"));
@@ -345,27 +359,34 @@ mod tests {
     #[test]
     fn a_repeated_write_gets_its_first_result_however_late_it_comes() {
         let mut store = Store::new(OPTIONS);
-        let second = Head { sequence: 5, ..HEAD };
+        let second = DeferredHeader { sequence: 5, ..HEADER };
         for condition in [Condition::Always, Condition::Always, Condition::Denied] {
             assert_eq!(
-                submit(&mut store, Head { condition, ..HEAD }, "INCR n"),
+                submit(&mut store, DeferredHeader { condition, ..HEADER }, "INCR n"),
                 (Status::Applied, ":1".into())
             );
-            assert_eq!(submit(&mut store, Head { condition, ..second }, "INCR n").1, ":2");
+            assert_eq!(submit(&mut store, DeferredHeader { condition, ..second }, "INCR n").1, ":2");
             ask(&mut store, "FLUSHALL");
         }
-        assert_eq!(submit(&mut store, Head { sequence: 6, floor: 6, ..HEAD }, "INCR n").1, ":1");
+        assert_eq!(
+            submit(&mut store, DeferredHeader { sequence: 6, min_pending: 6, ..HEADER }, "INCR n").1,
+            ":1"
+        );
         assert!(submit(&mut store, second, "INCR n").1.starts_with("-EXPIRED"));
-        assert_eq!(submit(&mut store, Head { queue: 8, ..HEAD }, "INCR n").1, ":2", "a new node's queue");
+        assert_eq!(
+            submit(&mut store, DeferredHeader { queue: 8, ..HEADER }, "INCR n").1,
+            ":2",
+            "a new node's queue"
+        );
         assert!(ask(&mut store, "DBSIZE").ends_with('1'));
     }
 
     #[test]
     fn a_write_that_is_handed_over_runs_once_and_leaves_the_members_own_results() {
         let mut store = Store::new(OPTIONS);
-        let handed = |sequence| Head { sequence, floor: 1 | HANDED_OVER, ..HEAD };
-        let own = Head { queue: 8, ..HEAD };
-        assert_eq!(submit(&mut store, HEAD, "INCR n").1, ":1");
+        let handed = |sequence| DeferredHeader { sequence, min_pending: 1 | HANDED_OVER, ..HEADER };
+        let own = DeferredHeader { queue: 8, ..HEADER };
+        assert_eq!(submit(&mut store, HEADER, "INCR n").1, ":1");
         assert_eq!(submit(&mut store, handed(1), "INCR n").1, ":1");
         assert_eq!(submit(&mut store, own, "INCR n").1, ":2", "a new node has the position");
         assert!(submit(&mut store, handed(1), "INCR n").1.starts_with("-EXPIRED"));
@@ -379,17 +400,18 @@ mod tests {
     fn a_refused_write_changes_nothing() {
         let mut store = Store::new(OPTIONS);
         let mut sequences = 1..;
-        let mut refused = |head: Head, line| {
+        let mut refused = |header: DeferredHeader, line| {
             let (status, reply) =
-                submit(&mut store, Head { sequence: sequences.next().unwrap(), ..head }, line);
+                submit(&mut store, DeferredHeader { sequence: sequences.next().unwrap(), ..header }, line);
             format!("{} {reply}", status.name())
         };
         assert!(
-            refused(Head { condition: Condition::Denied, ..HEAD }, "SET a 1").starts_with("failed -NOPERM")
+            refused(DeferredHeader { condition: Condition::Denied, ..HEADER }, "SET a 1")
+                .starts_with("failed -NOPERM")
         );
-        assert!(refused(Head { quota: 1, ..HEAD }, "SET a 1").starts_with("failed -OOM"));
-        assert!(refused(HEAD, "SET a 1 EX soon").starts_with("failed -ERR"));
-        let conditional = Head { condition: Condition::Version(9), ..HEAD };
+        assert!(refused(DeferredHeader { quota: 1, ..HEADER }, "SET a 1").starts_with("failed -OOM"));
+        assert!(refused(HEADER, "SET a 1 EX soon").starts_with("failed -ERR"));
+        let conditional = DeferredHeader { condition: Condition::Version(9), ..HEADER };
         assert!(refused(conditional, "SET a 1").starts_with("conflict -CONFLICT the key has version 0, not"));
         assert_eq!(version_of(&mut store, "a"), 0);
     }
@@ -420,10 +442,14 @@ mod tests {
             "JSON.NUMINCRBY k $ 1",
         ];
         for (line, sequence) in changes.into_iter().zip((1..).step_by(2)) {
-            let head = Head { sequence, condition: Condition::Version(version_of(&mut store, "k")), ..HEAD };
-            assert_eq!(submit(&mut store, head, line).0, Status::Applied, "{line}");
+            let header = DeferredHeader {
+                sequence,
+                condition: Condition::Version(version_of(&mut store, "k")),
+                ..HEADER
+            };
+            assert_eq!(submit(&mut store, header, line).0, Status::Applied, "{line}");
             assert_eq!(
-                submit(&mut store, Head { sequence: sequence + 1, ..head }, line).0,
+                submit(&mut store, DeferredHeader { sequence: sequence + 1, ..header }, line).0,
                 Status::Conflict,
                 "{line}"
             );
@@ -432,10 +458,10 @@ mod tests {
 
     #[test]
     fn the_encodings_are_fixed() {
-        let head = Head { quota: 3, condition: Condition::Version(4), ..HEAD };
+        let header = DeferredHeader { quota: 3, condition: Condition::Version(4), ..HEADER };
         let expected = "ee0002003e000000290000000700000000000000010000000000000001000000000000000300000000000000\
                         0400000000000000010d0000000c00010005000000010000006e";
-        assert_eq!(to_hex(&batch(head, "INCR n")), expected);
+        assert_eq!(to_hex(&batch(header, "INCR n")), expected);
         assert_eq!(deferred::Outcome::error(Status::Failed, "E").encode(), b"\x02\x04\0\0\0-E\r\n-E\r\n");
         let mut store = Store::new(OPTIONS);
         ask(&mut store, "SET k a");

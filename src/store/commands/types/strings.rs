@@ -326,13 +326,13 @@ fn overwrite(
 
 /// Whether a string would begin like a reference after `patch` is written at `start`. It is then stored in a chunk.
 fn becomes_reference(old: &[u8], start: usize, patch: &[u8]) -> bool {
-    let mut head = [0; MAGIC_BYTES];
-    if head.len() <= start {
+    let mut prefix = [0; MAGIC_BYTES];
+    if prefix.len() <= start {
         return false;
     }
-    head.iter_mut().zip(old).for_each(|(to, from)| *to = *from);
-    head[start..].iter_mut().zip(patch).for_each(|(to, from)| *to = *from);
-    is_reference(&head)
+    prefix.iter_mut().zip(old).for_each(|(to, from)| *to = *from);
+    prefix[start..].iter_mut().zip(patch).for_each(|(to, from)| *to = *from);
+    is_reference(&prefix)
 }
 
 /// MGET key...: null for what is no string.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use table::{Open, Phase, Terms};
 
 /// A committed part keeps its replies this long for a slow coordinator.
-const COMMITTED_PATIENCE_MS: u32 = 30_000;
+const COMMITTED_TIMEOUT_MS: u32 = 30_000;
 /// The replies of all groups to one commit, which its coordinator holds at once. Writes may add twice as much.
 const COMMIT_REPLIES_MAX: usize = 512 * MIB;
 /// The number under which the reply to a commit is recorded.
@@ -235,7 +235,7 @@ impl Keyspace {
     /// A new attempt shows that the previous one has failed, so the part may lose its locks here.
     fn prepare_part(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
         let mut open = self.begin_attempt(id, attempt, encoded)?;
-        let status = self.parts.judge(&id, &open, self.state.now);
+        let status = self.parts.lock_status(&id, &open, self.state.now);
         let refusal = (status == Status::Ok).then(|| self.refusal(&id)).flatten();
         open.phase = if status == Status::Ok && refusal.is_none() { Phase::Locked } else { Phase::Waiting };
         self.parts.save(&mut self.state, id, open);
@@ -301,7 +301,7 @@ impl Keyspace {
             let is_committed = open.phase == Phase::Committed;
             out.bulk(id);
             out.integer(if is_committed { -1 } else { i64::from(open.attempt) + i64::from(open.step) });
-            out.integer(if is_committed { COMMITTED_PATIENCE_MS } else { open.terms.patience_ms }.into());
+            out.integer(if is_committed { COMMITTED_TIMEOUT_MS } else { open.terms.timeout_ms }.into());
             out.bulk(&open.groups);
         }
         Status::Ok.reply(4 * self.parts.open.len(), &items)

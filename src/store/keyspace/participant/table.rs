@@ -70,7 +70,7 @@ pub(super) struct Open {
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Terms {
     pub priority: u64,
-    pub patience_ms: u32,
+    pub timeout_ms: u32,
     pub is_barrier: bool,
     pub locks: Locks,
 }
@@ -164,8 +164,8 @@ pub(super) fn fence(state: &mut State, id: &Id) {
 }
 
 impl Terms {
-    fn of(Part { priority, patience_ms, is_barrier, locks, .. }: Part<'_>) -> Terms {
-        Terms { priority, patience_ms, is_barrier, locks: Locks::decode(locks) }
+    fn of(Part { priority, timeout_ms, is_barrier, locks, .. }: Part<'_>) -> Terms {
+        Terms { priority, timeout_ms, is_barrier, locks: Locks::decode(locks) }
     }
 
     /// Also locks the undeclared keys that a script has written tentatively, which others could use once the part is late.
@@ -191,8 +191,8 @@ impl Open {
 
     fn load(state: &State, id: &Id) -> Option<Open> {
         use Phase::*;
-        let (mut head, mut groups) = get(state, HEADER, id)?.split_at_checked(26)?;
-        let (phase, flags) = (head.get_u8(), head.get_u8());
+        let (mut header, mut groups) = get(state, HEADER, id)?.split_at_checked(26)?;
+        let (phase, flags) = (header.get_u8(), header.get_u8());
         let origin = groups.split_off(..if flags & IS_ENQUEUED == 0 { 0 } else { 10 })?;
         Some(Open {
             phase: *[Waiting, Locked, Running, Committed].get(usize::from(phase))?,
@@ -203,10 +203,10 @@ impl Open {
                 boot: boot.get_u64_le(),
             }),
             is_refused: flags & IS_REFUSED != 0,
-            attempt: head.get_u32_le(),
-            step: head.get_u32_le(),
-            changed: Stamp(head.get_u64_le()),
-            began: Stamp(head.get_u64_le()),
+            attempt: header.get_u32_le(),
+            step: header.get_u32_le(),
+            changed: Stamp(header.get_u64_le()),
+            began: Stamp(header.get_u64_le()),
             groups: groups.into(),
             terms: Terms::load(state, id),
         })
@@ -234,11 +234,11 @@ impl Open {
 
     /// Its coordinator has been silent for so long that others may take it over.
     pub fn is_late(&self, now: Stamp) -> bool {
-        u64::from(self.terms.patience_ms) <= now.0.saturating_sub(self.changed.0)
+        u64::from(self.terms.timeout_ms) <= now.0.saturating_sub(self.changed.0)
     }
 
     pub fn is_stuck(&self, now: Stamp) -> bool {
-        STUCK_MS + u64::from(self.terms.patience_ms) <= now.0.saturating_sub(self.changed.0)
+        STUCK_MS + u64::from(self.terms.timeout_ms) <= now.0.saturating_sub(self.changed.0)
     }
 }
 
@@ -249,12 +249,12 @@ impl Parts {
             Some((id, Open::load(state, &id)?))
         };
         let waiter = |name: Vec<u8>| {
-            let (mut head, claim) = get(state, WAITER, &name)?.split_at_checked(9)?;
+            let (mut header, claim) = get(state, WAITER, &name)?.split_at_checked(9)?;
             let claim = claim.split_first_chunk().map(|(priority, locks)| Claim {
                 priority: u64::from_le_bytes(*priority),
                 locks: Locks::decode(locks),
             });
-            let (is_stopped, reserved_until) = (head.get_u8() != 0, Stamp(head.get_u64_le()));
+            let (is_stopped, reserved_until) = (header.get_u8() != 0, Stamp(header.get_u64_le()));
             Some((*name.first()?, Waiter { is_stopped, reserved_until, claim }))
         };
         Parts {
@@ -305,7 +305,7 @@ impl Parts {
     }
 
     /// Whether a part of feature level 4 that is not in the table may have its locks. A younger holder gives way to an older waiter, so there is no deadlock.
-    pub(super) fn judge(&self, id: &Id, own: &Open, now: Stamp) -> Status {
+    pub(super) fn lock_status(&self, id: &Id, own: &Open, now: Stamp) -> Status {
         // A reservation waits for all holders, so whoever waits for it does too.
         let is_reserved = self.waiters.values().any(|waiter| now < waiter.reserved_until);
         let mut must_wait = is_reserved && !own.holds_locks();

@@ -1,7 +1,7 @@
 //! [`Index`]: counts the references to each chunk. It is a function of the records, and is not stored.
 
-use super::outlines::Outlines;
 use super::packed::Packed;
+use super::summaries::BlockSummaries;
 use super::{CHUNK, HOLD, PREFIX, UPLOAD, chunk_key, reference_in};
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, RECORD_OVERHEAD, Record, View};
@@ -57,7 +57,7 @@ pub(crate) struct Index {
     records: usize,
     expiring: usize,
     recent: Recent,
-    pub outlines: Outlines,
+    pub summaries: BlockSummaries,
 }
 
 /// What has happened since the last collection. Every entry ends with one, so no snapshot needs this.
@@ -249,7 +249,7 @@ impl Index {
             [super::USES, ..] => _ = self.uses.remove(record.key()),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
-                self.outlines.0.remove(&id);
+                self.summaries.0.remove(&id);
                 self.recent.created += usize::from(is_added && self.is_active);
                 self.change(id, |usage| {
                     (usage.weight, usage.packed) = (if is_added { record.weight() } else { 0 }, 0)

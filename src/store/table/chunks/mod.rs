@@ -1,8 +1,8 @@
 //! The hidden records that hold the chunks of large values.
 
 pub(crate) mod index;
-pub(crate) mod outlines;
 pub(crate) mod packed;
+pub(crate) mod summaries;
 
 use super::Table;
 use super::record::{Record, View};

@@ -147,9 +147,9 @@ impl Record {
     /// Call it after the value has changed.
     #[inline(always)]
     pub(in crate::table) fn reclassify(&mut self) {
-        self.head &= !(HASHED | STORED);
+        self.header &= !(HASHED | STORED);
         if let Value::Other(other) = &self.value {
-            self.head = self.head & !LONG | if other.0.is_long() { LONG } else { 0 };
+            self.header = self.header & !LONG | if other.0.is_long() { LONG } else { 0 };
         }
     }
 
@@ -194,7 +194,7 @@ impl Record {
         match &self.value {
             _ if !self.has(HASHED) => None,
             Value::String(bytes) => {
-                bytes[Record::string_range(self.head, bytes).end..].first_chunk().copied().map(ValueDigest)
+                bytes[Record::string_range(self.header, bytes).end..].first_chunk().copied().map(ValueDigest)
             }
             Value::Other(other) => other.2.as_deref().copied(),
         }
@@ -207,12 +207,12 @@ impl Record {
     pub(in crate::table) fn set_digest(&mut self, digest: ValueDigest) {
         match &mut self.value {
             Value::String(bytes) => {
-                let end = Record::string_range(self.head, bytes).end;
+                let end = Record::string_range(self.header, bytes).end;
                 bytes[end..end + ValueDigest::BYTES].copy_from_slice(&digest.0);
             }
             Value::Other(other) => **other.2.get_or_insert_default() = digest,
         }
-        self.head |= HASHED;
+        self.header |= HASHED;
     }
 
     pub(in crate::table) fn encode_stub(&self, digest: ValueDigest) -> [u8; STUB_BYTES] {
@@ -229,7 +229,7 @@ impl Record {
 
     fn new_stub(mark: u32, key: &[u8], (summary, digest): (Summary, ValueDigest), deadline: Stamp) -> Record {
         let mut stub = Record::of_bytes(mark, key, &summary.encode(), deadline, true);
-        stub.head |= LONG | COLD | STORED;
+        stub.header |= LONG | COLD | STORED;
         stub.set_digest(digest);
         stub
     }
@@ -266,14 +266,14 @@ impl Record {
             return None;
         }
         record.set_digest(self.digest()?);
-        record.head |= STORED;
+        record.header |= STORED;
         Some(record)
     }
 
     /// Puts another form of the same record into its slot.
     pub(in crate::table) fn exchange(&mut self, mut other: Record) -> Record {
         let kept = !super::LOW_BITS | super::CHANGED | super::NEW | super::USED;
-        other.head = other.head & !kept | self.head & kept;
+        other.header = other.header & !kept | self.header & kept;
         std::mem::replace(self, other)
     }
 }

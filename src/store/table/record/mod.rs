@@ -42,7 +42,7 @@ const DEADLINE_BYTES: usize = 8;
 #[derive(Clone)]
 pub(crate) struct Record {
     /// Its `rank`, and in the low bits its flags. Only a `Value::String` uses `HAS_DEADLINE` and `KEY_LEN`.
-    head: u64,
+    header: u64,
     value: Value,
 }
 
@@ -180,17 +180,17 @@ impl Record {
         if expires {
             bytes.extend_from_slice(&deadline.0.to_le_bytes());
         }
-        let head = rank(Place { bucket: 0, mark }) | flags | key.len() as u64;
-        Record { head, value: Value::String(bytes.into()) }
+        let header = rank(Place { bucket: 0, mark }) | flags | key.len() as u64;
+        Record { header, value: Value::String(bytes.into()) }
     }
     fn other(mark: u32, other: Other, deadline: Stamp) -> Record {
-        let head = rank(Place { bucket: 0, mark }) | if other.is_long() { LONG } else { 0 };
-        Record { head, value: Value::Other(Box::new((other, deadline, None))) }
+        let header = rank(Place { bucket: 0, mark }) | if other.is_long() { LONG } else { 0 };
+        Record { header, value: Value::Other(Box::new((other, deadline, None))) }
     }
     /// Fills a slot that has no record. It is before nothing.
     #[inline]
     pub(super) fn vacant() -> Record {
-        Record { head: u64::MAX, value: Value::String(Box::default()) }
+        Record { header: u64::MAX, value: Value::String(Box::default()) }
     }
     pub fn hash(mark: u32, key: &[u8], fields: Fields, deadline: Stamp) -> Record {
         Record::with_fields(Kind::Hash, mark, key, fields, deadline)
@@ -220,20 +220,20 @@ impl Record {
     }
     #[inline(always)]
     pub(super) fn set_place(&mut self, place: Place) {
-        self.head = rank(place) | self.head & rank_end(0);
+        self.header = rank(place) | self.header & rank_end(0);
     }
 
     #[inline(always)]
     pub(super) fn has(&self, flags: u64) -> bool {
-        self.head & flags != 0
+        self.header & flags != 0
     }
     #[inline(always)]
     pub(super) fn flags(&self, mask: u64) -> u64 {
-        self.head & mask
+        self.header & mask
     }
     #[inline(always)]
     pub(super) fn set_flags(&mut self, mask: u64, flags: u64) {
-        self.head = self.head & !mask | flags;
+        self.header = self.header & !mask | flags;
     }
 
     /// The same value and deadline under another key.
@@ -250,35 +250,35 @@ impl Record {
 
     #[inline]
     pub fn mark(&self) -> u32 {
-        (self.head >> 16) as u32
+        (self.header >> 16) as u32
     }
     #[inline(always)]
     pub(super) fn rank(&self) -> u64 {
-        self.head & !rank_end(0)
+        self.header & !rank_end(0)
     }
     #[inline(always)]
     pub(super) fn is_before(&self, rank: u64) -> bool {
-        self.head < rank
+        self.header < rank
     }
     #[inline(always)]
     pub(super) fn is_vacant(&self) -> bool {
-        self.head == u64::MAX
+        self.header == u64::MAX
     }
     /// Where the string lies in the bytes of a `Value::String`.
     #[inline(always)]
-    fn string_range(head: u64, bytes: &[u8]) -> std::ops::Range<usize> {
-        (head & KEY_LEN) as usize..bytes.len() - Record::trailer_bytes(head)
+    fn string_range(header: u64, bytes: &[u8]) -> std::ops::Range<usize> {
+        (header & KEY_LEN) as usize..bytes.len() - Record::trailer_bytes(header)
     }
     #[inline(always)]
-    fn trailer_bytes(head: u64) -> usize {
+    fn trailer_bytes(header: u64) -> usize {
         const BYTES: [usize; 4] =
             [0, ValueDigest::BYTES, DEADLINE_BYTES, ValueDigest::BYTES + DEADLINE_BYTES];
-        BYTES[(head / LONG % 4) as usize]
+        BYTES[(header / LONG % 4) as usize]
     }
     #[inline]
     pub fn key(&self) -> &[u8] {
         match &self.value {
-            Value::String(bytes) => &bytes[..(self.head & KEY_LEN) as usize],
+            Value::String(bytes) => &bytes[..(self.header & KEY_LEN) as usize],
             Value::Other(other) => other.0.key(),
         }
     }
@@ -286,14 +286,14 @@ impl Record {
     #[inline]
     pub fn deadline(&self) -> Stamp {
         match &self.value {
-            Value::String(_) if self.head & HAS_DEADLINE == 0 => Stamp::ZERO,
+            Value::String(_) if self.header & HAS_DEADLINE == 0 => Stamp::ZERO,
             Value::String(bytes) => Stamp(bytes.last_chunk().map_or(0, |last| u64::from_le_bytes(*last))),
             Value::Other(other) => other.1,
         }
     }
     pub fn set_deadline(&mut self, deadline: Stamp) {
         match &mut self.value {
-            Value::String(bytes) if self.head & HAS_DEADLINE != 0 => {
+            Value::String(bytes) if self.header & HAS_DEADLINE != 0 => {
                 *bytes.last_chunk_mut().expect("it ends with a deadline") = deadline.0.to_le_bytes();
             }
             Value::String(_) if deadline == Stamp::ZERO => {}
@@ -301,7 +301,7 @@ impl Record {
                 let mut longer = std::mem::take(bytes).into_vec();
                 longer.reserve_exact(DEADLINE_BYTES);
                 longer.extend_from_slice(&deadline.0.to_le_bytes());
-                (*bytes, self.head) = (longer.into(), self.head | HAS_DEADLINE);
+                (*bytes, self.header) = (longer.into(), self.header | HAS_DEADLINE);
             }
             Value::Other(other) => other.1 = deadline,
         }
@@ -333,7 +333,7 @@ impl Record {
     #[inline]
     fn raw_view(&self) -> View<'_> {
         match &self.value {
-            Value::String(bytes) => View::String(&bytes[Record::string_range(self.head, bytes)]),
+            Value::String(bytes) => View::String(&bytes[Record::string_range(self.header, bytes)]),
             Value::Other(other) => other.0.view(),
         }
     }
@@ -343,7 +343,7 @@ impl Record {
         let Value::String(bytes) = &self.value else { return false };
         !self.is_cold()
             && !is_hidden(self.key())
-            && !is_reference(&bytes[Record::string_range(self.head, bytes)])
+            && !is_reference(&bytes[Record::string_range(self.header, bytes)])
     }
     /// Whether it cannot be seen at `now`: its deadline has passed, or those of all its fields have.
     #[inline]
@@ -381,7 +381,7 @@ impl Record {
     pub fn weight(&self) -> u64 {
         match &self.value {
             Value::String(bytes) if !self.is_cold() => {
-                Record::string_range(self.head, bytes).end as u64 + RECORD_OVERHEAD
+                Record::string_range(self.header, bytes).end as u64 + RECORD_OVERHEAD
             }
             _ => self.weight_of_view(),
         }
@@ -460,25 +460,25 @@ impl Record {
     #[inline(always)]
     pub(super) fn overwrite(&mut self, key: &[u8], value: &[u8]) -> bool {
         let Value::String(bytes) = &mut self.value else { return false };
-        let Some((own, rest)) = bytes.split_at_mut_checked((self.head & KEY_LEN) as usize) else {
+        let Some((own, rest)) = bytes.split_at_mut_checked((self.header & KEY_LEN) as usize) else {
             return false;
         };
-        let fits = self.head & (HAS_DEADLINE | STORED | CHANGED) == CHANGED
-            && rest.len() == value.len() + Record::trailer_bytes(self.head);
+        let fits = self.header & (HAS_DEADLINE | STORED | CHANGED) == CHANGED
+            && rest.len() == value.len() + Record::trailer_bytes(self.header);
         if !fits || own != key || is_reference(rest) {
             return false;
         }
         rest[..value.len()].copy_from_slice(value);
-        self.head = self.head & !HASHED | USED;
+        self.header = self.header & !HASHED | USED;
         true
     }
     /// Makes it a string; returns the old record unless that was a string or a stub.
     #[inline(always)]
     pub fn set_string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Option<Record> {
         if let Value::String(bytes) = &mut self.value
-            && let range = Record::string_range(self.head, bytes)
+            && let range = Record::string_range(self.header, bytes)
             && range.len() == value.len()
-            && self.head & (LONG | COLD) == if long::is_long_string(key, value) { LONG } else { 0 }
+            && self.header & (LONG | COLD) == if long::is_long_string(key, value) { LONG } else { 0 }
         {
             bytes[range].copy_from_slice(value);
             if self.deadline() != deadline {
@@ -495,7 +495,7 @@ impl Record {
         let deadline = self.deadline();
         if let Value::String(bytes) = &mut self.value {
             let (range, mut bytes) =
-                (Record::string_range(self.head, bytes), std::mem::take(bytes).into_vec());
+                (Record::string_range(self.header, bytes), std::mem::take(bytes).into_vec());
             bytes.truncate(range.end);
             *self = Record::other(self.mark(), Other::Growing(bytes, range.start), deadline);
         }

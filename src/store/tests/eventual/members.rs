@@ -212,7 +212,7 @@ fn a_former_replica_passes_on_no_lost_write_of_a_host() {
 }
 
 /// One random step of an operator. A leaver in `awaited` hands over, and any other is removed even if it is cut off.
-fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, is_impatient: bool) {
+fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, skips_wait: bool) {
     let (Hosts { current, goal, .. }, all) = (group.hosts.clone(), group.hosts.positions());
     let [from, to] = [(); 2].map(|()| 1 + prng.below(5) as u8);
     if all != current.and(goal) && !prng.chance(1, 10) {
@@ -222,13 +222,13 @@ fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, is_impatie
     let joining = Some(to).filter(|to| !all.contains(NodeId(*to)));
     let leaving =
         Some(from).filter(|from| goal.contains(NodeId(*from)) && (1 < goal.len() || joining.is_some()));
-    awaited.extend(leaving.filter(|_| !is_impatient).map(NodeId));
+    awaited.extend(leaving.filter(|_| !skips_wait).map(NodeId));
     group.change(leaving.as_slice(), joining.as_slice());
 }
 
 /// Each write is the only one of its key, and is counted in the same batch.
 fn random_moves(seed: u64) {
-    let (prng, mut group, is_impatient) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
+    let (prng, mut group, skips_wait) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
     let (mut awaited, mut written) = (set(&[]), 0);
     for key in 0..400 {
         let id = 1 + prng.below(5) as u8;
@@ -239,7 +239,7 @@ fn random_moves(seed: u64) {
             3 if group.nodes.contains_key(&id) => group.start(id),
             4 => group.mail.retain(|_| prng.chance(1, 2)),
             5..=9 => group.tell(id),
-            10..=12 => operate(&mut group, prng, &mut awaited, is_impatient),
+            10..=12 => operate(&mut group, prng, &mut awaited, skips_wait),
             _ => {}
         }
         group.run(prng.below(120));

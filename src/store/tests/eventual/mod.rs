@@ -12,7 +12,9 @@ use quorate_core::machine::Applier;
 use quorate_core::protocol::bft::Quorum;
 use quorate_core::protocol::merging::{Hosts, Service, TimeBounds};
 use quorate_core::protocol::registry::{Recovery, Settings};
-use quorate_core::protocol::{Engine, Input, Lead, Outbox, Protocol, ProtocolKind, Startup, Target, pbft};
+use quorate_core::protocol::{
+    Engine, Input, Outbox, Protocol, ProtocolExt, ProtocolKind, Startup, Target, pbft,
+};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::{Batch, Message};
@@ -57,10 +59,10 @@ fn set(nodes: &[u8]) -> NodeSet {
 /// Encodes commands that are separated by `; `.
 fn encode(commands: &str) -> Vec<u8> {
     let mut body = Vec::new();
-    for mut words in commands.split("; ").map(|command| command.split(' ')) {
-        let name = words.next().unwrap();
+    for mut argv in commands.split("; ").map(|command| command.split(' ')) {
+        let name = argv.next().unwrap();
         let op = Op::ALL.iter().find(|op| op.name() == name).unwrap();
-        batch::write(&mut body, *op, 0, words.map(str::as_bytes));
+        batch::write(&mut body, *op, 0, argv.map(str::as_bytes));
     }
     body
 }
@@ -236,7 +238,7 @@ impl Group {
         let (now, node) = (self.now, self.node(id));
         (node.sequence, node.replies) = (node.sequence + 1, Replies::default());
         let (origin, sequence, body) = (node.origin, node.sequence, Body::new(batch.into()));
-        node.propose(now, Batch { origin, sequence, floor: sequence, body, ..Batch::default() });
+        node.propose(now, Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() });
         self.run(2 * STEP_MS);
         render(&self.node(id).replies)
     }

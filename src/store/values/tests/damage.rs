@@ -26,7 +26,7 @@ fn random_batch(prng: &mut Prng, patterns: &[&str]) -> Vec<u8> {
         let (mut steps, count) = (Vec::new(), 1 + prng.below(3));
         for _ in 0..count {
             let pattern = patterns[prng.below(patterns.len() as u64) as usize];
-            command(&mut steps, 0, &words(&line(pattern, prng)));
+            command(&mut steps, 0, &argv(&line(pattern, prng)));
         }
         if prng.chance(1, 3) {
             let ticket = Ticket { connection: 1, token: 0 }.encode();
@@ -57,8 +57,9 @@ fn an_entry_that_meets_a_damaged_value_leaves_no_trace_and_can_run_again() {
             assert_eq!(ask(&mut cold.store, line.1), ask(&mut warm.store, line.1));
         }
         cold.settle();
-        let (body, stamp, before) = (random_batch(prng, &patterns), Stamp(10 * round), cold.store.digest());
-        let entry = entry_after(&cold.store, stamp, body.clone());
+        let (body, timestamp, before) =
+            (random_batch(prng, &patterns), Stamp(10 * round), cold.store.digest());
+        let entry = entry_after(&cold.store, timestamp, body.clone());
         let replies = (0..).find_map(|good_reads| {
             lock(&cold.disk.0).reads_left = Some(good_reads * good_reads);
             let mut replies = Replies::default();
@@ -74,7 +75,7 @@ fn an_entry_that_meets_a_damaged_value_leaves_no_trace_and_can_run_again() {
             }
             outcome.ok().map(|_| replies.bytes)
         });
-        let expected = apply_batch(&mut warm.store, stamp, 0, body.clone()).bytes;
+        let expected = apply_batch(&mut warm.store, timestamp, 0, body.clone()).bytes;
         assert!(replies == Some(expected), "{}", body.escape_ascii());
         let [cold, warm] = [&mut cold, &mut warm]
             .map(|host| (host.store.digest(), keyspace(&mut host.store).state.exact_memory()));
@@ -89,7 +90,7 @@ fn a_read_that_meets_a_damaged_value_fails_until_the_repair() {
     let mut host = filled();
     for line in ["SRANDMEMBER t 200", "EVAL_RO return{pcall(redis.call,'get','s1')} 0"] {
         let mut body = Vec::new();
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
         for reads_left in [Some(0), None] {
             lock(&host.disk.0).reads_left = reads_left;
             let outcome =

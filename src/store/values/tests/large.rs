@@ -24,7 +24,7 @@ fn arguments(line: &str, width: usize) -> Vec<Vec<u8>> {
         Vec::from_iter(numbers.map(|number| expand(word, number, width).replace('+', " ").replace('^', "+")))
             .join(" ")
     };
-    words(&Vec::from_iter(line.split(' ').map(repeated)).join(" "))
+    argv(&Vec::from_iter(line.split(' ').map(repeated)).join(" "))
 }
 
 /// A store with a small cache, and one that has everything in memory.

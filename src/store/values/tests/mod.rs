@@ -7,7 +7,7 @@ use super::*;
 use crate::snapshot::merge::{Merge, base_of};
 use crate::snapshot::ranges::Indexing;
 use crate::tests::support::{OPTIONS, ask, command, keyspace, tick};
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{SnapshotPurpose, Store};
 use quorate_core::base::{GROUP_ONE, Prng, Stamp, lock};
 use quorate_core::wire::hop::SnapshotId;
@@ -106,7 +106,7 @@ impl Host {
 
     fn prefetch(&mut self, line: &str) -> (Reads, Readiness) {
         let (mut body, mut reads) = (Vec::new(), Reads::default());
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
         loop {
             match keyspace(&mut self.store).prefetch(&body, true, &mut reads) {
                 Readiness::Waiting => self.values.read_now(),
@@ -127,8 +127,8 @@ impl Host {
     }
 
     /// `between` runs between its steps. Returns the length of its file.
-    fn checkpoint(&mut self, mut between: impl FnMut(&mut Host)) -> usize {
-        keyspace(&mut self.store).set_snapshot_purpose(SnapshotPurpose::Checkpoint);
+    fn take_snapshot(&mut self, mut between: impl FnMut(&mut Host)) -> usize {
+        keyspace(&mut self.store).set_snapshot_purpose(SnapshotPurpose::Incremental);
         let id = self.store.begin_snapshot();
         while !self.store.snapshot_step(300) {
             between(self);
@@ -204,8 +204,8 @@ fn replies_digests_and_restarts_do_not_depend_on_the_cache() {
         };
         let expected = ask(&mut plain, &line);
         assert_eq!([cold.ask(&line).0, warm.ask(&line).0], [&*expected; 2], "{line}");
-        let stamp = Stamp(plain.stamp().0 + 10);
-        [&mut plain, &mut cold.store, &mut warm.store].into_iter().for_each(|store| tick(store, stamp));
+        let timestamp = Stamp(plain.timestamp().0 + 10);
+        [&mut plain, &mut cold.store, &mut warm.store].into_iter().for_each(|store| tick(store, timestamp));
         assert_eq!(cold.store.memory(), plain.memory());
     };
     let mut deltas = 0;
@@ -213,12 +213,12 @@ fn replies_digests_and_restarts_do_not_depend_on_the_cache() {
         (0..[5, 300][round % 2]).for_each(|_| step(&mut cold, &mut warm));
         let digest = warm.store.digest();
         assert_eq!(cold.store.digest(), digest);
-        cold.checkpoint(|cold| step(cold, &mut warm));
+        cold.take_snapshot(|cold| step(cold, &mut warm));
         deltas += usize::from(1 < cold.chain.len());
         cold.store.check();
         let (mut indexing, mut recovered) = (Indexing::begin(), cold.recovered());
         indexing.feed(&cold.merged(0)).unwrap();
-        assert_eq!([indexing.finish().unwrap().outline().digest(), recovered.store.digest()], [digest; 2]);
+        assert_eq!([indexing.finish().unwrap().manifest().digest(), recovered.store.digest()], [digest; 2]);
     }
     assert!(20 < deltas && 0 < cold.values.counters.moved_bytes.get(), "{deltas}");
     assert_eq!((cold.values.cached_bytes(), warm.values.counters.cold_reads.get()), (0, 0));
@@ -262,16 +262,16 @@ fn ordinary_commands_read_only_what_they_need_and_never_block() {
 #[test]
 fn a_delta_has_what_changed_and_space_returns_with_the_next_checkpoint() {
     let mut host = filled();
-    let full = host.checkpoint(|_| ());
+    let full = host.take_snapshot(|_| ());
     host.ask("SET s1 x");
     host.ask("DEL s2");
-    assert!(host.checkpoint(|_| ()) < full / 50);
+    assert!(host.take_snapshot(|_| ()) < full / 50);
     assert_eq!(host.merged(777), host.merged(0)[777..]);
     assert_eq!(host.recovered().ask("MGET s1 s2").0, host.ask("MGET s1 s2").0);
     let live = host.values.space().live_bytes;
     host.ask("FLUSHALL");
     assert_eq!(host.values.space().live_bytes, live, "the checkpoint needs them");
-    host.checkpoint(|_| ());
+    host.take_snapshot(|_| ());
     assert!(host.values.space().live_bytes == 0 && host.values.space().bytes <= 8 << 10);
 }
 
@@ -294,7 +294,7 @@ fn a_backup_has_its_first_state_and_leaves_the_cache_alone() {
         (SnapshotId { group: GROUP_ONE, slot: host.store.applied(), ..host.id }, host.values.cached_bytes());
     keyspace(&mut host.store).begin_export(id, &sessions);
     host.ask("DEL s299");
-    host.checkpoint(|_| ());
+    host.take_snapshot(|_| ());
     let steps = std::iter::repeat_with(|| keyspace(&mut host.store).blocking_export_step());
     let chunks = steps.take_while(|step| *step != crate::ExportStep::Done).filter_map(|step| match step {
         crate::ExportStep::Chunk(chunk) => Some(chunk),
@@ -309,7 +309,7 @@ fn checkpoints_and_deltas_keep_their_format() {
     let (mut host, value) = (Host::new(0), "0123456789".repeat(13));
     for lines in [["SET s V PXAT 9000", "HSET h f V", "SET short 1"], ["RPUSH l V", "DEL short", "SET t V"]] {
         lines.iter().for_each(|line| drop(host.ask(&line.replace('V', &value))));
-        host.checkpoint(|_| ());
+        host.take_snapshot(|_| ());
     }
     let files = host.chain.iter().chain(lock(&host.disk.0).segments.values()).cloned().collect::<Vec<_>>();
     let text = String::from_iter(files.iter().map(|file| quorate_core::base::hex::to_hex(file) + "\n"));
@@ -338,7 +338,7 @@ impl Host {
     /// Prepares a batch as a node does, and then runs it.
     fn search(&mut self, line: &str) -> String {
         let mut body = Vec::new();
-        command(&mut body, 0, &words(line));
+        command(&mut body, 0, &argv(line));
         while !keyspace(&mut self.store).prepare(&body, crate::BatchKind::Read).is_ready {
             self.values.read_now();
         }
@@ -355,7 +355,7 @@ fn indexes_read_cold_documents_without_blocking_and_give_the_same_replies() {
     for line in (0..KEYS).map(|key| write(prng, key)).chain(definitions("FLAT")) {
         assert_eq!(host.ask(&line).0, ask(&mut plain, &line));
     }
-    host.checkpoint(|_| {});
+    host.take_snapshot(|_| {});
     let host = &mut host.recovered();
     for _ in 0..500 {
         let line = search(prng);
@@ -377,14 +377,14 @@ fn bounds_on_the_charges_of_cold_documents_change_no_reply() {
     let mut host = Host::new(0);
     host.ask("FT.CREATE i SCHEMA t TEXT");
     (0..100).for_each(|key| _ = host.ask(&format!("HSET {key} t tea other {key}{}", "x".repeat(9000))));
-    host.checkpoint(|_| {});
+    host.take_snapshot(|_| {});
     // With the bounds the store has over 4 MiB, and without them less than one.
     for (limit, len, expected, has_read) in
         [(8, 10, ":1", false), (1, 10, ":1", true), (1, 60_000, "-OOM", true)]
     {
         let (mut pair, mut body) = ([host.recovered(), host.recovered()], Vec::new());
         pair[1].search("FT.INFO i");
-        command(&mut body, 0, &words(&format!("HSET new t {}", "y".repeat(len))));
+        command(&mut body, 0, &argv(&format!("HSET new t {}", "y".repeat(len))));
         let [bounded, exact] = pair.each_mut().map(|host| {
             let replies = crate::tests::support::apply_batch(&mut host.store, Stamp(0), limit, body.clone());
             (replies.bytes, keyspace(&mut host.store).state.entry.work)

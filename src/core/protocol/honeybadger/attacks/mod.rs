@@ -11,7 +11,7 @@ use super::{Bits, Content, Message, Shard, Vote};
 use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Prng, SortedMap};
 use crate::crypto::ClusterId;
 use crate::crypto::threshold::{Base, Combiner, PublicKeys, Share};
-use crate::protocol::bft::{Attack, Quorum, Word, quorum_of};
+use crate::protocol::bft::{Attack, Outbound, Quorum, quorum_of};
 use crate::wire::members::Membership;
 use crate::wire::{self, honeybadger};
 use std::sync::Arc;
@@ -108,9 +108,9 @@ impl Packet {
     }
 
     /// The message that carries it.
-    pub fn encode(&self) -> Word {
+    pub fn encode(&self) -> Outbound {
         let step = honeybadger::Message::Step { epoch: self.epoch, payload: self.message.encode() };
-        Word { from: self.from, to: self.to, message: step.into(), after: Default::default() }
+        Outbound { from: self.from, to: self.to, message: step.into(), after: Default::default() }
     }
 
     fn with(&self, content: Content) -> Packet {
@@ -153,26 +153,26 @@ impl Attackers {
         self.is_calm = true;
     }
 
-    /// A Byzantine member's replica wants to send `word`. What it sends instead goes to `out`.
-    pub fn instead(&mut self, mut word: Word, out: &mut Vec<Word>) {
+    /// A Byzantine member's replica wants to send `send`. What it sends instead goes to `out`.
+    pub fn instead(&mut self, mut send: Outbound, out: &mut Vec<Outbound>) {
         if self.attacks.contains(&Attack::Silent) {
             return;
         }
         let first = out.len();
-        if let Some(packet) = Packet::decode(word.from, word.to, &word.message) {
+        if let Some(packet) = Packet::decode(send.from, send.to, &send.message) {
             let mut packets = Vec::new();
             self.mutate(packet, &mut packets);
             out.extend(packets.iter().map(Packet::encode));
         } else {
-            if let wire::Message::HoneyBadger(message) = &mut word.message
+            if let wire::Message::HoneyBadger(message) = &mut send.message
                 && self.attacks.contains(&Attack::FalseDecisions)
             {
                 catch_up::falsify(&mut self.prng, message, self.is_calm);
             }
-            out.push(word);
+            out.push(send);
         }
         if self.attacks.contains(&Attack::Mutating) {
-            out[first..].iter_mut().for_each(|word| self.damage_payload(word));
+            out[first..].iter_mut().for_each(|send| self.damage_payload(send));
         }
     }
 
@@ -253,8 +253,8 @@ impl Attackers {
     }
 
     /// Changes one byte of some steps, or cuts them short.
-    fn damage_payload(&mut self, word: &mut Word) {
-        let wire::Message::HoneyBadger(honeybadger::Message::Step { payload, .. }) = &mut word.message else {
+    fn damage_payload(&mut self, send: &mut Outbound) {
+        let wire::Message::HoneyBadger(honeybadger::Message::Step { payload, .. }) = &mut send.message else {
             return;
         };
         if !self.prng.chance(1, 3) {

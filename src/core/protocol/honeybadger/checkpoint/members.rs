@@ -14,11 +14,12 @@ use crate::crypto::sign::OPERATOR;
 use crate::crypto::threshold::DealtKeys;
 use crate::crypto::{Keyring, SigningKey};
 use crate::protocol::bft::{
-    self, Certificates, EpochCertificate, Quorum, SignedSuccession, Succeeded, Successions, Vote, quorum_of,
+    self, Certificates, EpochCertificate, EpochVoteOutcome, EpochVotes, Quorum, SignedEpochVote, Vote,
+    quorum_of,
 };
-use crate::protocol::{FaultKind, Outbox, Unfit};
+use crate::protocol::{FaultKind, Outbox, ReconfigError};
 use crate::wire::honeybadger::first_epoch;
-use crate::wire::members::{Amendment, Members, Membership};
+use crate::wire::members::{Members, Membership, ReconfigRequest};
 use crate::wire::{Batch, Entry};
 
 /// The window and the checkpoint interval that a request must name. With these it takes effect at its own slot.
@@ -45,7 +46,7 @@ pub(super) struct Reconfiguration {
     pub state: Members,
     /// This replica's state at the newest boundary that it has passed.
     own_boundary: Option<Vote>,
-    pub successions: Successions,
+    pub epoch_votes: EpochVotes,
     pub certificates: Certificates,
 }
 
@@ -58,7 +59,7 @@ impl Reconfiguration {
         keys: &Keyring,
         state: Members,
     ) -> Reconfiguration {
-        let (current, (successions, certificates)) = (entered.membership, Default::default());
+        let (current, (epoch_votes, certificates)) = (entered.membership, Default::default());
         let keys = keys.renewed(me, current.signing_keys());
         let dealt = current.dealing.as_ref().and_then(|dealing| dealing.open(me, &keys));
         let (nodes, base, own_boundary) = (current.nodes(), entered.vote, None);
@@ -71,14 +72,14 @@ impl Reconfiguration {
             dealt,
             state,
             own_boundary,
-            successions,
+            epoch_votes,
             certificates,
         }
     }
 
     /// Applies an operator's entry as the store does. Returns whether it is a boundary.
     pub fn apply(&mut self, entry: &Entry) -> bool {
-        self.state.amend(entry.slot, entry.body.bytes()) && self.state.reach(entry.slot)
+        self.state.reconfigure(entry.slot, entry.body.bytes()) && self.state.reach(entry.slot)
     }
 }
 
@@ -87,7 +88,7 @@ impl Checkpointer {
     pub fn membership(&self) -> &Membership {
         &self.members.current
     }
-    /// The same with the state that it began with, as `Lead::membership` reports it.
+    /// The same with the state that it began with, as `ProtocolExt::membership` reports it.
     pub fn entered(&self) -> Option<(&Membership, Vote)> {
         (!self.members.is_initial).then_some((&self.members.current, self.members.base))
     }
@@ -123,24 +124,24 @@ impl Checkpointer {
     }
 
     /// Why an operator's batch cannot end the current membership. All its members reach the same verdict before the boundary.
-    pub fn judge(&self, batch: &Batch) -> Result<(), Unfit> {
+    pub fn validate_reconfig(&self, batch: &Batch) -> Result<(), ReconfigError> {
         let (current, epoch) = (self.membership(), self.membership().epoch);
         if !self.is_member() {
-            return Err(Unfit::NoMember { epoch });
+            return Err(ReconfigError::NoMember { epoch });
         }
-        let amendment = Amendment::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
-        let amendment = amendment.ok_or(Unfit::Malformed)?;
-        bft::check_next(&amendment, self.cluster, (epoch, self.members.nodes), PACE)?;
-        if !Amendment::is_signed(batch, self.group, self.keys()) {
-            return Err(Unfit::Unsigned { epoch });
+        let reconfig = ReconfigRequest::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
+        let reconfig = reconfig.ok_or(ReconfigError::Malformed)?;
+        bft::check_next(&reconfig, self.cluster, (epoch, self.members.nodes), PACE)?;
+        if !ReconfigRequest::is_signed(batch, self.group, self.keys()) {
+            return Err(ReconfigError::Unsigned { epoch });
         }
         if let Some((boundary, _)) = self.coming() {
-            return Err(Unfit::UnderWay { boundary: *boundary });
+            return Err(ReconfigError::UnderWay { boundary: *boundary });
         }
-        if !amendment.membership.is_dealt() {
-            return Err(Unfit::Undealt);
+        if !reconfig.membership.is_dealt() {
+            return Err(ReconfigError::Undealt);
         }
-        bft::check_ids(&amendment.membership, (epoch, self.members.nodes), (0 < epoch).then_some(current))
+        bft::check_ids(&reconfig.membership, (epoch, self.members.nodes), (0 < epoch).then_some(current))
     }
 
     pub(super) fn boundary_digested(&mut self, own: Vote, out: &mut Outbox) {
@@ -165,27 +166,27 @@ impl Checkpointer {
         let is_due =
             |own: &Vote| own.slot == boundary && boundary <= self.checkpoints.snapshot && self.is_member();
         let Some(own) = self.members.own_boundary.filter(is_due) else { return };
-        if self.members.successions.of(self.me).is_none() {
-            let succession = Successions::sign(self.group, self.keys(), own, &next);
-            self.members.successions.add_own(self.me, succession.clone());
-            self.send_all(Message::Succession(succession), out);
+        if self.members.epoch_votes.of(self.me).is_none() {
+            let epoch_vote = EpochVotes::sign(self.group, self.keys(), own, &next);
+            self.members.epoch_votes.add_own(self.me, epoch_vote.clone());
+            self.send_all(Message::EpochVote(epoch_vote), out);
         }
-        if let Some(certificate) = self.members.successions.certified(self.me, self.quorum(), &next) {
+        if let Some(certificate) = self.members.epoch_votes.certified(self.me, self.quorum(), &next) {
             self.enter(certificate, out);
         }
     }
 
-    pub(super) fn on_succession(&mut self, from: NodeId, signed: SignedSuccession, out: &mut Outbox) {
-        let succession = signed.0;
-        let Reconfiguration { current, keys, successions, .. } = &mut self.members;
-        if succession.epoch != current.epoch + 1 {
+    pub(super) fn on_epoch_vote(&mut self, from: NodeId, signed: SignedEpochVote, out: &mut Outbox) {
+        let epoch_vote = signed.0;
+        let Reconfiguration { current, keys, epoch_votes, .. } = &mut self.members;
+        if epoch_vote.epoch != current.epoch + 1 {
             return;
         }
-        match successions.add(self.group, keys, from, &signed) {
-            Succeeded::Counted => (),
-            Succeeded::BadSignature => out.fault(from, FaultKind::BadSignature),
-            Succeeded::Contradicts(_) => {
-                out.fault(from, FaultKind::Contradicts { slot: succession.vote.slot })
+        match epoch_votes.add(self.group, keys, from, &signed) {
+            EpochVoteOutcome::Counted => (),
+            EpochVoteOutcome::BadSignature => out.fault(from, FaultKind::BadSignature),
+            EpochVoteOutcome::Contradicts(_) => {
+                out.fault(from, FaultKind::Contradicts { slot: epoch_vote.vote.slot })
             }
         }
     }

@@ -18,8 +18,8 @@
 
 use crate::base::{Body, Digest, GroupId, NodeId, Slot, Stamp, Term};
 use crate::crypto::{Cosignature, HybridSignature};
-use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, SignedSuccession, TransferMessages, Vote};
-use crate::wire::bft::{SUCCESSION_BYTES, Succession};
+use crate::protocol::bft::{Chunk, ChunkRequest, EpochCertificate, SignedEpochVote, TransferMessages, Vote};
+use crate::wire::bft::{EPOCH_VOTE_BYTES, EpochVote};
 use crate::wire::members::array;
 use crate::wire::{self, Record, honeybadger};
 use bytes::{BufMut, Bytes};
@@ -27,10 +27,10 @@ use bytes::{BufMut, Bytes};
 const STATUS: u8 = 1;
 const CHECKPOINT: u8 = 2;
 const STABLE: u8 = 3;
-const SUCCESSION: u8 = 4;
+const EPOCH_VOTE: u8 = 4;
 const CERTIFICATE: u8 = 5;
-const PIECE_REQUEST: u8 = 6;
-const PIECE: u8 = 7;
+const CHUNK_REQUEST: u8 = 6;
+const CHUNK: u8 = 7;
 const COSIGNED_STABLE: u8 = 8;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -39,10 +39,10 @@ pub(super) enum Message {
     Checkpoint(Checkpoint, HybridSignature),
     /// The sender has this snapshot, and has compacted its log up to it.
     Stable(Stable),
-    Succession(SignedSuccession),
+    EpochVote(SignedEpochVote),
     Certificate(EpochCertificate),
-    PieceRequest(PieceRequest),
-    Piece(Piece),
+    ChunkRequest(ChunkRequest),
+    Chunk(Chunk),
 }
 
 #[allow(clippy::large_enum_variant, reason = "a note is decoded and matched at once, never stored")]
@@ -110,15 +110,15 @@ impl Message {
                 let is_cosigned = signatures.iter().any(|(_, signature)| !signature.cosignature.is_none());
                 numbers(if is_cosigned { COSIGNED_STABLE } else { STABLE }, &[], &rest)
             }
-            Message::Succession((succession, cosignature)) => {
-                numbers(SUCCESSION, &[], &[&succession.body().bytes()[..], cosignature.bytes()].concat())
+            Message::EpochVote((epoch_vote, cosignature)) => {
+                numbers(EPOCH_VOTE, &[], &[&epoch_vote.body().bytes()[..], cosignature.bytes()].concat())
             }
             Message::Certificate(certificate) => numbers(CERTIFICATE, &[], certificate.body().bytes()),
-            Message::PieceRequest(PieceRequest { slot, offset, round, ranges }) => {
-                numbers(PIECE_REQUEST, &[slot.0, *offset, *round], ranges.bytes())
+            Message::ChunkRequest(ChunkRequest { slot, offset, round, ranges }) => {
+                numbers(CHUNK_REQUEST, &[slot.0, *offset, *round], ranges.bytes())
             }
-            Message::Piece(Piece { round, slot, stamp, offset, total, body }) => {
-                numbers(PIECE, &[*round, slot.0, stamp.0, *offset, *total], body.bytes())
+            Message::Chunk(Chunk { round, slot, stamp, offset, total, body }) => {
+                numbers(CHUNK, &[*round, slot.0, stamp.0, *offset, *total], body.bytes())
             }
         }
     }
@@ -134,19 +134,19 @@ impl Message {
                 HybridSignature::from_bytes(std::mem::take(bytes))?,
             ),
             STABLE | COSIGNED_STABLE => Message::Stable(Stable::take(bytes, *kind == COSIGNED_STABLE)?),
-            SUCCESSION => {
-                let (succession, rest) = std::mem::take(bytes).split_at_checked(SUCCESSION_BYTES)?;
-                Message::Succession((Succession::decode(succession)?, Cosignature::from_bytes(rest)?))
+            EPOCH_VOTE => {
+                let (epoch_vote, rest) = std::mem::take(bytes).split_at_checked(EPOCH_VOTE_BYTES)?;
+                Message::EpochVote((EpochVote::decode(epoch_vote)?, Cosignature::from_bytes(rest)?))
             }
             CERTIFICATE => Message::Certificate(EpochCertificate::decode(std::mem::take(bytes))?),
-            PIECE_REQUEST => {
+            CHUNK_REQUEST => {
                 let (slot, offset, round) = (Slot(number(bytes)?), number(bytes)?, number(bytes)?);
-                Message::PieceRequest(PieceRequest { slot, offset, round, ranges: rest(bytes) })
+                Message::ChunkRequest(ChunkRequest { slot, offset, round, ranges: rest(bytes) })
             }
-            PIECE => {
+            CHUNK => {
                 let (round, slot, stamp) = (number(bytes)?, Slot(number(bytes)?), Stamp(number(bytes)?));
                 let (offset, total) = (number(bytes)?, number(bytes)?);
-                Message::Piece(Piece { round, slot, stamp, offset, total, body: rest(bytes) })
+                Message::Chunk(Chunk { round, slot, stamp, offset, total, body: rest(bytes) })
             }
             _ => return None,
         };
@@ -212,10 +212,10 @@ impl From<Message> for wire::Message {
 }
 
 impl TransferMessages for Message {
-    fn request(request: PieceRequest) -> wire::Message {
-        Message::PieceRequest(request).into()
+    fn request(request: ChunkRequest) -> wire::Message {
+        Message::ChunkRequest(request).into()
     }
-    fn piece(piece: Piece) -> wire::Message {
-        Message::Piece(piece).into()
+    fn chunk(chunk: Chunk) -> wire::Message {
+        Message::Chunk(chunk).into()
     }
 }

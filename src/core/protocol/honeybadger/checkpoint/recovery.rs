@@ -7,13 +7,13 @@ use super::{Checkpointer, Options, Position};
 use crate::base::Slot;
 use crate::protocol::bft::Certificates;
 use crate::protocol::registry::Settings;
-use crate::protocol::{Hole, Startup};
+use crate::protocol::{RecoveryError, Startup};
 use crate::wire::{Record, honeybadger};
 
 /// What the log says about checkpoints and memberships.
 #[derive(Default)]
 pub(crate) struct Replay {
-    floor: Slot,
+    compacted: Slot,
     /// The last two proofs. The snapshot of the newer one may be damaged.
     proofs: [Option<Stable>; 2],
     certificates: Certificates,
@@ -24,7 +24,7 @@ impl Replay {
     /// Takes any record of the group, in the order of writing.
     pub fn record(&mut self, record: &Record) {
         match record {
-            Record::Floor { slot, .. } => self.floor = self.floor.max(*slot),
+            Record::Compaction { slot, .. } => self.compacted = self.compacted.max(*slot),
             Record::HoneyBadger { note: honeybadger::Note::Checkpointing { body, .. }, .. } => {
                 match Note::decode(body) {
                     Some(Note::Stable(stable)) => self.proofs = [self.proofs[1].take(), Some(stable)],
@@ -39,14 +39,18 @@ impl Replay {
 
 impl Checkpointer {
     /// Resumes at the snapshot of `startup`, in the newest membership that the replica has entered.
-    pub fn restore(replay: Replay, settings: &Settings, startup: Startup) -> Result<Checkpointer, Hole> {
+    pub fn restore(
+        replay: Replay,
+        settings: &Settings,
+        startup: Startup,
+    ) -> Result<Checkpointer, RecoveryError> {
         let Startup { cluster, group, me, snapshot, snapshot_members, keys, .. } = startup;
-        let Replay { floor, proofs, mut certificates, is_unreadable } = replay;
+        let Replay { compacted, proofs, mut certificates, is_unreadable } = replay;
         if is_unreadable {
-            return Err(Hole::OtherProtocol);
+            return Err(RecoveryError::OtherProtocol);
         }
-        if snapshot.slot < floor {
-            return Err(Hole::Snapshot { floor, snapshot: snapshot.slot });
+        if snapshot.slot < compacted {
+            return Err(RecoveryError::Snapshot { compacted, snapshot: snapshot.slot });
         }
         let initial = startup.certificates.last().expect("it is never empty");
         let logged =
@@ -55,13 +59,13 @@ impl Checkpointer {
         let mut members = Reconfiguration::new(me, entered, logged.is_none(), &keys, snapshot_members);
         startup.certificates.into_iter().for_each(|certificate| certificates.keep(certificate));
         members.certificates = certificates;
-        let (compacted, slot_of) = (floor, |stable: &Stable| stable.checkpoint.state.slot);
+        let (in_log, slot_of) = (compacted, |stable: &Stable| stable.checkpoint.state.slot);
         let proof = proofs
             .into_iter()
             .flatten()
-            .filter(|it| (floor..=snapshot.slot).contains(&slot_of(it)))
+            .filter(|it| (compacted..=snapshot.slot).contains(&slot_of(it)))
             .max_by_key(slot_of);
-        let floor = proof.as_ref().map_or(floor, slot_of);
+        let compacted = proof.as_ref().map_or(compacted, slot_of);
         let mut restored = Checkpointer {
             cluster,
             group,
@@ -75,17 +79,17 @@ impl Checkpointer {
             epoch_end: snapshot.slot,
             bytes: 0,
             is_snapshot_due: false,
-            checkpoints: Checkpoints::new((snapshot.slot, snapshot.term), floor, proof),
+            checkpoints: Checkpoints::new((snapshot.slot, snapshot.term), compacted, proof),
             members,
             transfer: Default::default(),
             retention: Default::default(),
             events: Default::default(),
         };
-        if compacted < snapshot.slot {
+        if in_log < snapshot.slot {
             restored.retention.useless = snapshot.slot;
         }
-        if let Some(proof) = restored.checkpoints.proof.as_ref().filter(|_| compacted < floor) {
-            restored.retention.trail.push(floor, proof.checkpoint.term);
+        if let Some(proof) = restored.checkpoints.proof.as_ref().filter(|_| in_log < compacted) {
+            restored.retention.trail.push(compacted, proof.checkpoint.term);
         }
         restored.ask();
         Ok(restored)

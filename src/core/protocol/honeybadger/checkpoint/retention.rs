@@ -3,7 +3,7 @@
 use super::Checkpointer;
 use crate::base::{Instant, NodeId, Slot, SortedMap, Stamp};
 use crate::protocol::bft::{self, trail::Trail};
-use crate::protocol::{Outbox, Room};
+use crate::protocol::{LogSpace, Outbox};
 use crate::wire::Record;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(super) struct Retention {
     lagging: SortedMap<NodeId, (u64, Instant)>,
     /// Nothing is kept up to this slot, because the log may have a gap there or a membership has ended.
     pub useless: Slot,
-    room: Room,
+    log_space: LogSpace,
 }
 
 impl Retention {
@@ -46,8 +46,8 @@ impl Checkpointer {
         }
     }
 
-    pub fn set_room(&mut self, room: Room) {
-        self.retention.room = room;
+    pub fn set_log_space(&mut self, log_space: LogSpace) {
+        self.retention.log_space = log_space;
     }
 
     pub(super) fn forget_silent_peers(&mut self, now: Instant) {
@@ -55,8 +55,8 @@ impl Checkpointer {
     }
 
     pub(super) fn compact(&mut self, out: &mut Outbox) {
-        let Retention { trail, lagging, useless, room } = &mut self.retention;
-        let may_keep = *room == Room::Enough && *useless == Slot::ZERO;
+        let Retention { trail, lagging, useless, log_space } = &mut self.retention;
+        let may_keep = *log_space == LogSpace::Enough && *useless == Slot::ZERO;
         let reached = |next: u64| {
             trail.snapshots.iter().rfind(|(_, term, _)| term.0 < next).map_or(Slot::ZERO, |it| it.0)
         };
@@ -66,7 +66,13 @@ impl Checkpointer {
             if *useless <= slot {
                 *useless = Slot::ZERO;
             }
-            out.append(Record::Floor { group: self.group, slot, term, stamp: Stamp::ZERO, reset: false });
+            out.append(Record::Compaction {
+                group: self.group,
+                slot,
+                term,
+                stamp: Stamp::ZERO,
+                reset: false,
+            });
         }
     }
 }

@@ -35,7 +35,7 @@ pub(super) struct Checkpoints {
     pub spacing: Spacing,
     /// The slot of the last `Event::Compact`. Invariant: `floor <= announced`.
     announced: Slot,
-    pub floor: Slot,
+    pub compacted: Slot,
     /// The proof of the snapshot at the floor, unless an epoch certificate proves it.
     pub proof: Option<Stable>,
 }
@@ -50,16 +50,16 @@ struct Snapshot {
 
 impl Checkpoints {
     /// After a restart from the snapshot at `slot`.
-    pub fn new((slot, term): (Slot, Term), floor: Slot, proof: Option<Stable>) -> Checkpoints {
+    pub fn new((slot, term): (Slot, Term), compacted: Slot, proof: Option<Stable>) -> Checkpoints {
         let mut new = Checkpoints {
-            stable: floor,
+            stable: compacted,
             snapshot: slot,
-            announced: floor,
-            floor,
+            announced: compacted,
+            compacted,
             proof,
             ..Checkpoints::default()
         };
-        if floor < slot {
+        if compacted < slot {
             new.restored = Some(slot);
             new.track(slot, term);
             new.snapshotted(slot);
@@ -115,20 +115,20 @@ impl Checkpoints {
     ///
     /// It need not be the newest snapshot. The one at a boundary becomes stable only when lagging members have caught up, and the node has
     /// deleted the snapshot at the old floor by then. They need the one in between.
-    pub fn next_floor(&mut self) -> Option<(Slot, Term)> {
+    pub fn next_compaction(&mut self) -> Option<(Slot, Term)> {
         let mut newer = self.snapshots.range(self.announced.next()..);
         let (slot, snapshot) = newer.rfind(|(_, snapshot)| snapshot.is_stable && snapshot.is_durable)?;
         self.announced = *slot;
         Some((*slot, snapshot.term))
     }
 
-    /// Moves the floor to the last result of `next_floor`.
-    pub fn raise_floor(&mut self) -> Option<(Slot, Term)> {
+    /// Moves the floor to the last result of `next_compaction`.
+    pub fn advance_compaction(&mut self) -> Option<(Slot, Term)> {
         let Snapshot { term, proof, .. } = self.snapshots.remove(&self.announced)?;
-        (self.floor, self.proof) = (self.announced, proof);
-        self.snapshots = self.snapshots.split_off(&self.floor);
-        self.signed.values_mut().for_each(|signed| *signed = signed.split_off(&self.floor.next()));
-        Some((self.floor, term))
+        (self.compacted, self.proof) = (self.announced, proof);
+        self.snapshots = self.snapshots.split_off(&self.compacted);
+        self.signed.values_mut().for_each(|signed| *signed = signed.split_off(&self.compacted.next()));
+        Some((self.compacted, term))
     }
 
     /// Another membership begins.
@@ -190,7 +190,8 @@ impl Checkpointer {
     }
 
     fn is_current(&self, checkpoint: &Checkpoint) -> bool {
-        membership_epoch(checkpoint.term.0) == self.membership().epoch && self.floor() < checkpoint.state.slot
+        membership_epoch(checkpoint.term.0) == self.membership().epoch
+            && self.compacted() < checkpoint.state.slot
     }
 
     pub(super) fn on_checkpoint(

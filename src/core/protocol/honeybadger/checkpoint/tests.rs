@@ -6,13 +6,13 @@ use crate::base::hex::to_hex;
 use crate::base::{Digest, GROUP_ONE, NodeSet, Ticket};
 use crate::crypto::threshold::Dealing;
 use crate::crypto::{Keyring, Signature, SigningKey};
-use crate::protocol::bft::{EpochCertificate, Piece, PieceRequest, Vote};
-use crate::protocol::{Fetch, Fetched, Hole, Startup, Unfit, pbft, registry};
+use crate::protocol::bft::{Chunk, ChunkRequest, EpochCertificate, Vote};
+use crate::protocol::{Fetch, Fetched, ReconfigError, RecoveryError, Startup, pbft, registry};
 use crate::wire::Record;
-use crate::wire::bft::Succession;
+use crate::wire::bft::EpochVote;
 use crate::wire::honeybadger::first_epoch;
-use crate::wire::hop::{SnapshotId, StateHead};
-use crate::wire::members::{Amendment, Member, MemberId, Members, Membership, Signed};
+use crate::wire::hop::{SnapshotId, SnapshotMeta};
+use crate::wire::members::{Member, MemberId, Members, Membership, ReconfigRequest, Signed};
 use crate::wire::{self, Batch, honeybadger};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,8 +40,8 @@ fn second_members() -> Membership {
     dealt(next)
 }
 fn request(membership: Membership, signer: u8) -> Batch {
-    let amendment = Amendment::immediate(ClusterId::default(), membership);
-    Signed::decode(&Signed::new(&amendment, 1, GROUP_ONE, &key(signer)).bytes()).unwrap()
+    let reconfig = ReconfigRequest::immediate(ClusterId::default(), membership);
+    Signed::decode(&Signed::new(&reconfig, 1, GROUP_ONE, &key(signer)).bytes()).unwrap()
 }
 /// The digest of a correct store.
 fn state_at(slot: Slot) -> Digest {
@@ -86,7 +86,7 @@ struct Replica {
 }
 
 impl Replica {
-    fn start(id: u8, disk: Disk) -> Result<Replica, Hole> {
+    fn start(id: u8, disk: Disk) -> Result<Replica, RecoveryError> {
         let (mut replay, mut out) = (Replay::default(), Outbox::default());
         disk.log.iter().for_each(|record| replay.record(record));
         let seed = &mut || 1;
@@ -106,13 +106,13 @@ impl Replica {
         self.core.settle(now, &mut self.out);
         while let Some(event) = self.core.next_event() {
             if matches!(event, Event::Compact { .. }) {
-                self.core.write_floor(&mut self.out);
+                self.core.log_compaction(&mut self.out);
             }
             self.events.push(event);
         }
         self.core.check();
         for record in self.out.records.drain(..) {
-            if let Record::Floor { slot, .. } = record {
+            if let Record::Compaction { slot, .. } = record {
                 self.disk.log.retain(|older| slot < older.clone().store(Ticket(1)).place);
             }
             self.disk.log.push(record);
@@ -128,7 +128,8 @@ impl Replica {
                 SnapshotId { group: GROUP_ONE, slot: entry.slot, term: entry.term, stamp: entry.stamp };
             if entry.origin.node == OPERATOR {
                 assert!(
-                    self.applied.1.amend(entry.slot, entry.body.bytes()) && self.applied.1.reach(entry.slot)
+                    self.applied.1.reconfigure(entry.slot, entry.body.bytes())
+                        && self.applied.1.reach(entry.slot)
                 );
             }
         }
@@ -153,10 +154,10 @@ impl Replica {
         let body = Body::new([&digest.0[..], &term.0.to_le_bytes(), &members.bytes()].concat().into());
         let mut inputs = Vec::new();
         for ship in self.out.ships.drain(..) {
-            let piece =
-                Fetched::Piece { slot, term, stamp, offset: 0, total: body.len() as u64, body: body.clone() };
+            let chunk =
+                Fetched::Chunk { slot, term, stamp, offset: 0, total: body.len() as u64, body: body.clone() };
             let is_here = matches!(ship.fetch, Fetch::Ranges { slot: wanted, .. } if wanted == slot);
-            inputs.push(Input::Fetched { job: ship.job, found: if is_here { piece } else { Fetched::Gone } });
+            inputs.push(Input::Fetched { job: ship.job, found: if is_here { chunk } else { Fetched::Gone } });
         }
         for install in self.out.installs.drain(..) {
             let (slot, term, stamp, bytes) =
@@ -168,8 +169,8 @@ impl Replica {
             self.applied =
                 (SnapshotId { group: GROUP_ONE, slot, term, stamp }, Members::decode(&bytes[40..]).unwrap());
             self.disk.snapshot = self.applied.clone();
-            let head = StateHead { members: Body::new(bytes.slice(40..)), settled: Vec::new() };
-            inputs.push(Input::Installed { slot, term, stamp, bytes: 1, head });
+            let meta = SnapshotMeta { members: Body::new(bytes.slice(40..)), settled: Vec::new() };
+            inputs.push(Input::Installed { slot, term, stamp, bytes: 1, meta });
         }
         inputs
     }
@@ -197,8 +198,8 @@ impl Group {
     fn restart(&mut self, id: u8) {
         *self.at(id) = Replica::start(id, self.at(id).disk.clone()).unwrap();
     }
-    fn floors(&self) -> Vec<u64> {
-        self.replicas.values().map(|replica| replica.core.floor().0).collect()
+    fn compacted_slots(&self) -> Vec<u64> {
+        self.replicas.values().map(|replica| replica.core.compacted().0).collect()
     }
     fn memberships(&self) -> Vec<u64> {
         self.replicas.values().map(|replica| replica.core.membership().epoch).collect()
@@ -267,12 +268,12 @@ fn the_log_is_compacted_at_the_end_of_an_epoch_once_the_snapshot_is_durable_and_
     let mut group = Group::new();
     (group.at(3).has_slow_disk, group.at(4).is_cut_off) = (true, true);
     group.epochs(ALL, 3);
-    assert_eq!(group.floors(), [9, 9, 0, 0]);
+    assert_eq!(group.compacted_slots(), [9, 9, 0, 0]);
     assert_eq!(group.at(1).events, [Event::Compact { slot: Slot(9), next_epoch: 4 }]);
     (group.at(3).has_slow_disk, group.at(4).is_cut_off) = (false, false);
     group.at(1).core.help(NodeId(4));
     group.assert_silent();
-    assert_eq!(group.floors(), [9; 4]);
+    assert_eq!(group.compacted_slots(), [9; 4]);
 }
 
 #[test]
@@ -280,17 +281,18 @@ fn entries_stay_for_a_lagging_peer_until_it_has_them_or_is_silent_or_the_disk_is
     let mut group = Group::new();
     let compacted = |group: &mut Group| {
         [1, 2, 3, 4].map(|id| {
-            let floor = |record: &Record| if let Record::Floor { slot, .. } = record { slot.0 } else { 0 };
-            group.at(id).disk.log.iter().map(floor).max().unwrap()
+            let compacted_slot =
+                |record: &Record| if let Record::Compaction { slot, .. } = record { slot.0 } else { 0 };
+            group.at(id).disk.log.iter().map(compacted_slot).max().unwrap()
         })
     };
     ALL.iter().for_each(|id| group.at(*id).core.retain_for(Instant::ZERO, NodeId(5)));
     group.epochs(ALL, 6);
-    assert_eq!((group.floors(), compacted(&mut group)), (vec![18; 4], [0; 4]));
+    assert_eq!((group.compacted_slots(), compacted(&mut group)), (vec![18; 4], [0; 4]));
     group.at(1).core.note_progress(NodeId(5), 4);
-    group.at(2).core.set_room(crate::protocol::Room::Little);
+    group.at(2).core.set_log_space(crate::protocol::LogSpace::Little);
     group.restart(3);
-    assert_eq!(group.floors(), [18; 4]);
+    assert_eq!(group.compacted_slots(), [18; 4]);
     group.run(1);
     assert_eq!(compacted(&mut group), [9, 18, 18, 0]);
     assert!(group.at(4).core.deadline().is_some());
@@ -311,7 +313,7 @@ fn a_replica_with_another_state_reports_itself_and_keeps_its_log() {
     let mut group = Group::new();
     group.at(2).is_corrupt = true;
     group.epochs(ALL, 3);
-    assert_eq!(group.floors(), [9, 0, 9, 9]);
+    assert_eq!(group.compacted_slots(), [9, 0, 9, 9]);
     assert!(group.at(2).faults().contains(&(2, FaultKind::StateDiverges { slot: Slot(9) })));
     assert_eq!(group.at(1).faults(), []);
 }
@@ -322,11 +324,11 @@ fn a_snapshot_becomes_stable_after_all_have_lost_their_signatures() {
     ALL.iter().for_each(|id| group.at(*id).is_cut_off = true);
     group.epochs(ALL, 3);
     ALL.iter().for_each(|id| group.restart(*id));
-    assert_eq!((group.floors(), group.at(1).core.position().next_epoch), (vec![0; 4], 4));
+    assert_eq!((group.compacted_slots(), group.at(1).core.position().next_epoch), (vec![0; 4], 4));
     group.assert_silent();
-    assert_eq!(group.floors(), [9; 4]);
+    assert_eq!(group.compacted_slots(), [9; 4]);
     let without_snapshot = Disk { snapshot: Default::default(), ..group.at(1).disk.clone() };
-    assert!(matches!(Replica::start(1, without_snapshot), Err(Hole::Snapshot { .. })));
+    assert!(matches!(Replica::start(1, without_snapshot), Err(RecoveryError::Snapshot { .. })));
 }
 
 #[test]
@@ -341,7 +343,7 @@ fn a_lagging_replica_leaves_a_false_source_and_resumes_after_the_certified_epoch
     let position = Position { slot: Slot(18), stamp: Stamp::ZERO, next_epoch: 7 };
     assert_eq!(group.at(4).events[0], Event::Installed { position, settled: Vec::new() });
     assert_eq!(group.at(4).faults(), [(1, FaultKind::PoisonedState { slot: Slot(18) })]);
-    assert_eq!(group.floors(), [18; 4]);
+    assert_eq!(group.compacted_slots(), [18; 4]);
     group.assert_silent();
 }
 
@@ -353,7 +355,7 @@ fn a_download_ends_although_each_round_trip_takes_ten_seconds() {
     ALL.iter().for_each(|id| group.restart(*id));
     group.in_flight.resize(100, Vec::new());
     group.run(2000);
-    assert_eq!(group.floors(), [18; 4]);
+    assert_eq!(group.compacted_slots(), [18; 4]);
 }
 
 #[test]
@@ -399,7 +401,7 @@ fn a_membership_begins_once_a_quorum_has_the_snapshot_and_a_new_member_downloads
     assert_eq!((group.at(5).core.position(), group.at(5).core.dealt().is_some()), (position, true));
     group.at(3).has_slow_disk = false;
     group.epochs(&[1, 2, 3, 5], 5);
-    assert_eq!(group.floors(), [18, 18, 18, 3, 18]);
+    assert_eq!(group.compacted_slots(), [18, 18, 18, 3, 18]);
     [1, 2, 3, 5].into_iter().for_each(|id| group.restart(id));
     assert_eq!(group.memberships(), [1; 5]);
     group.assert_silent();
@@ -421,7 +423,7 @@ fn a_replica_that_slept_through_changes_follows_the_certificates_and_so_does_a_c
     group.restart(4);
     group.run(60);
     assert_eq!(group.at(4).core.position(), group.at(1).core.position());
-    assert_eq!((group.memberships(), group.floors()), (vec![2; 4], vec![9; 4]));
+    assert_eq!((group.memberships(), group.compacted_slots()), (vec![2; 4], vec![9; 4]));
 
     group.deliver(64, 4, certificate_request(0));
     let (later, Replica { core, out, .. }) = (group.now.after(Duration::from_secs(1)), group.at(4));
@@ -445,18 +447,31 @@ fn a_certificate_needs_a_quorum() {
 #[test]
 fn a_request_needs_the_operators_signature_and_keys_for_its_own_members() {
     let mut group = Group::new();
-    let judge = |group: &mut Group, next, signer| group.at(1).core.judge(&request(next, signer));
+    let validate =
+        |group: &mut Group, next, signer| group.at(1).core.validate_reconfig(&request(next, signer));
     let with = |dealing| Membership { dealing, ..second_members() };
-    assert_eq!(judge(&mut group, second_members(), OPERATOR_KEY), Ok(()));
-    assert_eq!(judge(&mut group, second_members(), 1), Err(Unfit::Unsigned { epoch: 0 }));
-    assert_eq!(judge(&mut group, with(None), OPERATOR_KEY), Err(Unfit::Undealt));
-    assert_eq!(judge(&mut group, with(first_members().dealing), OPERATOR_KEY), Err(Unfit::Undealt));
+    assert_eq!(validate(&mut group, second_members(), OPERATOR_KEY), Ok(()));
+    assert_eq!(validate(&mut group, second_members(), 1), Err(ReconfigError::Unsigned { epoch: 0 }));
+    assert_eq!(validate(&mut group, with(None), OPERATOR_KEY), Err(ReconfigError::Undealt));
+    assert_eq!(
+        validate(&mut group, with(first_members().dealing), OPERATOR_KEY),
+        Err(ReconfigError::Undealt)
+    );
     let forgetful = Membership { retired: NodeSet::default(), ..second_members() };
-    assert_eq!(judge(&mut group, forgetful, OPERATOR_KEY), Err(Unfit::Returns { node: NodeId(4) }));
+    assert_eq!(
+        validate(&mut group, forgetful, OPERATOR_KEY),
+        Err(ReconfigError::Returns { node: NodeId(4) })
+    );
     group.decide(&[1], Some(&request(second_members(), OPERATOR_KEY)));
-    assert_eq!(judge(&mut group, second_members(), OPERATOR_KEY), Err(Unfit::UnderWay { boundary: Slot(3) }));
+    assert_eq!(
+        validate(&mut group, second_members(), OPERATOR_KEY),
+        Err(ReconfigError::UnderWay { boundary: Slot(3) })
+    );
     group.decide(&[2, 3], Some(&request(second_members(), OPERATOR_KEY)));
-    assert_eq!(judge(&mut group, second_members(), OPERATOR_KEY), Err(Unfit::Epoch { found: 1, known: 1 }));
+    assert_eq!(
+        validate(&mut group, second_members(), OPERATOR_KEY),
+        Err(ReconfigError::Epoch { found: 1, known: 1 })
+    );
 }
 
 #[test]
@@ -468,8 +483,8 @@ fn messages_keep_their_encoding_and_no_cut_is_misread() {
         Message::Status(Status { membership: 2, slot: Slot(9) }),
         Message::Checkpoint(checkpoint, signature.into()),
         Message::Stable(Stable { checkpoint, signatures: vec![(NodeId(2), signature.into())] }),
-        Message::Succession((
-            Succession { epoch: 1, vote, members: Digest([8; 32]), signature },
+        Message::EpochVote((
+            EpochVote { epoch: 1, vote, members: Digest([8; 32]), signature },
             Default::default(),
         )),
         Message::Certificate(EpochCertificate {
@@ -478,8 +493,8 @@ fn messages_keep_their_encoding_and_no_cut_is_misread() {
             signatures,
             cosignatures: Vec::new(),
         }),
-        Message::PieceRequest(PieceRequest { slot: Slot(9), offset: 1, round: 2, ranges: body.clone() }),
-        Message::Piece(Piece { round: 2, slot: Slot(9), stamp: Stamp(4), offset: 1, total: 5, body }),
+        Message::ChunkRequest(ChunkRequest { slot: Slot(9), offset: 1, round: 2, ranges: body.clone() }),
+        Message::Chunk(Chunk { round: 2, slot: Slot(9), stamp: Stamp(4), offset: 1, total: 5, body }),
     ];
     let text: String = messages.iter().map(|message| to_hex(message.encode().bytes()) + "\n").collect();
     assert_eq!(text, include_str!("messages.hex"));

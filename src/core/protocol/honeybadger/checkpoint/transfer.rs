@@ -9,16 +9,16 @@ use super::message::{Message, Stable, Status};
 use super::{Checkpointer, Event, Position};
 use crate::base::{Instant, JobId, NodeId, NodeSet, Slot, SortedMap, Stamp, Term};
 use crate::limits::is_client;
-use crate::protocol::bft::{Download, Offer, Piece, PieceRequest, Uploads, sort_offers};
+use crate::protocol::bft::{Chunk, ChunkRequest, Download, Offer, Uploads, sort_offers};
 use crate::protocol::{Fetched, Outbox, Target};
-use crate::wire::hop::StateHead;
+use crate::wire::hop::SnapshotMeta;
 use crate::wire::members::Members;
 use std::time::Duration;
 
 /// How often requests are repeated while the replica lags or is fenced.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 /// How long the committed slot stands still before a download begins, and how long a source may be silent at first.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The second time doubles whenever `f + 1` sources have timed out, so that no network is too slow. This ends at 18 hours.
 const DOUBLINGS_MAX: usize = 16;
 /// The least time between two rounds of answers. A short status must not buy unlimited certificates.
@@ -118,8 +118,8 @@ impl Checkpointer {
                 .to_repeat(self.me)
                 .map(|(checkpoint, signature)| Message::Checkpoint(checkpoint, signature));
             let offer = self.checkpoints.proof.clone().map(Message::Stable);
-            let succession = self.members.successions.of(self.me).cloned().map(Message::Succession);
-            signed.chain(offer).chain(succession).for_each(|message| out.send(Target::One(peer), message));
+            let epoch_vote = self.members.epoch_votes.of(self.me).cloned().map(Message::EpochVote);
+            signed.chain(offer).chain(epoch_vote).for_each(|message| out.send(Target::One(peer), message));
         }
     }
 
@@ -164,42 +164,42 @@ impl Checkpointer {
         self.transfer.retry_at = Some(now.after(RETRY_EVERY));
         let (offers, weak) = (self.offers(), self.quorum().weak());
         if let Some(source) = self.transfer.download.source() {
-            let patience = PATIENCE * (1 << DOUBLINGS_MAX.min(self.transfer.timeouts / weak));
-            self.transfer.download.retry(now, (patience, weak), &offers, out);
+            let timeout = STALL_TIMEOUT * (1 << DOUBLINGS_MAX.min(self.transfer.timeouts / weak));
+            self.transfer.download.retry(now, (timeout, weak), &offers, out);
             self.transfer.timeouts += usize::from(self.transfer.download.source() != Some(source));
             return;
         }
         self.ask();
         // A replica that has never committed anything of this membership cannot get there by entries.
         let is_new = slot == Slot::ZERO && 0 < self.membership().epoch;
-        if is_new || PATIENCE <= now.since(self.transfer.progress.1) {
+        if is_new || STALL_TIMEOUT <= now.since(self.transfer.progress.1) {
             self.transfer.download.choose_source(now, None, &offers, out);
         }
     }
 
-    pub(super) fn on_piece_request(&mut self, from: NodeId, request: PieceRequest, out: &mut Outbox) {
-        if request.slot < self.floor() && request.offset == 0 && request.ranges.is_empty() {
+    pub(super) fn on_chunk_request(&mut self, from: NodeId, request: ChunkRequest, out: &mut Outbox) {
+        if request.slot < self.compacted() && request.offset == 0 && request.ranges.is_empty() {
             self.help(from);
         }
         if let Some(request) = self.transfer.uploads.admit(from, request) {
             self.transfer.jobs += 1;
             let job = JobId(JOB_BIT | self.transfer.jobs);
-            self.transfer.uploads.read(job, from, request, self.options.piece_bytes_max, out);
+            self.transfer.uploads.read(job, from, request, self.options.chunk_bytes_max, out);
         }
     }
 
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         if let Some((from, next)) =
-            self.transfer.uploads.send::<Message>(job, found, self.checkpoints.floor, out)
+            self.transfer.uploads.send::<Message>(job, found, self.checkpoints.compacted, out)
         {
-            self.on_piece_request(from, next, out);
+            self.on_chunk_request(from, next, out);
         }
     }
 
-    pub(super) fn on_piece(&mut self, now: Instant, from: NodeId, piece: Piece, out: &mut Outbox) {
-        if self.transfer.download.expects(from, &piece) {
-            let offers = if piece.body.is_empty() { self.offers() } else { Vec::new() };
-            self.transfer.download.receive(now, piece, &offers, out);
+    pub(super) fn on_chunk(&mut self, now: Instant, from: NodeId, chunk: Chunk, out: &mut Outbox) {
+        if self.transfer.download.expects(from, &chunk) {
+            let offers = if chunk.body.is_empty() { self.offers() } else { Vec::new() };
+            self.transfer.download.receive(now, chunk, &offers, out);
         }
     }
 
@@ -209,14 +209,14 @@ impl Checkpointer {
     }
 
     /// The node has verified the state against a certified digest, and `term` is the one that was certified with it.
-    pub(super) fn installed(&mut self, (slot, term, stamp): (Slot, Term, Stamp), head: StateHead) {
+    pub(super) fn installed(&mut self, (slot, term, stamp): (Slot, Term, Stamp), meta: SnapshotMeta) {
         if slot <= self.position.slot {
             return;
         }
         self.position = Position { slot, stamp, next_epoch: term.0 + 1 };
         (self.epoch_end, self.bytes, self.is_snapshot_due) = (slot, 0, false);
         self.members.state =
-            Members::decode(head.members.bytes()).expect("it was read before it was installed");
+            Members::decode(meta.members.bytes()).expect("it was read before it was installed");
         self.checkpoints.installed(slot, term);
         self.retention.useless = slot;
         // The source may have offered a newer state since. Without a proof for others, the log is not compacted here.
@@ -225,6 +225,6 @@ impl Checkpointer {
             self.checkpoints.stabilize(slot, proof);
         }
         self.transfer.download.finish();
-        self.events.push_back(Event::Installed { position: self.position, settled: head.settled });
+        self.events.push_back(Event::Installed { position: self.position, settled: meta.settled });
     }
 }

@@ -35,8 +35,8 @@ impl Candidacy {
     fn prepare(&self, slot: Slot) -> Kind {
         Kind::PrepareFrom { slot, is_handed_over: self.is_handed_over }
     }
-    pub fn outline(&self, to: &mut impl Hasher) {
-        self.proposer.outline(to);
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        self.proposer.hash_state(to);
         (self.epoch, &self.asked, self.needed, self.is_handed_over).hash(to);
     }
 }

@@ -34,8 +34,8 @@ impl MultiPaxos {
                 if is_pinned {
                     self.placement.pin(ballot.term());
                 }
-                let is_level = commit == self.replica.commit() && self.replica.is_linked(from);
-                self.is_stopped = is_idle && is_level && self.replica.is_at_rest();
+                let is_in_sync = commit == self.replica.commit() && self.replica.is_linked(from);
+                self.is_stopped = is_idle && is_in_sync && self.replica.is_at_rest();
                 if self.is_stopped {
                     self.reads.refuse_all(out);
                 }
@@ -57,7 +57,7 @@ impl MultiPaxos {
     /// Accepts one value. The acceptances of a burst are reported as ranges.
     fn accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
-        if !self.replica.has_room_for(&entry) {
+        if !self.replica.has_space_for(&entry) {
             return;
         }
         self.replica.accept(ballot, entry, out);

@@ -15,7 +15,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Arrange, Instant, NodeId, NodeSet, Slot, Stamp};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::leadership::Renewal;
-use crate::protocol::{Cause, FollowerStanding, Outbox, RefusalKind, Refused, Unfit};
+use crate::protocol::{Cause, Outbox, ReconfigError, RefusalKind, Refused, ReplicationStatus};
 use crate::wire::Batch;
 use crate::wire::paxos::{Kind, Message};
 use std::collections::VecDeque;
@@ -36,7 +36,7 @@ pub(super) struct Follower {
     /// The id of the unanswered probe, and `next` when it was first sent.
     probe: Option<(u64, Slot)>,
     /// The commit index that it was sent last, and the one that it is waiting for.
-    told: Slot,
+    commit_sent: Slot,
     wanted: Slot,
     pub heard: Instant,
     is_quiescent: bool,
@@ -112,7 +112,7 @@ impl Leader {
                 in_flight: VecDeque::new(),
                 bytes: 0,
                 probe: None,
-                told: Slot::ZERO,
+                commit_sent: Slot::ZERO,
                 wanted: Slot::ZERO,
                 heard: replica.now,
                 is_quiescent: false,
@@ -124,13 +124,13 @@ impl Leader {
     pub fn last(&self) -> Slot {
         Slot(self.proposer.next().prev().max(self.recovery_end).0 + self.queue.len() as u64)
     }
-    pub fn outline(&self, to: &mut impl Hasher) {
-        self.proposer.outline(to);
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        self.proposer.hash_state(to);
         (self.recovery_end, self.queue.len(), self.transfer.is_some()).hash(to);
         self.renewal.iter().for_each(|renewal| renewal.ahead.0.hash(to));
         self.queue.iter().for_each(|(batch, _)| (batch.origin, batch.sequence).hash(to));
-        for Follower { next, in_flight, probe, told, wanted, .. } in &self.followers {
-            (next, in_flight, probe.map(|(_, next)| next), told < wanted).hash(to);
+        for Follower { next, in_flight, probe, commit_sent, wanted, .. } in &self.followers {
+            (next, in_flight, probe.map(|(_, next)| next), commit_sent < wanted).hash(to);
         }
     }
 
@@ -256,11 +256,11 @@ impl Leader {
                 let bytes = entries.iter().map(|entry| entry.body.len()).sum();
                 follower.next = Slot(follower.next.0 + entries.len() as u64);
                 follower.in_flight.push_back((follower.next.prev(), bytes));
-                (follower.bytes, follower.told) = (follower.bytes + bytes, commit);
+                (follower.bytes, follower.commit_sent) = (follower.bytes + bytes, commit);
                 replica.send(follower.id, proposer.ballot(), Kind::Accept { entries }, out);
             }
-            if follower.told < follower.wanted {
-                follower.told = commit;
+            if follower.commit_sent < follower.wanted {
+                follower.commit_sent = commit;
                 replica.send(follower.id, proposer.ballot(), Kind::Commit, out);
             }
         }
@@ -319,7 +319,7 @@ impl MultiPaxos {
         let (replica, is_leaving) = (&self.replica, self.is_leaving());
         let why = match &mut self.role {
             Role::Leader(_) if is_leaving => RefusalKind::Draining,
-            // A change of members must pass `judge`.
+            // A change of members must pass `validate_reconfig`.
             Role::Leader(_) if batch.origin.node == OPERATOR => RefusalKind::Void,
             Role::Leader(leader)
                 if leader.last().0 - replica.commit().0 < replica.options.uncommitted_entries_max =>
@@ -332,12 +332,15 @@ impl MultiPaxos {
         out.refuse(Refused::Batch(batch), why);
     }
 
-    pub(in super::super) fn refusal_of_change(&self) -> Option<Unfit> {
-        let Some(leader) = self.leading() else { return Some(Unfit::NotLeader { leader: self.leader }) };
-        (self.is_leaving() || self.replica.commit() < leader.recovery_end).then_some(Unfit::LeaderChanging)
+    pub(in super::super) fn refusal_of_change(&self) -> Option<ReconfigError> {
+        let Some(leader) = self.leading() else {
+            return Some(ReconfigError::NotLeader { leader: self.leader });
+        };
+        (self.is_leaving() || self.replica.commit() < leader.recovery_end)
+            .then_some(ReconfigError::LeaderChanging)
     }
     pub(super) fn reconfigure(&mut self, batch: Batch) {
-        if let Ok(next) = self.replica.judge(&batch, self.refusal_of_change())
+        if let Ok(next) = self.replica.validate_reconfig(&batch, self.refusal_of_change())
             && let Role::Leader(leader) = &mut self.role
         {
             self.replica.begin_change(batch, next);
@@ -447,10 +450,10 @@ impl MultiPaxos {
         self.is_stopped &= !self.has_transfer();
     }
 
-    pub(in super::super) fn follower_standings(&self) -> Vec<FollowerStanding> {
+    pub(in super::super) fn follower_statuses(&self) -> Vec<ReplicationStatus> {
         let standing = |&Follower { id, matched, heard, is_quiescent, .. }| {
             let mode = if is_quiescent { "quiescent" } else { self.replica.mode_of(id) };
-            FollowerStanding { id, matched, heard, mode }
+            ReplicationStatus { id, matched, heard, mode }
         };
         self.leading().map(|leader| leader.followers.iter().map(standing).collect()).unwrap_or_default()
     }

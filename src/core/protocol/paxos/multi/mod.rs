@@ -19,7 +19,7 @@ use crate::base::{Instant, NodeId, NodeSet, Slot};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::leadership::{Pacing, Placement};
 use crate::protocol::raft::Mark;
-use crate::protocol::{Cause, Hole, Input, Outbox, Protocol, RefusalKind, Refused, Standing};
+use crate::protocol::{Cause, ConsensusStatus, Input, Outbox, Protocol, RecoveryError, RefusalKind, Refused};
 use crate::wire::paxos::{Ballot, Kind, Message};
 use election::Candidacy;
 use leader::Leader;
@@ -72,7 +72,12 @@ pub struct MultiPaxos {
 
 impl MultiPaxos {
     /// A replica as its snapshot and its log describe it.
-    pub fn recover(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Result<MultiPaxos, Hole> {
+    pub fn recover(
+        setup: Setup,
+        now: Instant,
+        snapshot: Mark,
+        replay: Replay,
+    ) -> Result<MultiPaxos, RecoveryError> {
         let offset = setup.leader_offset;
         let mut replica = Replica::recover(setup, now, snapshot, replay)?;
         let mut core = MultiPaxos {
@@ -116,16 +121,16 @@ impl MultiPaxos {
         }
     }
     /// Feeds a model checker all state but times, random numbers and absolute tickets. Call it between bursts.
-    pub fn outline(&self, to: &mut impl Hasher) {
-        self.replica.outline(to);
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        self.replica.hash_state(to);
         (std::mem::discriminant(&self.role), self.leader, self.chosen, self.rival).hash(to);
         match &self.role {
             Role::Follower => (),
             Role::PreCandidate(granted) => granted.0.hash(to),
-            Role::Candidate(candidacy) => candidacy.outline(to),
-            Role::Leader(leader) => leader.outline(to),
+            Role::Candidate(candidacy) => candidacy.hash_state(to),
+            Role::Leader(leader) => leader.hash_state(to),
         }
-        self.reads.outline(to);
+        self.reads.hash_state(to);
     }
 
     fn leading(&self) -> Option<&Leader> {
@@ -152,10 +157,10 @@ impl MultiPaxos {
         };
         last.max(self.replica.commit())
     }
-    pub(super) fn report(&self) -> Standing {
+    pub(super) fn report(&self) -> ConsensusStatus {
         let Self { leader, elections, cause, .. } = *self;
         let (term, commit) = (self.replica.acceptor.promised().term().0, self.replica.commit());
-        Standing { leader, term, commit, last: self.last_slot(), fast: 0, elections, cause }
+        ConsensusStatus { leader, term, commit, last: self.last_slot(), fast: 0, elections, cause }
     }
 
     fn receive(&mut self, from: NodeId, message: Message, out: &mut Outbox) {
@@ -191,7 +196,7 @@ impl MultiPaxos {
             }
             Kind::Claim => self.on_claim(from),
             // Followers take a leader's commit index to cover its own proposals, so it must not learn other values.
-            Kind::Decided { .. } | Kind::Piece { .. } if self.leading().is_some() => (),
+            Kind::Decided { .. } | Kind::Chunk { .. } if self.leading().is_some() => (),
             kind => self.replica.receive_shared(from, kind, out),
         }
     }
@@ -237,7 +242,7 @@ impl Protocol for MultiPaxos {
                 self.note_request(out);
                 self.submit(batch, clock, out);
             }
-            Some(Input::Heard { batch, .. }) if batch.origin.node == OPERATOR => {
+            Some(Input::Request { batch, .. }) if batch.origin.node == OPERATOR => {
                 self.note_request(out);
                 self.reconfigure(batch);
             }

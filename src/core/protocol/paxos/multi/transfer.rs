@@ -5,7 +5,7 @@
 use super::leader::Follower;
 use super::{MultiPaxos, Role};
 use crate::base::{Instant, NodeId, NodeSet};
-use crate::protocol::{Cause, Outbox, Room};
+use crate::protocol::{Cause, LogSpace, Outbox};
 use crate::wire::paxos::{Ballot, Kind};
 
 /// One attempt to hand leadership over. It is given up after `election_max`.
@@ -24,7 +24,7 @@ impl MultiPaxos {
         self.replica.voters().without(NodeSet::from_iter([self.replica.me]))
     }
     fn is_fit_to_lead(&self) -> bool {
-        self.is_eligible && self.replica.room == Room::Enough
+        self.is_eligible && self.replica.log_space == LogSpace::Enough
     }
     /// Whether this replica, if it leads, takes no more batches.
     pub(super) fn is_leaving(&self) -> bool {
@@ -43,10 +43,11 @@ impl MultiPaxos {
     pub(in super::super) fn has_handed_over(&self) -> bool {
         self.replica.is_draining && (!self.leads() || self.successors().is_empty())
     }
-    pub(in super::super) fn set_fitness(&mut self, is_eligible: Option<bool>, room: Room) {
+    pub(in super::super) fn set_fitness(&mut self, is_eligible: Option<bool>, log_space: LogSpace) {
         let is_eligible = is_eligible.unwrap_or(self.is_eligible);
-        if (is_eligible, room) != (self.is_eligible, self.replica.room) {
-            (self.is_eligible, self.replica.room, self.asked) = (is_eligible, room, NodeSet::default());
+        if (is_eligible, log_space) != (self.is_eligible, self.replica.log_space) {
+            (self.is_eligible, self.replica.log_space, self.asked) =
+                (is_eligible, log_space, NodeSet::default());
         }
     }
 
@@ -104,7 +105,7 @@ impl MultiPaxos {
         let Some(leader) = self.leading() else { return };
         let Some(transfer) = leader.transfer.filter(|transfer| !transfer.is_sent) else { return };
         // A leader with a full disk may be unable to finish its proposals. Its successor then does.
-        let is_done = leader.last() == self.replica.commit() || self.replica.room == Room::None;
+        let is_done = leader.last() == self.replica.commit() || self.replica.log_space == LogSpace::None;
         let ready =
             self.best_follower(transfer.to).filter(|it| is_done && self.replica.commit() <= it.matched);
         if let (Some(to), Role::Leader(leader)) = (ready.map(|follower| follower.id), &mut self.role) {
@@ -134,7 +135,7 @@ impl MultiPaxos {
     }
 
     pub(super) fn on_hand_over(&mut self, is_pinned: bool, out: &mut Outbox) {
-        if self.may_campaign() && self.is_eligible && self.replica.room != Room::None {
+        if self.may_campaign() && self.is_eligible && self.replica.log_space != LogSpace::None {
             self.cause = Cause::HandedOver;
             self.campaign(true, out);
             if is_pinned {

@@ -6,7 +6,7 @@ use super::{MultiPaxos, Paxos};
 use crate::base::{NodeId, Slot};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::Base;
-use crate::protocol::{Input, Lead, Protocol, Room, Unfit};
+use crate::protocol::{Input, LogSpace, Protocol, ProtocolExt, ReconfigError};
 use crate::wire::EntryKind;
 use crate::wire::members::{Member, MemberId, Membership};
 use crate::wire::paxos::Kind;
@@ -111,7 +111,8 @@ fn add_learner<C: Core>(net: &mut Network<C>, id: u32) -> NodeId {
         next.admit(id, Member::bare(id.position()));
         next.learners.insert(id.position());
     });
-    let base = Base { generation: id.generation(), anchor: Some(net.membership()), ..Base::default() };
+    let base =
+        Base { generation: id.generation(), start_membership: Some(net.membership()), ..Base::default() };
     net.boot(id.position(), base, Vec::new(), Slot::ZERO);
     id.position()
 }
@@ -179,21 +180,25 @@ fn counting_its_votes_chooses_a_second_value() {
 fn unfit_changes_are_refused<C: Core>() {
     let mut net = Network::<C>::new(3, 7);
     let (id, new) = (net.proposer().unwrap(), NodeId(4));
-    let judge = |net: &Network<C>, edit: &dyn Fn(&mut Membership)| net.core(id).judge(&net.request(edit));
+    let validate =
+        |net: &Network<C>, edit: &dyn Fn(&mut Membership)| net.core(id).validate_reconfig(&net.request(edit));
     let admit = |next: &mut Membership| next.admit(MemberId::new(4).unwrap(), Member::bare(new));
-    assert_eq!(judge(&net, &admit), Err(Unfit::NotLearner { node: new }));
+    assert_eq!(validate(&net, &admit), Err(ReconfigError::NotLearner { node: new }));
     let admit_witness = |next: &mut Membership| {
         admit(next);
         next.learners.insert(new);
         next.witnesses.insert(new);
     };
-    assert_eq!(judge(&net, &admit_witness), Err(Unfit::NoWitnesses { node: new }));
+    assert_eq!(validate(&net, &admit_witness), Err(ReconfigError::NoWitnesses { node: new }));
     let down = id % 3 + 1;
     net.isolate(&[down, 4]);
     add_learner(&mut net, 4);
-    assert_eq!(judge(&net, &|next| next.learners.remove(new)), Err(Unfit::Unreachable { node: new }));
-    let lost = Unfit::Quorum { reachable: 1, voters: 2, needed: 2 };
-    assert_eq!(judge(&net, &|next| next.retire(NodeId(down % 3 + 1))), Err(lost));
+    assert_eq!(
+        validate(&net, &|next| next.learners.remove(new)),
+        Err(ReconfigError::Unreachable { node: new })
+    );
+    let lost = ReconfigError::Quorum { reachable: 1, voters: 2, needed: 2 };
+    assert_eq!(validate(&net, &|next| next.retire(NodeId(down % 3 + 1))), Err(lost));
 }
 
 /// Set `PAXOS_SEEDS` to run more seeds.
@@ -214,7 +219,7 @@ fn random_faults_break_neither_agreement_nor_progress<C: Core>() {
                 6 => net.tell(net.proposer().unwrap_or(id), Input::Transfer { to: None }),
                 7 | 8 if !net.membership().is_joint() => {
                     let batch = net.request(|next| next.learners.0 ^= 1 << id);
-                    net.tell(net.proposer().unwrap_or(id), Input::Heard { from: NodeId(id), batch });
+                    net.tell(net.proposer().unwrap_or(id), Input::Request { from: NodeId(id), batch });
                 }
                 9..14 => net.read(id),
                 _ => [id, net.proposer().unwrap_or(id)].into_iter().for_each(|id| _ = net.propose(id)),
@@ -330,7 +335,7 @@ fn a_leader_hands_over_for_an_operator_a_full_disk_a_drain_and_a_shutdown() {
         let leader = net.proposer().unwrap();
         let core = &mut net.nodes.get_mut(&NodeId(leader)).unwrap().core;
         match reason {
-            0 => core.set_room(Room::None),
+            0 => core.set_log_space(LogSpace::None),
             1 => core.set_eligible(false),
             _ => net.tell(leader, Input::Drain),
         }

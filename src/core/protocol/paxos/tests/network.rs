@@ -4,9 +4,9 @@ use super::super::{MultiPaxos, Paxos, Replay, Replica, Setup};
 use crate::base::{Body, Instant, NodeId, NodeSet, Origin, Prng, Slot, Stamp, Ticket};
 use crate::crypto::sign::OPERATOR;
 use crate::protocol::raft::{Base, Mark, Options};
-use crate::protocol::{Fetch, Fetched, Input, Lead, Outbox, Send, Target};
-use crate::wire::hop::StateHead;
-use crate::wire::members::{Amendment, Member, Members, Membership};
+use crate::protocol::{Fetch, Fetched, Input, Outbox, ProtocolExt, Send, Target};
+use crate::wire::hop::SnapshotMeta;
+use crate::wire::members::{Member, Members, Membership, ReconfigRequest};
 use crate::wire::paxos::{Kind, Message, Note};
 use crate::wire::{self, Batch, Entry, Record};
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ pub const ALPHA: u64 = 4;
 const TICK: Duration = Duration::from_millis(5);
 const SNAPSHOT_BYTES: u64 = 50;
 
-pub trait Core: Lead<Message> + Sized {
+pub trait Core: ProtocolExt<Message> + Sized {
     fn start(setup: Setup, now: Instant, snapshot: Mark, replay: Replay) -> Self;
     fn parts(&self) -> &Replica;
 }
@@ -82,8 +82,8 @@ fn options() -> Options {
         unapplied_entries_max: 6,
         catch_up_entries_max: 4,
         trailing_entries: 2,
-        piece_bytes_max: 10,
-        piece_window_bytes_max: 20,
+        chunk_bytes_max: 10,
+        chunk_window_bytes_max: 20,
         ..Options::default()
     }
 }
@@ -123,7 +123,7 @@ impl<C: Core> Network<C> {
     fn members_at(&self, slot: Slot) -> Members {
         let mut members = Members::default();
         for entry in self.decided[..slot.0 as usize].iter().filter(|entry| entry.origin.node == OPERATOR) {
-            members.amend(entry.slot, entry.body.bytes());
+            members.reconfigure(entry.slot, entry.body.bytes());
             members.reach(entry.slot);
         }
         members
@@ -161,11 +161,12 @@ impl<C: Core> Network<C> {
         let Node { base, mut log, mut out, snapshot, .. } = self.nodes.remove(&NodeId(id)).unwrap();
         out.records.truncate(self.prng.below(out.records.len() as u64 + 1) as usize);
         log.append(&mut out.records);
-        let floors =
-            log.iter().filter_map(|it| if let Record::Floor { slot, .. } = it { Some(*slot) } else { None });
-        let floor = floors.max().filter(|_| self.prng.chance(1, 2)).unwrap_or_default();
+        let compacted_slots = log
+            .iter()
+            .filter_map(|it| if let Record::Compaction { slot, .. } = it { Some(*slot) } else { None });
+        let compacted = compacted_slots.max().filter(|_| self.prng.chance(1, 2)).unwrap_or_default();
         log.retain(
-            |it| !matches!(it, Record::Paxos { note, .. } if (Slot(1)..=floor).contains(&note.place())),
+            |it| !matches!(it, Record::Paxos { note, .. } if (Slot(1)..=compacted).contains(&note.place())),
         );
         self.boot(NodeId(id), base, log, snapshot);
     }
@@ -231,7 +232,7 @@ impl<C: Core> Network<C> {
     pub fn request(&self, edit: impl FnOnce(&mut Membership)) -> Batch {
         let (now, mut target) = (self.membership(), self.membership());
         edit(&mut target);
-        Amendment::immediate(Default::default(), now.change_to(target)).batch(1)
+        ReconfigRequest::immediate(Default::default(), now.change_to(target)).batch(1)
     }
     /// Repeats a request as a host does, until the change has ended.
     pub fn change(&mut self, edit: impl FnOnce(&mut Membership)) {
@@ -241,11 +242,14 @@ impl<C: Core> Network<C> {
                 return self.run(1000);
             }
             if let Some(id) = self.proposer() {
-                self.tell(id, Input::Heard { from: NodeId(id), batch: batch.clone() });
+                self.tell(id, Input::Request { from: NodeId(id), batch: batch.clone() });
             }
             self.run(100);
         }
-        panic!("the change has not ended: {:?}", self.proposer().map(|id| self.core(id).judge(&batch)));
+        panic!(
+            "the change has not ended: {:?}",
+            self.proposer().map(|id| self.core(id).validate_reconfig(&batch))
+        );
     }
 
     pub fn run(&mut self, millis: u64) {
@@ -284,11 +288,11 @@ impl<C: Core> Network<C> {
         }
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             let mut node = self.nodes.remove(&id).unwrap();
-            self.burst(id, &mut node);
+            self.finish_turn(id, &mut node);
             self.nodes.insert(id, node);
         }
     }
-    fn burst(&mut self, id: NodeId, node: &mut Node<C>) {
+    fn finish_turn(&mut self, id: NodeId, node: &mut Node<C>) {
         if !node.out.records.is_empty() && !self.prng.chance(self.fault_percent * 2, 100) {
             node.log.append(&mut node.out.records);
             assert!(!node.core.is_quiescent(), "a host tells a quiescent core of no sync");
@@ -340,9 +344,11 @@ impl<C: Core> Network<C> {
             let (slot, term, stamp) = (chunk.slot, chunk.term, chunk.stamp);
             if chunk.offset + chunk.body.len() as u64 == chunk.total && node.applied < slot {
                 (node.applied, node.snapshot, node.installs) = (slot, slot, node.installs + 1);
-                let head =
-                    StateHead { members: Body::new(self.members_at(slot).bytes().into()), settled: vec![] };
-                node.inputs.push_back(Input::Installed { slot, term, stamp, bytes: chunk.total, head });
+                let meta = SnapshotMeta {
+                    members: Body::new(self.members_at(slot).bytes().into()),
+                    settled: vec![],
+                };
+                node.inputs.push_back(Input::Installed { slot, term, stamp, bytes: chunk.total, meta });
             }
         }
     }
@@ -352,7 +358,7 @@ impl<C: Core> Network<C> {
             let newest_value = |slot: u64| {
                 let mut records = node.log.iter().rev();
                 let value = records.find_map(|record| match record {
-                    Record::Floor { slot: floor, .. } if slot <= floor.0 => Some(None),
+                    Record::Compaction { slot: compacted, .. } if slot <= compacted.0 => Some(None),
                     Record::Paxos { note: Note::Accepted { entry, .. }, .. } if entry.slot.0 == slot => {
                         Some(Some(entry))
                     }
@@ -365,12 +371,12 @@ impl<C: Core> Network<C> {
                     let entries: Vec<_> = (from.0..).take(count).map_while(newest_value).collect();
                     if entries.is_empty() { Fetched::Gone } else { Fetched::Entries(entries) }
                 }
-                Fetch::Piece { slot, offset, bytes } if slot.is_none_or(|slot| slot == node.snapshot) => {
+                Fetch::Chunk { slot, offset, bytes } if slot.is_none_or(|slot| slot == node.snapshot) => {
                     let (Mark { slot, term, stamp }, total) = (self.mark(node.snapshot), SNAPSHOT_BYTES);
                     let body = Body::new(vec![0; bytes.min((total - offset) as usize)].into());
-                    Fetched::Piece { slot, term, stamp, offset, total, body }
+                    Fetched::Chunk { slot, term, stamp, offset, total, body }
                 }
-                Fetch::Piece { .. } | Fetch::Ranges { .. } => Fetched::Gone,
+                Fetch::Chunk { .. } | Fetch::Ranges { .. } => Fetched::Gone,
             };
             node.inputs.push_back(Input::Fetched { job: ship.job, found });
         }

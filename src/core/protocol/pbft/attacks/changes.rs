@@ -1,7 +1,7 @@
 //! View-changes that lie: P that nobody else accepted, P and Q left out, water marks in the clouds, views that nobody wants or that
 //! begin although nobody does, another view-change for each receiver.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Digest, NodeId, Slot, View};
 use crate::crypto::Signature;
 use crate::wire::Message as Any;
@@ -19,8 +19,8 @@ pub struct FalseChanges {
 
 impl FalseChanges {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> FalseChanges {
-        let prng = &mut scene.prng;
+    pub fn new(context: &mut AttackContext) -> FalseChanges {
+        let prng = &mut context.prng;
         FalseChanges {
             fabricates: prng.chance(1, 2),
             forgets: prng.chance(1, 3),
@@ -30,20 +30,20 @@ impl FalseChanges {
         }
     }
 
-    fn lie(&self, scene: &mut Scene, change: &mut Change, to: NodeId) {
+    fn falsify(&self, context: &mut AttackContext, change: &mut Change, to: NodeId) {
         if self.forgets {
             change.prepared.clear();
             change.accepted.clear();
         }
         if self.soars {
-            let every = scene.options.checkpoint_every;
-            let slot = Slot((change.stable.0 / every + 1 + scene.prng.below(5)) * every);
+            let every = context.options.checkpoint_every;
+            let slot = Slot((change.stable.0 / every + 1 + context.prng.below(5)) * every);
             change.stable = slot;
             change.checkpoints = vec![Vote { slot, digest: Digest([7; 32]) }];
             (change.prepared, change.accepted) = (Vec::new(), Vec::new());
         }
         if self.fabricates && 0 < change.view.0 {
-            let slots = 1 + scene.prng.below(scene.options.window);
+            let slots = 1 + context.prng.below(context.options.window);
             let view = View(change.view.0 - 1);
             let value = if self.differs { to.0 } else { 1 };
             let vote = |slot| Vote { slot: Slot(change.stable.0 + slot), digest: Digest([value; 32]) };
@@ -53,23 +53,23 @@ impl FalseChanges {
     }
 }
 
-impl Lie for FalseChanges {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for FalseChanges {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::ViewChange(change)) = &mut said.message {
-            self.lie(scene, change, said.to);
-            let lie = scene.signed(said.from, Message::ViewChange(change.clone()));
-            said.message = lie.into();
+            self.falsify(context, change, said.to);
+            let forged = context.signed(said.from, Message::ViewChange(change.clone()));
+            said.message = forged.into();
         }
         out.push(said);
     }
 
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, _: &Message, out: &mut Vec<Word>) {
-        if scene.prng.chance(self.wishes, 100) {
-            let ahead = [1, 1, 2, 1 << 20, 1 << 40][scene.prng.below(5) as usize];
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, _: &Message, out: &mut Vec<Outbound>) {
+        if context.prng.chance(self.wishes, 100) {
+            let ahead = [1, 1, 2, 1 << 20, 1 << 40][context.prng.below(5) as usize];
             let empty = Vote { slot: Slot::ZERO, digest: crate::wire::pbft::NULL };
             let change = Change {
-                view: View(scene.view.0.saturating_add(ahead)),
-                node: scene.any_liar(),
+                view: View(context.view.0.saturating_add(ahead)),
+                node: context.any_corrupted(),
                 stable: Slot::ZERO,
                 checkpoints: vec![empty],
                 prepared: Vec::new(),
@@ -78,20 +78,20 @@ impl Lie for FalseChanges {
                 cosignature: Default::default(),
             };
             let from = change.node;
-            let lie = if scene.prng.chance(1, 2) {
+            let forged = if context.prng.chance(1, 2) {
                 Message::ViewChange(change)
             } else {
-                Message::NewView(begun_alone(scene, change).into())
+                Message::NewView(begun_alone(context, change).into())
             };
-            let lie = scene.signed(from, lie);
-            out.extend(scene.correct().map(|to| word(from, to, lie.clone())));
+            let forged = context.signed(from, forged);
+            out.extend(context.correct().map(|to| outbound(from, to, forged.clone())));
         }
     }
 }
 
 /// The next view that the liar leads begins because it alone has asked for it.
-fn begun_alone(scene: &Scene, mut change: Change) -> NewView {
-    while scene.primary_of(change.view) != change.node {
+fn begun_alone(context: &AttackContext, mut change: Change) -> NewView {
+    while context.primary_of(change.view) != change.node {
         change.view = change.view.next();
     }
     NewView {

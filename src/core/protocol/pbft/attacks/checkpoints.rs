@@ -1,6 +1,6 @@
 //! Lying checkpoints: another state for each receiver, states of slots that nobody has executed, standings that are not.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Digest, NodeId, Slot};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Status, Vote};
@@ -16,8 +16,8 @@ pub struct FalseCheckpoints {
 
 impl FalseCheckpoints {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> FalseCheckpoints {
-        let prng = &mut scene.prng;
+    pub fn new(context: &mut AttackContext) -> FalseCheckpoints {
+        let prng = &mut context.prng;
         FalseCheckpoints {
             differs: prng.chance(2, 3),
             boasts: [0, 5][prng.below(2) as usize],
@@ -26,22 +26,22 @@ impl FalseCheckpoints {
     }
 }
 
-impl Lie for FalseCheckpoints {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for FalseCheckpoints {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         let to = said.to;
         match &mut said.message {
             Any::Pbft(
                 Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. },
             ) if self.differs => {
                 let vote = Vote { digest: Digest([to.0; 32]), ..*vote };
-                let lie = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
-                said.message = scene.signed(said.from, lie).into();
+                let forged = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
+                said.message = context.signed(said.from, forged).into();
             }
             Any::Pbft(Message::Status(Status { stable, executed, .. }))
-                if scene.prng.chance(self.boasts, 10) =>
+                if context.prng.chance(self.boasts, 10) =>
             {
-                let every = scene.options.checkpoint_every;
-                let more = every * [1, 5, 1 << 40][scene.prng.below(3) as usize];
+                let every = context.options.checkpoint_every;
+                let more = every * [1, 5, 1 << 40][context.prng.below(3) as usize];
                 *stable = Slot(executed.0 / every * every + more);
                 *executed = Slot(stable.0 + 1);
             }
@@ -50,20 +50,20 @@ impl Lie for FalseCheckpoints {
         out.push(said);
     }
 
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, said: &Message, out: &mut Vec<Word>) {
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
         let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = said else {
             return;
         };
-        if self.hurries && scene.prng.chance(1, 4) {
+        if self.hurries && context.prng.chance(1, 4) {
             let far = Vote {
-                slot: Slot(vote.slot.0.saturating_add(scene.options.snapshot_every)),
+                slot: Slot(vote.slot.0.saturating_add(context.options.snapshot_every)),
                 digest: vote.digest,
             };
-            let vote = if scene.prng.chance(1, 2) { *vote } else { far };
-            for liar in scene.corrupted.iter() {
-                let lie = Message::Checkpoint { vote, signature: Default::default(), kept: true };
-                let to = scene.any_correct();
-                out.push(word(liar, to, scene.signed(liar, lie)));
+            let vote = if context.prng.chance(1, 2) { *vote } else { far };
+            for attacker in context.corrupted.iter() {
+                let forged = Message::Checkpoint { vote, signature: Default::default(), kept: true };
+                let to = context.any_correct();
+                out.push(outbound(attacker, to, context.signed(attacker, forged)));
             }
         }
     }

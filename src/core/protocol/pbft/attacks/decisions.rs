@@ -1,6 +1,6 @@
 //! Decisions that were never made: values of the liar's own, told to those who are a little behind.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{NodeId, Slot};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Status};
@@ -14,13 +14,13 @@ pub struct FalseDecisions {
 
 impl FalseDecisions {
     /// Often, or now and then.
-    pub fn new(scene: &mut Scene) -> FalseDecisions {
-        FalseDecisions { answers: [10, 60][scene.prng.below(2) as usize] }
+    pub fn new(context: &mut AttackContext) -> FalseDecisions {
+        FalseDecisions { answers: [10, 60][context.prng.below(2) as usize] }
     }
 }
 
-impl Lie for FalseDecisions {
-    fn twist(&mut self, _: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for FalseDecisions {
+    fn twist(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::Decided { entries, .. } | Message::Have { entries }) = &mut said.message {
             for entry in entries {
                 entry.stamp.0 += 1;
@@ -29,22 +29,28 @@ impl Lie for FalseDecisions {
         out.push(said);
     }
 
-    fn overhear(&mut self, scene: &mut Scene, from: NodeId, said: &Message, out: &mut Vec<Word>) {
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        from: NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
         let Message::Status(Status { executed, .. }) = said else { return };
-        if !scene.prng.chance(self.answers, 100) {
+        if !context.prng.chance(self.answers, 100) {
             return;
         }
         let value = |slot: u64| Entry { slot: Slot(executed.0.saturating_add(slot)), ..Entry::default() };
-        let entries: Vec<Entry> = (1..=1 + scene.prng.below(4)).map(value).collect();
+        let entries: Vec<Entry> = (1..=1 + context.prng.below(4)).map(value).collect();
         let vote = |entry: &Entry| pbft::Vote { slot: entry.slot, digest: pbft::digest(entry) };
         let votes = entries.iter().map(vote).collect();
-        let is_whole = scene.prng.chance(1, 2);
-        for liar in scene.corrupted.iter() {
-            let lie = match is_whole {
+        let is_whole = context.prng.chance(1, 2);
+        for attacker in context.corrupted.iter() {
+            let forged = match is_whole {
                 true => Message::Decided { entries: entries.clone(), votes: Vec::new() },
                 false => Message::Decided { entries: Vec::new(), votes: Vec::clone(&votes) },
             };
-            out.push(word(liar, from, lie));
+            out.push(outbound(attacker, from, forged));
         }
     }
 }

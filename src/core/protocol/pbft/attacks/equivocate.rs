@@ -1,19 +1,19 @@
 //! The equivocating primary: "assigns the same sequence number to different requests" (Castro and Liskov 1999, 4.2).
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Digest, NodeId, Slot, SortedMap, View};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, Vote, digest};
 use crate::wire::{Entry, Message as Any};
 
 /// What was told to whom is remembered of so many slots.
-const TOLD_MAX: usize = 4096;
-/// Asks `Scene::signed` for a signature.
+const SENT_MAX: usize = 4096;
+/// Asks `AttackContext::signed` for a signature.
 const SIGNED: Signature = Signature([1; 64]);
 
 /// An attack in which the primary assigns different values to one slot.
 pub struct Equivocating {
-    told: SortedMap<(View, Slot, NodeId), Digest>,
+    sent: SortedMap<(View, Slot, NodeId), Digest>,
     /// Whoever was told one value is told the other too.
     tells_both: bool,
     /// The other value is a batch with another stamp; else it is no batch.
@@ -25,10 +25,10 @@ pub struct Equivocating {
 
 impl Equivocating {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> Equivocating {
-        let prng = &mut scene.prng;
+    pub fn new(context: &mut AttackContext) -> Equivocating {
+        let prng = &mut context.prng;
         Equivocating {
-            told: SortedMap::new(),
+            sent: SortedMap::new(),
             tells_both: prng.chance(1, 3),
             keeps_batch: prng.chance(1, 2),
             of_four: 1 + prng.below(4),
@@ -63,10 +63,10 @@ impl Equivocating {
         let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
         let votes: Vec<Vote> = proposals.iter().map(vote).collect();
         for vote in &votes {
-            self.told.insert((view, vote.slot, to), vote.digest);
+            self.sent.insert((view, vote.slot, to), vote.digest);
         }
-        while TOLD_MAX < self.told.len() {
-            self.told.pop_first();
+        while SENT_MAX < self.sent.len() {
+            self.sent.pop_first();
         }
         votes
     }
@@ -74,15 +74,15 @@ impl Equivocating {
     /// Votes as the receiver would like them.
     fn please(&self, view: View, to: NodeId, votes: &mut [Vote]) {
         for vote in votes {
-            if let Some(digest) = self.told.get(&(view, vote.slot, to)) {
+            if let Some(digest) = self.sent.get(&(view, vote.slot, to)) {
                 vote.digest = *digest;
             }
         }
     }
 }
 
-impl Lie for Equivocating {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for Equivocating {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         let (from, to) = (said.from, said.to);
         match &mut said.message {
             Any::Pbft(Message::PrePrepare { view, proposals, signature })
@@ -92,16 +92,16 @@ impl Lie for Equivocating {
                 let (view, signature) = (*view, if self.signs() { SIGNED } else { *signature });
                 let others: Vec<Proposal> = proposals.iter().map(|p| self.other(p)).collect();
                 let votes = self.tell(view, to, &others);
-                let lie = Message::PrePrepare { view, proposals: others, signature };
-                if self.tells_both && scene.prng.chance(1, 2) {
+                let forged = Message::PrePrepare { view, proposals: others, signature };
+                if self.tells_both && context.prng.chance(1, 2) {
                     out.push(said.clone());
                 }
-                out.push(word(from, to, scene.signed(from, lie)));
-                for liar in scene.corrupted.iter() {
-                    if liar != from {
-                        out.push(word(liar, to, Message::Prepare { view, votes: votes.clone() }));
+                out.push(outbound(from, to, context.signed(from, forged)));
+                for attacker in context.corrupted.iter() {
+                    if attacker != from {
+                        out.push(outbound(attacker, to, Message::Prepare { view, votes: votes.clone() }));
                     }
-                    out.push(word(liar, to, Message::Commit { view, votes: votes.clone() }));
+                    out.push(outbound(attacker, to, Message::Commit { view, votes: votes.clone() }));
                 }
                 if self.tells_both {
                     out.push(said);

@@ -1,6 +1,6 @@
 //! Floods: votes for slots and views that are far away, questions without end. What correct nodes hold must stay bounded.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp, View};
 use crate::crypto::Signature;
 use crate::wire::Entry;
@@ -16,47 +16,57 @@ pub struct Flooding {
 
 impl Flooding {
     /// Much, or very much.
-    pub fn new(scene: &mut Scene) -> Flooding {
-        Flooding { often: [1, 5][scene.prng.below(2) as usize], fellows: NodeSet::default() }
+    pub fn new(context: &mut AttackContext) -> Flooding {
+        Flooding { often: [1, 5][context.prng.below(2) as usize], fellows: NodeSet::default() }
     }
 }
 
 /// A number that is far away in some sense.
-fn far(scene: &mut Scene, near: u64) -> u64 {
-    let window = scene.options.window;
-    let ahead = [1, window, 2 * window + 1, 1 << 20, 1 << 61, u64::MAX - near][scene.prng.below(6) as usize];
-    near.saturating_add(ahead) - scene.prng.below(ahead.clamp(1, 8))
+fn far(context: &mut AttackContext, near: u64) -> u64 {
+    let window = context.options.window;
+    let ahead =
+        [1, window, 2 * window + 1, 1 << 20, 1 << 61, u64::MAX - near][context.prng.below(6) as usize];
+    near.saturating_add(ahead) - context.prng.below(ahead.clamp(1, 8))
 }
 
-impl Lie for Flooding {
-    fn overhear(&mut self, scene: &mut Scene, sender: NodeId, said: &Message, out: &mut Vec<Word>) {
-        if let Message::Piece { total: u64::MAX, .. } = said {
+impl Strategy for Flooding {
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        sender: NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
+        if let Message::Chunk { total: u64::MAX, .. } = said {
             self.fellows.insert(sender);
         }
-        if self.fellows.contains(sender) || !scene.prng.chance(self.often, 10) {
+        if self.fellows.contains(sender) || !context.prng.chance(self.often, 10) {
             return;
         }
-        let (from, to) = (scene.any_liar(), scene.flooded());
-        let view = scene.view;
-        let ahead = View(far(scene, view.0));
-        let view = if scene.prng.chance(1, 2) { view } else { ahead };
-        let first = far(scene, 0);
+        let (from, to) = (context.any_corrupted(), context.flooded());
+        let view = context.view;
+        let ahead = View(far(context, view.0));
+        let view = if context.prng.chance(1, 2) { view } else { ahead };
+        let first = far(context, 0);
         let vote = |n: u64| Vote { slot: Slot(first.saturating_add(n)), digest: Digest([n as u8; 32]) };
         let votes: Vec<Vote> = (0..32).map(vote).collect();
         let (slot, vote) = (votes[0].slot, votes[0]);
         let entry = Entry { slot, ..Entry::default() };
         let signature = Signature([1; 64]);
-        let lie = match scene.prng.below(10) {
+        let forged = match context.prng.below(10) {
             0 | 1 => Message::Prepare { view, votes },
             2 | 3 => Message::Commit { view, votes },
             4 => Message::Want { votes },
             5 => Message::Decided { entries: vec![entry], votes },
-            6 => {
-                Message::PieceWant { slot, offset: far(scene, 0), round: far(scene, 0), ranges: Body::EMPTY }
-            }
+            6 => Message::ChunkRequest {
+                slot,
+                offset: far(context, 0),
+                round: far(context, 0),
+                ranges: Body::EMPTY,
+            },
             7 => Message::Checkpoint { vote, signature, kept: true },
-            8 => Message::Piece {
-                round: far(scene, 0),
+            8 => Message::Chunk {
+                round: far(context, 0),
                 slot,
                 stamp: Stamp(0),
                 offset: 0,
@@ -69,10 +79,10 @@ impl Lie for Flooding {
                 signature,
             },
         };
-        let lie = scene.signed(from, lie);
+        let forged = context.signed(from, forged);
         // Large groups decide fewer slots a second, so there is less to answer.
-        for _ in 0..(scene.nodes / 4).pow(2).max(1) {
-            out.extend(to.iter().map(|to| word(from, to, lie.clone())));
+        for _ in 0..(context.nodes / 4).pow(2).max(1) {
+            out.extend(to.iter().map(|to| outbound(from, to, forged.clone())));
         }
     }
 }

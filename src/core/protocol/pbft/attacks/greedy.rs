@@ -1,7 +1,7 @@
 //! A member whose own clients want more than all others together: batches that are signed well, tiny, and without end. Nobody can prove a lie
 //! by them, and no replica can tell them from honest ones.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Body, NodeId, Origin};
 use crate::wire::Batch;
 use crate::wire::pbft::{Message, signed_batch};
@@ -18,29 +18,35 @@ pub struct Greedy {
 
 impl Greedy {
     /// In one of two ways.
-    pub fn new(scene: &mut Scene) -> Greedy {
-        Greedy { tells_all: scene.prng.chance(1, 2), sequence: 0 }
+    pub fn new(context: &mut AttackContext) -> Greedy {
+        Greedy { tells_all: context.prng.chance(1, 2), sequence: 0 }
     }
 }
 
-impl Lie for Greedy {
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, message: &Message, out: &mut Vec<Word>) {
+impl Strategy for Greedy {
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        _: NodeId,
+        message: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
         // The same one each time: a sequence is of one origin.
-        let from = scene.corrupted.iter().next().expect("somebody is corrupted");
-        let primary = scene.primary_of(scene.view);
-        let tells_all = self.tells_all || scene.corrupted.contains(primary);
+        let from = context.corrupted.iter().next().expect("somebody is corrupted");
+        let primary = context.primary_of(context.view);
+        let tells_all = self.tells_all || context.corrupted.contains(primary);
         // Told to so many, it is told as much more rarely; and liars do not urge each other on.
-        let one_of = if tells_all { scene.nodes as u64 } else { 1 };
-        if matches!(message, Message::Request { .. }) || !scene.prng.chance(1, one_of) {
+        let one_of = if tells_all { context.nodes as u64 } else { 1 };
+        if matches!(message, Message::Request { .. }) || !context.prng.chance(1, one_of) {
             return;
         }
         self.sequence += 1;
         let (origin, sequence) = (Origin { node: from, lane: LANE, boot: 1 }, self.sequence);
         // It begins with no command that there is: nobody's data changes.
         let body = Body::new([&[u8::MAX][..], &sequence.to_le_bytes()].concat().into());
-        let mut batch = Batch { origin, sequence, floor: 1, growth: 1, body, ..Batch::default() };
-        batch.signature = scene.sign(from, &signed_batch(scene.group, &batch));
-        let told = scene.correct().filter(|node| tells_all || *node == primary);
-        out.extend(told.map(|to| word(from, to, Message::Request { batch: batch.clone() })));
+        let mut batch = Batch { origin, sequence, min_pending: 1, growth: 1, body, ..Batch::default() };
+        batch.signature = context.sign(from, &signed_batch(context.group, &batch));
+        let recipients = context.correct().filter(|node| tells_all || *node == primary);
+        out.extend(recipients.map(|to| outbound(from, to, Message::Request { batch: batch.clone() })));
     }
 }

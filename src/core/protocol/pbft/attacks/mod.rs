@@ -26,7 +26,7 @@ mod spoiling;
 mod two_faced;
 mod unfair;
 
-pub use crate::protocol::bft::{Attack, Fate, Word};
+pub use crate::protocol::bft::{Attack, MessageFate, Outbound};
 pub use mutate::mutate;
 
 use super::{NUMBER_MAX, Options, Quorum};
@@ -34,40 +34,40 @@ use crate::base::{Arrange, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, V
 use crate::crypto::{Keyring, Mac, Signature};
 use crate::wire::Message as Any;
 use crate::wire::pbft::{
-    Ballot, Change, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
+    Change, MacVotes, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// `None` for an attack on another protocol.
-fn make(attack: Attack, scene: &mut Scene) -> Option<Box<dyn Lie>> {
+fn make(attack: Attack, context: &mut AttackContext) -> Option<Box<dyn Strategy>> {
     Some(match attack {
         Attack::Silent => Box::new(silent::Mute),
-        Attack::Omitting => Box::new(silent::Silent::to_some(scene)),
-        Attack::Equivocating => Box::new(equivocate::Equivocating::new(scene)),
-        Attack::TwoFaced => Box::new(two_faced::TwoFaced::new(scene)),
-        Attack::Spoiling => Box::new(spoiling::Spoiling::new(scene)),
-        Attack::Slow => Box::new(slow::Slow::new(scene)),
-        Attack::Unfair => Box::new(unfair::Unfair::new(scene)),
-        Attack::OmitsPrepared => Box::new(omit_prepared::OmitsPrepared::new(scene)),
-        Attack::FalseChanges => Box::new(changes::FalseChanges::new(scene)),
-        Attack::FalseCheckpoints => Box::new(checkpoints::FalseCheckpoints::new(scene)),
-        Attack::PoisonedState => Box::new(poison::PoisonedState::new(scene)),
-        Attack::FalseDecisions => Box::new(decisions::FalseDecisions::new(scene)),
-        Attack::Replaying => Box::new(replay::Replaying::new(scene)),
-        Attack::ForgedRequests => Box::new(requests::ForgedRequests::new(scene)),
-        Attack::Flooding => Box::new(flood::Flooding::new(scene)),
-        Attack::Mutating => Box::new(mutate::Mutating::new(scene)),
-        Attack::Parting => Box::new(parting::Parting::new(scene)),
+        Attack::Omitting => Box::new(silent::Silent::to_some(context)),
+        Attack::Equivocating => Box::new(equivocate::Equivocating::new(context)),
+        Attack::TwoFaced => Box::new(two_faced::TwoFaced::new(context)),
+        Attack::Spoiling => Box::new(spoiling::Spoiling::new(context)),
+        Attack::Slow => Box::new(slow::Slow::new(context)),
+        Attack::Unfair => Box::new(unfair::Unfair::new(context)),
+        Attack::OmitsPrepared => Box::new(omit_prepared::OmitsPrepared::new(context)),
+        Attack::FalseChanges => Box::new(changes::FalseChanges::new(context)),
+        Attack::FalseCheckpoints => Box::new(checkpoints::FalseCheckpoints::new(context)),
+        Attack::PoisonedState => Box::new(poison::PoisonedState::new(context)),
+        Attack::FalseDecisions => Box::new(decisions::FalseDecisions::new(context)),
+        Attack::Replaying => Box::new(replay::Replaying::new(context)),
+        Attack::ForgedRequests => Box::new(requests::ForgedRequests::new(context)),
+        Attack::Flooding => Box::new(flood::Flooding::new(context)),
+        Attack::Mutating => Box::new(mutate::Mutating::new(context)),
+        Attack::Parting => Box::new(parting::Parting::new(context)),
         Attack::FalseReplies => Box::new(replies::FalseReplies),
-        Attack::Greedy => Box::new(greedy::Greedy::new(scene)),
+        Attack::Greedy => Box::new(greedy::Greedy::new(context)),
         Attack::SmallBatches => Box::new(small_batches::SmallBatches),
         Attack::BadShares | Attack::BadShards | Attack::BadCiphertexts | Attack::FalseClocks => return None,
     })
 }
 
 /// What attacks know and may use.
-pub(crate) struct Scene {
+pub(crate) struct AttackContext {
     /// The adversary's dice.
     pub prng: Prng,
     /// The current time.
@@ -88,7 +88,7 @@ pub(crate) struct Scene {
     group: GroupId,
 }
 
-impl Scene {
+impl AttackContext {
     /// Iterates over the ids of all members.
     pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.members.iter()
@@ -105,7 +105,7 @@ impl Scene {
             .expect("the index is a member's")
     }
     /// One of the corrupted.
-    pub fn any_liar(&mut self) -> NodeId {
+    pub fn any_corrupted(&mut self) -> NodeId {
         let at = self.prng.below(self.corrupted.len() as u64) as usize;
         self.corrupted.iter().nth(at).expect("somebody is corrupted")
     }
@@ -130,16 +130,16 @@ impl Scene {
         self.keys[&from].mac(to, message).unwrap_or_default()
     }
     /// A ballot as votes that go to each replica itself: so attacks can tell each something else.
-    fn spread(&self, word: &Word) -> Option<Vec<Word>> {
-        let Any::Pbft(Message::Ballot(Ballot { phase, view, votes, .. })) = &word.message else {
+    fn spread(&self, send: &Outbound) -> Option<Vec<Outbound>> {
+        let Any::Pbft(Message::MacVotes(MacVotes { phase, view, votes, .. })) = &send.message else {
             return None;
         };
         let message = match phase {
             Phase::Prepare => Message::Prepare { view: *view, votes: votes.clone() },
             Phase::Commit => Message::Commit { view: *view, votes: votes.clone() },
         };
-        let others = self.all().filter(|node| *node != word.from);
-        Some(others.map(|to| Word { to, message: message.clone().into(), ..*word }).collect())
+        let others = self.all().filter(|node| *node != send.from);
+        Some(others.map(|to| Outbound { to, message: message.clone().into(), ..*send }).collect())
     }
     /// Signs as a corrupted node.
     pub fn sign(&self, from: NodeId, message: &[u8]) -> Signature {
@@ -148,45 +148,58 @@ impl Scene {
 }
 
 /// What an attack does. Whatever it does not say stays as it is.
-trait Lie: Send {
+trait Strategy: Send {
     /// A corrupted node's replica, or an attack before this one, wants to say `message`. What is said instead goes into `out`.
-    fn twist(&mut self, _scene: &mut Scene, word: Word, out: &mut Vec<Word>) {
-        out.push(word);
+    fn twist(&mut self, _context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+        out.push(send);
     }
     /// A correct node says `message`, to whomever. What is said thereupon goes into `out`.
-    fn overhear(&mut self, _scene: &mut Scene, _from: NodeId, _message: &Message, _out: &mut Vec<Word>) {}
+    fn overhear(
+        &mut self,
+        _context: &mut AttackContext,
+        _from: NodeId,
+        _message: &Message,
+        _out: &mut Vec<Outbound>,
+    ) {
+    }
     /// Whether and when a corrupted node's replica is to hear of this.
-    fn hears(&mut self, _scene: &mut Scene, _from: NodeId, _message: &Any) -> Fate {
-        Fate::Pass
+    fn hears(&mut self, _context: &mut AttackContext, _from: NodeId, _message: &Any) -> MessageFate {
+        MessageFate::Pass
     }
     /// What becomes of a correct node's message, while the network obeys.
-    fn fate(&mut self, _scene: &mut Scene, _from: NodeId, _to: NodeId, _message: &Any) -> Fate {
-        Fate::Pass
+    fn fate(
+        &mut self,
+        _context: &mut AttackContext,
+        _from: NodeId,
+        _to: NodeId,
+        _message: &Any,
+    ) -> MessageFate {
+        MessageFate::Pass
     }
 }
 
 /// A word of PBFT.
-fn word(from: NodeId, to: NodeId, message: Message) -> Word {
-    Word { from, to, message: message.into(), after: Duration::ZERO }
+fn outbound(from: NodeId, to: NodeId, message: Message) -> Outbound {
+    Outbound { from, to, message: message.into(), after: Duration::ZERO }
 }
 
 /// Most words that wait to be said.
-const WORDS_MAX: usize = 256;
+const WAITING_MAX: usize = 256;
 /// Requests that are still made up once the network obeys nobody.
 const CALM_REQUESTS_MAX: usize = 200;
 
 /// Corrupted nodes and their attacks.
-pub struct Liars {
-    scene: Scene,
-    attacks: Vec<Box<dyn Lie>>,
+pub struct PbftAttackers {
+    context: AttackContext,
+    attacks: Vec<Box<dyn Strategy>>,
     /// Words that the attacks have thought of by themselves.
-    waiting: VecDeque<Word>,
+    waiting: VecDeque<Outbound>,
     /// Requests that they may still make up.
     requests_left: usize,
     is_calm: bool,
 }
 
-impl Liars {
+impl PbftAttackers {
     /// What the nodes do whose `keys` they have, of a group of the nodes 1 to `nodes`.
     ///
     /// # Panics
@@ -197,8 +210,8 @@ impl Liars {
         options: Options,
         keys: BTreeMap<NodeId, Keyring>,
         attacks: &[Attack],
-    ) -> Liars {
-        Liars::among(prng, (1..=nodes as u8).map(NodeId).collect(), options, keys, attacks)
+    ) -> PbftAttackers {
+        PbftAttackers::among(prng, (1..=nodes as u8).map(NodeId).collect(), options, keys, attacks)
     }
 
     /// The same for a group with any members.
@@ -208,12 +221,12 @@ impl Liars {
         options: Options,
         keys: BTreeMap<NodeId, Keyring>,
         attacks: &[Attack],
-    ) -> Liars {
+    ) -> PbftAttackers {
         let (nodes, quorum) = (members.len(), options.quorum(members.len()));
         let corrupted: NodeSet = keys.keys().copied().collect();
         assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
         let (now, view) = (Instant::ZERO, View::ZERO);
-        let mut scene = Scene {
+        let mut context = AttackContext {
             prng,
             now,
             nodes,
@@ -226,90 +239,90 @@ impl Liars {
             leader_offset: 0,
             group: GROUP_ONE,
         };
-        let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut scene)).collect();
+        let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut context)).collect();
         let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
-        Liars { scene, attacks, waiting, requests_left, is_calm: false }
+        PbftAttackers { context, attacks, waiting, requests_left, is_calm: false }
     }
 
     /// Sets the offset by which the attacked group rotates its primaries.
     #[must_use]
-    pub fn with_leader_offset(mut self, offset: Option<usize>) -> Liars {
-        self.scene.leader_offset = offset.unwrap_or(0);
+    pub fn with_leader_offset(mut self, offset: Option<usize>) -> PbftAttackers {
+        self.context.leader_offset = offset.unwrap_or(0);
         self
     }
 
     /// Attacks another group than group 1.
     #[must_use]
-    pub fn in_group(mut self, group: GroupId) -> Liars {
-        self.scene.group = group;
+    pub fn in_group(mut self, group: GroupId) -> PbftAttackers {
+        self.context.group = group;
         self
     }
 
-    fn wait(&mut self, words: Vec<Word>) {
-        for word in words {
-            let is_request = matches!(word.message, Any::Pbft(Message::Request { .. }));
-            if self.waiting.len() < WORDS_MAX && (!is_request || 0 < self.requests_left) {
+    fn wait(&mut self, sends: Vec<Outbound>) {
+        for send in sends {
+            let is_request = matches!(send.message, Any::Pbft(Message::Request { .. }));
+            if self.waiting.len() < WAITING_MAX && (!is_request || 0 < self.requests_left) {
                 self.requests_left -= usize::from(is_request);
-                self.waiting.push_back(word);
+                self.waiting.push_back(send);
             }
         }
     }
 }
 
-impl Liars {
+impl PbftAttackers {
     /// The nodes that lie.
     pub fn corrupted(&self) -> NodeSet {
-        self.scene.corrupted
+        self.context.corrupted
     }
 
-    /// A corrupted node's replica wants to say `word`. What is said instead goes into `out`.
-    pub fn instead(&mut self, now: Instant, word: Word, out: &mut Vec<Word>) {
-        self.scene.now = now;
-        let Some(votes) = self.scene.spread(&word) else { return out.extend(self.twisted(vec![word])) };
+    /// A corrupted node's replica wants to say `outbound`. What is said instead goes into `out`.
+    pub fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
+        self.context.now = now;
+        let Some(votes) = self.context.spread(&send) else { return out.extend(self.twisted(vec![send])) };
         let twisted = self.twisted(votes.clone());
         // Votes without a ballot are a lie of their own, which ends the fast path: other attacks would never meet that.
-        out.extend(if twisted == votes { vec![word] } else { twisted });
+        out.extend(if twisted == votes { vec![send] } else { twisted });
     }
 
-    fn twisted(&mut self, mut words: Vec<Word>) -> Vec<Word> {
+    fn twisted(&mut self, mut sends: Vec<Outbound>) -> Vec<Outbound> {
         for attack in &mut self.attacks {
             let mut next = Vec::new();
-            words.into_iter().for_each(|word| attack.twist(&mut self.scene, word, &mut next));
-            words = next;
+            sends.into_iter().for_each(|send| attack.twist(&mut self.context, send, &mut next));
+            sends = next;
         }
-        words
+        sends
     }
 
     /// Whether and when a corrupted node's replica is to hear of this.
-    pub fn hears(&mut self, now: Instant, from: NodeId, message: &Any) -> Fate {
-        self.scene.now = now;
-        first_of(self.attacks.iter_mut().map(|attack| attack.hears(&mut self.scene, from, message)))
+    pub fn hears(&mut self, now: Instant, from: NodeId, message: &Any) -> MessageFate {
+        self.context.now = now;
+        first_of(self.attacks.iter_mut().map(|attack| attack.hears(&mut self.context, from, message)))
     }
 
     /// What they say of their own accord: asked after each message that they heard or said.
-    pub fn unasked(&mut self, out: &mut Vec<Word>) {
+    pub fn unasked(&mut self, out: &mut Vec<Outbound>) {
         // A few at a time: each is a message of which correct nodes may say more.
         out.extend(self.waiting.drain(..self.waiting.len().min(4)));
     }
 
     /// A correct node's message is overheard. What becomes of it, where the network obeys.
-    pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> Fate {
-        self.scene.now = now;
+    pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> MessageFate {
+        self.context.now = now;
         if let Any::Pbft(said) = message {
             // No replica takes a later one: another liar has made it up.
             if let Some(view) = view_of(said).filter(|view| view.0 < NUMBER_MAX) {
-                self.scene.view = self.scene.view.max(view);
+                self.context.view = self.context.view.max(view);
             }
-            let mut words = Vec::new();
+            let mut sends = Vec::new();
             let overhear =
-                |attack: &mut Box<dyn Lie>| attack.overhear(&mut self.scene, from, said, &mut words);
+                |attack: &mut Box<dyn Strategy>| attack.overhear(&mut self.context, from, said, &mut sends);
             self.attacks.iter_mut().for_each(overhear);
-            self.wait(words);
+            self.wait(sends);
         }
         if self.is_calm {
-            return Fate::Pass;
+            return MessageFate::Pass;
         }
-        first_of(self.attacks.iter_mut().map(|attack| attack.fate(&mut self.scene, from, to, message)))
+        first_of(self.attacks.iter_mut().map(|attack| attack.fate(&mut self.context, from, to, message)))
     }
 
     /// From now on the network obeys nobody. Lies go on, but for floods of requests, which come to an end: each well-signed one is
@@ -321,8 +334,8 @@ impl Liars {
 }
 
 /// What the first attack wants that does not let it pass. All are asked: some only listen.
-fn first_of(fates: impl Iterator<Item = Fate>) -> Fate {
-    fates.fold(Fate::Pass, |first, next| if first == Fate::Pass { next } else { first })
+fn first_of(fates: impl Iterator<Item = MessageFate>) -> MessageFate {
+    fates.fold(MessageFate::Pass, |first, next| if first == MessageFate::Pass { next } else { first })
 }
 
 /// The message with whatever signature it needs, in the order that `wire` asks for.
@@ -356,9 +369,9 @@ fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
             (view.signature, view.cosignature) = keys.sign_both(&view.signed(group));
             Message::NewView(view.into())
         }
-        Message::Succession(word) | Message::CosignedSuccession(word, _) => {
-            let (signature, cosignature) = keys.sign_both(&word.signed(group));
-            Message::succession((crate::wire::pbft::Succession { signature, ..word }, cosignature))
+        Message::EpochVote(statement) | Message::CosignedEpochVote(statement, _) => {
+            let (signature, cosignature) = keys.sign_both(&statement.signed(group));
+            Message::epoch_vote((crate::wire::pbft::EpochVote { signature, ..statement }, cosignature))
         }
         other => other,
     }
@@ -381,7 +394,7 @@ fn view_of(message: &Message) -> Option<View> {
         | Message::Prepare { view, .. }
         | Message::Commit { view, .. }
         | Message::Status(Status { view, .. }) => Some(*view),
-        Message::Ballot(ballot) => Some(ballot.view),
+        Message::MacVotes(mac_votes) => Some(mac_votes.view),
         Message::Collected(collected) => Some(collected.view),
         Message::ViewChange(change) => Some(change.view),
         Message::NewView(view) => Some(view.view),
@@ -396,46 +409,48 @@ mod tests {
 
     #[test]
     fn a_ballot_stays_as_it_is_unless_the_attack_is_about_votes() {
-        let (members, liar) = ((1..=7).map(NodeId).collect(), NodeId(4));
+        let (members, attacker) = ((1..=7).map(NodeId).collect(), NodeId(4));
         let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
-        let ballot = Ballot { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
-        let wanted = word(liar, NodeId(1), Message::Ballot(ballot));
+        let mac_votes =
+            MacVotes { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
+        let wanted = outbound(attacker, NodeId(1), Message::MacVotes(mac_votes));
         for (attack, expected) in [(Attack::Slow, vec![wanted.clone()]), (Attack::Silent, Vec::new())] {
-            let (keys, mut said) = ([(liar, Keyring::modelled(liar, members))].into(), Vec::new());
-            let mut liars = Liars::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
-            liars.instead(Instant::ZERO, wanted.clone(), &mut said);
+            let (keys, mut said) = ([(attacker, Keyring::modelled(attacker, members))].into(), Vec::new());
+            let mut attackers =
+                PbftAttackers::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
+            attackers.instead(Instant::ZERO, wanted.clone(), &mut said);
             assert_eq!(said, expected);
         }
     }
 
     #[test]
     fn floods_of_requests_end_when_the_network_is_calm() {
-        let (members, liar) = ((1..=4).map(NodeId).collect(), NodeId(4));
-        let keys = [(liar, Keyring::modelled(liar, members))].into();
+        let (members, attacker) = ((1..=4).map(NodeId).collect(), NodeId(4));
+        let keys = [(attacker, Keyring::modelled(attacker, members))].into();
         let attacks = [Attack::ForgedRequests, Attack::Flooding];
-        let mut liars = Liars::new(Prng::from_seed(1), 4, Options::default(), keys, &attacks);
-        let heard = Message::Prepare {
+        let mut attackers = PbftAttackers::new(Prng::from_seed(1), 4, Options::default(), keys, &attacks);
+        let received = Message::Prepare {
             view: View(1),
             votes: vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }],
         };
         // What they say of so many messages: requests, and the rest.
-        let hear = |liars: &mut Liars, count: usize| {
+        let hear = |attackers: &mut PbftAttackers, count: usize| {
             let mut said = Vec::new();
             for _ in 0..count {
-                liars.fate(Instant::ZERO, NodeId(1), liar, &heard.clone().into());
-                liars.unasked(&mut said);
+                attackers.fate(Instant::ZERO, NodeId(1), attacker, &received.clone().into());
+                attackers.unasked(&mut said);
             }
-            let is_request = |word: &&Word| matches!(word.message, Any::Pbft(Message::Request { .. }));
+            let is_request = |send: &&Outbound| matches!(send.message, Any::Pbft(Message::Request { .. }));
             let requests = said.iter().filter(is_request).count();
             (requests, said.len() - requests)
         };
-        assert!(CALM_REQUESTS_MAX < hear(&mut liars, 50_000).0);
-        liars.calm();
-        let (requests, others) = hear(&mut liars, 50_000);
+        assert!(CALM_REQUESTS_MAX < hear(&mut attackers, 50_000).0);
+        attackers.calm();
+        let (requests, others) = hear(&mut attackers, 50_000);
         assert!(
-            requests <= CALM_REQUESTS_MAX + WORDS_MAX && CALM_REQUESTS_MAX < others,
+            requests <= CALM_REQUESTS_MAX + WAITING_MAX && CALM_REQUESTS_MAX < others,
             "{requests} {others}"
         );
-        assert_eq!(hear(&mut liars, 1_000).0, 0);
+        assert_eq!(hear(&mut attackers, 1_000).0, 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Small-scope mutations: one field of a message is off by one, zero, the largest, or another message's (ByzzFuzz, Winter and others,
 //! OOPSLA 2023: faults close to what a protocol expects find most). What needs the liar's signature is signed again.
 
-use super::{Lie, Scene, Word};
+use super::{AttackContext, Outbound, Strategy};
 use crate::base::{Body, Digest, NodeId, View};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, Status, Vote};
@@ -15,19 +15,19 @@ pub(crate) struct Mutating {
 
 impl Mutating {
     /// Often, or now and then.
-    pub fn new(scene: &mut Scene) -> Mutating {
-        Mutating { often: [1, 5][scene.prng.below(2) as usize] }
+    pub fn new(context: &mut AttackContext) -> Mutating {
+        Mutating { often: [1, 5][context.prng.below(2) as usize] }
     }
 }
 
-impl Lie for Mutating {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for Mutating {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(message) = &mut said.message
-            && scene.prng.chance(self.often, 10)
+            && context.prng.chance(self.often, 10)
         {
-            let choice = scene.prng.next_u64();
-            let lie = mutate(message.clone(), choice);
-            said.message = scene.signed(said.from, lie).into();
+            let choice = context.prng.next_u64();
+            let forged = mutate(message.clone(), choice);
+            said.message = context.signed(said.from, forged).into();
         }
         out.push(said);
     }
@@ -90,7 +90,7 @@ fn an_entry(e: &mut Entry, how: u64) {
         5 => e.origin.lane = e.origin.lane.wrapping_add(1),
         6 => number(&mut e.origin.boot, rest),
         7 => number(&mut e.sequence, rest),
-        8 => number(&mut e.floor, rest),
+        8 => number(&mut e.min_pending, rest),
         _ => e.body = Body::new(b"mutated".to_vec().into()),
     }
 }
@@ -116,7 +116,7 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             0..=2 => number(&mut view.0, how),
             _ => list(votes, how, one_vote),
         },
-        Message::Ballot(_) | Message::Collected(_) => a_ballot(&mut message, choice),
+        Message::MacVotes(_) | Message::Collected(_) => mutate_mac_votes(&mut message, choice),
         Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. } => one_vote(vote, how),
         Message::ViewChange(change) => a_change(change, choice),
         Message::NewView(shared) => {
@@ -139,15 +139,15 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             1 => number(&mut batch.origin.boot, how),
             2 => batch.origin.lane = batch.origin.lane.wrapping_sub(1),
             3 => number(&mut batch.sequence, how),
-            4 => number(&mut batch.floor, how),
+            4 => number(&mut batch.min_pending, how),
             5 => batch.signature = Signature([(how >> 8) as u8; 64]),
             6 => number(&mut batch.growth, how),
             _ => batch.body = Body::new(b"mutated".to_vec().into()),
         },
-        Message::Succession(_) | Message::CosignedSuccession(..) | Message::Charter(_) => {
+        Message::EpochVote(_) | Message::CosignedEpochVote(..) | Message::EpochCertificate(_) => {
             an_epoch(&mut message, choice)
         }
-        Message::Shown { words: body } | Message::Accuse { proof: body } => {
+        Message::Shown { proposals: body } | Message::Accuse { proof: body } => {
             let mut bytes = body.bytes().to_vec();
             if !bytes.is_empty() {
                 let at = how as usize % bytes.len();
@@ -155,13 +155,13 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
             }
             *body = Body::new(bytes.into());
         }
-        Message::PieceWant { slot, offset, round, ranges } => match choice % 4 {
+        Message::ChunkRequest { slot, offset, round, ranges } => match choice % 4 {
             0 => number(&mut slot.0, how),
             1 => number(offset, how),
             2 => number(round, how),
             _ => *ranges = Body::new(vec![how as u8; (how >> 8) as usize % 9].into()),
         },
-        Message::Piece { round, slot, stamp, offset, total, body } => match choice % 6 {
+        Message::Chunk { round, slot, stamp, offset, total, body } => match choice % 6 {
             0 => number(&mut slot.0, how),
             4 => number(round, how),
             1 => number(&mut stamp.0, how),
@@ -174,11 +174,11 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
 }
 
 fn a_status(status: &mut Status, choice: u64) {
-    let Status { view, active, stable, executed, bodies, complains, directly, moves, spoilt } = status;
+    let Status { view, active, stable, executed, bodies, complains, directly, moves, bad_macs } = status;
     let how = choice / 8;
     match choice % 8 {
         0 => number(&mut view.0, how),
-        1 => (*directly, spoilt.0) = (!*directly, !spoilt.0),
+        1 => (*directly, bad_macs.0) = (!*directly, !bad_macs.0),
         2 => *active = !*active,
         3 | 4 => number(&mut stable.0, how),
         5 => number(&mut executed.0, how),
@@ -187,13 +187,13 @@ fn a_status(status: &mut Status, choice: u64) {
     }
 }
 
-fn a_ballot(message: &mut Message, choice: u64) {
+fn mutate_mac_votes(message: &mut Message, choice: u64) {
     let how = choice / 8;
     match message {
-        Message::Ballot(ballot) => match choice % 8 {
-            0 => number(&mut ballot.view.0, how),
-            1..=3 => list(&mut ballot.macs, how, |mac, how| mac.0[how as usize % 16] ^= 1),
-            _ => list(&mut ballot.votes, how, one_vote),
+        Message::MacVotes(mac_votes) => match choice % 8 {
+            0 => number(&mut mac_votes.view.0, how),
+            1..=3 => list(&mut mac_votes.macs, how, |mac, how| mac.0[how as usize % 16] ^= 1),
+            _ => list(&mut mac_votes.votes, how, one_vote),
         },
         Message::Collected(collected) => match choice % 8 {
             0 => number(&mut collected.view.0, how),
@@ -211,16 +211,16 @@ fn a_ballot(message: &mut Message, choice: u64) {
 fn an_epoch(message: &mut Message, choice: u64) {
     let how = choice / 8;
     match message {
-        Message::Succession(word) | Message::CosignedSuccession(word, _) => match choice % 3 {
-            0 => number(&mut word.epoch, how),
-            1 => one_vote(&mut word.vote, how),
-            _ => word.members.0[how as usize % 32] ^= 1,
+        Message::EpochVote(statement) | Message::CosignedEpochVote(statement, _) => match choice % 3 {
+            0 => number(&mut statement.epoch, how),
+            1 => one_vote(&mut statement.vote, how),
+            _ => statement.members.0[how as usize % 32] ^= 1,
         },
-        Message::Charter(charter) => match choice % 4 {
-            0 => one_vote(&mut charter.vote, how),
-            1 => number(&mut charter.membership.epoch, how),
-            2 => charter.membership.faulty ^= 1,
-            _ => drop(charter.signatures.pop()),
+        Message::EpochCertificate(certificate) => match choice % 4 {
+            0 => one_vote(&mut certificate.vote, how),
+            1 => number(&mut certificate.membership.epoch, how),
+            2 => certificate.membership.faulty ^= 1,
+            _ => drop(certificate.signatures.pop()),
         },
         _ => unreachable!("the caller has looked"),
     }
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
     use crate::base::{Prng, Slot, Stamp};
     use crate::crypto::Mac;
-    use crate::wire::pbft::{Ballot, Certificate, Collected, Phase};
+    use crate::wire::pbft::{Certificate, Collected, MacVotes, Phase};
 
     #[test]
     fn most_choices_change_something_and_none_panics() {
@@ -255,7 +255,7 @@ mod tests {
         let all = [
             Message::Prepare { view: View(1), votes: vec![vote; 2] },
             Message::Status(Status { bodies: true, ..Status::at(View(1), Slot(3)) }),
-            Message::Ballot(Ballot {
+            Message::MacVotes(MacVotes {
                 phase: Phase::Commit,
                 view: View(1),
                 votes: vec![vote; 2],
@@ -266,8 +266,8 @@ mod tests {
                 view: View(1),
                 certificates: vec![Certificate { vote, macs: vec![(NodeId(2), Mac::default())] }; 2],
             }),
-            Message::PieceWant { slot: Slot(4), offset: 8, round: 1, ranges: Body::EMPTY },
-            Message::Piece {
+            Message::ChunkRequest { slot: Slot(4), offset: 8, round: 1, ranges: Body::EMPTY },
+            Message::Chunk {
                 round: 1,
                 slot: Slot(4),
                 stamp: Stamp(1),

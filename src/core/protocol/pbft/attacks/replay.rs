@@ -1,7 +1,7 @@
 //! Replays: what was once said rightly comes again when it is wrong. Links let no frame in twice, so only what the liars said
 //! themselves, and what carries its author's signature, can.
 
-use super::{Fate, Lie, Scene, Word, word};
+use super::{AttackContext, MessageFate, Outbound, Strategy, outbound};
 use crate::base::NodeId;
 use crate::wire::pbft::Message;
 use crate::wire::{Message as Any, forward};
@@ -13,18 +13,18 @@ const KEPT_MAX: usize = 64;
 /// An attack that resends old messages.
 pub struct Replaying {
     kept: VecDeque<Message>,
-    own: VecDeque<Word>,
+    own: VecDeque<Outbound>,
     /// Of a hundred messages, so many are followed by an old one.
     often: u64,
 }
 
 impl Replaying {
     /// Often, or now and then.
-    pub fn new(scene: &mut Scene) -> Replaying {
+    pub fn new(context: &mut AttackContext) -> Replaying {
         Replaying {
             kept: VecDeque::new(),
             own: VecDeque::new(),
-            often: [3, 20][scene.prng.below(2) as usize],
+            often: [3, 20][context.prng.below(2) as usize],
         }
     }
 
@@ -36,28 +36,28 @@ impl Replaying {
     }
 }
 
-impl Lie for Replaying {
-    fn twist(&mut self, scene: &mut Scene, said: Word, out: &mut Vec<Word>) {
+impl Strategy for Replaying {
+    fn twist(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(_) = said.message {
             self.own.push_back(said.clone());
             if KEPT_MAX < self.own.len() {
                 self.own.pop_front();
             }
-            if scene.prng.chance(self.often, 100) {
-                out.push(self.own[scene.prng.below(self.own.len() as u64) as usize].clone());
+            if context.prng.chance(self.often, 100) {
+                out.push(self.own[context.prng.below(self.own.len() as u64) as usize].clone());
             }
         }
         out.push(said);
     }
 
-    fn hears(&mut self, _: &mut Scene, _: NodeId, message: &Any) -> Fate {
+    fn hears(&mut self, _: &mut AttackContext, _: NodeId, message: &Any) -> MessageFate {
         if let Any::Forward(forward::Message::Batch { batch, .. }) = message {
             self.keep(Message::Request { batch: batch.clone() });
         }
-        Fate::Pass
+        MessageFate::Pass
     }
 
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, said: &Message, out: &mut Vec<Word>) {
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
         match said {
             Message::Request { .. } | Message::ViewChange(_) | Message::NewView(_) => self.keep(said.clone()),
             Message::PrePrepare { proposals, .. } => {
@@ -66,10 +66,10 @@ impl Lie for Replaying {
             }
             _ => (),
         }
-        if !self.kept.is_empty() && scene.prng.chance(self.often, 100) {
-            let old = self.kept[scene.prng.below(self.kept.len() as u64) as usize].clone();
-            let (from, to) = (scene.any_liar(), scene.flooded());
-            out.extend(to.iter().map(|to| word(from, to, old.clone())));
+        if !self.kept.is_empty() && context.prng.chance(self.often, 100) {
+            let old = self.kept[context.prng.below(self.kept.len() as u64) as usize].clone();
+            let (from, to) = (context.any_corrupted(), context.flooded());
+            out.extend(to.iter().map(|to| outbound(from, to, old.clone())));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! False replies: what the liar's store says that it replied is not what it replied. Who waits for `f + 1` equal replies believes none.
 
-use super::{Lie, Scene, Word};
+use super::{AttackContext, Outbound, Strategy};
 use crate::base::{Body, Digest, NodeId};
 use crate::wire::Message as Any;
 use crate::wire::forward::{Message, Reply};
@@ -8,21 +8,21 @@ use crate::wire::forward::{Message, Reply};
 /// An attack that falsifies replies. All liars tell one lie of a reply that each says whole.
 pub struct FalseReplies;
 
-impl Lie for FalseReplies {
-    fn twist(&mut self, _: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for FalseReplies {
+    fn twist(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Forward(Message::Replied(reply)) = &mut said.message {
             if reply.sequence.is_multiple_of(4) {
                 return;
             }
-            lie(reply, said.from);
+            falsify(reply, said.from);
         }
         out.push(said);
     }
 }
 
 /// Another text, or the right one in another epoch.
-fn lie(reply: &mut Reply, liar: NodeId) {
-    reply.leader = liar;
+fn falsify(reply: &mut Reply, attacker: NodeId) {
+    reply.leader = attacker;
     if reply.sequence % 4 == 1 {
         reply.epoch += 1;
         return;

@@ -1,7 +1,7 @@
 //! Requests that their client never made, and the big-MAC client: one whose request some replicas can check and others cannot (Clement
 //! and others, NSDI 2009, 3). Here a request is signed, so what the primary cannot pass on it must not assign either.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::{Body, NodeId, Origin};
 use crate::crypto::Signature;
 use crate::wire::pbft::{Message, Proposal, signed_batch};
@@ -18,8 +18,8 @@ pub struct ForgedRequests {
 
 impl ForgedRequests {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> ForgedRequests {
-        let prng = &mut scene.prng;
+    pub fn new(context: &mut AttackContext) -> ForgedRequests {
+        let prng = &mut context.prng;
         ForgedRequests {
             invents: prng.chance(1, 2),
             often: [2, 10, 100][prng.below(3) as usize],
@@ -28,39 +28,40 @@ impl ForgedRequests {
     }
 
     /// A batch of a node's clients, whoever makes it.
-    fn invent(&mut self, scene: &mut Scene, node: NodeId) -> Batch {
+    fn invent(&mut self, context: &mut AttackContext, node: NodeId) -> Batch {
         self.sequence += 1;
-        let body = Body::new(scene.prng.next_u64().to_le_bytes().to_vec().into());
+        let body = Body::new(context.prng.next_u64().to_le_bytes().to_vec().into());
         // A lane of its own: what the replica of a corrupted node's own front has sent stays what it was.
-        let lane = if scene.corrupted.contains(node) { 7 } else { 0 };
+        let lane = if context.corrupted.contains(node) { 7 } else { 0 };
         let origin = Origin { node, lane, boot: 1 };
-        let sequence = self.sequence + scene.prng.below(8);
+        let sequence = self.sequence + context.prng.below(8);
         let signature = Signature([3; 64]);
-        Batch { origin, sequence, floor: sequence, growth: 1, body, signature, ..Batch::default() }
+        Batch { origin, sequence, min_pending: sequence, growth: 1, body, signature, ..Batch::default() }
     }
 }
 
-impl Lie for ForgedRequests {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for ForgedRequests {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         match &mut said.message {
             Any::Pbft(Message::PrePrepare { proposals, view, signature })
-                if self.invents && scene.prng.chance(1, 3) =>
+                if self.invents && context.prng.chance(1, 3) =>
             {
-                let victim = scene.any_correct();
-                let batch = self.invent(scene, victim);
+                let victim = context.any_correct();
+                let batch = self.invent(context, victim);
                 let last = proposals.last_mut().expect("a pre-prepare assigns something");
                 let Entry { slot, stamp, term, memory_mib_max, .. } = last.entry;
-                let Batch { origin, sequence, floor, body, signature: forged, .. } = batch;
+                let Batch { origin, sequence, min_pending, body, signature: forged, .. } = batch;
                 let kind = EntryKind::Batch;
-                let entry = Entry { term, slot, stamp, kind, origin, sequence, floor, memory_mib_max, body };
+                let entry =
+                    Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
                 *last = Proposal { entry, signature: forged, ..Proposal::default() };
                 let (view, proposals, signature) = (*view, proposals.clone(), *signature);
-                let lie = Message::PrePrepare { view, proposals, signature };
-                out.push(word(said.from, said.to, scene.signed(said.from, lie)));
+                let message = Message::PrePrepare { view, proposals, signature };
+                out.push(outbound(said.from, said.to, context.signed(said.from, message)));
             }
             // Its own clients' requests: for some receivers the signature is no good.
             Any::Forward(forward::Message::Batch { batch, .. }) => {
-                if scene.prng.chance(1, 2) {
+                if context.prng.chance(1, 2) {
                     batch.signature = Signature([9; 64]);
                 }
                 out.push(said);
@@ -69,17 +70,17 @@ impl Lie for ForgedRequests {
         }
     }
 
-    fn overhear(&mut self, scene: &mut Scene, _: NodeId, _: &Message, out: &mut Vec<Word>) {
-        if !scene.prng.chance(self.often, 100) {
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, _: &Message, out: &mut Vec<Outbound>) {
+        if !context.prng.chance(self.often, 100) {
             return;
         }
-        let (from, to, is_own) = (scene.any_liar(), scene.any_correct(), scene.prng.chance(1, 2));
-        let victim = if is_own { from } else { scene.any_correct() };
-        let mut batch = self.invent(scene, victim);
-        if is_own && scene.prng.chance(1, 2) {
+        let (from, to, is_own) = (context.any_corrupted(), context.any_correct(), context.prng.chance(1, 2));
+        let victim = if is_own { from } else { context.any_correct() };
+        let mut batch = self.invent(context, victim);
+        if is_own && context.prng.chance(1, 2) {
             // Signed well, and another one for each receiver.
-            batch.signature = scene.sign(from, &signed_batch(scene.group, &batch));
+            batch.signature = context.sign(from, &signed_batch(context.group, &batch));
         }
-        out.push(word(from, to, Message::Request { batch }));
+        out.push(outbound(from, to, Message::Request { batch }));
     }
 }

@@ -1,6 +1,6 @@
 //! Silence: crashed for some, well for others.
 
-use super::{Lie, Scene, Word};
+use super::{AttackContext, Outbound, Strategy};
 use crate::base::{NodeId, NodeSet};
 use crate::limits::is_client;
 use crate::wire::Message as Any;
@@ -9,8 +9,8 @@ use crate::wire::pbft::Message;
 /// Nothing is said to anybody, native clients included.
 pub struct Mute;
 
-impl Lie for Mute {
-    fn twist(&mut self, _: &mut Scene, _: Word, _: &mut Vec<Word>) {}
+impl Strategy for Mute {
+    fn twist(&mut self, _: &mut AttackContext, _: Outbound, _: &mut Vec<Outbound>) {}
 }
 
 /// An attack that withholds messages from some nodes, or all messages of one kind.
@@ -23,13 +23,13 @@ pub struct Silent {
 
 impl Silent {
     /// As many as may be faulty are told nothing: those who are told make a quorum without them. Or all are told all but one thing.
-    pub fn to_some(scene: &mut Scene) -> Silent {
-        if scene.prng.chance(1, 2) {
-            return Silent { to: NodeSet::default(), kind: Some(scene.prng.below(KINDS) as u8) };
+    pub fn to_some(context: &mut AttackContext) -> Silent {
+        if context.prng.chance(1, 2) {
+            return Silent { to: NodeSet::default(), kind: Some(context.prng.below(KINDS) as u8) };
         }
         let mut to = NodeSet::default();
-        while to.len() < scene.quorum.f() {
-            let victim = scene.any_correct();
+        while to.len() < context.quorum.f() {
+            let victim = context.any_correct();
             to.insert(victim);
         }
         Silent { to, kind: None }
@@ -57,18 +57,18 @@ fn kind_of(message: &Any) -> Option<u8> {
         Message::Status(_) | Message::Idle { .. } | Message::Decided { .. } | Message::Have { .. } => 6,
         Message::Want { .. } | Message::Request { .. } | Message::Shown { .. } => return None,
         Message::Accuse { .. }
-        | Message::Succession(_)
-        | Message::CosignedSuccession(..)
-        | Message::Charter(_) => return None,
-        Message::PieceWant { .. } | Message::Piece { .. } | Message::Ballot(_) => return None,
+        | Message::EpochVote(_)
+        | Message::CosignedEpochVote(..)
+        | Message::EpochCertificate(_) => return None,
+        Message::ChunkRequest { .. } | Message::Chunk { .. } | Message::MacVotes(_) => return None,
     })
 }
 
-impl Lie for Silent {
-    fn twist(&mut self, _: &mut Scene, word: Word, out: &mut Vec<Word>) {
-        let is_left_out = self.kind.is_some() && kind_of(&word.message) == self.kind;
-        if !self.is_kept_from(word.to) && !is_left_out {
-            out.push(word);
+impl Strategy for Silent {
+    fn twist(&mut self, _: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+        let is_left_out = self.kind.is_some() && kind_of(&send.message) == self.kind;
+        if !self.is_kept_from(send.to) && !is_left_out {
+            out.push(send);
         }
     }
 }

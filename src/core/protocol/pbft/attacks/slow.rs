@@ -1,6 +1,6 @@
 //! The delay attack: a primary that assigns just before it would be suspected (Amir and others, Prime; Clement and others, NSDI 2009).
 
-use super::{Lie, Scene, Word};
+use super::{AttackContext, Outbound, Strategy};
 use crate::wire::Message as Any;
 use crate::wire::pbft::Message;
 use std::time::Duration;
@@ -13,17 +13,17 @@ pub struct Slow {
 
 impl Slow {
     /// By a part of what the group bears.
-    pub fn new(scene: &mut Scene) -> Slow {
-        let tenths = [3, 6, 8][scene.prng.below(3) as usize];
-        Slow { delay: scene.options.request_timeout * tenths / 10 }
+    pub fn new(context: &mut AttackContext) -> Slow {
+        let tenths = [3, 6, 8][context.prng.below(3) as usize];
+        Slow { delay: context.options.request_timeout * tenths / 10 }
     }
 }
 
-impl Lie for Slow {
-    fn twist(&mut self, _: &mut Scene, mut word: Word, out: &mut Vec<Word>) {
-        if let Any::Pbft(Message::PrePrepare { .. }) = word.message {
-            word.after += self.delay;
+impl Strategy for Slow {
+    fn twist(&mut self, _: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::PrePrepare { .. }) = send.message {
+            send.after += self.delay;
         }
-        out.push(word);
+        out.push(send);
     }
 }

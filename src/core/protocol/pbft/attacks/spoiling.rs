@@ -1,10 +1,10 @@
 //! Votes that their collector can pass on, and that convince only some of those who get them.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::NodeId;
 use crate::crypto::Mac;
 use crate::wire::Message as Any;
-use crate::wire::pbft::{Ballot, Message, Phase, tagged_vote};
+use crate::wire::pbft::{MacVotes, Message, Phase, vote_mac_input};
 
 /// An attack that sends votes whose MACs are valid for only some receivers.
 pub struct Spoiling {
@@ -14,27 +14,27 @@ pub struct Spoiling {
 
 impl Spoiling {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> Spoiling {
-        let nodes = scene.nodes as u64;
-        Spoiling { convinced: scene.prng.below(nodes) }
+    pub fn new(context: &mut AttackContext) -> Spoiling {
+        let nodes = context.nodes as u64;
+        Spoiling { convinced: context.prng.below(nodes) }
     }
 }
 
-impl Lie for Spoiling {
-    fn twist(&mut self, scene: &mut Scene, said: Word, out: &mut Vec<Word>) {
+impl Strategy for Spoiling {
+    fn twist(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
         let (phase, view, votes) = match said.message {
             Any::Pbft(Message::Prepare { view, ref votes }) => (Phase::Prepare, view, votes.clone()),
             Any::Pbft(Message::Commit { view, ref votes }) => (Phase::Commit, view, votes.clone()),
             _ => return out.push(said),
         };
-        if said.to != scene.primary_of(view) {
+        if said.to != context.primary_of(view) {
             return;
         }
         let mac = |vote, node: NodeId| match u64::from(node.0) <= self.convinced {
-            true => scene.mac(said.from, node, &tagged_vote(scene.group, phase, view, vote)),
+            true => context.mac(said.from, node, &vote_mac_input(context.group, phase, view, vote)),
             false => Mac::default(),
         };
-        let macs = votes.iter().flat_map(|vote| scene.all().map(move |node| mac(vote, node))).collect();
-        out.push(word(said.from, said.to, Message::Ballot(Ballot { phase, view, votes, macs })));
+        let macs = votes.iter().flat_map(|vote| context.all().map(move |node| mac(vote, node))).collect();
+        out.push(outbound(said.from, said.to, Message::MacVotes(MacVotes { phase, view, votes, macs })));
     }
 }

@@ -1,6 +1,6 @@
 //! Votes that differ from receiver to receiver: each hears what it wants, something else, the same twice, or all at once.
 
-use super::{Lie, Scene, Word, word};
+use super::{AttackContext, Outbound, Strategy, outbound};
 use crate::base::Digest;
 use crate::wire::Message as Any;
 use crate::wire::pbft::{Message, Vote};
@@ -10,39 +10,45 @@ pub struct TwoFaced {
     /// Of ten votes, so many come twice.
     repeats: u64,
     /// Of ten votes, so many name another value.
-    lies: u64,
+    forgeries: u64,
     /// Of ten votes heard, so many are echoed to all at once by all liars, in both phases.
     echoes: u64,
 }
 
 impl TwoFaced {
     /// Draws a variant of the attack from the scene's generator.
-    pub fn new(scene: &mut Scene) -> TwoFaced {
-        let of_ten = |scene: &mut Scene| [0, 3, 10][scene.prng.below(3) as usize];
-        TwoFaced { repeats: of_ten(scene), lies: of_ten(scene).min(3), echoes: of_ten(scene) }
+    pub fn new(context: &mut AttackContext) -> TwoFaced {
+        let of_ten = |context: &mut AttackContext| [0, 3, 10][context.prng.below(3) as usize];
+        TwoFaced { repeats: of_ten(context), forgeries: of_ten(context).min(3), echoes: of_ten(context) }
     }
 
-    fn turn(&self, scene: &mut Scene, votes: &mut [Vote]) {
+    fn turn(&self, context: &mut AttackContext, votes: &mut [Vote]) {
         for vote in votes {
-            if scene.prng.chance(self.lies, 10) {
-                vote.digest = Digest([scene.prng.below(3) as u8; 32]);
+            if context.prng.chance(self.forgeries, 10) {
+                vote.digest = Digest([context.prng.below(3) as u8; 32]);
             }
         }
     }
 }
 
-impl Lie for TwoFaced {
-    fn twist(&mut self, scene: &mut Scene, mut said: Word, out: &mut Vec<Word>) {
+impl Strategy for TwoFaced {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::Prepare { votes, .. } | Message::Commit { votes, .. }) = &mut said.message {
-            self.turn(scene, votes);
-            if scene.prng.chance(self.repeats, 10) {
+            self.turn(context, votes);
+            if context.prng.chance(self.repeats, 10) {
                 out.push(said.clone());
             }
         }
         out.push(said);
     }
 
-    fn overhear(&mut self, scene: &mut Scene, _: crate::base::NodeId, said: &Message, out: &mut Vec<Word>) {
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        _: crate::base::NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
         let (view, votes) = match said {
             Message::PrePrepare { view, proposals, .. } => {
                 let vote = |p: &crate::wire::pbft::Proposal| Vote {
@@ -54,14 +60,14 @@ impl Lie for TwoFaced {
             Message::Prepare { view, votes } => (*view, votes.clone()),
             _ => return,
         };
-        if !scene.prng.chance(self.echoes, 10) {
+        if !context.prng.chance(self.echoes, 10) {
             return;
         }
         // Whoever accepted it is told at once that all liars have, and that they know it prepared.
-        let to = scene.any_correct();
-        for liar in scene.corrupted.iter() {
-            out.push(word(liar, to, Message::Prepare { view, votes: votes.clone() }));
-            out.push(word(liar, to, Message::Commit { view, votes: votes.clone() }));
+        let to = context.any_correct();
+        for attacker in context.corrupted.iter() {
+            out.push(outbound(attacker, to, Message::Prepare { view, votes: votes.clone() }));
+            out.push(outbound(attacker, to, Message::Commit { view, votes: votes.clone() }));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The unfair primary: all are served as they should be but one, a node or a native client, whose requests are ordered never, or just before
 //! anybody loses patience (RBFT, Aublin and others, ICDCS 2013).
 
-use super::{Fate, Lie, Scene};
+use super::{AttackContext, MessageFate, Strategy};
 use crate::base::NodeId;
 use crate::crypto::sign::OPERATOR;
 use crate::wire::pbft::Message;
@@ -12,27 +12,27 @@ pub struct Unfair {
     /// Whoever asks first.
     victim: Option<NodeId>,
     /// What becomes of its requests.
-    fate: Fate,
+    fate: MessageFate,
 }
 
 impl Unfair {
     /// In one of two ways.
-    pub fn new(scene: &mut Scene) -> Unfair {
-        let late = Fate::Hold(scene.options.request_timeout * 7 / 8);
-        Unfair { victim: None, fate: if scene.prng.chance(1, 2) { late } else { Fate::Lose } }
+    pub fn new(context: &mut AttackContext) -> Unfair {
+        let late = MessageFate::Hold(context.options.request_timeout * 7 / 8);
+        Unfair { victim: None, fate: if context.prng.chance(1, 2) { late } else { MessageFate::Lose } }
     }
 }
 
-impl Lie for Unfair {
-    fn hears(&mut self, scene: &mut Scene, _: NodeId, message: &Any) -> Fate {
+impl Strategy for Unfair {
+    fn hears(&mut self, context: &mut AttackContext, _: NodeId, message: &Any) -> MessageFate {
         let (Any::Pbft(Message::Request { batch }) | Any::Forward(forward::Message::Batch { batch, .. })) =
             message
         else {
-            return Fate::Pass;
+            return MessageFate::Pass;
         };
         let node = batch.origin.node;
-        let may_suffer = !scene.corrupted.contains(node) && node != OPERATOR;
+        let may_suffer = !context.corrupted.contains(node) && node != OPERATOR;
         let is_victim = may_suffer && *self.victim.get_or_insert(node) == node;
-        if is_victim { self.fate } else { Fate::Pass }
+        if is_victim { self.fate } else { MessageFate::Pass }
     }
 }

@@ -8,17 +8,19 @@ use crate::protocol::{Input, Protocol};
 use crate::wire::members::Membership;
 use crate::wire::pbft::{EpochCertificate, Status};
 
-const LIAR: NodeId = NodeId(3);
+const ATTACKER: NodeId = NodeId(3);
 
 /// One of four, in a view in which this many slots are assigned to empty values.
 fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
     let members = (1..=4).map(NodeId).collect();
     let options = Options { sign_pre_prepares: false, ..Options::default() };
     let keys = Keyring::modelled(NodeId(me), members);
-    let (cluster, anchor, state) = Default::default();
+    let (cluster, start_epoch, state) = Default::default();
     let (group, me, boot) = (GROUP_ONE, NodeId(me), 1);
-    let mut replica =
-        Pbft::new(Setup { cluster, group, me, members, boot, options, keys, anchor, state }, Instant::ZERO);
+    let mut replica = Pbft::new(
+        Setup { cluster, group, me, members, boot, options, keys, start_epoch, state },
+        Instant::ZERO,
+    );
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
     for slot in 1..=slots {
@@ -38,7 +40,7 @@ fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
 /// Says, as the liar, that nothing was executed there; how many of the answer's messages are such.
 fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
     let message = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot::ZERO) });
-    replica.step(now, Input::Receive { from: LIAR, message }, out);
+    replica.step(now, Input::Receive { from: ATTACKER, message }, out);
     count(out, is_such)
 }
 fn count(out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
@@ -49,7 +51,7 @@ fn count(out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
     out.sends.drain(..).filter(is_such).count()
 }
 fn lose(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
-    replica.step(now, Input::Lost { peer: LIAR }, out);
+    replica.step(now, Input::Lost { peer: ATTACKER }, out);
     count(out, is_such)
 }
 
@@ -76,10 +78,10 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
         }
     }
     assert_eq!(replica.executed, Slot(1600));
-    replica.checkpoints.floor = Slot(1600);
+    replica.checkpoints.compacted = Slot(1600);
     let answers = [0, 255, 256, 256, 0, 1280, 1280].map(|executed| {
         let message = Message::Status(Status::at(View(0), Slot(executed)));
-        replica.step(Instant::ZERO, Input::Receive { from: LIAR, message }, &mut out);
+        replica.step(Instant::ZERO, Input::Receive { from: ATTACKER, message }, &mut out);
         count(&mut out, |message| matches!(message, Message::Decided { .. }))
     });
     assert_eq!(answers, [1, 0, 1, 0, 0, 1, 0]);
@@ -88,18 +90,24 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
 #[test]
 fn the_log_is_kept_for_a_lagging_peer_within_limits() {
     let (mut replica, mut out) = replica(2, 0);
-    let mut floor_after = |snapshot, bytes, executed| {
-        replica.peers.hear(LIAR, Word { executed: Slot(executed), lags: true, ..Word::default() });
+    let mut compacted_after = |snapshot, bytes, executed| {
+        replica
+            .peers
+            .hear(ATTACKER, PeerStatus { executed: Slot(executed), lags: true, ..PeerStatus::default() });
         (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
         replica.checkpoints.keep(Slot(snapshot), replica.options.snapshot_every);
         replica.snapshotted(Slot(snapshot), if snapshot <= 21 { 1 } else { 1 << 30 }, &mut out);
         assert_eq!(replica.shippable(), Some(Slot(snapshot)));
-        replica.checkpoints.floor.0
+        replica.checkpoints.compacted.0
     };
-    (1..=20).for_each(|snapshot| assert_eq!(floor_after(snapshot, 1, 0), snapshot.saturating_sub(16)));
-    assert_eq!([floor_after(21, 256 << 20, 0), floor_after(21, 0, 19), floor_after(21, 0, 21)], [18, 19, 21]);
+    (1..=20).for_each(|snapshot| assert_eq!(compacted_after(snapshot, 1, 0), snapshot.saturating_sub(16)));
+    assert_eq!(
+        [compacted_after(21, 256 << 20, 0), compacted_after(21, 0, 19), compacted_after(21, 0, 21)],
+        [18, 19, 21]
+    );
     // Twice a state of 1 GiB covers 20 intervals of 100 MiB.
-    (22..=50).for_each(|snapshot| assert_eq!(floor_after(snapshot, 100 << 20, 21), 21.max(snapshot - 20)));
+    (22..=50)
+        .for_each(|snapshot| assert_eq!(compacted_after(snapshot, 100 << 20, 21), 21.max(snapshot - 20)));
 }
 
 #[test]
@@ -122,7 +130,7 @@ fn an_own_state_is_signed_once_a_key() {
         out.sends.pop().expect("it is said").message
     };
     let first = say(&mut replica);
-    replica.keys = Keyring::modelled(LIAR, replica.member_set());
+    replica.keys = Keyring::modelled(ATTACKER, replica.member_set());
     assert_eq!(say(&mut replica), first, "nobody signs again");
     replica.checkpoints.retain(replica.member_set());
     assert_ne!(say(&mut replica), first, "another epoch, another key");
@@ -133,7 +141,7 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
     let (mut replica, mut out) = replica(2, 0);
     for epoch in 1..=12 {
         let membership = Membership { epoch, ..Membership::default() };
-        let signatures = vec![(LIAR, Signature::NONE)];
+        let signatures = vec![(ATTACKER, Signature::NONE)];
         replica.remember(EpochCertificate {
             vote: Vote::default(),
             membership,
@@ -142,8 +150,8 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
         });
     }
     let mut shown = |now: Instant, epoch: u64| {
-        replica.say_charters(now, LIAR, epoch, &mut out);
-        count(&mut out, |message| matches!(message, Message::Charter(_)))
+        replica.send_epoch_certificates(now, ATTACKER, epoch, &mut out);
+        count(&mut out, |message| matches!(message, Message::EpochCertificate(_)))
     };
     assert_eq!([0, 0, 8, 8].map(|epoch| shown(Instant::ZERO, epoch)), [8, 0, 4, 0]);
     assert_eq!(shown(Instant::ZERO.after(Options::default().status_every), 0), 8);
@@ -151,7 +159,7 @@ fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
 
 #[test]
 fn a_replica_far_behind_fetches_many_messages_per_round_trip_even_if_a_peer_withholds_values() {
-    for withholder in [None, Some(LIAR)] {
+    for withholder in [None, Some(ATTACKER)] {
         let mut replicas = [1, 2, 3, 4].map(|me| replica(me, 0));
         for (index, (replica, out)) in replicas.iter_mut().enumerate() {
             replica.options.message_bytes_max = 16;

@@ -6,7 +6,7 @@ use crate::base::GROUP_ONE;
 use crate::crypto::{HybridSignature, SecretKey};
 use crate::protocol::bft::{CertificateChain, EpochCertificate};
 use crate::protocol::pbft::{Options, Setup};
-use crate::wire::members::{Amendment, Member, Membership, Signed};
+use crate::wire::members::{Member, Membership, ReconfigRequest, Signed};
 use std::sync::LazyLock;
 
 static KEYS: LazyLock<[SecretKey; 4]> =
@@ -28,12 +28,12 @@ fn sign(node: u8, message: [u8; 32]) -> HybridSignature {
     KEYS[usize::from(node - 1)].signing().sign_hybrid(&message)
 }
 fn replica(me: u8) -> Pbft {
-    let (first, (cluster, anchor, state)) = (membership(0), Default::default());
+    let (first, (cluster, start_epoch, state)) = (membership(0), Default::default());
     let keys = Keyring::new(KEYS[usize::from(me - 1)].signing(), first.signing_keys());
     let (me, members, options) =
         (NodeId(me), first.nodes(), Options { post_quantum: true, ..Options::default() });
     Pbft::new(
-        Setup { cluster, group: GROUP_ONE, me, members, anchor, state, boot: 1, options, keys },
+        Setup { cluster, group: GROUP_ONE, me, members, start_epoch, state, boot: 1, options, keys },
         Instant::ZERO,
     )
 }
@@ -56,26 +56,28 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
         panic!("two checkpoints convict their signer")
     };
     let (whole, three) = (Accusation::decode(proof.bytes()).unwrap(), replica(3));
-    assert!(three.rules().convict(&whole));
-    assert!(!three.rules().convict(&Accusation { cosignatures: Vec::new(), ..whole }));
+    assert!(three.rules().proves_fault(&whole));
+    assert!(!three.rules().proves_fault(&Accusation { cosignatures: Vec::new(), ..whole }));
 }
 
 #[test]
 fn assignments_convict_a_primary_only_with_cosignatures() {
-    let words = |value| {
+    let proposals = |value| {
         let votes = vec![Vote { slot: Slot(1), digest: Digest([value; 32]) }];
         let HybridSignature { classical, cosignature } =
             sign(1, signed_proposals(GROUP_ONE, View(0), &votes));
-        Words { view: View(0), votes, signature: classical, cosignature }
+        SignedProposals { view: View(0), votes, signature: classical, cosignature }
     };
-    let (two, one, other) = (replica(2), words(1), words(2));
-    let convicts = |other| {
+    let (two, one, other) = (replica(2), proposals(1), proposals(2));
+    let is_proof = |other| {
         let proof = Proof::Proposals(one.clone(), other);
         let bytes =
             Accusation { group: GROUP_ONE, accused: NodeId(1), proof, cosignatures: Vec::new() }.encode();
-        two.rules().convict(&Accusation::decode(&bytes).unwrap())
+        two.rules().proves_fault(&Accusation::decode(&bytes).unwrap())
     };
-    assert!(convicts(other.clone()) && !convicts(Words { cosignature: Cosignature::NONE, ..other }));
+    assert!(
+        is_proof(other.clone()) && !is_proof(SignedProposals { cosignature: Cosignature::NONE, ..other })
+    );
 }
 
 #[test]
@@ -107,15 +109,15 @@ fn view_changes_and_new_views_need_cosignatures() {
 #[test]
 fn a_change_of_members_needs_the_cosignatures_of_the_operator_and_of_a_quorum() {
     let Options { window, checkpoint_every, .. } = Options::default();
-    let amendment =
-        Amendment { cluster: Default::default(), window, checkpoint_every, membership: membership(1) };
-    let batch = Signed::decode(&Signed::new(&amendment, 1, GROUP_ONE, &operator()).bytes()).unwrap();
+    let reconfig =
+        ReconfigRequest { cluster: Default::default(), window, checkpoint_every, membership: membership(1) };
+    let batch = Signed::decode(&Signed::new(&reconfig, 1, GROUP_ONE, &operator()).bytes()).unwrap();
     let two = replica(2);
-    assert_eq!(two.judge_amendment(&batch), Ok(()));
-    assert!(two.judge_amendment(&amendment.batch_with(1, &batch.signature.into())).is_err());
-    let mut weakened = amendment.clone();
+    assert_eq!(two.validate_reconfig(&batch), Ok(()));
+    assert!(two.validate_reconfig(&reconfig.batch_with(1, &batch.signature.into())).is_err());
+    let mut weakened = reconfig.clone();
     weakened.membership.members[0].key = SecretKey::from_entropy([1; 32]).public();
-    assert_eq!(Amendment::decode(&weakened.encode()), None, "one member has a classical key");
+    assert_eq!(ReconfigRequest::decode(&weakened.encode()), None, "one member has a classical key");
 
     let mut certificate =
         EpochCertificate::unsigned(Vote { slot: Slot(8), digest: Digest([1; 32]) }, membership(1));

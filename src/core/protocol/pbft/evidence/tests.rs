@@ -21,9 +21,9 @@ fn replica(me: u8, nodes: u8) -> Pbft {
 }
 fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
     let members = (1..=nodes).map(NodeId).collect();
-    let (cluster, anchor, state) = Default::default();
+    let (cluster, start_epoch, state) = Default::default();
     let (me, keys) = (NodeId(me), ring(me, nodes));
-    let setup = Setup { cluster, group: GROUP_ONE, me, members, anchor, state, boot: 1, options, keys };
+    let setup = Setup { cluster, group: GROUP_ONE, me, members, start_epoch, state, boot: 1, options, keys };
     Pbft::new(setup, Instant::ZERO)
 }
 
@@ -72,7 +72,7 @@ fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
     assert_eq!(accusation(&tell(&mut two, 1, pre_prepare(5))), None);
     let out = tell(&mut two, 1, pre_prepare(6));
     assert_eq!(kinds(&two), [(1, "two-proposals")]);
-    assert_eq!(out.convictions.len(), 1, "the keeper gets it");
+    assert_eq!(out.fault_proofs.len(), 1, "the keeper gets it");
     assert_eq!((two.view(), two.is_active()), (View(1), false));
     let accuse = accusation(&out).expect("the others are told");
     let mut three = replica(3, 4);
@@ -80,7 +80,7 @@ fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
     assert_eq!((kinds(&three), three.view()), (kinds(&two), View(1)), "it has seen neither assignment");
     assert!(accusation(&out).is_some() && out.faults.is_empty());
     let out = tell(&mut three, 4, accuse);
-    assert!(out.convictions.is_empty() && accusation(&out).is_none(), "once is enough");
+    assert!(out.fault_proofs.is_empty() && accusation(&out).is_none(), "once is enough");
 }
 
 /// Who stood still while the others were told.
@@ -115,7 +115,7 @@ fn faults(out: Outbox) -> Vec<FaultKind> {
 /// One alone complains and works on; with another that does it leaves the view.
 #[test]
 fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
-    for (signature, is_liar) in [(None, false), (Some(Signature([7; 64])), true)] {
+    for (signature, is_byzantine) in [(None, false), (Some(Signature([7; 64])), true)] {
         let mut two = replica(2, 4);
         tell(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
         let (now, mut out) = (two.deadline().expect("it says where it stands"), Outbox::default());
@@ -125,11 +125,11 @@ fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
             Message::Status(Status { complains, .. }) => Some(*complains),
             _ => None,
         });
-        assert_eq!((complains, two.view()), (vec![is_liar; 3], View(0)));
-        assert_eq!(faults(out), if is_liar { vec![FaultKind::BadSignature] } else { Vec::new() });
+        assert_eq!((complains, two.view()), (vec![is_byzantine; 3], View(0)));
+        assert_eq!(faults(out), if is_byzantine { vec![FaultKind::BadSignature] } else { Vec::new() });
         let status = Message::Status(Status { complains: true, ..Status::at(View(0), Slot::ZERO) });
         tell(&mut two, 3, status);
-        assert_eq!(two.view(), View(u64::from(is_liar)));
+        assert_eq!(two.view(), View(u64::from(is_byzantine)));
         assert_eq!(kinds(&two), [], "nobody else could be convinced");
     }
 }
@@ -169,10 +169,10 @@ fn equivocating_primary_that_tells_each_half_another_story_is_convicted_by_its_o
 #[test]
 fn slander_convicts_nobody_and_is_heard_once() {
     let mut two = replica(2, 4);
-    let words = |stamp| match pre_prepare(stamp) {
+    let proposals = |stamp| match pre_prepare(stamp) {
         Message::PrePrepare { view, proposals, signature } => {
             let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) });
-            Words { view, votes: votes.collect(), signature, cosignature: Default::default() }
+            SignedProposals { view, votes: votes.collect(), signature, cosignature: Default::default() }
         }
         _ => unreachable!("it is one"),
     };
@@ -182,16 +182,19 @@ fn slander_convicts_nobody_and_is_heard_once() {
             Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
         Message::Accuse { proof: Body::new(accusation.encode()) }
     };
-    let forged = Words { signature: words(5).signature, ..words(6) };
-    for slander in [accuse(1, words(5), forged), accuse(3, words(5), words(6)), accuse(1, words(5), words(5))]
-    {
+    let forged = SignedProposals { signature: proposals(5).signature, ..proposals(6) };
+    for slander in [
+        accuse(1, proposals(5), forged),
+        accuse(3, proposals(5), proposals(6)),
+        accuse(1, proposals(5), proposals(5)),
+    ] {
         let mut one = replica(2, 4);
         let out = tell(&mut one, 4, slander.clone());
         assert_eq!((out.faults[0].peer, &out.faults[0].kind), (NodeId(4), &FaultKind::Slanders));
         assert_eq!((kinds(&one).len(), one.view()), (0, View(0)));
         tell(&mut two, 4, slander);
     }
-    let true_one = accuse(1, words(5), words(6));
+    let true_one = accuse(1, proposals(5), proposals(6));
     tell(&mut two, 4, true_one.clone());
     assert_eq!(kinds(&two), [], "who slandered once is not heard again");
     tell(&mut two, 3, true_one);
@@ -203,13 +206,15 @@ fn slander_convicts_nobody_and_is_heard_once() {
 fn what_clients_sign_convicts_neither_them_nor_a_member() {
     let clients = [64, 65, u8::MAX];
     let known = (1..=4).chain(clients).map(|node| (NodeId(node), key(node).public()));
-    let word = |node, value| match checkpoint(node, value) {
+    let signed_vote = |node, value| match checkpoint(node, value) {
         Message::Checkpoint { vote, signature, .. } => (vote, signature),
         _ => unreachable!("it is one"),
     };
-    let others = clients.map(|client| (NodeId(client), word(client, 1).1)).into();
-    let of_a_member = Proof::Checkpoint { word: word(3, 2), digest: Digest([1; 32]), others };
-    for (accused, proof) in [(64, Proof::Checkpoints(word(64, 1), word(64, 2))), (3, of_a_member)] {
+    let others = clients.map(|client| (NodeId(client), signed_vote(client, 1).1)).into();
+    let of_a_member = Proof::Checkpoint { signed_vote: signed_vote(3, 2), digest: Digest([1; 32]), others };
+    for (accused, proof) in
+        [(64, Proof::Checkpoints(signed_vote(64, 1), signed_vote(64, 2))), (3, of_a_member)]
+    {
         let mut one = replica(1, 4);
         one.keys = Keyring::new(key(1), known.clone());
         let accusation =
@@ -298,9 +303,9 @@ fn who_says_two_things_of_who_follows_is_convicted() {
     let mut one = replica(1, 4);
     for value in [1, 2] {
         let (vote, members) = (Vote { slot: Slot(8), digest: Digest([1; 32]) }, Digest([value; 32]));
-        let word = Succession { epoch: 1, vote, members, signature: Signature::NONE };
-        let signature = key(4).sign(&word.signed(GROUP_ONE));
-        tell(&mut one, 4, Message::Succession(Succession { signature, ..word }));
+        let statement = EpochVote { epoch: 1, vote, members, signature: Signature::NONE };
+        let signature = key(4).sign(&statement.signed(GROUP_ONE));
+        tell(&mut one, 4, Message::EpochVote(EpochVote { signature, ..statement }));
     }
     assert_eq!(kinds(&one), [(4, "two-successions")]);
 }
@@ -317,21 +322,21 @@ fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_
     let mut new_view =
         NewView { view, changes: Vec::new(), signature: Signature::NONE, cosignature: Default::default() };
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
-    let words = |value, signer: u8| {
+    let proposals = |value, signer: u8| {
         let votes = vec![Vote { slot: Slot(1), digest: Digest([value; 32]) }];
         let signature = key(signer).sign(&signed_proposals(GROUP_ONE, view, &votes));
-        Words { view, votes, signature, cosignature: Default::default() }
+        SignedProposals { view, votes, signature, cosignature: Default::default() }
     };
     assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
     assert!(kinds(&one).is_empty() && one.evidence.untimely.is_empty(), "nobody has looked");
     let mut other = replica(1, 4);
-    assert_eq!(accuse(&mut other, Proof::Proposals(words(1, 2), words(2, 2))), 0);
+    assert_eq!(accuse(&mut other, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(kinds(&other), [(2, "two-proposals")]);
-    assert_eq!(accuse(&mut one, Proof::Proposals(words(1, 7), words(2, 7))), 0, "an earlier key's");
-    assert_eq!(accuse(&mut one, Proof::Proposals(words(1, 2), words(2, 2))), 0);
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 7), proposals(2, 7))), 0, "an earlier key's");
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(kinds(&one), [], "not again in this epoch");
     one.evidence.forgive(NodeSet::default());
-    assert_eq!(accuse(&mut one, Proof::Proposals(words(1, 2), words(2, 2))), 0);
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(kinds(&one), kinds(&other));
 }
 
@@ -399,7 +404,9 @@ fn signed_later(stamp: u64) -> Message {
     let Message::PrePrepare { view, proposals, signature } = pre_prepare(stamp) else { unreachable!() };
     let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) }).collect();
     Message::Shown {
-        words: Body::new(Words { view, votes, signature, cosignature: Default::default() }.encode()),
+        proposals: Body::new(
+            SignedProposals { view, votes, signature, cosignature: Default::default() }.encode(),
+        ),
     }
 }
 

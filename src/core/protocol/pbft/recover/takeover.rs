@@ -4,16 +4,16 @@
 
 use super::{EMPTY, Pbft, Replay, Setup};
 use crate::base::{Instant, Origin, Slot, Stamp};
-use crate::protocol::Hole;
-use crate::protocol::pbft::Patience;
+use crate::protocol::RecoveryError;
+use crate::protocol::pbft::ViewTimeout;
 
 impl Replay {
     /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
-    pub(crate) fn compact(&mut self, floor: Slot) {
-        self.floor = self.floor.max(floor);
-        self.forget(floor);
-        self.decided.retain(|slot| floor < *slot);
-        self.states = self.states.split_off(&floor);
+    pub(crate) fn compact(&mut self, up_to: Slot) {
+        self.compacted = self.compacted.max(up_to);
+        self.forget(up_to);
+        self.decided.retain(|slot| up_to < *slot);
+        self.states = self.states.split_off(&up_to);
     }
 }
 
@@ -25,20 +25,20 @@ impl Pbft {
         snapshot: (Slot, Stamp),
         mut replay: Replay,
         committed: Slot,
-        patience: Patience,
-    ) -> Result<Pbft, Hole> {
+        timeout: ViewTimeout,
+    ) -> Result<Pbft, RecoveryError> {
         let reachable = Slot(snapshot.0.0 + replay.decided(snapshot.0).len() as u64);
-        replay.floor = replay.floor.min(snapshot.0);
+        replay.compacted = replay.compacted.min(snapshot.0);
         replay.states.retain(|slot, _| *slot <= reachable);
         if reachable < replay.stable.slot {
             // The low watermark must not fall. The replica is then one that knows of a stable state and has yet to fetch it.
             replay.passed = replay.passed.max(std::mem::replace(&mut replay.stable, EMPTY));
         }
-        let floor = replay.floor;
+        let compacted = replay.compacted;
         let mut pbft = Pbft::recover(setup, now, snapshot, replay)?;
-        pbft.checkpoints.floor = floor;
+        pbft.checkpoints.compacted = compacted;
         pbft.delivery.skipped = committed;
-        pbft.changing.patience = patience;
+        pbft.changing.timeout = timeout;
         Ok(pbft)
     }
 
@@ -49,6 +49,6 @@ impl Pbft {
 
     #[cfg(test)]
     pub(crate) fn view_change_timeout(&self) -> std::time::Duration {
-        self.changing.patience.span()
+        self.changing.timeout.span()
     }
 }

@@ -19,7 +19,7 @@ fn members() -> NodeSet {
 /// The last of four.
 fn setup() -> Setup {
     let (members, keys) = (members(), Keyring::modelled(NodeId(4), members()));
-    let (cluster, anchor, state) = Default::default();
+    let (cluster, start_epoch, state) = Default::default();
     Setup {
         cluster,
         group: GROUP_ONE,
@@ -28,7 +28,7 @@ fn setup() -> Setup {
         boot: 1,
         options: options(),
         keys,
-        anchor,
+        start_epoch,
         state,
     }
 }
@@ -102,7 +102,7 @@ fn stored(slot: u64, held: &Arc<AtomicUsize>) -> Entry {
     let bytes = Bytes::from_owner(Counted(vec![slot as u8; VALUE_BYTES], held.clone()));
     let (origin, stamp) = (Origin { node: NodeId(1), lane: 0, boot: 1 }, Stamp(slot));
     let (slot, sequence, kind, body) = (Slot(slot), slot, EntryKind::Batch, Body::new(bytes));
-    Entry { slot, stamp, kind, origin, sequence, floor: sequence, body, ..Entry::default() }
+    Entry { slot, stamp, kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }
 }
 
 /// Snapshots come every so many slots, however large the values are.
@@ -167,7 +167,7 @@ fn a_batch_that_was_ordered_after_a_gap_is_taken_again_whichever_snapshot_a_rest
         let mut replay = Replay::new(&options());
         for (sequence, slot) in [3, 1, 2].into_iter().zip(1..) {
             let (slot, kind) = (Slot(slot), EntryKind::Batch);
-            let entry = Entry { slot, kind, origin, sequence, floor: 1, ..Entry::default() };
+            let entry = Entry { slot, kind, origin, sequence, min_pending: 1, ..Entry::default() };
             replay.record(Record::Pbft { group: GROUP_ONE, note: Note::Learned { entry } }).unwrap();
         }
         let mut replica =
@@ -178,7 +178,12 @@ fn a_batch_that_was_ordered_after_a_gap_is_taken_again_whichever_snapshot_a_rest
         replica.settle(Instant::ZERO, &mut out);
         assert_eq!(replica.executed, Slot(3));
         let is_news = |sequence| {
-            replica.requests.is_news(&crate::wire::Batch { origin, sequence, floor: 1, ..Default::default() })
+            replica.requests.is_news(&crate::wire::Batch {
+                origin,
+                sequence,
+                min_pending: 1,
+                ..Default::default()
+            })
         };
         assert_eq!([2, 3].map(is_news), [false, true], "from slot {snapshot}");
     }

@@ -1,7 +1,7 @@
 //! A follower's promise, in one core.
 
 use super::*;
-use crate::protocol::{Lead, LeaseCounts, ReadClock};
+use crate::protocol::{LeaseCounts, ProtocolExt, ReadClock};
 use crate::wire::raft::Signal;
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::base::hex::to_hex;
-use crate::protocol::Unfit;
-use crate::wire::members::{Amendment, Member, MemberId, Members, Membership};
+use crate::protocol::ReconfigError;
+use crate::wire::members::{Member, MemberId, Members, Membership, ReconfigRequest};
 use crate::wire::raft::Signal;
 
 const D: NodeId = NodeId(4);
@@ -21,7 +21,7 @@ fn add_learner(membership: &mut Membership, node: NodeId, generation: u32) {
     membership.learners.insert(node);
 }
 fn request(next: &Membership) -> Batch {
-    Amendment::immediate(ClusterId::default(), next.clone()).batch(1)
+    ReconfigRequest::immediate(ClusterId::default(), next.clone()).batch(1)
 }
 fn configuration(term: u64, slot: u64, next: &Membership) -> Entry {
     let Batch { origin, body, .. } = request(next);
@@ -45,29 +45,35 @@ fn recovered(records: &[Record], snapshot: Mark, base: Base) -> Raft {
 fn an_unfit_change_is_refused_with_its_reason() {
     let mut bed = Bed::leader(Options::default());
     let first = changed(&initial(), |m| add_learner(m, D, 0));
-    assert_eq!(Bed::follower().raft.judge(&request(&first)), Err(Unfit::NotLeader { leader: None }));
-    assert_eq!(bed.raft.judge(&request(&first)), Err(Unfit::LeaderChanging));
+    assert_eq!(
+        Bed::follower().raft.validate_reconfig(&request(&first)),
+        Err(ReconfigError::NotLeader { leader: None })
+    );
+    assert_eq!(bed.raft.validate_reconfig(&request(&first)), Err(ReconfigError::LeaderChanging));
     bed.acknowledge(B, 1, 0);
     let refusal = |bed: &Bed, now: &Membership, edit: &dyn Fn(&mut Membership)| {
-        bed.raft.judge(&request(&changed(now, edit))).unwrap_err()
+        bed.raft.validate_reconfig(&request(&changed(now, edit))).unwrap_err()
     };
     let at_once = |m: &mut Membership| m.admit(MemberId::new(4).unwrap(), Member::bare(D));
-    assert_eq!(refusal(&bed, &initial(), &at_once), Unfit::NotLearner { node: D });
+    assert_eq!(refusal(&bed, &initial(), &at_once), ReconfigError::NotLearner { node: D });
     assert_eq!(
         refusal(&bed, &initial(), &|m| m.retire(B)),
-        Unfit::Quorum { reachable: 1, voters: 2, needed: 2 }
+        ReconfigError::Quorum { reachable: 1, voters: 2, needed: 2 }
     );
-    assert_eq!(refusal(&bed, &initial(), &|m| m.learners = m.nodes()), Unfit::NoVoter);
-    assert_eq!(refusal(&bed, &initial(), &|m| m.witnesses.extend([C])), Unfit::WitnessChanges { node: C });
-    bed.input(Input::Heard { from: A, batch: request(&first) });
-    assert_eq!(refusal(&bed, &first, &|m| m.retire(C)), Unfit::UnderWay { boundary: Slot(2) });
+    assert_eq!(refusal(&bed, &initial(), &|m| m.learners = m.nodes()), ReconfigError::NoVoter);
+    assert_eq!(
+        refusal(&bed, &initial(), &|m| m.witnesses.extend([C])),
+        ReconfigError::WitnessChanges { node: C }
+    );
+    bed.input(Input::Request { from: A, batch: request(&first) });
+    assert_eq!(refusal(&bed, &first, &|m| m.retire(C)), ReconfigError::UnderWay { boundary: Slot(2) });
     bed.durable();
     bed.acknowledge(B, 2, 0);
-    assert_eq!(refusal(&bed, &initial(), &|m| m.retire(C)), Unfit::Epoch { found: 1, known: 1 });
-    let behind = Unfit::Behind { node: D, matched: Slot::ZERO, needed: Slot(2) };
+    assert_eq!(refusal(&bed, &initial(), &|m| m.retire(C)), ReconfigError::Epoch { found: 1, known: 1 });
+    let behind = ReconfigError::Behind { node: D, matched: Slot::ZERO, needed: Slot(2) };
     assert_eq!(refusal(&bed, &first, &|m| m.learners.remove(D)), behind);
     bed.acknowledge(D, 2, 0);
-    assert_eq!(bed.raft.judge(&request(&changed(&first, |m| m.learners.remove(D)))), Ok(()));
+    assert_eq!(bed.raft.validate_reconfig(&request(&changed(&first, |m| m.learners.remove(D)))), Ok(()));
 }
 
 #[test]
@@ -158,7 +164,7 @@ fn replacement_beside_a_witness() -> Bed {
         m.learners.remove(D);
         m.retire(B);
     });
-    bed.input(Input::Heard { from: A, batch: request(&joint) });
+    bed.input(Input::Request { from: A, batch: request(&joint) });
     bed.propose(2);
     bed.durable();
     bed.acknowledge(B, 5, 0);

@@ -21,7 +21,7 @@ use std::borrow::BorrowMut;
 type Client = (usize, Fd);
 
 struct Member {
-    front: Front,
+    front_end: FrontEnd,
     selected: u32,
     paused_ms: u64,
     queue: Vec<(u32, Demand)>,
@@ -46,25 +46,24 @@ struct Cluster {
 
 /// Splits at spaces outside double quotes, and decodes backslash escapes.
 fn encode(line: &str) -> Vec<u8> {
-    let (mut words, mut bytes, mut is_quoted) = (vec![Vec::new()], line.bytes(), false);
+    let (mut argv, mut bytes, mut is_quoted) = (vec![Vec::new()], line.bytes(), false);
     while let Some(byte) = bytes.next() {
-        let word = words.last_mut().unwrap();
+        let arg = argv.last_mut().unwrap();
         match byte {
-            b'"' if is_quoted || word.is_empty() => is_quoted = !is_quoted,
-            b' ' if !is_quoted => words.push(Vec::new()),
-            b'\\' => word.push(match bytes.next().unwrap() {
+            b'"' if is_quoted || arg.is_empty() => is_quoted = !is_quoted,
+            b' ' if !is_quoted => argv.push(Vec::new()),
+            b'\\' => arg.push(match bytes.next().unwrap() {
                 b'x' => bytes
                     .by_ref()
                     .take(2)
                     .fold(0, |sum, digit| 16 * sum + char::from(digit).to_digit(16).unwrap() as u8),
                 other => other,
             }),
-            _ => word.push(byte),
+            _ => arg.push(byte),
         }
     }
-    let bulks =
-        words.iter().flat_map(|word| [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    format!("*{}\r\n", words.len()).bytes().chain(bulks).collect()
+    let bulks = argv.iter().flat_map(|arg| [format!("${}\r\n", arg.len()).as_bytes(), arg, b"\r\n"].concat());
+    format!("*{}\r\n", argv.len()).bytes().chain(bulks).collect()
 }
 
 fn pick<T: Copy>(prng: &mut Prng, choices: &[T]) -> T {
@@ -75,16 +74,18 @@ impl Member {
     fn new(node: u8, partitions: u32, level: u64) -> Member {
         let routes = Latest::new(routes(catalog(partitions, &[]), None));
         routes.latest().groups.values().for_each(|view| view.level.set(level));
-        let transactions = routes.latest().fronts.transactions().clone();
+        let transactions = routes.latest().front_ends.transactions().clone();
         transactions.scatter.set(quorate_store::scatter).unwrap();
         let (dispatcher, collector) =
             exchange::connect(64, &routes, &[Arc::new(NoDoorbell) as Arc<dyn Doorbell>]).0.remove(0);
-        let front = Front::of(Options::at("x"), View { node: NodeId(node), ..view() });
-        let (take, reply) =
-            (front.take.routing(routes, 0).dispatching(dispatcher), front.reply.collecting(collector));
+        let front_end = FrontEnd::of(Options::at("x"), View { node: NodeId(node), ..view() });
+        let (take, reply) = (
+            front_end.take.routing(routes, 0).dispatching(dispatcher),
+            front_end.reply.collecting(collector),
+        );
         let _announced = (1..=partitions).map(|group| transactions.announce(GroupId(group))).collect();
         Member {
-            front: Front { take, reply, prompt: false, ..front },
+            front_end: FrontEnd { take, reply, prompt: false, ..front_end },
             selected: 1,
             paused_ms: 0,
             queue: Vec::new(),
@@ -131,8 +132,8 @@ impl Cluster {
     }
 
     fn connect(&mut self, node: usize) -> Client {
-        let fd = self.members[node].front.connect();
-        self.members[node].front.driver.at(fd).is_fast = true;
+        let fd = self.members[node].front_end.connect();
+        self.members[node].front_end.driver.at(fd).is_fast = true;
         (node, fd)
     }
 
@@ -148,7 +149,7 @@ impl Cluster {
             kind: EntryKind::Batch,
             origin,
             sequence,
-            floor: 1,
+            min_pending: 1,
             body,
             ..Entry::default()
         };
@@ -157,9 +158,9 @@ impl Cluster {
         self.entries += 1;
     }
 
-    fn execute(&mut self, way: (usize, u32), demand: Demand) -> Answer {
+    fn execute(&mut self, way: (usize, u32), request: Demand) -> Answer {
         let mut out = Replies::default();
-        match demand {
+        match request {
             Demand::Write { sequence, body, .. } => {
                 self.apply(way, body, &mut out);
                 match self.lossy.contains(&way) {
@@ -185,27 +186,27 @@ impl Cluster {
     fn run_for(&mut self, millis: u64) {
         for node in (0..self.members.len()).cycle().take(self.members.len() * millis as usize) {
             self.now_ms += u64::from(node == 0);
-            let Member { front, selected, queue, paused_ms, .. } = &mut self.members[node];
+            let Member { front_end, selected, queue, paused_ms, .. } = &mut self.members[node];
             *paused_ms += u64::from(self.paused == Some(node));
-            front.driver.now = Instant((self.now_ms - *paused_ms) * 1_000_000);
+            front_end.driver.now = Instant((self.now_ms - *paused_ms) * 1_000_000);
             if self.paused != Some(node) {
-                front.run();
+                front_end.run();
             }
-            for demand in front.waiting.drain(..) {
-                match demand {
+            for request in front_end.waiting.drain(..) {
+                match request {
                     Demand::Group(group) => *selected = group.0,
-                    demand => queue.push((*selected, demand)),
+                    request => queue.push((*selected, request)),
                 }
             }
             for group in 1..=self.stores.len() as u32 {
                 let is_due = |(other, _): &mut (u32, Demand)| {
                     *other == group && !self.stalled.contains(&(node, group))
                 };
-                let Some((_, demand)) = self.members[node].queue.extract_if(.., is_due).next() else {
+                let Some((_, request)) = self.members[node].queue.extract_if(.., is_due).next() else {
                     continue;
                 };
-                for answer in [Answer::Group(GroupId(group)), self.execute((node, group), demand)] {
-                    self.members[node].front.answers.push(answer).unwrap();
+                for answer in [Answer::Group(GroupId(group)), self.execute((node, group), request)] {
+                    self.members[node].front_end.answers.push(answer).unwrap();
                 }
             }
         }
@@ -213,12 +214,12 @@ impl Cluster {
 
     /// Sends commands that are separated by semicolons.
     fn send(&mut self, (node, fd): Client, commands: &str) {
-        self.members[node].front.say(fd, &Vec::from_iter(commands.split("; ").flat_map(encode)));
+        self.members[node].front_end.say(fd, &Vec::from_iter(commands.split("; ").flat_map(encode)));
     }
 
     /// So many replies, if they have come, with a space for each line end.
     fn poll(&mut self, (node, fd): Client, count: usize) -> Option<String> {
-        let output = &mut self.members[node].front.driver.at(fd).output;
+        let output = &mut self.members[node].front_end.driver.at(fd).output;
         let mut rest = &output[..];
         (0..count).try_for_each(|_| read::reply(&mut rest).map(drop))?;
         Some(String::from_utf8_lossy(&std::mem::take(output)).replace("\r\n", " ").trim_end().to_owned())

@@ -3,37 +3,37 @@
 use super::client::identity;
 use crate::arguments::Args;
 use crate::session::groups::Group;
-use crate::session::{Desk, Refusal, Session, Stop, wrong_number};
+use crate::session::{Refusal, Session, SessionContext, Stop, wrong_number};
 use quorate_core::base::ReadMode;
 use quorate_resp::Op;
 
 /// Without arguments it returns the mode.
-pub(crate) fn answer(session: &mut Session, desk: &mut Desk, args: Args) {
+pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     if 4 < args.len() {
-        return session.error(desk, &wrong_number("client|readmode"));
+        return session.error(context, &wrong_number("client|readmode"));
     }
     let text = |index| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(128)]));
     let Some(name) = text(2) else {
         let mode = session.settings.read_mode.to_string();
-        return session.reply(desk, |out| out.bulk(mode.as_bytes()));
+        return session.reply(context, |out| out.bulk(mode.as_bytes()));
     };
     // The second form is the one that the command returns.
     match text(3).map_or_else(|| name.parse(), |bound| ReadMode::parse(&name, Some(&bound))) {
         Ok(mode) => {
-            set(session, desk, mode);
-            session.reply(desk, |out| out.ok());
+            set(session, context, mode);
+            session.reply(context, |out| out.ok());
         }
-        Err(why) => session.error(desk, &format!("ERR {why}")),
+        Err(why) => session.error(context, &format!("ERR {why}")),
     }
 }
 
-pub(crate) fn set(session: &mut Session, desk: &mut Desk, mode: ReadMode) {
+pub(crate) fn set(session: &mut Session, context: &mut SessionContext, mode: ReadMode) {
     if std::mem::replace(&mut session.settings.read_mode, mode) != mode {
         session.settings.read_mode_after = session.in_flight.sequence.last();
-        session.partition.last_read.begin(desk.now);
+        session.fallback.last_read.begin(context.now);
         session.review_fallback();
     }
-    if let Some(identity) = identity(session, desk) {
+    if let Some(identity) = identity(session, context) {
         identity.read_mode = mode;
     }
 }
@@ -68,7 +68,7 @@ impl Session {
             && op.is_read()
             && (!is_logged || group.view.leader.get() == 0)
         {
-            self.partition.last_read.note(group, self.settings.read_mode);
+            self.fallback.last_read.note(group, self.settings.read_mode);
         }
         if !self.settings.read_mode.allows_stale() || group.view.leader.get() != 0 {
             return Ok((self.settings.read_mode, is_logged));

@@ -10,12 +10,12 @@ use std::sync::Arc;
 /// Ends the turn, and names the way that each batch takes.
 fn batches(client: &mut Client) -> Vec<String> {
     client.leave();
-    let name = |demand| match demand {
+    let name = |request| match request {
         Demand::ReadAs { mode, .. } => mode.to_string(),
         Demand::Read { .. } => "linearizable".to_string(),
         _ => "log".to_string(),
     };
-    client.demands.drain(..).map(name).collect()
+    client.requests.drain(..).map(name).collect()
 }
 
 fn answer_all(client: &mut Client) {
@@ -53,7 +53,7 @@ fn a_batch_has_one_mode_and_a_change_waits_for_earlier_commands() {
     answer_all(&mut client);
     assert_eq!(client.run(b"GET a\r\nGET b\r\n").stop, Stop::Starved);
     assert_eq!(batches(&mut client), ["linearizable", "local"]);
-    assert_eq!(client.desk.counters.reads_by_mode, [1, 0, 0, 2, 0]);
+    assert_eq!(client.context.counters.reads_by_mode, [1, 0, 0, 2, 0]);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn without_a_leader_stale_reads_stay_out_of_the_log() {
     client.run(b"CLIENT READMODE LOCAL\r\nGET a\r\nSET a 1\r\nGET a\r\nTTL a\r\n");
     assert_eq!(batches(&mut client), ["log"]);
     answer_all(&mut client);
-    client.desk.view.facts.leader.set(0);
+    client.context.view.facts.leader.set(0);
     for (commands, way) in [("GET a\r\nTTL a\r\nSET a 1\r\n", "local"), ("SET a 1\r\nGET a\r\n", "log")] {
         assert_eq!(client.run(commands.as_bytes()).stop, Stop::Waiting);
         assert_eq!(batches(&mut client), [way]);
@@ -87,15 +87,15 @@ fn without_a_leader_stale_reads_stay_out_of_the_log() {
 #[test]
 fn verification_and_forwarding_override_the_mode_and_a_repair_refuses_reads() {
     let mut client = Client::new();
-    client.desk.groups[FIRST].reads_in_log = true;
+    client.context.groups[FIRST].reads_in_log = true;
     client.run(b"CLIENT READMODE LOCAL\r\nGET a\r\n");
     assert_eq!(batches(&mut client), ["log"]);
     answer_all(&mut client);
-    client.desk.groups[FIRST].reads_in_log = false;
-    Arc::make_mut(&mut client.desk.groups[FIRST].view).is_member = false;
+    client.context.groups[FIRST].reads_in_log = false;
+    Arc::make_mut(&mut client.context.groups[FIRST].view).is_member = false;
     client.run(b"GET a\r\n");
     assert_eq!(batches(&mut client), ["linearizable"]);
-    client.desk.groups[FIRST].view.repairing.set(1);
-    client.desk.refresh(&Settled::default());
+    client.context.groups[FIRST].view.repairing.set(1);
+    client.context.refresh(&Settled::default());
     assert!(client.ask("GET a").starts_with("-TRYAGAIN this replica is being repaired"));
 }

@@ -2,7 +2,7 @@
 
 use super::Reader;
 use super::names::{NAME_BYTES_MAX, escape, show, unescape, unescape_prefix};
-use crate::control::link::Reply;
+use crate::control::resp_client::Reply;
 use serde_json::{Value, json};
 use std::io;
 
@@ -133,19 +133,19 @@ fn beginning(kind: &[u8], reply: &Reply, len: Option<u64>) -> String {
 
 /// The first strings of a reply, each in quotes. `…` marks that the value goes on.
 fn quote(reply: &Reply, has_more: bool) -> String {
-    let (mut open, mut parts, mut room) = (vec![reply], Vec::new(), VALUE_BYTES_SHOWN);
+    let (mut open, mut parts, mut space) = (vec![reply], Vec::new(), VALUE_BYTES_SHOWN);
     let mut is_cut = has_more;
     while let Some(reply) = open.pop() {
         let Reply::Text(text) = reply else {
             open.extend(reply.items().iter().rev());
             continue;
         };
-        parts.push(format!("\"{}\"", escape(&text[..text.len().min(room)])));
-        if room <= text.len() {
-            is_cut |= room < text.len() || !open.is_empty();
+        parts.push(format!("\"{}\"", escape(&text[..text.len().min(space)])));
+        if space <= text.len() {
+            is_cut |= space < text.len() || !open.is_empty();
             break;
         }
-        room -= text.len().max(1);
+        space -= text.len().max(1);
     }
     parts.extend(is_cut.then(|| "…".into()));
     parts.join(" ")

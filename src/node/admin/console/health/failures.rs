@@ -15,15 +15,15 @@ pub(in crate::admin::console) struct Reach {
 
 impl Reach {
     pub fn of(status: &Status, directory: &Directory) -> Reach {
-        let (facts, roll) = (status.facts(), directory.roster().latest());
-        let id = |node: NodeId| roll.membership.id_at(node).get();
+        let (facts, current) = (status.facts(), directory.membership().latest());
+        let id = |node: NodeId| current.membership.id_at(node).get();
         let side = facts.partition.as_ref().map(|view| view.own_side());
         let is_reached = |node: &NodeId| match &side {
             _ if *node == directory.config().node.id => true,
             Some(side) => side.contains(&id(*node)),
             None => facts.peers.iter().any(|peer| peer.node == node.0 && peer.up),
         };
-        let nodes: NodeSet = roll.membership.nodes().iter().filter(is_reached).collect();
+        let nodes: NodeSet = current.membership.nodes().iter().filter(is_reached).collect();
         Reach { nodes, ids: nodes.iter().map(id).chain([directory.config().member_id().get()]).collect() }
     }
 }
@@ -77,8 +77,8 @@ pub(super) fn find(
 }
 
 fn missing_quorums(directory: &Directory, reach: &Reach) -> Vec<Finding> {
-    let (groups, roll) = (directory.latest(), directory.roster().latest());
-    let (catalog, membership) = (&groups.catalog, &roll.membership);
+    let (groups, current) = (directory.latest(), directory.membership().latest());
+    let (catalog, membership) = (&groups.catalog, &current.membership);
     let mut findings = Vec::new();
     for (set, tolerance) in catalog.active().zip(catalog.tolerances(membership, reach.nodes)) {
         // The groups that a resize fills or has left take no writes of clients.

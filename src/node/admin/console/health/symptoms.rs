@@ -20,9 +20,9 @@ pub(super) const CANNOT_EVICT: &str = "cannot evict";
 
 pub(in crate::admin::console) fn of_node(status: &Status, directory: &Directory) -> NodeHealth {
     let (groups, now, mut memory) = (directory.latest(), env::now(), status.health.lock());
-    let totals = directory.routes().latest().fronts.outcomes();
+    let totals = directory.routes().latest().front_ends.outcomes();
     let mut symptoms = of_clients(&mut memory, &groups, &totals, now);
-    let is_serving = directory.roster().latest().membership.nodes().contains(directory.config().node.id);
+    let is_serving = directory.membership().latest().membership.nodes().contains(directory.config().node.id);
     if is_serving && !directory.is_witness() {
         if directory.storage().disk.is_short() {
             symptoms.retain(|symptom| symptom.cause != Cause::DiskFull);
@@ -64,8 +64,8 @@ fn of_replicas(memory: &mut Memory, directory: &Directory, now: Instant) -> Vec<
         if let Some(stall) = group.usage.stall.get() {
             add(Cause::Stalled, stall.describe(group.id));
         }
-        let told = &group.told;
-        if told.leader.get() == 0 && told.leaderless.get() == 0 && told.quiescent.get() == 0 {
+        let status = &group.status;
+        if status.leader.get() == 0 && status.leaderless.get() == 0 && status.quiescent.get() == 0 {
             let since = before.get(&group.id).copied().unwrap_or(now);
             memory.leaderless_since.insert(group.id, since);
             if LEADERLESS_AFTER <= now.saturating_duration_since(since) {
@@ -97,8 +97,8 @@ fn of_clients(
                 memory.failures.insert((*id, *cause), last);
             }
             let last = &memory.failures[&(*id, *cause)];
-            let has_room = last.quota_bytes < quota_bytes || bytes < last.bytes;
-            let is_cured = has_room || failures.served_writes < totals.writes;
+            let has_space = last.quota_bytes < quota_bytes || bytes < last.bytes;
+            let is_cured = has_space || failures.served_writes < totals.writes;
             let (cause, age) = (cause_of(*cause), now.saturating_duration_since(last.at));
             if is_current(cause, age, is_cured) {
                 let has_policy = group.admitted_memory_max() != group.memory_max();

@@ -47,25 +47,25 @@ pub(super) async fn find(
 
 /// Only the evidence that this node holds counts, because a Byzantine peer could claim any.
 fn of_safety(status: &Status, directory: &Directory, members: &[MemberView]) -> Vec<String> {
-    let roll = directory.roster().latest();
-    let convicted = redundancy::convicted(status, directory);
-    let convicted = BTreeSet::from_iter(convicted.iter().map(|node| id_of(&roll.membership, node)));
+    let current = directory.membership().latest();
+    let proven = redundancy::proven_faulty(status, directory);
+    let proven = BTreeSet::from_iter(proven.iter().map(|node| id_of(&current.membership, node)));
     let finders = those(members, |member| member.summary.as_ref().is_some_and(|it| 0 < it.violations));
     let violation = finders.map(|nodes| {
         format!("a safety violation was found by {nodes}; see consistency_violation in the log")
     });
-    let evidence = (!convicted.is_empty()).then(|| {
+    let evidence = (!proven.is_empty()).then(|| {
         format!(
             "there is proof of Byzantine behaviour against {}; see `quorate ctl evidence`",
-            name_nodes(&convicted)
+            name_nodes(&proven)
         )
     });
     violation.into_iter().chain(evidence).collect()
 }
 
 fn of_network(status: &Status, directory: &Directory, reach: &Reach, members: &[MemberView]) -> Vec<String> {
-    let (roll, report) = (directory.roster().latest(), directory.detection().report());
-    let id = |node: u8| id_of(&roll.membership, NodeId(node));
+    let (current, report) = (directory.membership().latest(), directory.detection().report());
+    let id = |node: u8| id_of(&current.membership, NodeId(node));
     let mut warnings = Vec::new();
     if let Some(nodes) = those(members, |member| !reach.ids.contains(&member.id)) {
         warnings.push(format!("{nodes} cannot be reached; start what is down, or repair the network"));

@@ -45,7 +45,7 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
         carry_out(access, Request::Create(definition), replicas).await?;
     let class = &catalog.whole(catalog.named(&name).expect("a finished creation leaves its class"));
     access.probe(class, catalog.clone()).await?;
-    let voters = access.directory.roster().latest().membership.voters();
+    let voters = access.directory.membership().latest().membership.voters();
     let answer = json!({
         "outcome": if has_changed { "created" } else { "exists" },
         "name": name,

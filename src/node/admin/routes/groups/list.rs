@@ -2,7 +2,7 @@
 
 use super::{Answer, error};
 use crate::groups::{Directory, Groups};
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Number};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, SharedCounter};
 use quorate_core::catalog::{Catalog, Class};
 use quorate_runtime::http::message::{Request, Response};
 use serde::Serialize;
@@ -113,15 +113,15 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
     let (config, group) = (directory.config(), groups.all.get(&id));
     let placement = group.map_or_else(|| groups.catalog.placement(class), |group| group.placement.clone());
     let (members, learners, witnesses) = if id == GROUP_ONE {
-        let membership = &directory.roster().latest().membership;
+        let membership = &directory.membership().latest().membership;
         (membership.nodes(), membership.learners, membership.witnesses)
     } else {
         (placement.current.members, placement.current.learners, placement.current.witnesses)
     };
     let positions = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect();
     let replica = group.filter(|group| group.is_member);
-    let number = |of: fn(&crate::groups::Group) -> &Number| replica.map(|group| of(group).get());
-    let replication = directory.routes().latest().fronts.replication(id);
+    let number = |of: fn(&crate::groups::Group) -> &SharedCounter| replica.map(|group| of(group).get());
+    let replication = directory.routes().latest().front_ends.replication(id);
     let whole = group.map_or(class, |group| &group.whole);
     let slots = whole.slots(id);
     Row {
@@ -143,7 +143,7 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
             .as_ref()
             .filter(|_| id != GROUP_ONE)
             .map(|target| positions(target.members)),
-        leader: group.map(|group| group.told.leader.get()).filter(|leader| *leader != 0),
+        leader: group.map(|group| group.status.leader.get()).filter(|leader| *leader != 0),
         partition: id.0 - whole.first_group.0,
         partitions: whole.partitions,
         slots: [*slots.start(), *slots.end()],
@@ -159,10 +159,10 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
         maxmemory_applied: replica.map(|group| group.has_applied_quota()),
         keys: number(|group| &group.store.keys),
         memory: number(|group| &group.store.memory),
-        term: number(|group| &group.told.term),
-        commit: number(|group| &group.told.commit),
+        term: number(|group| &group.status.term),
+        commit: number(|group| &group.status.commit),
         applied: number(|group| &group.store.applied),
-        quiescent: number(|group| &group.told.quiescent).map(|flag| flag != 0),
+        quiescent: number(|group| &group.status.quiescent).map(|flag| flag != 0),
         unshared_writes: replication.as_ref().map(|it| it.unshared),
         missing_from: replication.map(|it| positions(it.missing_from)),
     }

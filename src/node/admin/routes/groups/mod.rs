@@ -25,7 +25,7 @@ use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
 use quorate_core::catalog::clients::with_client_keys;
 use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
-use quorate_core::wire::members::{Amendment, Signed};
+use quorate_core::wire::members::{ReconfigRequest, Signed};
 use quorate_runtime::http::message::{Method, Request, Response};
 use quorate_store::routing::ProcedureError;
 use std::sync::Arc;
@@ -55,10 +55,12 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
 
 /// Refuses a reconfiguration of group 1 in `request` that would strand other groups. They learn of changes only from the catalog.
 pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> Result<(), Response> {
-    let amendment = Signed::decode(&request.body).and_then(|batch| Amendment::decode(batch.body.bytes()));
-    let Some((access, amendment)) = context.probe.groups().zip(amendment) else { return Ok(()) };
-    let (catalog, roll) = (access.directory.latest().catalog.clone(), access.directory.roster().latest());
-    let (now, next) = (&roll.membership, amendment.membership.target());
+    let reconfig =
+        Signed::decode(&request.body).and_then(|batch| ReconfigRequest::decode(batch.body.bytes()));
+    let Some((access, reconfig)) = context.probe.groups().zip(reconfig) else { return Ok(()) };
+    let (catalog, current) =
+        (access.directory.latest().catalog.clone(), access.directory.membership().latest());
+    let (now, next) = (&current.membership, reconfig.membership.target());
     let count: u32 = catalog.classes.iter().map(|class| class.partitions).sum();
     let is_rotating = catalog.sections().rotations.pending.as_ref().is_some_and(|it| it.new == next.operator);
     if 1 < count
@@ -110,17 +112,18 @@ impl GroupAccess {
 
     /// The nodes of the cluster as a new class would get them.
     fn cluster(&self) -> Cluster {
-        let (roll, config) = (self.directory.roster().latest(), self.directory.config());
-        let keys = roll.membership.members.iter().map(|member| (member.id, member.signing_key));
-        let keys = keys
-            .chain(roll.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
+        let (current, config) = (self.directory.membership().latest(), self.directory.config());
+        let keys = current.membership.members.iter().map(|member| (member.id, member.signing_key));
+        let keys = keys.chain(
+            current.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)),
+        );
         // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
         let may_differ = !config.group.protocol.capabilities().is_byzantine();
         let level = self.directory.latest().all[&GROUP_ONE].store.level.get();
         let clients =
-            if level < quorate_core::base::level::METERING { &[] } else { &roll.membership.clients[..] };
+            if level < quorate_core::base::level::METERING { &[] } else { &current.membership.clients[..] };
         Cluster {
-            nodes: roll.membership.nodes(),
+            nodes: current.membership.nodes(),
             keys: with_client_keys(keys.filter(|(_, key)| *key != VerifyingKey::default()), clients),
             operator: self.directory.operator(),
             level,
@@ -130,14 +133,14 @@ impl GroupAccess {
 
     /// The members of group 1, which are read after the catalog had `version`.
     fn nodes(&self, version: u64) -> Nodes {
-        let membership = &self.directory.roster().latest().membership;
+        let membership = &self.directory.membership().latest().membership;
         let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
         Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
     }
 
     /// The witness of group 1, once it votes.
     fn witnesses(&self) -> NodeSet {
-        let membership = &self.directory.roster().latest().membership;
+        let membership = &self.directory.membership().latest().membership;
         membership.witnesses.and(membership.voters())
     }
 
@@ -152,7 +155,7 @@ impl GroupAccess {
 
     fn check_may_change(&self) -> Result<(), Response> {
         self.check_level()?;
-        let Some(slot) = self.directory.roster().latest().boundary else { return Ok(()) };
+        let Some(slot) = self.directory.membership().latest().boundary else { return Ok(()) };
         let why = format!(
             "a reconfiguration is in progress and takes effect after slot {}; change classes once `quorate ctl members` \
              shows the new epoch",

@@ -60,7 +60,7 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
             );
         }
     }
-    let has_paused = access.directory.routes().latest().fronts.has_paused(resize.to.start);
+    let has_paused = access.directory.routes().latest().front_ends.has_paused(resize.to.start);
     let (node, copies) = (access.directory.config().node.id.0, lock(copies).values().cloned().collect());
     Ok(Response::json(200, &serde_json::json!(Report { node, has_paused, copies })))
 }
@@ -106,7 +106,7 @@ impl Pump {
 
     fn check(&self) -> Result<(), String> {
         match self.access.directory.latest().catalog.resize() {
-            _ if self.group.told.repairing.get() != 0 => Err("its replica differs from the others".into()),
+            _ if self.group.status.repairing.get() != 0 => Err("its replica differs from the others".into()),
             Some(now) if now.to == self.resize.to && now.phase <= Phase::Frozen => Ok(()),
             _ => Err("the resize has ended".into()),
         }

@@ -25,7 +25,7 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
         json!({})
     } else if let Some(id) = request.parameter("complete") {
         let (group, is_eventual) = new_group(access, id)?;
-        match access.directory.routes().latest().fronts.replication(group).filter(|_| is_eventual) {
+        match access.directory.routes().latest().front_ends.replication(group).filter(|_| is_eventual) {
             Some(it) => {
                 let copies = it.copied.iter().filter(|copied| it.written <= **copied).count();
                 json!({ "complete": it.last <= it.applied, "copies": copies })

@@ -66,22 +66,22 @@ impl Drop for Running {
 }
 
 fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
-    let (me, roll) = (directory.config().node.id, directory.roster().latest());
+    let (me, latest) = (directory.config().node.id, directory.membership().latest());
     // The store hands over a catalog before it counts that entry as applied. A witness has only the catalog to go by.
-    let has_first = roll.membership.nodes().without(roll.membership.witnesses).contains(me);
+    let has_first = latest.membership.nodes().without(latest.membership.witnesses).contains(me);
     let catalog_slot = if has_first { directory.latest().first().store.applied.get() } else { u64::MAX };
     let groups = directory.latest();
     let facts = |group: &Group| {
         let (current, goal) = (&group.placement.current, group.placement.goal());
         let (members, witnesses) = match group.id == GROUP_ONE {
-            true => (roll.membership.nodes(), roll.membership.witnesses),
+            true => (latest.membership.nodes(), latest.membership.witnesses),
             false => (current.members.or(goal.members), current.witnesses.or(goal.witnesses)),
         };
         let replica = (group.is_member && members.without(witnesses).contains(me)).then(|| Replica {
             entries: group.usage.unshipped.clone(),
             applied: group.store.applied.clone(),
             state_bytes: group.store.memory.get(),
-            is_sound: group.told.loaded.get() != 0 && group.told.repairing.get() == 0,
+            is_sound: group.status.loaded.get() != 0 && group.status.repairing.get() == 0,
         });
         let is_owner = group.id == GROUP_ONE || groups.catalog.is_owner(&group.class);
         let is_eventual = group.class.protocol.capabilities().is_eventual();
@@ -240,7 +240,7 @@ impl Running {
     fn exchange(&self, node: &Node) {
         let (shipping, now) = (&self.shipping, now_ms());
         let GroupAccess { directory, caller } = &shipping.access;
-        let (me, nodes) = (directory.config().node.id, directory.roster().latest().membership.nodes());
+        let (me, nodes) = (directory.config().node.id, directory.membership().latest().membership.nodes());
         let mut ledger = lock(&shipping.ledger);
         ledger.is_failing = shipping.error(Job::Log, now).is_some();
         for (from, report) in directory.detection().mail.take_backup_reports() {

@@ -1,11 +1,11 @@
 //! The worker that takes checkpoints. Between them it compares the records with the destination, and deletes what is too old.
 
+use super::client::DestinationClient;
 use super::compare::Comparer;
-use super::link::Link;
 use super::objects::Checkpoint;
 use super::shipping::{Job, Shipping};
 use super::{Failure, Kind, failure, retention};
-use crate::groups::captures::{Marker, Piece};
+use crate::groups::captures::{CaptureItem, Marker};
 use crate::snapshot_files::format::{Baseline, Encoder};
 use crate::status::audit::now_ms;
 use crate::sync::env;
@@ -26,14 +26,14 @@ const PART_BYTES: usize = 8 << 20;
 type Base = (Checkpoint, Rc<Baseline>);
 
 struct StateWorker {
-    link: Link,
+    client: DestinationClient,
     comparer: Comparer,
     bases: SortedMap<u32, Base>,
 }
 
 pub(super) async fn run(shipping: Arc<Shipping>) {
-    let link = Link::new(shipping.clone(), Job::State);
-    let mut worker = StateWorker { link, comparer: Comparer::default(), bases: SortedMap::new() };
+    let client = DestinationClient::new(shipping.clone(), Job::State);
+    let mut worker = StateWorker { client, comparer: Comparer::default(), bases: SortedMap::new() };
     while !shipping.is_stopped() {
         worker.round(&shipping).await;
         env::sleep(PAUSE).await;
@@ -54,11 +54,11 @@ impl StateWorker {
         let (mut due, mut is_waiting) = self.due(shipping);
         // A delta needs its base, and the repair of a loss needs to know what is left.
         if self.comparer.is_due(shipping, !due.is_empty()) {
-            let outcome = self.comparer.run(&mut self.link).await;
+            let outcome = self.comparer.run(&mut self.client).await;
             (due, is_waiting) = self.due(shipping);
             // The error of a checkpoint stays until that is tried again.
             if outcome.is_err() || !is_waiting {
-                self.link.note(outcome);
+                self.client.note(outcome);
             }
         }
         if !self.comparer.knows_checkpoints() {
@@ -68,7 +68,7 @@ impl StateWorker {
             self.checkpoint(shipping, group).await;
         }
         if !is_waiting {
-            self.link.shrink();
+            self.client.shrink();
         }
     }
 
@@ -77,13 +77,13 @@ impl StateWorker {
         let mut checkpoint = Checkpoint { group, taken_ms: now_ms(), node, ..Checkpoint::default() };
         let outcome = self.take(shipping, &mut checkpoint).await;
         *lock(&shipping.capture) = None;
-        let Some(baseline) = self.link.note(outcome) else {
+        let Some(baseline) = self.client.note(outcome) else {
             lock(&shipping.ledger).checkpoint_failed(group, now_ms());
             if 0 < checkpoint.parts {
                 // What is left of it would look like a missing link of the chain.
                 self.bases.remove(&group);
                 // Retention deletes what is left, but only after a day.
-                let _ = retention::delete(&mut self.link, &checkpoint).await;
+                let _ = retention::delete(&mut self.client, &checkpoint).await;
             }
             return;
         };
@@ -119,7 +119,7 @@ impl StateWorker {
         });
         let mut next = next_chunk(shipping, id).await?;
         let state = next.as_deref().and_then(|head| quorate_store::id_of(head).ok()).ok_or_else(gone)?;
-        (checkpoint.slot, checkpoint.stamp_ms) = (state.slot.0, state.stamp.0);
+        (checkpoint.slot, checkpoint.timestamp_ms) = (state.slot.0, state.stamp.0);
         let base = self.bases.get(&id.0).filter(|(earlier, _)| earlier.slot < checkpoint.slot).cloned();
         let (mut encoder, mut part) =
             (Encoder::new(state, base.as_ref().map(|(_, it)| it.clone())), Vec::new());
@@ -131,7 +131,7 @@ impl StateWorker {
             }
             next = next_chunk(shipping, id).await?;
         }
-        if group.told.repairing.get() != 0 {
+        if group.status.repairing.get() != 0 {
             return Err(failure(Kind::Unhealthy, format!("group {id} is being repaired on this node")));
         }
         encoder.choose(true);
@@ -140,13 +140,13 @@ impl StateWorker {
         let (rest, _, baseline) = encoder.finish();
         part.extend(rest);
         self.put_part(checkpoint, &mut part).await?;
-        self.link.put(&checkpoint.name(), Vec::new(), &[]).await.map(|()| baseline)
+        self.client.put(&checkpoint.name(), Vec::new(), &[]).await.map(|()| baseline)
     }
 
     /// Empties `bytes`.
     async fn put_part(&mut self, checkpoint: &mut Checkpoint, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         checkpoint.parts += 1;
-        self.link.put(&checkpoint.part(checkpoint.parts - 1), Vec::new(), bytes).await?;
+        self.client.put(&checkpoint.part(checkpoint.parts - 1), Vec::new(), bytes).await?;
         bytes.clear();
         Ok(())
     }
@@ -158,12 +158,12 @@ async fn next_chunk(shipping: &Shipping, group: GroupId) -> Result<Option<Bytes>
     let failed =
         |why: &str| failure(Kind::Unhealthy, format!("cannot take a checkpoint of group {group}: {why}"));
     loop {
-        let piece =
+        let item =
             lock(&shipping.capture).as_ref().ok_or_else(|| failed("the destination is too slow"))?.next();
-        match piece {
-            Some(Piece::Chunk(chunk)) => return Ok(Some(chunk)),
-            Some(Piece::End) => return Ok(None),
-            Some(Piece::Failed(why)) => return Err(failed(&why)),
+        match item {
+            Some(CaptureItem::Chunk(chunk)) => return Ok(Some(chunk)),
+            Some(CaptureItem::End) => return Ok(None),
+            Some(CaptureItem::Failed(why)) => return Err(failed(&why)),
             None if SILENCE_MAX < env::since(began) => return Err(failed("it has no leader or no quorum")),
             None => env::sleep(POLL_PAUSE.max(env::since(began) / 16)).await,
         }

@@ -4,9 +4,9 @@
 //! groups that it ships. The node that ships group 1 also counts the objects of the log, and reads headers only around a loss. The same
 //! listings serve retention. The pause after a listing grows with its length.
 
+use super::client::DestinationClient;
 use super::inventory::{Inventory, Key, key_of};
-use super::ledger::{Ledger, PATIENCE_MS, Progress, Stretch};
-use super::link::Link;
+use super::ledger::{Ledger, Progress, Stretch, TAKEOVER_MS};
 use super::objects::{self, Checkpoint, NODES, PARTS, Row, numbers};
 use super::shipping::Shipping;
 use super::{Failure, Kind, retention};
@@ -24,7 +24,7 @@ const FRESH_MS: u64 = 1000;
 const RETRY_MS: u64 = 2000;
 const MARKER_PERIOD_MS: u64 = 24 * 3600 * 1000;
 /// Every group has a row within this time, while any node ships.
-const NEIGHBOURS_MS: u64 = 4 * PATIENCE_MS;
+const NEIGHBOURS_MS: u64 = 4 * TAKEOVER_MS;
 
 type Records = SortedMap<u32, (Progress, bool)>;
 
@@ -65,11 +65,11 @@ impl Comparer {
         }
     }
 
-    pub async fn run(&mut self, link: &mut Link) -> Result<(), Failure> {
-        let shipping = link.shipping.clone();
+    pub async fn run(&mut self, client: &mut DestinationClient) -> Result<(), Failure> {
+        let shipping = client.shipping.clone();
         let signals = &shipping.signals;
         let begun = (signals.comparisons.begin(), signals.doubts.begin());
-        let outcome = self.compare(link, &shipping).await;
+        let outcome = self.compare(client, &shipping).await;
         (self.ended_ms, self.has_failed) = (now_ms(), outcome.is_err());
         if outcome.is_ok() {
             signals.comparisons.finish(begun.0);
@@ -92,7 +92,7 @@ impl Comparer {
         }
     }
 
-    async fn compare(&mut self, link: &mut Link, shipping: &Shipping) -> Result<(), Failure> {
+    async fn compare(&mut self, client: &mut DestinationClient, shipping: &Shipping) -> Result<(), Failure> {
         // Whatever the records name was written before the listings.
         let (records, stretches, retention_ms) = {
             let ledger = lock(&shipping.ledger);
@@ -101,7 +101,7 @@ impl Comparer {
         let is_log_due = shipping.is_comparison_wanted() || self.log_due_ms <= now_ms();
         let with_log = is_log_due && records.get(&GROUP_ONE.0).is_some_and(|(_, is_own)| *is_own);
         self.has_listed = records.values().any(|(_, is_own)| *is_own);
-        let (inventory, log) = list(link, self.has_listed, with_log).await?;
+        let (inventory, log) = list(client, self.has_listed, with_log).await?;
         let (earlier, severed) = (std::mem::take(&mut self.intact), self.take_stock(&inventory));
         let now = now_ms();
         for (id, (record, _)) in records.iter().filter(|(_, (_, is_own))| *is_own) {
@@ -119,14 +119,14 @@ impl Comparer {
         }
         // A restore could not tell from their names that they are useless. A locked bucket may refuse.
         for delta in severed.iter().filter(|it| records.get(&it.group).is_some_and(|(_, is_own)| *is_own)) {
-            let _ = link.delete(&delta.name()).await;
+            let _ = client.delete(&delta.name()).await;
         }
-        let least_ms = if link.is_metered() { BUCKET_PAUSE_MS } else { DIRECTORY_PAUSE_MS };
+        let least_ms = if client.is_metered() { BUCKET_PAUSE_MS } else { DIRECTORY_PAUSE_MS };
         let due_after =
             |names: usize| now + (least_ms + PAUSE_MS_PER_NAME * names as u64).min(retention_ms / 8);
         if with_log {
-            self.compare_log(link, &log, &stretches, &records).await?;
-            let outcome = self.maintain(link, (&inventory, &log), retention_ms).await;
+            self.compare_log(client, &log, &stretches, &records).await?;
+            let outcome = self.maintain(client, (&inventory, &log), retention_ms).await;
             shipping.failures.add(outcome.is_err().into());
             *lock(&shipping.retention_error) = outcome.err().map(|why| why.message);
             self.log_due_ms = due_after(log.len());
@@ -167,21 +167,21 @@ impl Comparer {
     /// Writes the marker again before a lifecycle rule can expire it, and deletes what is too old.
     async fn maintain(
         &mut self,
-        link: &mut Link,
+        client: &mut DestinationClient,
         (inventory, log): (&Inventory, &[(u64, String)]),
         retention_ms: u64,
     ) -> Result<(), Failure> {
-        let (mut renewed, cluster) = (Ok(()), link.shipping.cluster());
+        let (mut renewed, cluster) = (Ok(()), client.shipping.cluster());
         if self.marked_ms + MARKER_PERIOD_MS.min(retention_ms / 2) <= now_ms() {
-            renewed = link.request(|destination| destination.renew_marker(&cluster)).await;
+            renewed = client.request(|destination| destination.renew_marker(&cluster)).await;
             self.marked_ms = if renewed.is_ok() { now_ms() } else { 0 };
         }
-        retention::clean(link, inventory, &self.intact, log, retention_ms).await.and(renewed)
+        retention::clean(client, inventory, &self.intact, log, retention_ms).await.and(renewed)
     }
 
     async fn compare_log(
         &mut self,
-        link: &mut Link,
+        client: &mut DestinationClient,
         log: &[(u64, String)],
         stretches: &[Stretch],
         records: &Records,
@@ -206,14 +206,15 @@ impl Comparer {
         for loss in losses {
             let mut rows = SortedMap::<u32, Vec<(u64, Row)>>::new();
             for (time, name) in &log[loss.objects.clone()] {
-                let found = match link.request(|destination| objects::read_header(destination, name)).await {
+                let found = match client.request(|destination| objects::read_header(destination, name)).await
+                {
                     Err(why) if matches!(why.kind, Kind::CheckFailed | Kind::Missing) => Vec::new(),
                     header => header?.rows,
                 };
                 found.into_iter().for_each(|row| add_row(rows.entry(row.group).or_default(), *time, row));
             }
             records.keys().for_each(|id| _ = rows.entry(*id).or_default());
-            let (mut ledger, now) = (lock(&link.shipping.ledger), now_ms());
+            let (mut ledger, now) = (lock(&client.shipping.ledger), now_ms());
             for (id, mut rows) in rows {
                 let end = records.get(&id).map(|(record, _)| record.slot);
                 for hole in loss.holes(&mut rows, end.filter(|_| loss.objects.end == log.len())) {
@@ -232,24 +233,24 @@ impl Comparer {
 
 /// Lists the checkpoints and the log if they are wanted, and has this node's description written if that is missing.
 async fn list(
-    link: &mut Link,
+    client: &mut DestinationClient,
     with_checkpoints: bool,
     with_log: bool,
 ) -> Result<(Inventory, Vec<(u64, String)>), Failure> {
     let (mut inventory, mut log) = (Inventory::default(), Vec::new());
     if with_checkpoints {
         // Parts are written before their checkpoint, so they are listed after it.
-        inventory.listed = link.request(Checkpoint::list).await?;
-        inventory.parts = link.request(|destination| destination.list(PARTS)).await?;
+        inventory.listed = client.request(Checkpoint::list).await?;
+        inventory.parts = client.request(|destination| destination.list(PARTS)).await?;
     }
     if with_log {
-        log = link.request(objects::list_log).await?;
+        log = client.request(objects::list_log).await?;
     }
     // Without its mount, a directory has listed nothing.
-    link.distrust();
-    let described = link.request(|destination| destination.list(NODES)).await?;
-    if !described.contains(&link.shipping.access.directory.config().node.id.to_string()) {
-        link.shipping.signals.descriptions.add();
+    client.distrust();
+    let described = client.request(|destination| destination.list(NODES)).await?;
+    if !described.contains(&client.shipping.access.directory.config().node.id.to_string()) {
+        client.shipping.signals.descriptions.add();
     }
     Ok((inventory, log))
 }
@@ -295,7 +296,7 @@ impl Loss {
         rows.arrange_by_key(|(_, row)| row.first);
         let earlier = rows.first().filter(|(time, _)| *time < self.from_ms);
         let (mut slot, mut holes) = (earlier.map_or(0, |(_, row)| row.first.saturating_sub(1)), Vec::new());
-        let mut through_ms = if earlier.is_some() { 0 } else { self.from_ms.saturating_sub(2 * PATIENCE_MS) };
+        let mut through_ms = if earlier.is_some() { 0 } else { self.from_ms.saturating_sub(2 * TAKEOVER_MS) };
         for (_, row) in &*rows {
             holes.extend((slot + 1 < row.first).then(|| (through_ms, row.first - 1)));
             (slot, through_ms) = (slot.max(row.last), through_ms.max(row.through_ms));

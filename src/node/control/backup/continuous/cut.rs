@@ -107,7 +107,7 @@ mod tests {
     fn cut(logs: [&[(Verb, u8, i64)]; 2]) -> Vec<u64> {
         let part = Part {
             priority: 0,
-            patience_ms: 0,
+            timeout_ms: 0,
             is_barrier: false,
             groups: &[1, 0, 0, 0, 2, 0, 0, 0],
             locks: &[],

@@ -79,9 +79,9 @@ impl Destination {
 
     /// Makes requests outlast an outage or throttling, as a restore should. `report` is told why a request waits.
     /// Without this they fail within seconds, so that another node can take over.
-    pub fn patient(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> Destination {
+    pub fn with_long_retries(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> Destination {
         if let Place::Bucket(bucket) = &mut self.place {
-            bucket.be_patient(Box::new(report));
+            bucket.use_long_retries(Box::new(report));
         }
         self
     }

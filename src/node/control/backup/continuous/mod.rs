@@ -8,12 +8,12 @@
 
 pub(crate) mod agent;
 mod checkpoints;
+mod client;
 mod compare;
 pub(crate) mod cut;
 mod destination;
 mod inventory;
 mod ledger;
-mod link;
 pub(crate) mod objects;
 mod retention;
 mod routes;

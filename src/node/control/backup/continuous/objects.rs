@@ -25,7 +25,7 @@ use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"QUOSHIP1";
 /// Most headers end within this many bytes.
-const HEAD_BYTES: u64 = 4096;
+const FIRST_READ_BYTES: u64 = 4096;
 const HEADER_BYTES_MAX: usize = 16 << 20;
 pub(crate) const MARKER_MISSING: &str = "the backup's object quorate-backup.json is missing";
 pub(crate) const NODES: &str = "nodes";
@@ -70,7 +70,7 @@ pub(crate) struct Checkpoint {
     pub root_ms: u64,
     pub slot: u64,
     /// The time of its last entry.
-    pub stamp_ms: u64,
+    pub timestamp_ms: u64,
     pub parts: u64,
 }
 
@@ -83,17 +83,17 @@ pub(crate) fn numbers<const N: usize>(name: &str) -> Option<[u64; N]> {
 impl Checkpoint {
     pub fn list(destination: &Destination) -> Result<Vec<Checkpoint>, Failure> {
         let parse = |name: &String| {
-            let [group, taken_ms, node, root_ms, slot, stamp_ms, parts] = numbers(name)?;
+            let [group, taken_ms, node, root_ms, slot, timestamp_ms, parts] = numbers(name)?;
             let (group, node) = (group.try_into().ok()?, node.try_into().ok()?);
-            Some(Checkpoint { group, taken_ms, node, root_ms, slot, stamp_ms, parts })
+            Some(Checkpoint { group, taken_ms, node, root_ms, slot, timestamp_ms, parts })
         };
         let all =
             std::collections::BTreeSet::from_iter(destination.list(CHECKPOINTS)?.iter().filter_map(parse));
         Ok(all.into_iter().collect())
     }
     pub fn name(&self) -> String {
-        let Checkpoint { group, taken_ms, node, root_ms, slot, stamp_ms, parts } = self;
-        format!("{CHECKPOINTS}/{group}-{taken_ms}-{node}-{root_ms}-{slot}-{stamp_ms}-{parts}")
+        let Checkpoint { group, taken_ms, node, root_ms, slot, timestamp_ms, parts } = self;
+        format!("{CHECKPOINTS}/{group}-{taken_ms}-{node}-{root_ms}-{slot}-{timestamp_ms}-{parts}")
     }
     pub fn part(&self, number: u64) -> String {
         format!("{PARTS}/{}-{}-{}-{number}", self.group, self.taken_ms, self.node)
@@ -241,7 +241,7 @@ fn checksum(name: &[u8], bytes: &[u8]) -> [u8; 32] {
 }
 
 /// The length of the magic, the header and its checksum.
-fn head_bytes(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
+fn preamble_bytes(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
     let length =
         bytes.strip_prefix(MAGIC).and_then(<[u8]>::first_chunk).map(|it| u32::from_le_bytes(*it) as usize);
     let length = length.filter(|length| *length <= HEADER_BYTES_MAX);
@@ -251,8 +251,8 @@ fn head_bytes(name: &str, bytes: &[u8]) -> Result<usize, Failure> {
 }
 
 fn parse_header(name: &str, bytes: &[u8]) -> Result<Header, Failure> {
-    let head = bytes.get(..head_bytes(name, bytes)?).and_then(<[u8]>::split_last_chunk);
-    let intact = head.filter(|(head, stated)| checksum(name.as_bytes(), head) == **stated);
+    let preamble = bytes.get(..preamble_bytes(name, bytes)?).and_then(<[u8]>::split_last_chunk);
+    let intact = preamble.filter(|(preamble, stated)| checksum(name.as_bytes(), preamble) == **stated);
     let block = &intact.ok_or_else(|| damaged(name, "its header fails its checksum"))?.0[MAGIC.len() + 4..];
     let text = block.get(4..).and_then(|rest| {
         lz4_flex::block::decompress(
@@ -269,8 +269,8 @@ fn parse_header(name: &str, bytes: &[u8]) -> Result<Header, Failure> {
 
 /// Reads only an object's header.
 pub(crate) fn read_header(destination: &Destination, name: &str) -> Result<Header, Failure> {
-    let bytes = destination.get(name, Some(HEAD_BYTES))?;
-    match head_bytes(name, &bytes)? {
+    let bytes = destination.get(name, Some(FIRST_READ_BYTES))?;
+    match preamble_bytes(name, &bytes)? {
         needed if needed <= bytes.len() => parse_header(name, &bytes),
         needed => parse_header(name, &destination.get(name, Some(needed as u64))?),
     }
@@ -328,7 +328,7 @@ impl Identities {
         name: &str,
     ) -> Result<(Header, Option<Vec<u8>>, usize), Failure> {
         let bytes = destination.get(name, None)?;
-        let (header, start) = (parse_header(name, &bytes)?, head_bytes(name, &bytes)?);
+        let (header, start) = (parse_header(name, &bytes)?, preamble_bytes(name, &bytes)?);
         let intact =
             bytes[start - 32..].split_last_chunk().filter(|(rest, stated)| checksum(&[], rest) == **stated);
         let payload = intact

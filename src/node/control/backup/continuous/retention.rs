@@ -1,7 +1,7 @@
 //! Deletes the objects that no restore within the retention time needs. It reads only names and headers.
 
+use super::client::DestinationClient;
 use super::inventory::{Inventory, key_of};
-use super::link::Link;
 use super::objects::{self, Checkpoint, DROPPED, PARTS, Row, numbers};
 use super::{Failure, Kind, SKEW_MS};
 use crate::status::audit::now_ms;
@@ -11,28 +11,28 @@ use quorate_core::base::{GroupId, SortedMap, SortedSet};
 const ORPHAN_MS: u64 = 24 * 3600 * 1000;
 
 /// The name goes first, so that no checkpoint lacks a part.
-pub(super) async fn delete(link: &mut Link, checkpoint: &Checkpoint) -> Result<(), Failure> {
-    link.delete(&checkpoint.name()).await?;
+pub(super) async fn delete(client: &mut DestinationClient, checkpoint: &Checkpoint) -> Result<(), Failure> {
+    client.delete(&checkpoint.name()).await?;
     for part in 0..checkpoint.parts {
-        link.delete(&checkpoint.part(part)).await?;
+        client.delete(&checkpoint.part(part)).await?;
     }
     Ok(())
 }
 
 /// `intact` has the checkpoints of `inventory` that can be restored.
 pub(super) async fn clean(
-    link: &mut Link,
+    client: &mut DestinationClient,
     inventory: &Inventory,
     intact: &SortedMap<u32, Vec<Checkpoint>>,
     log: &[(u64, String)],
     retention_ms: u64,
 ) -> Result<(), Failure> {
-    let (now, catalog) = (now_ms(), link.shipping.access.directory.latest().catalog.clone());
+    let (now, catalog) = (now_ms(), client.shipping.access.directory.latest().catalog.clone());
     let horizon = now.saturating_sub(retention_ms).saturating_sub(retention_ms.min(2 * SKEW_MS));
-    let mut dropped = link.request(objects::list_dropped).await?;
-    let mut is_gone = async |link: &mut Link, group: u32| {
+    let mut dropped = client.request(objects::list_dropped).await?;
+    let mut is_gone = async |client: &mut DestinationClient, group: u32| {
         if catalog.has_dropped(GroupId(group)) && !dropped.contains_key(&group) {
-            link.request(|destination| destination.put(&format!("{DROPPED}/{group}-{now}"), &[])).await?;
+            client.request(|destination| destination.put(&format!("{DROPPED}/{group}-{now}"), &[])).await?;
             dropped.insert(group, now);
         }
         Ok::<_, Failure>(dropped.get(&group).is_some_and(|time| *time < horizon))
@@ -42,7 +42,7 @@ pub(super) async fn clean(
     for of_group in inventory.listed.chunk_by(|one, next| one.group == next.group) {
         let group = of_group[0].group;
         let usable =
-            if is_gone(link, group).await? { &[] } else { intact.get(&group).map_or(&[][..], |it| it) };
+            if is_gone(client, group).await? { &[] } else { intact.get(&group).map_or(&[][..], |it| it) };
         let older = usable.partition_point(|it| it.taken_ms <= horizon);
         let kept = &usable[older.saturating_sub(1)..];
         bases.extend(kept.first().filter(|_| 0 < older).map(|base| (group, base.slot)));
@@ -52,23 +52,23 @@ pub(super) async fn clean(
             .rev()
             .filter(|old| old.taken_ms <= horizon && !kept.iter().any(|it| it.needs(old)))
         {
-            delete(link, old).await?;
+            delete(client, old).await?;
         }
     }
     'objects: for (_, name) in log.iter().take_while(|(time, _)| *time < horizon) {
-        let rows = match link.request(|destination| objects::read_header(destination, name)).await {
+        let rows = match client.request(|destination| objects::read_header(destination, name)).await {
             Err(why) if matches!(why.kind, Kind::CheckFailed | Kind::Missing) => Vec::new(),
             header => header?.rows,
         };
         for Row { group, first, last, .. } in rows {
             if first <= last
                 && bases.get(&group).is_none_or(|base| *base < last)
-                && !is_gone(link, group).await?
+                && !is_gone(client, group).await?
             {
                 break 'objects;
             }
         }
-        link.delete(name).await?;
+        client.delete(name).await?;
     }
     let named = SortedSet::from_iter(inventory.listed.iter().map(key_of));
     let is_orphan =
@@ -76,11 +76,11 @@ pub(super) async fn clean(
     for name in
         inventory.parts.iter().filter(|name| numbers(name.trim_end_matches(".tmp")).is_some_and(is_orphan))
     {
-        link.delete(&format!("{PARTS}/{name}")).await?;
+        client.delete(&format!("{PARTS}/{name}")).await?;
     }
     let oldest = log.first().map_or(0, |(time, _)| horizon.min(*time));
     for (group, time) in dropped.iter().filter(|(_, time)| **time < oldest) {
-        link.delete(&format!("{DROPPED}/{group}-{time}")).await?;
+        client.delete(&format!("{DROPPED}/{group}-{time}")).await?;
     }
     Ok(())
 }

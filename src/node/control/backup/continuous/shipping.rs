@@ -1,6 +1,6 @@
 //! [`Shipping`]: what the agent shares with the two workers while a backup runs, and the status that follows from it.
 
-use super::ledger::{Ledger, PATIENCE_MS};
+use super::ledger::{Ledger, TAKEOVER_MS};
 use super::{Plan, Status};
 use crate::groups::Directory;
 use crate::groups::backup_plan::{EventualClass, NamedGroup};
@@ -8,7 +8,7 @@ use crate::groups::captures::Capture;
 use crate::probe::GroupAccess;
 use crate::status::audit::now_ms;
 use crate::sync::bell::Bell;
-use quorate_core::base::{GroupId, Number, SortedMap, lock};
+use quorate_core::base::{GroupId, SharedCounter, SortedMap, lock};
 use std::sync::{Arc, Mutex};
 
 /// A request that takes longer counts as a failure, and a checkpoint that waits so long gives up the memory that it holds.
@@ -25,15 +25,15 @@ pub(super) enum Job {
 pub(super) struct Worker {
     pub error: Mutex<Option<String>>,
     /// When its request began; 0 between requests.
-    pub busy_ms: Number,
-    pub sent_bytes: Number,
+    pub busy_ms: SharedCounter,
+    pub sent_bytes: SharedCounter,
 }
 
 /// Work that one task asks of another, which may take several requests at once.
 #[derive(Default)]
 pub(super) struct Requests {
-    wanted: Number,
-    served: Number,
+    wanted: SharedCounter,
+    served: SharedCounter,
 }
 
 impl Requests {
@@ -74,16 +74,16 @@ pub(super) struct Shipping {
     pub capture: Mutex<Option<Capture>>,
     pub signals: Signals,
     /// When the next comparison with the destination is due.
-    pub comparison_due_ms: Number,
+    pub comparison_due_ms: SharedCounter,
     pub retention_error: Mutex<Option<String>>,
-    pub failures: Number,
-    is_stopped: Number,
+    pub failures: SharedCounter,
+    is_stopped: SharedCounter,
 }
 
 impl Shipping {
     pub fn new(access: GroupAccess, ledger: Ledger) -> Shipping {
         let (workers, capture, signals, retention_error, failures, is_stopped) = Default::default();
-        let (ledger, comparison_due_ms) = (Mutex::new(ledger), Number::new(now_ms()));
+        let (ledger, comparison_due_ms) = (Mutex::new(ledger), SharedCounter::new(now_ms()));
         Shipping {
             access,
             ledger,
@@ -147,7 +147,7 @@ impl Shipping {
         let class_of = |id| groups.all.get(&GroupId(id)).map_or_default(|group| group.whole.name.to_string());
         let Plan { since_ms, alert_ms, .. } = ledger.plan;
         let age_ms = now.saturating_sub(restorable_ms.unwrap_or(since_ms));
-        let slowest = ledger.slowest_group().filter(|_| alert_ms.min(2 * PATIENCE_MS) < age_ms);
+        let slowest = ledger.slowest_group().filter(|_| alert_ms.min(2 * TAKEOVER_MS) < age_ms);
         let mut eventual = SortedMap::new();
         for (id, time) in ledger.state_times() {
             let oldest = eventual.entry(class_of(id)).or_insert(time);

@@ -66,7 +66,7 @@ impl Group {
     fn spans(&self) -> Spans {
         let mut spans = Spans::new();
         for start in [None].into_iter().chain(self.checkpoints.iter().copied().map(Some)) {
-            let (from, taken) = start.map_or((0, 0), |it| (it.stamp_ms, it.taken_ms));
+            let (from, taken) = start.map_or((0, 0), |it| (it.timestamp_ms, it.taken_ms));
             if spans.last().is_none_or(|[_, to]| *to <= taken) {
                 add(&mut spans, [from, self.route(start, u64::MAX).through_ms]);
             }
@@ -111,7 +111,7 @@ impl Timeline {
 
     /// The newest checkpoint without an entry after `until`.
     pub fn checkpoint(&self, id: u32, until: u64) -> Option<Checkpoint> {
-        self.0.get(&id)?.checkpoints.iter().rfind(|it| it.stamp_ms <= until).copied()
+        self.0.get(&id)?.checkpoints.iter().rfind(|it| it.timestamp_ms <= until).copied()
     }
 
     /// The way to a group's state at `until`, or else the one that comes closest. It goes a little further if it can, and with `margin`
@@ -165,7 +165,7 @@ impl Timeline {
         let live = || self.0.iter().filter(|(_, group)| !group.is_eventual && group.dropped_ms.is_none());
         let written = live().flat_map(|(_, group)| {
             let rows = group.rows.values().filter(|(row, _)| row.first <= row.last);
-            rows.map(|(row, _)| row.through_ms).chain(group.checkpoints.iter().map(|it| it.stamp_ms))
+            rows.map(|(row, _)| row.through_ms).chain(group.checkpoints.iter().map(|it| it.timestamp_ms))
         });
         let written_ms = written.max().unwrap_or(0);
         let shortfall = |(id, group): (&u32, &Group)| {
@@ -207,7 +207,7 @@ mod tests {
             group: group as u32,
             slot,
             taken_ms: time * 1000,
-            stamp_ms: time * 1000,
+            timestamp_ms: time * 1000,
             ..Checkpoint::default()
         };
         let mut timeline =

@@ -3,8 +3,8 @@
 use super::super::deployment::Deployment;
 use super::Failure;
 use super::agent::GENESIS;
+use super::client::DestinationClient;
 use super::ledger::Stretch;
-use super::link::Link;
 use super::objects::{Description, LOG, NODES, Row};
 use super::shipping::{Job, Shipping};
 use crate::groups::unshipped::Run;
@@ -53,7 +53,7 @@ impl Packer {
 }
 
 struct LogWorker {
-    link: Link,
+    client: DestinationClient,
     packer: Packer,
     /// The time in the last name, and when that object was sent.
     named_ms: u64,
@@ -64,9 +64,9 @@ struct LogWorker {
 }
 
 pub(super) async fn run(shipping: Arc<Shipping>) {
-    let (link, signals) = (Link::new(shipping.clone(), Job::Log), &shipping.signals);
+    let (client, signals) = (DestinationClient::new(shipping.clone(), Job::Log), &shipping.signals);
     let mut worker = LogWorker {
-        link,
+        client,
         packer: Packer::default(),
         named_ms: 0,
         sent: env::now(),
@@ -76,7 +76,7 @@ pub(super) async fn run(shipping: Arc<Shipping>) {
     while !shipping.is_stopped() {
         let (began, requested) = (env::now(), signals.rounds.begin());
         let outcome = worker.round().await;
-        let has_more = worker.link.note(outcome);
+        let has_more = worker.client.note(outcome);
         if has_more == Some(true) {
             continue;
         }
@@ -99,7 +99,7 @@ pub(super) async fn run(shipping: Arc<Shipping>) {
 impl LogWorker {
     /// Returns whether more is waiting.
     async fn round(&mut self) -> Result<bool, Failure> {
-        let shipping = self.link.shipping.clone();
+        let shipping = self.client.shipping.clone();
         let (descriptions, retention_ms) =
             (&shipping.signals.descriptions, lock(&shipping.ledger).plan.retention_ms);
         let period = DESCRIPTION_PERIOD.min(Duration::from_millis(retention_ms / 2));
@@ -113,12 +113,12 @@ impl LogWorker {
     }
 
     async fn describe_node(&mut self) -> Result<(), Failure> {
-        let directory = &self.link.shipping.access.directory;
-        let deployment = Deployment::of(directory.config(), &directory.roster().latest().membership);
+        let directory = &self.client.shipping.access.directory;
+        let deployment = Deployment::of(directory.config(), &directory.membership().latest().membership);
         let genesis = lock(&GENESIS).clone().unwrap_or_default();
         let text = serde_json::to_vec(&Description { written_ms: now_ms(), genesis, deployment })
             .expect("plain data");
-        self.link.put(&format!("{NODES}/{}", directory.config().node.id), Vec::new(), &text).await
+        self.client.put(&format!("{NODES}/{}", directory.config().node.id), Vec::new(), &text).await
     }
 
     async fn ship_entries(&mut self, shipping: &Shipping, retention_ms: u64) -> Result<bool, Failure> {
@@ -126,7 +126,7 @@ impl LogWorker {
         let is_idle = content.rows.iter().all(|(_, runs)| runs.is_empty());
         if is_idle {
             self.packer = Packer::default();
-            self.link.shrink();
+            self.client.shrink();
         }
         let waited = env::since(self.sent);
         if content.rows.is_empty() || !content.is_urgent && is_idle && waited < IDLE_PERIOD {
@@ -134,12 +134,12 @@ impl LogWorker {
         }
         (self.named_ms, self.sent) = (now_ms().max(self.named_ms + 1), env::now());
         let (node, time) = (shipping.access.directory.config().node.id, self.named_ms);
-        let has_room = |it: &Stretch| {
+        let has_space = |it: &Stretch| {
             it.count < STRETCH_OBJECTS_MAX && time - it.first_ms < STRETCH_MS_MAX.min(retention_ms / 8)
         };
-        let stretch = self.stretch.take().filter(has_room);
+        let stretch = self.stretch.take().filter(has_space);
         let (rows, payload) = self.packer.pack(content.rows);
-        self.link.put(&format!("{LOG}/{time:013}-{node}"), rows.clone(), payload).await?;
+        self.client.put(&format!("{LOG}/{time:013}-{node}"), rows.clone(), payload).await?;
         let (first_ms, count) = stretch.map_or((time, 1), |it| (it.first_ms, it.count + 1));
         let stretch = *self.stretch.insert(Stretch { node: node.0, first_ms, last_ms: time, count });
         // The next plan's ledger may need the entries that this one would drop.

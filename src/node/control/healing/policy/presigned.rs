@@ -19,7 +19,7 @@ use quorate_core::catalog::Catalog;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use quorate_core::protocol::bft::signed_batch;
-use quorate_core::wire::members::{Amendment, MemberId, Membership, Signed};
+use quorate_core::wire::members::{MemberId, Membership, ReconfigRequest, Signed};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -130,11 +130,11 @@ impl Presigned {
         let digests = shares.iter().map(|(holder, share)| (holder.0, digest(share))).collect();
         let (seal, share) = Default::default();
         let mut common = Presigned { replacement, request, stage, threshold, digests, seal, share };
-        common.seal = to_hex(&operator.sign_hybrid(&common.sealed().0).to_bytes());
+        common.seal = to_hex(&operator.sign_hybrid(&common.signed_digest().0).to_bytes());
         shares.into_iter().map(|(holder, share)| (holder, Presigned { share, ..common.clone() })).collect()
     }
 
-    fn sealed(&self) -> Digest {
+    fn signed_digest(&self) -> Digest {
         let fields = ("quorate presigned", self.replacement, &self.request, self.threshold, &self.digests);
         let bytes = match &self.stage {
             None => serde_json::to_vec(&fields),
@@ -145,7 +145,7 @@ impl Presigned {
 
     /// Equal for the parts whose shares fit together.
     pub(crate) fn fingerprint(&self) -> String {
-        to_hex(&self.sealed().0[..8])
+        to_hex(&self.signed_digest().0[..8])
     }
 
     pub(crate) fn index(&self) -> usize {
@@ -164,14 +164,17 @@ impl Presigned {
         self.replacement.epoch == now.epoch + 1 && self.is_for(catalog)
     }
 
-    fn amendment(&self) -> Option<(u64, Amendment)> {
+    fn reconfig(&self) -> Option<(u64, ReconfigRequest)> {
         let request = from_hex(&self.request)?;
-        Some((u64::from_le_bytes(*request.first_chunk()?), Amendment::decode(request.get(SIGNATURE.end..)?)?))
+        Some((
+            u64::from_le_bytes(*request.first_chunk()?),
+            ReconfigRequest::decode(request.get(SIGNATURE.end..)?)?,
+        ))
     }
 
     /// `None` except for the first stage.
     pub(crate) fn terms(&self) -> Option<Terms> {
-        let Some((number, Amendment { membership, .. })) = self.amendment() else {
+        let Some((number, ReconfigRequest { membership, .. })) = self.reconfig() else {
             return self.stage.as_ref()?.terms.clone();
         };
         let id = MemberId::new(self.replacement.spare)?;
@@ -183,15 +186,15 @@ impl Presigned {
     /// The [`message_id`] of each signature.
     pub(crate) fn messages(&self) -> Vec<String> {
         let of_request =
-            self.amendment().map(|(number, it)| message_id(&signed_batch(GROUP_ONE, &it.batch(number))));
+            self.reconfig().map(|(number, it)| message_id(&signed_batch(GROUP_ONE, &it.batch(number))));
         self.stage.as_ref().map_or_else(|| Vec::from_iter(of_request), |stage| stage.messages.clone())
     }
 
     /// Whether the operator has made this part for `holder`.
     pub(crate) fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
-        let seal = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
+        let signature = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         self.is_share_of(holder, &self.share)
-            && seal.is_some_and(|seal| seal.is_by(operator, &self.sealed().0))
+            && signature.is_some_and(|signature| signature.is_by(operator, &self.signed_digest().0))
     }
 
     pub(crate) fn is_share_of(&self, holder: NodeId, share: &str) -> bool {
@@ -253,10 +256,13 @@ mod tests {
         let members =
             vec![Member { key: secret.public(), ..Member::modelled(NodeId(8), secret.signing().public()) }];
         let next = Membership { epoch: 1, members, operator: key.public(), ..Membership::default() };
-        let amendment =
-            Amendment { window: 8, checkpoint_every: 4, ..Amendment::immediate(ClusterId([2; 16]), next) };
+        let reconfig = ReconfigRequest {
+            window: 8,
+            checkpoint_every: 4,
+            ..ReconfigRequest::immediate(ClusterId([2; 16]), next)
+        };
         let (request, message) =
-            (Signed::new(&amendment, 5, GROUP_ONE, &key), signed_batch(GROUP_ONE, &amendment.batch(5)));
+            (Signed::new(&reconfig, 5, GROUP_ONE, &key), signed_batch(GROUP_ONE, &reconfig.batch(5)));
         let is_signed = |all: SortedMap<String, HybridSignature>| {
             all[&message_id(&message)].is_by(key.public(), &message)
         };

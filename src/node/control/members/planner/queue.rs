@@ -43,9 +43,9 @@ pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options
             _ => return Err(busy(&earlier)),
         }
         if let Some((first, second)) = earlier.change.joiner().zip(change.joiner()) {
-            let succession = NodeChange::Replace(first.id, second.clone());
+            let replacement = NodeChange::Replace(first.id, second.clone());
             let inherited = operations.extract_if(.., |it| has_same_joiner(&it.change, &earlier.change));
-            due.extend(inherited.filter_map(|it| after(it, &succession)));
+            due.extend(inherited.filter_map(|it| after(it, &replacement)));
         }
     } else {
         let is_new_node =

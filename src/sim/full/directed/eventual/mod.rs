@@ -33,7 +33,7 @@ pub fn run(seed: u64) -> Outcome {
     let prng = &mut Prng::from_seed(seed);
     let size = 2 + prng.below(4);
     let mut swarm = swarm(size as usize);
-    (swarm.sizes.bucket_bits, swarm.raft.piece_bytes) = (4 << prng.below(2), 16 << prng.below(6));
+    (swarm.sizes.bucket_bits, swarm.raft.chunk_bytes) = (4 << prng.below(2), 16 << prng.below(6));
     let mut sometimes = |max| if prng.chance(2, 3) { prng.below(max) } else { 0 };
     (swarm.unreliable_per_mille, swarm.skip_per_mille, swarm.power_of_ten) =
         (sometimes(500), sometimes(300), 7);
@@ -70,9 +70,9 @@ fn rebuild(seed: u64) -> usize {
         count += usize::from(!std::mem::replace(&mut was_rebuilding, is_rebuilding) && is_rebuilding);
         if number % 48 == 47 {
             world.crash(0, false);
-            let shelf = &mut world.nodes[0].shelf;
-            let own = shelf.paths().filter(|path| path.to_string_lossy().contains("snapshot-2-"));
-            Vec::from_iter(own.map(std::path::Path::to_owned)).iter().for_each(|path| shelf.remove(path));
+            let data_disk = &mut world.nodes[0].data_disk;
+            let own = data_disk.paths().filter(|path| path.to_string_lossy().contains("snapshot-2-"));
+            Vec::from_iter(own.map(std::path::Path::to_owned)).iter().for_each(|path| data_disk.remove(path));
         }
     }
     world.calm();

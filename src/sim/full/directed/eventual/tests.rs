@@ -42,7 +42,7 @@ fn a_key_that_is_set_after_most_clocks_went_back_is_not_deleted_early() {
 #[test]
 fn a_repair_ends_although_a_round_trip_brings_more_writes_than_an_answer_holds() {
     let mut swarm = swarm(2);
-    (swarm.raft.piece_bytes, swarm.delay_us) = (16, 2000);
+    (swarm.raft.chunk_bytes, swarm.delay_us) = (16, 2000);
     let world = &mut World::new(1, swarm);
     world.run_for(4000);
     world.messages.delays.insert((0, 1), None);

@@ -6,7 +6,7 @@ use crate::full::world::MS;
 use crate::options::ProtocolName;
 use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_core::catalog::Definition;
-use quorate_core::protocol::Lead;
+use quorate_core::protocol::ProtocolExt;
 use std::time::Duration;
 
 /// The drift bound that the nodes are configured with. It is large, so that drift matters within one election timeout.
@@ -70,7 +70,7 @@ impl Cluster {
     /// The nodes that believe that they lead.
     pub fn leaders(&mut self) -> Vec<usize> {
         (0..self.world.nodes.len())
-            .filter(|node| self.world.core(*node, GROUP_ONE).is_some_and(Lead::is_leader))
+            .filter(|node| self.world.core(*node, GROUP_ONE).is_some_and(ProtocolExt::is_leader))
             .collect()
     }
 

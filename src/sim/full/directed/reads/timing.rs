@@ -20,7 +20,7 @@ fn loaded(protocol: ProtocolName, size: usize, seed: u64) -> (Cluster, usize) {
 
 /// The term of a node, or the short form of its ballot.
 fn term_of(cluster: &Cluster, node: usize) -> u64 {
-    cluster.world.group(node, GROUP_ONE).expect("the node runs").told.term.get()
+    cluster.world.group(node, GROUP_ONE).expect("the node runs").status.term.get()
 }
 
 /// Tells every core that its links are up.

@@ -9,7 +9,7 @@ use crate::violation::{fail, hold};
 use quorate_core::base::{Arrange, GroupId, Prng, ReadMode};
 use quorate_core::catalog::Definition;
 use quorate_core::protocol::bft::Attack;
-use quorate_core::protocol::{Lead, ProtocolKind, pbft};
+use quorate_core::protocol::{ProtocolExt, ProtocolKind, pbft};
 use std::time::Duration;
 
 const AVAILABILITY: &str = "availability";
@@ -62,13 +62,13 @@ fn draw_swarm(prng: &mut Prng, scenario: Scenario) -> Swarm {
     swarm.allow_byzantine_classes(Pbft {
         sizes,
         verify: false,
-        judges: false,
+        verifies_ahead: false,
         request_timeout: Duration::from_millis(400),
         ..drawn
     });
     (swarm.regions, swarm.wan_us, swarm.delay_us) = (regions, 10_000, 200);
     (swarm.raft.tail_bytes, swarm.raft.snapshot_keep) = (pick(&[128, 1 << 20]), pick(&[1, 7, 30]) as u64);
-    (swarm.raft.piece_bytes, swarm.keeper_delay) = (1024, Duration::from_millis(pick(&[2, 50]) as u64));
+    (swarm.raft.chunk_bytes, swarm.file_delay) = (1024, Duration::from_millis(pick(&[2, 50]) as u64));
     swarm
 }
 
@@ -105,7 +105,7 @@ impl Cluster {
         [GLOBAL, regional(self.world.region_of(node))]
     }
     fn correct(&self) -> Vec<usize> {
-        (0..self.world.nodes.len()).filter(|node| !self.world.is_liar(*node)).collect()
+        (0..self.world.nodes.len()).filter(|node| !self.world.is_byzantine(*node)).collect()
     }
     pub fn applied(&self, node: usize) -> u64 {
         self.world.group(node, GLOBAL).map_or(0, |group| group.store.applied.get())
@@ -158,7 +158,7 @@ impl Cluster {
         let snapshots = if self.world.regions.byzantine.is_some() { 16 + 2 } else { 4 };
         for node in self.correct() {
             let raft = self.world.hierarchical(node).expect("it runs").region();
-            let entries = raft.last().0 - raft.tail().floor().slot.0;
+            let entries = raft.last().0 - raft.log().compacted().slot.0;
             hold!(
                 BOUNDED,
                 entries <= 6 * snapshots * SNAPSHOT_EVERY,

@@ -7,7 +7,7 @@ mod cluster;
 #[cfg(test)]
 mod tests;
 
-use crate::full::seals::Seals;
+use crate::full::era_stops::EraStops;
 use crate::full::world::{MS, World};
 use crate::violation::{self, Violation, hold};
 use cluster::{Cluster, GLOBAL, SNAPSHOT_EVERY, regional};
@@ -116,7 +116,7 @@ fn play(seed: u64, scenario: Scenario) -> Outcome {
         }
         Scenario::NewEra => {
             cluster.change_a_leader();
-            cluster.restart_from_sealed_states();
+            cluster.restart_from_stopped_states();
         }
         Scenario::Mixed => (0..16).for_each(|_| cluster.inject_any()),
     }
@@ -228,8 +228,8 @@ impl Cluster {
         next.version += 1;
         next.sign(&crate::full::node::operator_key());
         for node in 0..self.world.nodes.len() {
-            let life = self.world.nodes[node].life.as_ref().expect("all nodes run");
-            life.directory.offer(next.clone()).expect("the catalog is valid");
+            let instance = self.world.nodes[node].instance.as_ref().expect("all nodes run");
+            instance.directory.offer(next.clone()).expect("the catalog is valid");
             self.world.nudge(node);
         }
     }
@@ -243,10 +243,10 @@ impl Cluster {
         let handover =
             |cluster: &Cluster, node| cluster.world.group(node, GLOBAL).expect("it runs").handover.clone();
         // The switch ends as if four more nodes had claimed the seal.
-        (self.world.checks.seals, self.has_load) = (Seals::new(4), false);
+        (self.world.checks.era_stops, self.has_load) = (EraStops::new(4), false);
         self.advance_era();
         self.wait_until("seal", |cluster, node| {
-            without.contains(&node) || handover(cluster, node).state().seal.is_some()
+            without.contains(&node) || handover(cluster, node).state().stop_slot.is_some()
         });
         self.world.network.split(with.iter().map(|node| 1 << node).sum());
         self.advance_era();
@@ -262,7 +262,7 @@ impl Cluster {
     }
 
     /// Every node restarts from a snapshot that no core has requested, as it may once its log is sealed.
-    fn restart_from_sealed_states(&mut self) {
+    fn restart_from_stopped_states(&mut self) {
         self.await_service(|_| true);
         self.advance_era();
         let mut running = Vec::from_iter(0..self.world.nodes.len());
@@ -270,7 +270,7 @@ impl Cluster {
             self.world.run_for(1);
             let has_saved = |node: &mut usize| {
                 let group = self.world.group(*node, GLOBAL).expect("it runs");
-                group.handover.state().seal.is_some_and(|seal| seal <= group.handover.saved())
+                group.handover.state().stop_slot.is_some_and(|stop_slot| stop_slot <= group.handover.saved())
             };
             let saved: Vec<usize> = running.extract_if(.., has_saved).collect();
             saved.into_iter().for_each(|node| self.world.crash(node, true));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_global_write_takes_four_wan_delays_and_a_regional_write_none() {
+fn full_tier_a_global_write_takes_four_wan_delays_and_a_regional_write_none() {
     for outcome in [0, 1].map(|seed| play(seed, Scenario::Calm)) {
         assert!(outcome.global_write <= 4 * outcome.wan_delay_max + Duration::from_millis(20), "{outcome:?}");
         assert!(outcome.regional_write_max < Duration::from_millis(5), "{outcome:?}");
@@ -32,20 +32,21 @@ fn two_regions_of_four_serve_no_global_keys() {
 #[test]
 fn a_proof_against_a_region_verifies_and_survives_a_restart() {
     use quorate_core::protocol::bft::{CertificateChain, FAULTY_REGION, Verdict};
-    use quorate_core::protocol::{Lead, registry};
+    use quorate_core::protocol::{ProtocolExt, registry};
     let mut cluster = Cluster::new(0, Scenario::RegionAttacks(Attack::FalseCheckpoints));
     cluster.run(3000);
     let world = &mut cluster.world;
     let held = |world: &mut crate::full::World, node| {
         world.core(node, GLOBAL).and_then(|core| core.evidence().pop())
     };
-    let node =
-        (0..world.nodes.len()).find(|node| !world.is_liar(*node) && held(world, *node).is_some()).unwrap();
+    let node = (0..world.nodes.len())
+        .find(|node| !world.is_byzantine(*node) && held(world, *node).is_some())
+        .unwrap();
     world.run_for(500);
     world.crash(node, false);
     world.start(node);
     let ((_, kind, proof), group) = (held(world, node).unwrap(), world.group(node, GLOBAL).unwrap());
     let chain = CertificateChain::new(GLOBAL, group.class.membership());
     let verdict = registry::verify_evidence(&group.protocol_settings(), &chain, proof.bytes());
-    assert_eq!((kind, verdict), (FAULTY_REGION, Verdict::Convicts(0)));
+    assert_eq!((kind, verdict), (FAULTY_REGION, Verdict::Valid(0)));
 }

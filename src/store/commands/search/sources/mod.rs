@@ -47,12 +47,12 @@ pub(super) struct Plan {
     pub source: Source,
     /// The matches, if they are known without tests.
     pub matches: Option<Slots>,
-    pub outline: Outline,
+    pub summary: PlanSummary,
 }
 
 /// A plan as `FT.EXPLAIN` shows it.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Outline {
+pub(super) struct PlanSummary {
     pub method: &'static str,
     /// The documents that postings and ordered sets let through.
     pub candidates: u64,
@@ -79,12 +79,12 @@ impl Plan {
         let selection = selector.all(&query.root);
         budget.spend(selector.work);
         let (candidates, is_exact) = (selection.slots.len(), selection.is_exact && query.after.is_none());
-        let outline = |method| Outline { method, candidates, walked: 0 };
+        let summary = |method| PlanSummary { method, candidates, walked: 0 };
         if let Some((nearest, method, walked)) = Nearest::plan(evaluator, &selection, may_walk, budget) {
             return Plan {
                 source: Source::Nearest(nearest.into()),
                 matches: None,
-                outline: Outline { walked, ..outline(method) },
+                summary: PlanSummary { walked, ..summary(method) },
             };
         }
         let slots = selection.slots.into_owned();
@@ -108,13 +108,13 @@ impl Plan {
         };
         let (source, method) =
             best_first.unwrap_or_else(|| (Source::All(slots.clone().into_iter().into()), "postings"));
-        Plan { source, matches: Some(slots), outline: outline(method) }
+        Plan { source, matches: Some(slots), summary: summary(method) }
     }
 
     /// Tests each of these slots.
     pub fn scan(slots: Slots, method: &'static str) -> Plan {
-        let outline = Outline { method, candidates: slots.len(), walked: 0 };
-        Plan { source: Source::All(slots.into_iter().into()), matches: None, outline }
+        let summary = PlanSummary { method, candidates: slots.len(), walked: 0 };
+        Plan { source: Source::All(slots.into_iter().into()), matches: None, summary }
     }
 }
 

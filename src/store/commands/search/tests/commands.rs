@@ -5,7 +5,7 @@ use crate::Store;
 use crate::tests::fences::{catalog, store_of};
 use crate::tests::support::{call, tick};
 use crate::tests::transactions::{restore, snapshot};
-use crate::transcript::words;
+use crate::transcript::argv;
 use quorate_core::base::Stamp;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_resp::batch::FLAG_RESP3;
@@ -56,7 +56,7 @@ fn replies_have_the_shapes_of_redis() {
         format!(r#"FT.SEARCH i "*=>[KNN 5 @v $q AS d]" RETURN 4 n AS m d PARAMS 2 q {}"#, blob(&[0.0, 1.0]));
     assert_eq!(ask(&mut store, &knn), r#"[:2 "d:2" ["d" "0" "m" "2.5"] "d:1" ["d" "1" "m" "1"]]"#);
     assert_eq!(
-        call(&mut store, Stamp(0), FLAG_RESP3, &words("FT.SEARCH i * RETURN 1 g SORTBY n DESC LIMIT 2 1")),
+        call(&mut store, Stamp(0), FLAG_RESP3, &argv("FT.SEARCH i * RETURN 1 g SORTBY n DESC LIMIT 2 1")),
         concat!(
             r#"{+attributes [] +format +STRING +results [{+id "d:3" +extra_attributes {"g" "red"} +values []}] "#,
             "+total_results :3 +warning []}"

@@ -4,7 +4,7 @@ use super::{ask, keyspace, store_at};
 use crate::commands::search::BatchKind;
 use crate::tests::support::{command, entry_after};
 use crate::tests::transactions::{restore, snapshot};
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Replies, Store};
 use quorate_core::base::{Stamp, level};
 
@@ -34,7 +34,7 @@ fn a_costly_scan_is_refused_whatever_the_history_of_the_index() {
 
     // What counts is the index when the command runs, not when it was prepared.
     let mut body = Vec::new();
-    command(&mut body, 0, &words(&costly));
+    command(&mut body, 0, &argv(&costly));
     while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}
     ask(&mut store, "HSET long t b");
     assert_eq!(ask(&mut store, &costly), r#"[:1 "long"]"#);
@@ -43,8 +43,8 @@ fn a_costly_scan_is_refused_whatever_the_history_of_the_index() {
 #[test]
 fn the_searches_of_an_entry_share_a_limit_that_does_not_affect_its_writes() {
     let mut body = Vec::new();
-    (0..6).for_each(|_| _ = command(&mut body, 0, &words(&phrase("x", 2000))));
-    command(&mut body, 0, &words("COPY long copy"));
+    (0..6).for_each(|_| _ = command(&mut body, 0, &argv(&phrase("x", 2000))));
+    command(&mut body, 0, &argv("COPY long copy"));
     for (level, is_prepared, answered) in
         [(level::METERING, false, 4), (level::METERING, true, 4), (level::GROUPS, true, 6)]
     {

@@ -14,8 +14,8 @@ const DOCUMENTS: &str = "FT.CREATE j ON JSON PREFIX 1 d SCHEMA $.o AS o TAG $.t 
 /// Its visits grow with the fifth power of a document's depth.
 const RECURSIVE: &str = "FT.CREATE r ON JSON PREFIX 1 d SCHEMA $.o AS o TAG $..*..*..*..*..x AS x TAG";
 
-fn send(store: &mut Store, words: &[&str]) -> String {
-    call(store, store.stamp(), 0, &Vec::from_iter(words.iter().map(|word| word.as_bytes().to_vec())))
+fn send(store: &mut Store, argv: &[&str]) -> String {
+    call(store, store.timestamp(), 0, &Vec::from_iter(argv.iter().map(|word| word.as_bytes().to_vec())))
 }
 
 fn half() -> String {
@@ -39,7 +39,7 @@ fn restore(store: &mut Store, from: &str, to: &str) -> String {
     store.read(&batch_of(&[&format!("DUMP {from}")]), &mut replies);
     let start = replies.bytes.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let payload = &replies.bytes[start..replies.bytes.len() - 2];
-    call(store, store.stamp(), 0, &[b"RESTORE", to.as_bytes(), b"0", payload, b"REPLACE"].map(Vec::from))
+    call(store, store.timestamp(), 0, &[b"RESTORE", to.as_bytes(), b"0", payload, b"REPLACE"].map(Vec::from))
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn every_kind_of_write_is_refused_if_its_document_would_not_be_indexed() {
     assert_eq!(ask(store, "COPY hash d3 DB 1"), ":1");
     let elsewhere = quorate_resp::database::stored(b"d3", 1).to_vec();
     let (before, text) = (store.memory(), &format!(r#""{half}""#));
-    for words in [
+    for argv in [
         &["HSET", "d1", "u", half][..],
         &["HSETNX", "d1", "u", half],
         &["HSETEX", "d1", "EX", "100", "FIELDS", "1", "u", half],
@@ -66,9 +66,9 @@ fn every_kind_of_write_is_refused_if_its_document_would_not_be_indexed() {
         &["RENAME", "hash", "d4"],
         &["RENAMENX", "json", "d4"],
     ] {
-        assert_refused(&send(store, words));
+        assert_refused(&send(store, argv));
     }
-    assert_refused(&call(store, store.stamp(), 0, &[b"MOVE".to_vec(), elsewhere, b"0".to_vec()]));
+    assert_refused(&call(store, store.timestamp(), 0, &[b"MOVE".to_vec(), elsewhere, b"0".to_vec()]));
     assert_refused(&restore(store, "hash", "d1"));
     assert_refused(&restore(store, "json", "d2"));
     assert_eq!(store.memory(), before);

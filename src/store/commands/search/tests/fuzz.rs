@@ -43,16 +43,16 @@ fn mutated_queries_expressions_and_options_never_panic() {
         let samples = [QUERIES, EXPRESSIONS, COMMANDS][round % 3];
         let sample = samples[prng.below(samples.len() as u64) as usize];
         let text = mutate(prng, sample.into(), |prng| prng.next_u64() as u8);
-        let words = match round % 3 {
+        let argv = match round % 3 {
             0 => [split("FT.SEARCH i"), vec![text], split("DIALECT 2 PARAMS 4 p 1 q yy")].concat(),
             1 => [split("FT.AGGREGATE i * APPLY"), vec![text]].concat(),
             _ => {
-                let (mut words, odd) = (split(sample), ["", "0", "-1", "*", "AS", "18446744073709551615"]);
-                let options = mutate(prng, words.split_off(2), |prng| odd[prng.below(6) as usize].into());
-                [words, options].concat()
+                let (mut argv, odd) = (split(sample), ["", "0", "-1", "*", "AS", "18446744073709551615"]);
+                let options = mutate(prng, argv.split_off(2), |prng| odd[prng.below(6) as usize].into());
+                [argv, options].concat()
             }
         };
-        let reply = call(&mut store, Stamp(0), (round % 2) as u8, &words);
+        let reply = call(&mut store, Stamp(0), (round % 2) as u8, &argv);
         accepted[round % 3] += usize::from(!reply.starts_with('-'));
         if reply == "+OK" {
             assert!(!call(&mut store, Stamp(0), 0, &split("FT.INFO j")).starts_with('-'));

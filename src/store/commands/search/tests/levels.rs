@@ -3,7 +3,7 @@
 use super::{ask, run_all, store_at};
 use crate::tests::support::call;
 use crate::tests::transactions::snapshot;
-use crate::transcript::words;
+use crate::transcript::argv;
 use crate::{Store, id_of};
 use quorate_core::base::level::{CAPACITY, GROUPS, METERING};
 use quorate_core::base::{Prng, Stamp};
@@ -53,8 +53,7 @@ fn generated(prng: &mut Prng) -> Vec<Vec<u8>> {
     query += pick(prng, ENDINGS);
     let (name, rest) =
         if is_search { ("SEARCH", several(prng, PAGES, 2)) } else { ("AGGREGATE", several(prng, STEPS, 3)) };
-    let mut command =
-        words(&format!("FT.{name} {index} {rest} {} PARAMS 4 p green q b", pick(prng, OPTIONS)));
+    let mut command = argv(&format!("FT.{name} {index} {rest} {} PARAMS 4 p green q b", pick(prng, OPTIONS)));
     command.insert(2, if !is_search && prng.below(2) == 0 { "*".into() } else { query.into() });
     command
 }
@@ -73,7 +72,7 @@ fn generated_searches_get_the_reply_of_level_4_or_else_of_level_3() {
     for round in 0..4000 {
         let command = generated(prng);
         let shown = String::from_utf8(command.join(&b' ')).unwrap();
-        let reply = |store: &mut Store, words: &[Vec<u8>]| call(store, Stamp(0), (round % 2) as u8, words);
+        let reply = |store: &mut Store, argv: &[Vec<u8>]| call(store, Stamp(0), (round % 2) as u8, argv);
         let old = reply(&mut three, &command);
         for pair in &mut pairs {
             let [four, five] = pair.each_mut().map(|store| reply(store, &command));

@@ -18,7 +18,7 @@ fn apply(store: &mut Store, memory_mib_max: u32, lines: &[&str]) -> Vec<String> 
 }
 
 fn apply_body(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<String> {
-    let replies = apply_batch(store, store.stamp(), memory_mib_max, body);
+    let replies = apply_batch(store, store.timestamp(), memory_mib_max, body);
     std::iter::successors(render(&replies.bytes), |(_, rest)| render(rest)).map(|(text, _)| text).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use super::{ask, store_at, store_with};
 use crate::tests::support::call;
-use crate::transcript::words;
+use crate::transcript::argv;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::batch::FLAG_RESP3;
 
@@ -37,7 +37,7 @@ fn resp3_has_the_maps_of_redis() {
     ] {
         let expected =
             format!("{{+attributes [] +format +STRING +results [{results}] +total_results :1 +warning []}}");
-        assert_eq!(call(store, Stamp(0), FLAG_RESP3, &words(command)), expected);
+        assert_eq!(call(store, Stamp(0), FLAG_RESP3, &argv(command)), expected);
     }
 }
 
@@ -48,7 +48,7 @@ fn a_sort_keeps_ten_rows_and_a_missing_group_key_is_null_in_resp3() {
         ask(store, "FT.CREATE i SCHEMA n NUMERIC g TAG");
         (0..12).for_each(|n| _ = ask(store, &format!("HSET k{n} n {n}")));
         assert_eq!(ask(store, "FT.AGGREGATE i * SORTBY 1 @n").matches('n').count(), rows);
-        let reply = call(store, Stamp(0), FLAG_RESP3, &words("FT.AGGREGATE i * GROUPBY 1 @g"));
+        let reply = call(store, Stamp(0), FLAG_RESP3, &argv("FT.AGGREGATE i * GROUPBY 1 @g"));
         assert!(reply.contains(&format!("+extra_attributes {group} ")), "{reply}");
     }
 }

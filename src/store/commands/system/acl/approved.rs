@@ -42,13 +42,13 @@ fn load(state: &mut State, fields: &[u8]) -> Outcome {
 pub(crate) fn edited(
     state: &mut State,
     fields: &[u8],
-    words: &[Vec<u8>],
+    argv: &[Vec<u8>],
     now: Stamp,
     salt: [u8; 32],
 ) -> Result<Vec<u8>, CommandError> {
     (state.now, state.routing.writers) = (now, Some(Box::default()));
     load(state, fields)?;
-    edit(state, decode_list(&encode_list(words)).ok_or(CommandError::Syntax)?, &mut Reply::nowhere())?;
+    edit(state, decode_list(&encode_list(argv)).ok_or(CommandError::Syntax)?, &mut Reply::nowhere())?;
     state.put_object_field(&key(), Kind::Users, SALT_FIELD, &salt);
     // A native client fetches the table when its version differs.
     state.put_object_field(&key(), Kind::Users, VERSION_FIELD, &now.0.to_le_bytes());

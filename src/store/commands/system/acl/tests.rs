@@ -9,7 +9,7 @@ use quorate_core::machine::Applier;
 use quorate_resp::acl::{Budget, Table, encode_list, hash_password, recovery_batch};
 use quorate_resp::{Op, batch};
 
-fn words(line: &str) -> Vec<Vec<u8>> {
+fn argv(line: &str) -> Vec<Vec<u8>> {
     line.split(' ').map(Vec::from).collect()
 }
 
@@ -17,9 +17,9 @@ fn words(line: &str) -> Vec<Vec<u8>> {
 fn batch_of(rules: &str, line: &str) -> Vec<u8> {
     let mut body = Vec::new();
     if !rules.is_empty() {
-        batch::write(&mut body, Op::Scope, 0, [&encode_list(&words(&format!("u {rules}")))[..]].into_iter());
+        batch::write(&mut body, Op::Scope, 0, [&encode_list(&argv(&format!("u {rules}")))[..]].into_iter());
     }
-    command(&mut body, 0, &words(line));
+    command(&mut body, 0, &argv(line));
     body
 }
 
@@ -33,7 +33,7 @@ fn run(store: &mut Store, rules: &str, line: &str) -> Vec<u8> {
 #[test]
 fn a_new_user_has_another_identity_than_a_deleted_one_of_its_name() {
     let change = |fields: &[u8], line: &str| {
-        crate::keyspace::edit_users(fields, &words(line), Stamp(1000), [0; 32]).unwrap()
+        crate::keyspace::edit_users(fields, &argv(line), Stamp(1000), [0; 32]).unwrap()
     };
     let identity = |fields: &[u8]| Table::decode(fields).unwrap().users["app"].identity.clone();
     let first = change(&encode_list(&[""; 0]), "user app on");

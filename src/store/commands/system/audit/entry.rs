@@ -78,10 +78,10 @@ impl Event {
 
     /// `None` for bytes that `new` and `encode` cannot have made.
     pub(super) fn decode(bytes: &[u8]) -> Option<Event> {
-        let (mut head, rest) = bytes.split_at_checked(14)?;
-        let (time_ms, kind, node) = (head.get_u64_le(), head.get_u8(), head.get_u32_le());
+        let (mut header, rest) = bytes.split_at_checked(14)?;
+        let (time_ms, kind, node) = (header.get_u64_le(), header.get_u8(), header.get_u32_le());
         let kind = Kind::ALL.into_iter().find(|known| *known as u8 == kind)?;
-        let (name, text) = rest.split_at_checked(head.get_u8().into())?;
+        let (name, text) = rest.split_at_checked(header.get_u8().into())?;
         let (name, text) = (std::str::from_utf8(name).ok()?, std::str::from_utf8(text).ok()?);
         Some(Event::new(time_ms, kind, name, Some(node), text))
             .filter(|it| it.name == name && it.text == text)
@@ -129,10 +129,10 @@ impl Entry {
         [&self.hashed_bytes()[..], &self.hash.0].concat()
     }
     pub(super) fn decode(bytes: &[u8]) -> Option<Entry> {
-        let (mut head, rest) = bytes.split_at_checked(17)?;
+        let (mut header, rest) = bytes.split_at_checked(17)?;
         let (previous, rest) = rest.split_first_chunk()?;
         let (event, hash) = rest.split_last_chunk()?;
-        let (seq, logged_ms, by) = (head.get_u64_le(), head.get_u64_le(), head.get_u8());
+        let (seq, logged_ms, by) = (header.get_u64_le(), header.get_u64_le(), header.get_u8());
         let (previous, event, hash) = (Digest(*previous), Event::decode(event)?, Digest(*hash));
         Some(Entry { seq, logged_ms, by, previous, event, hash })
     }

@@ -110,8 +110,8 @@ pub struct Page {
 impl Page {
     /// Reads the payload of a reply to [`Request::List`].
     pub fn decode(payload: &[u8]) -> Option<Page> {
-        let (mut head, mut rest) = payload.split_at_checked(16)?;
-        let mut page = Page { first: head.get_u64_le(), last: head.get_u64_le(), entries: Vec::new() };
+        let (mut header, mut rest) = payload.split_at_checked(16)?;
+        let mut page = Page { first: header.get_u64_le(), last: header.get_u64_le(), entries: Vec::new() };
         while let Some((length, tail)) = rest.split_first_chunk() {
             let (entry, tail) = tail.split_at_checked(u32::from_le_bytes(*length) as usize)?;
             page.entries.extend(Entry::decode(entry));

@@ -14,9 +14,9 @@ use crate::table::record::Kind;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, level};
 use quorate_resp::batch::Command;
-use quorate_resp::deferred::{HANDED_OVER, Head, Outcome, Status};
+use quorate_resp::deferred::{DeferredHeader, HANDED_OVER, Outcome, Status};
 
-const FLOOR: &[u8] = b"floor";
+const MIN_PENDING: &[u8] = b"floor";
 /// A faulty node could name any number of queues.
 const RECORDS_MAX: usize = 1 << 14;
 
@@ -55,12 +55,12 @@ pub(crate) fn legacy(state: &State) -> Vec<[Vec<u8>; 3]> {
         let (key, results) =
             (record_key(state.group, queue), || fields(state, own).filter(|(name, _)| *name != LAST));
         // The results that are kept are the newest.
-        let floor = results()
+        let min_pending = results()
             .map(|(name, _)| name.to_vec())
             .min()
             .unwrap_or(last.saturating_add(1).to_be_bytes().into());
         all.extend(results().map(|(name, value)| [&key, name, value].map(Vec::from)));
-        all.push([key, FLOOR.into(), floor]);
+        all.push([key, MIN_PENDING.into(), min_pending]);
     }
     all
 }
@@ -69,7 +69,7 @@ pub(crate) fn legacy(state: &State) -> Vec<[Vec<u8>; 3]> {
 pub(crate) fn merge(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) -> bool {
     let is_inherited =
         matches!(key.strip_prefix(PREFIX), Some([b'F' | b'f', ..])) && level::ATOMICITY <= state.level;
-    if is_inherited && field(state, key, name).is_none_or(|known| name == FLOOR && known < value) {
+    if is_inherited && field(state, key, name).is_none_or(|known| name == MIN_PENDING && known < value) {
         state.put_object_field(key, Kind::Audit, name, value);
     }
     is_inherited
@@ -79,26 +79,27 @@ pub(crate) fn merge(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) ->
 pub(super) fn run_once(
     state: &mut State,
     origin: GroupId,
-    head: &Head,
+    header: &DeferredHeader,
     command: &Command<'_>,
     scope: Option<Command<'_>>,
 ) -> Vec<u8> {
-    let (key, name) = (record_key(origin, head.queue), head.sequence.to_be_bytes());
+    let (key, name) = (record_key(origin, header.queue), header.sequence.to_be_bytes());
     let failed = |text| Outcome::error(Status::Failed, text).encode();
     if field(state, &ancestors_key(), &origin.0.to_be_bytes()).is_none() {
         return failed(DROPPED);
     }
-    match (field(state, &key, &name), field(state, &key, FLOOR)) {
+    match (field(state, &key, &name), field(state, &key, MIN_PENDING)) {
         (Some(result), _) => return result.to_vec(),
-        (_, Some(floor)) if &name[..] < floor => return failed(FORGOTTEN),
+        (_, Some(min_pending)) if &name[..] < min_pending => return failed(FORGOTTEN),
         (_, None) if keys(state, b'f').nth(RECORDS_MAX).is_some() => {
             return failed("OOM the group has the records of too many queues; the write was not executed");
         }
         _ => {}
     }
-    let (result, floor) = (attempt(state, head, command, scope).encode(), head.floor & !HANDED_OVER);
-    merge(state, &key, FLOOR, &floor.to_be_bytes());
-    forget(state, &key, floor);
+    let (result, min_pending) =
+        (attempt(state, header, command, scope).encode(), header.min_pending & !HANDED_OVER);
+    merge(state, &key, MIN_PENDING, &min_pending.to_be_bytes());
+    forget(state, &key, min_pending);
     state.put_object_field(&key, Kind::Audit, &name, &result);
     result
 }
@@ -109,15 +110,15 @@ fn the_encodings_are_fixed() {
     use quorate_resp::deferred::Condition;
     let keys = [ancestors_key(), record_key(GroupId(2), 7)].map(|key| to_hex(&key[PREFIX.len()..]));
     assert_eq!(keys, ["46", "66000000020000000000000007"]);
-    let head = Head {
+    let header = DeferredHeader {
         queue: 7,
         sequence: 1,
-        floor: 1,
+        min_pending: 1,
         quota: 0,
         condition: Condition::Claim,
         origin: Some(GroupId(2)),
     };
     let mut batch = Vec::new();
-    head.write(&mut batch, b"");
+    header.write(&mut batch, b"");
     assert!(to_hex(&batch).ends_with("030200000000000000"), "{}", to_hex(&batch));
 }

@@ -109,8 +109,8 @@ pub(super) struct Recorded<'a> {
 
 impl<'a> Recorded<'a> {
     fn decode(bytes: &'a [u8]) -> Option<Recorded<'a>> {
-        let (mut head, reply) = bytes.split_at_checked(16)?;
-        Some(Recorded { sequence: head.get_u64_le(), fingerprint: head.get_u64_le(), reply })
+        let (mut header, reply) = bytes.split_at_checked(16)?;
+        Some(Recorded { sequence: header.get_u64_le(), fingerprint: header.get_u64_le(), reply })
     }
     fn store(&self, state: &State, fields: &mut Fields) {
         let value = [&self.sequence.to_le_bytes(), &self.fingerprint.to_le_bytes(), self.reply].concat();

@@ -47,8 +47,8 @@ impl Cursor {
         [&self.id.to_le_bytes()[..], &[self.tree as u8], &self.order.to_le_bytes(), &self.name].concat()
     }
     fn load(state: &State) -> Option<Cursor> {
-        let (mut head, name) = state.look_string(&record_key()).ok()??.split_at_checked(17)?;
-        Some(Cursor::new(head.get_u64_le(), head.get_u8().into(), Key::new(head.get_u64_le(), name)))
+        let (mut header, name) = state.look_string(&record_key()).ok()??.split_at_checked(17)?;
+        Some(Cursor::new(header.get_u64_le(), header.get_u8().into(), Key::new(header.get_u64_le(), name)))
     }
 }
 

@@ -22,10 +22,10 @@ pub(super) struct MerkleTree {
     changed: Vec<u64>,
 }
 
-/// The number of nodes above `level`, without the root.
+/// The number of nodes above `depth`, without the root.
 #[inline(always)]
-fn start_of(level: u32) -> usize {
-    ((1 << (FANOUT_BITS * level)) - FANOUT) / (FANOUT - 1)
+fn start_of(depth: u32) -> usize {
+    ((1 << (FANOUT_BITS * depth)) - FANOUT) / (FANOUT - 1)
 }
 
 impl MerkleTree {
@@ -35,8 +35,8 @@ impl MerkleTree {
             (SipHasher13::new_with_keys(key, 0), (bucket_bits / FANOUT_BITS).clamp(1, DEPTH_MAX));
         MerkleTree { hasher, depth, hashes: Vec::new(), changed: Vec::new() }
     }
-    pub fn is_leaf_level(&self, level: u8) -> bool {
-        self.depth <= u32::from(level)
+    pub fn is_leaf_depth(&self, depth: u8) -> bool {
+        self.depth <= u32::from(depth)
     }
     /// The leaf of the items with this [`Key::order`].
     pub fn leaf_of(&self, order: u64) -> u64 {
@@ -51,7 +51,7 @@ impl MerkleTree {
     #[inline(always)]
     pub fn prefetch(&self, order: u64) {
         if 1 < self.depth && !self.hashes.is_empty() {
-            let [parents, leaves] = [self.depth - 1, self.depth].map(|level| &self.hashes[start_of(level)..]);
+            let [parents, leaves] = [self.depth - 1, self.depth].map(|depth| &self.hashes[start_of(depth)..]);
             let leaf = self.leaf_of(order) as usize;
             [&parents[leaf / FANOUT], &leaves[leaf], &self.changed[leaf]]
                 .into_iter()
@@ -86,9 +86,9 @@ impl MerkleTree {
 
     /// The number and the hash of each child. Nodes that do not exist, and leaves, have none.
     fn children<'a>(&'a self, parents: &'a Nodes) -> impl Iterator<Item = (u16, u64)> + 'a {
-        let level = u32::from(parents.level);
+        let depth = u32::from(parents.depth);
         let (count, start) =
-            if level < self.depth { (FANOUT.pow(level), start_of(level + 1)) } else { (0, 0) };
+            if depth < self.depth { (FANOUT.pow(depth), start_of(depth + 1)) } else { (0, 0) };
         let parents =
             parents.numbers.iter().map(|number| usize::from(*number)).filter(move |number| *number < count);
         let children = parents.flat_map(|parent| parent * FANOUT..(parent + 1) * FANOUT);
@@ -104,7 +104,7 @@ impl MerkleTree {
         let pairs = self.children(parents).zip(hashes.as_chunks::<8>().0);
         let differing = pairs.filter(|((_, own), other)| *own != u64::from_le_bytes(**other));
         Nodes {
-            level: parents.level.saturating_add(1),
+            depth: parents.depth.saturating_add(1),
             numbers: differing.map(|((child, _), _)| child).collect(),
         }
     }

@@ -220,9 +220,9 @@ pub(crate) fn end_entry(state: &mut State) {
 
 /// See `StateMachine::entry_time`. From feature level 4 on the core can take a wrong time back.
 #[inline(never)]
-pub(crate) fn entry_time(state: &mut State, previous: Stamp, stamp: Stamp, level: u64) -> Stamp {
+pub(crate) fn entry_time(state: &mut State, previous: Stamp, timestamp: Stamp, level: u64) -> Stamp {
     state.level = level;
-    state.now = if expiry::is_local(state) { stamp } else { previous.max(stamp) };
+    state.now = if expiry::is_local(state) { timestamp } else { previous.max(timestamp) };
     with_replica(state, |replica, state| {
         if state.now < previous {
             replica.show_unexpired(state);

@@ -86,7 +86,7 @@ impl Replica {
                 let nodes = self.tree.differences(&parents, hashes);
                 self.send(&Message::Differences {
                     id,
-                    are_leaves: self.tree.is_leaf_level(nodes.level),
+                    are_leaves: self.tree.is_leaf_depth(nodes.depth),
                     nodes,
                 });
             }

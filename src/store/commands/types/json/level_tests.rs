@@ -23,10 +23,10 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
         };
         let line =
             format!("JSON.{}", commands[prng.below(commands.len() as u64) as usize].replacen(' ', " d ", 1));
-        let words = Vec::from_iter(line.split(' ').map(|word| if word == "P" { &path } else { word }));
+        let argv = Vec::from_iter(line.split(' ').map(|word| if word == "P" { &path } else { word }));
         let [three, four, five] = stores.each_mut().map(|store| {
             ask(store, &["JSON.SET", "d", "$", &document]);
-            (ask(store, &words), text_of(store))
+            (ask(store, &argv), text_of(store))
         });
         // A path that both levels parse keeps the matches of level 4, and so the errors that follow from them.
         let matches = |level| {
@@ -35,15 +35,15 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
             Some(Vec::from_iter(found.into_iter().map(super::Json::to_text)))
         };
         if !four.0.starts_with('-') {
-            assert_eq!(five, four, "{words:?}");
+            assert_eq!(five, four, "{argv:?}");
             kept += 1;
         } else if matches(level::METERING).is_none_or(|found| Some(found) == matches(level::GROUPS)) {
             // The next test covers the one refusal that stays to protect the document.
             let is_refused = three.0.starts_with('-') || five.0.contains("is not a supported condition");
-            assert!(is_refused || five == three, "{words:?}: {five:?} {three:?}");
+            assert!(is_refused || five == three, "{argv:?}: {five:?} {three:?}");
             repaired += usize::from(!is_refused);
         }
-        assert!(!five.0.starts_with('-') || five.1 == document.replace('\\', ""), "{words:?}");
+        assert!(!five.0.starts_with('-') || five.1 == document.replace('\\', ""), "{argv:?}");
     }
     assert!(1000 < kept && 500 < repaired, "{kept} {repaired}");
 }
@@ -56,10 +56,10 @@ fn a_write_refuses_an_unknown_operator_that_would_select_everything() {
         ["@.id not in [1,2]", "@.id IN [1,2]", "@.id contains ['x']", "@.id is null", "@[?@.id eq 1]"]
     {
         let path = &format!("$[?(!({condition}))]");
-        for words in
+        for argv in
             [&["JSON.DEL", "d", path][..], &["JSON.SET", "d", path, "0"], &["JSON.MSET", "d", path, "0"]]
         {
-            assert!(ask(store, words).contains("is not a supported condition"), "{words:?}");
+            assert!(ask(store, argv).contains("is not a supported condition"), "{argv:?}");
         }
         assert!(ask(store, &["JSON.CLEAR", "d", path]).starts_with('-'));
         assert_eq!(ask(store, &["JSON.TYPE", "d", path]), r#"["object" "object"]"#);
@@ -91,8 +91,8 @@ fn level_6_refuses_an_unknown_operator_and_accepts_a_name_that_looks_like_one() 
                 ["GET d P", "GET d $ P", "MGET d P", "TYPE d P", "DEL d P", "SET d P 0", "CLEAR d P"]
             {
                 let line = format!("JSON.{command}");
-                let words = Vec::from_iter(line.split(' ').map(|word| if word == "P" { path } else { word }));
-                assert!(ask(store, &words).contains("is not a supported condition"), "{words:?}");
+                let argv = Vec::from_iter(line.split(' ').map(|word| if word == "P" { path } else { word }));
+                assert!(ask(store, &argv).contains("is not a supported condition"), "{argv:?}");
             }
         }
     }

@@ -4,7 +4,7 @@ use super::path::{Segment, Selector};
 use super::value::Json;
 use crate::commands::types::blob::Value;
 use crate::table::Table;
-use crate::table::chunks::outlines::{Lexer, Outline, Outlines};
+use crate::table::chunks::summaries::{BlockSummaries, BlockSummary, Lexer};
 use std::ops::Range;
 
 const BLOCK_BYTES: usize = 2048;
@@ -21,7 +21,7 @@ pub(super) enum Target {
 pub(super) struct Scan<'a> {
     /// The position, the chunk and the bytes of each.
     pieces: Vec<(usize, Option<u64>, &'a [u8])>,
-    outlines: &'a mut Outlines,
+    summaries: &'a mut BlockSummaries,
     /// The bytes and the members that it has passed, whether or not outlines have spared it the reading.
     pub bytes: usize,
     pub members: usize,
@@ -46,7 +46,7 @@ fn find(text: &[u8], lexer: &mut Lexer, mut stops: impl FnMut(u8) -> bool) -> Op
     None
 }
 
-fn outline(block: &[u8], start: Lexer) -> Outline {
+fn summarize(block: &[u8], start: Lexer) -> BlockSummary {
     let (mut end, mut depth, mut lowest_depth, mut commas) = (start, 0, 0, 0);
     find(block, &mut end, |byte| {
         match byte {
@@ -57,18 +57,18 @@ fn outline(block: &[u8], start: Lexer) -> Outline {
         }
         false
     });
-    Outline { len: block.len() as u16, start, end, end_depth: depth, lowest_depth, commas }
+    BlockSummary { len: block.len() as u16, start, end, end_depth: depth, lowest_depth, commas }
 }
 
 impl<'a> Scan<'a> {
-    pub fn new(table: &'a Table, text: Value<'a>, outlines: &'a mut Outlines) -> Scan<'a> {
+    pub fn new(table: &'a Table, text: Value<'a>, summaries: &'a mut BlockSummaries) -> Scan<'a> {
         let mut end = 0;
         let piece = |(index, bytes): (usize, &'a [u8])| {
             let part = if let Value::Large(reference) = text { reference.part(index) } else { None };
             end += bytes.len();
             (end - bytes.len(), part.map(|part| part.chunk), bytes)
         };
-        Scan { pieces: text.chunks(table).enumerate().map(piece).collect(), outlines, bytes: 0, members: 0 }
+        Scan { pieces: text.chunks(table).enumerate().map(piece).collect(), summaries, bytes: 0, members: 0 }
     }
 
     fn piece_of(&self, at: usize) -> usize {
@@ -95,10 +95,10 @@ impl<'a> Scan<'a> {
             for (index, block) in bytes.chunks(BLOCK_BYTES).enumerate().skip(first / BLOCK_BYTES) {
                 let skipped = first.saturating_sub(index * BLOCK_BYTES);
                 if let Some(chunk) = chunk.filter(|_| skipped == 0) {
-                    let all = self.outlines.0.entry(chunk).or_default();
-                    all.resize(all.len().max(index + 1), Outline::default());
+                    let all = self.summaries.0.entry(chunk).or_default();
+                    all.resize(all.len().max(index + 1), BlockSummary::default());
                     if (usize::from(all[index].len), all[index].start) != (block.len(), lexer) {
-                        all[index] = outline(block, lexer);
+                        all[index] = summarize(block, lexer);
                     }
                     let (known, lowest) = (all[index], depth + i64::from(all[index].lowest_depth));
                     let after = commas + if lowest == 0 { usize::from(known.commas) } else { 0 };

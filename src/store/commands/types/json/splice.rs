@@ -122,14 +122,14 @@ impl Site<'_> {
         {
             return Ok(None);
         }
-        let mut outlines = std::mem::take(&mut state.table.blobs_mut().outlines);
+        let mut summaries = std::mem::take(&mut state.table.blobs_mut().summaries);
         let decided = stored(state, key).ok().flatten().and_then(|text| {
-            let mut scan = Scan::new(&state.table, text, &mut outlines);
+            let mut scan = Scan::new(&state.table, text, &mut summaries);
             let target = scan.follow(&path.segments);
             cost.add_scan(scan.bytes + text.len().min(CHUNK_BYTES), scan.members);
             decide(&scan, target?, cost)
         });
-        state.table.blobs_mut().outlines = outlines;
+        state.table.blobs_mut().summaries = summaries;
         let Some((edit, result)) = decided else { return Ok(None) };
         if let Some(edit) = edit {
             store(state, key, edit)?;

@@ -51,7 +51,7 @@ fn text(store: &mut Store) -> Vec<u8> {
 
 #[test]
 fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlines() {
-    let mut outlined = 0;
+    let mut summarized = 0;
     for (seed, (elements, bytes)) in
         [(1, 12), (3, 12), (8, 60), (20, 12_000), (500, 500)].into_iter().enumerate()
     {
@@ -69,7 +69,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlin
                 false => path(prng, &now[0]["a"]).replacen('$', "$.a", 1),
             };
             let new = value(prng, 2, bytes).to_string();
-            let words: &[&str] = match prng.below(8) {
+            let argv: &[&str] = match prng.below(8) {
                 _ if now[0].is_null() => &["JSON.SET", "d", "$", &document],
                 0 => &["JSON.SET", "d", &path, &new],
                 1 => &["JSON.SET", "d", &path, &new, *pick(prng, &["NX", "XX"])],
@@ -79,13 +79,13 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlin
                 5 => &["JSON.ARRAPPEND", "d", ".a", &new],
                 _ => &["JSON.DEL", "d", &path],
             };
-            keyspace(&mut cold).state.table.blobs_mut().outlines.0.clear();
+            keyspace(&mut cold).state.table.blobs_mut().summaries.0.clear();
             let [a, b, c] = [&mut warm, &mut cold, &mut parsing]
-                .map(|store| (ask(store, words), text(store), keyspace(store).state.entry.work));
+                .map(|store| (ask(store, argv), text(store), keyspace(store).state.entry.work));
             assert!(
                 a == b && (&a.0, &a.1) == (&c.0, &c.1),
                 "seed {seed}, {} {path}: {} {} {}",
-                words[0],
+                argv[0],
                 a.0,
                 b.0,
                 c.0
@@ -93,11 +93,11 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlin
         }
         assert_eq!(warm.digest(), cold.digest());
         keyspace(&mut warm).state.table.check();
-        outlined += keyspace(&mut warm).state.table.blobs().outlines.0.len();
+        summarized += keyspace(&mut warm).state.table.blobs().summaries.0.len();
         ask(&mut warm, &["FLUSHALL"]);
-        assert!(keyspace(&mut warm).state.table.blobs().outlines.0.is_empty());
+        assert!(keyspace(&mut warm).state.table.blobs().summaries.0.is_empty());
     }
-    assert!(4 <= outlined, "{outlined}");
+    assert!(4 <= summarized, "{summarized}");
 }
 
 #[test]

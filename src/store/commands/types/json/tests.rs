@@ -15,8 +15,8 @@ use quorate_core::wire::Entry;
 pub(super) const DOCUMENT: &str =
     r#"{"a":[1,2.5,"x",[3,4,5],{"a":1,"b":[]},null],"b":{"a":{"a":2,"b":"x"},"b":true},"c":1}"#;
 
-pub(super) fn ask(store: &mut Store, words: &[&str]) -> String {
-    call(store, Stamp(1000), 0, &words.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>())
+pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
+    call(store, Stamp(1000), 0, &argv.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>())
 }
 
 const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
@@ -91,9 +91,9 @@ fn damaged_paths_are_refused_or_leave_a_valid_document() {
             valid += 1;
             ask(&mut store, &["JSON.SET", "d", "$", DOCUMENT]);
             let name = ["JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND", "JSON.NUMINCRBY", "JSON.DEL"][round % 5];
-            let words = [name.into(), b"d".to_vec(), path, b"1".to_vec()];
-            call(&mut store, Stamp(1000), 0, &words[..if name == "JSON.DEL" { 3 } else { 4 }]);
-            assert!(!ask(&mut store, &["JSON.GET", "d", "$..*"]).starts_with('-'), "{words:?}");
+            let argv = [name.into(), b"d".to_vec(), path, b"1".to_vec()];
+            call(&mut store, Stamp(1000), 0, &argv[..if name == "JSON.DEL" { 3 } else { 4 }]);
+            assert!(!ask(&mut store, &["JSON.GET", "d", "$..*"]).starts_with('-'), "{argv:?}");
         }
     }
     assert!((500..5500).contains(&valid), "{valid}");
@@ -121,14 +121,14 @@ fn no_command_makes_a_document_too_deep_or_too_large() {
     assert_eq!(ask(&mut store, &["JSON.SET", "d", "$", &nested(DEPTH_MAX)]), "+OK");
     assert_eq!(ask(&mut store, &["JSON.SET", "d", "$.b", "[]"]), "+OK");
     let (deepest, deep) = (nested(DEPTH_MAX + 1), nested(DEPTH_MAX));
-    for words in [
+    for argv in [
         ["JSON.SET", "d", "$", &deepest],
         ["JSON.SET", "d", "$.a", &deep],
         ["JSON.SET", "d", "$.c", &deep],
         ["JSON.MERGE", "d", "$.a", &deep],
         ["JSON.ARRAPPEND", "d", "$.b", &nested(DEPTH_MAX - 1)],
     ] {
-        assert!(ask(&mut store, &words).contains("nested deeper than 127"), "{}", words[0]);
+        assert!(ask(&mut store, &argv).contains("nested deeper than 127"), "{}", argv[0]);
     }
     ask(&mut store, &["JSON.SET", "d", "$", &format!("[{}0]", "0,".repeat(64))]);
     let piece = format!("\"{}\"", "x".repeat(DOCUMENT_BYTES_MAX / 64));
@@ -264,12 +264,12 @@ fn level_3_keeps_its_results() {
         "{};GET|FORMAT|EXPAND|$;\"{;{};-ERR FORMAT;{}",
     ] {
         let row: Vec<&str> = row.split(';').collect();
-        let words = format!("JSON.{}", row[1].replacen('|', "|d|", 1));
+        let argv = format!("JSON.{}", row[1].replacen('|', "|d|", 1));
         for (level, expected) in LEVELS.into_iter().zip(row[2..].chunks(2)) {
             let mut store = store_at(level, row[0]);
-            let reply = ask(&mut store, &words.split('|').collect::<Vec<_>>());
-            assert!(reply.starts_with(expected[0]), "{words} at {level}: {reply}");
-            assert_eq!(text_of(&mut store), expected[1], "{words} at {level}");
+            let reply = ask(&mut store, &argv.split('|').collect::<Vec<_>>());
+            assert!(reply.starts_with(expected[0]), "{argv} at {level}: {reply}");
+            assert_eq!(text_of(&mut store), expected[1], "{argv} at {level}");
         }
     }
 }
@@ -306,8 +306,8 @@ fn arguments_and_small_containers_count_as_work_from_level_4() {
     assert_eq!((old.work(), new.work()), (8_000, 32_000));
     // The brackets count before they are parsed, so a string of them is the quickest way to the limit.
     let (value, places) = (format!("\"{}\"", "[".repeat(100_000)), format!("[{}0]", "0,".repeat(90)));
-    let words = ["JSON.MSET", "d", "$[*]", &value, "d", "$", "1"];
-    let [old, new] = LEVELS.map(|level| ask(&mut store_at(level, &places), &words));
+    let argv = ["JSON.MSET", "d", "$[*]", &value, "d", "$", "1"];
+    let [old, new] = LEVELS.map(|level| ask(&mut store_at(level, &places), &argv));
     assert_eq!(old, "+OK");
     assert!(new.contains("above the limit of 134217728 for one command"), "{new}");
 }

@@ -3,7 +3,7 @@
 use super::error::ModelError;
 use crate::commands::state::State;
 use crate::error::CommandError;
-use crate::table::model::{HEAD, HEAD_BYTES, Model, ROUND_BYTES, Settings, WORKER_BYTES};
+use crate::table::model::{HEADER, HEADER_BYTES, Model, ROUND_BYTES, Settings, WORKER_BYTES};
 use crate::table::record::Kind;
 use bytes::{Buf, BufMut};
 use quorate_core::base::Stamp;
@@ -16,7 +16,7 @@ impl Model {
     /// Creates the record if there is none.
     pub fn save(&self, state: &mut State, key: &[u8]) {
         let Settings { method, .. } = self.settings;
-        let (settings, mut out) = (&self.settings, Vec::with_capacity(HEAD_BYTES + self.clients.len()));
+        let (settings, mut out) = (&self.settings, Vec::with_capacity(HEADER_BYTES + self.clients.len()));
         [self.timer.0, self.open, self.aggregated, self.opened_at.0]
             .into_iter()
             .for_each(|n| out.put_u64_le(n));
@@ -38,7 +38,7 @@ impl Model {
         if stages != [0; 3] {
             out.put_slice(&stages);
         }
-        state.put_object_field(key, Kind::Model, HEAD, &out);
+        state.put_object_field(key, Kind::Model, HEADER, &out);
     }
     /// Fails unless the round or version is retained or lies in the future.
     pub fn check_retained(&self, what: &'static str, number: u64) -> Result<(), ModelError> {

@@ -103,7 +103,7 @@ fn round_info(state: &State, key: &[u8], model: &Model, number: u64, reply: &mut
     let (round, is_closed) = (model.round(state, key, number), number < model.aggregated);
     let members = round.members();
     let contributions: Vec<Contribution> = members.iter().map(|worker| round.workers[*worker]).collect();
-    let judged = if is_closed { &contributions[..] } else { &[] };
+    let scored = if is_closed { &contributions[..] } else { &[] };
     reply.map(7);
     named(reply, "round").integer(number as i64);
     named(reply, "state").bulk(match is_closed {
@@ -114,8 +114,8 @@ fn round_info(state: &State, key: &[u8], model: &Model, number: u64, reply: &mut
     text(named(reply, "digest"), is_closed.then(|| to_hex(&round.digest)));
     list(named(reply, "workers"), &members, Reply::count);
     list(named(reply, "staleness"), &contributions, |reply, one| reply.integer(one.lag.unwrap_or(0).into()));
-    list(named(reply, "distances"), judged, |reply, one| fraction(reply, Some(one.distance)));
-    list(named(reply, "weights"), judged, |reply, one| fraction(reply, Some(one.weight)));
+    list(named(reply, "distances"), scored, |reply, one| fraction(reply, Some(one.distance)));
+    list(named(reply, "weights"), scored, |reply, one| fraction(reply, Some(one.weight)));
 }
 
 /// Writes the name of a map's next value.

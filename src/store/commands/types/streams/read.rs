@@ -79,7 +79,7 @@ impl<'a> Request<'a> {
 }
 
 /// RESP3 has a map of the streams, and RESP2 an array of pairs.
-fn write_head(streams: usize, reply: &mut Reply<'_>) {
+fn write_header(streams: usize, reply: &mut Reply<'_>) {
     match streams {
         0 => reply.null_array(),
         _ if reply.is_resp3() => reply.map(streams),
@@ -113,7 +113,7 @@ pub(super) fn read(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> 
         };
         found.extend(ranks.filter(|ranks| !ranks.is_empty()).map(|ranks| (key, ranks)));
     }
-    write_head(found.len(), reply);
+    write_header(found.len(), reply);
     for (key, ranks) in found {
         write_key(key, reply);
         write_entries(state, key, (ranks, false), reply);
@@ -168,7 +168,7 @@ pub(super) fn read_group(state: &mut State, args: Args<'_>, reply: &mut Reply<'_
             found.push((key, ids));
         }
     }
-    write_head(found.len(), reply);
+    write_header(found.len(), reply);
     let is_wanted = reply.is_wanted();
     for (key, ids) in found.into_iter().filter(|_| is_wanted) {
         write_key(key, reply);

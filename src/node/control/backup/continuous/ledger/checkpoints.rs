@@ -1,6 +1,6 @@
 //! When a group needs a checkpoint, and what follows from objects that the destination has lost.
 
-use super::{Group, Ledger, PATIENCE_MS, Progress};
+use super::{Group, Ledger, Progress, TAKEOVER_MS};
 use crate::control::backup::continuous::objects::Checkpoint;
 
 /// A log that is larger than the state and than this causes a checkpoint, though at most once in `CHECKPOINT_PAUSE_MS`.
@@ -68,14 +68,14 @@ impl Ledger {
     }
 
     pub fn checkpointed(&mut self, now: u64, checkpoint: &Checkpoint) {
-        let Checkpoint { group, taken_ms, node, root_ms, slot, stamp_ms, .. } = *checkpoint;
+        let Checkpoint { group, taken_ms, node, root_ms, slot, timestamp_ms, .. } = *checkpoint;
         self.groups.entry(group).and_modify(|group| group.root = (taken_ms, root_ms));
         self.update(now, group, |known| {
-            let first_ms = if known.checkpoint_ms == 0 { stamp_ms } else { 0 };
+            let first_ms = if known.checkpoint_ms == 0 { timestamp_ms } else { 0 };
             known.merge(Progress {
                 checkpoint_ms: taken_ms,
                 checkpoint_slot: slot,
-                checkpoint_stamp_ms: stamp_ms,
+                checkpoint_timestamp_ms: timestamp_ms,
                 checkpoint_node: node.into(),
                 checkpoint_log_bytes: known.log_bytes,
                 start_ms: first_ms,
@@ -86,7 +86,7 @@ impl Ledger {
     }
 
     pub fn checkpoint_failed(&mut self, id: u32, now: u64) {
-        self.groups.entry(id).and_modify(|group| group.retry_ms = now + PATIENCE_MS);
+        self.groups.entry(id).and_modify(|group| group.retry_ms = now + TAKEOVER_MS);
     }
 
     pub(super) fn note_unchanged_states(&mut self, now: u64) {
@@ -128,29 +128,31 @@ impl Ledger {
         }
         // A restore needs the oldest checkpoint, and the first after a hole in the log. Any other is only a shortcut.
         let hole = record.hole.max(record.lost_slot);
-        let oldest = intact.iter().min_by_key(|it| it.stamp_ms);
-        let resuming =
-            intact.iter().filter(|it| hole <= it.slot.min(record.covered_slot)).min_by_key(|it| it.stamp_ms);
+        let oldest = intact.iter().min_by_key(|it| it.timestamp_ms);
+        let resuming = intact
+            .iter()
+            .filter(|it| hole <= it.slot.min(record.covered_slot))
+            .min_by_key(|it| it.timestamp_ms);
         let mut gaps = Vec::new();
         for (known_ms, found) in [(&mut progress.oldest_ms, oldest), (&mut progress.start_ms, resuming)] {
-            let Some(found) = found.filter(|it| *known_ms < it.stamp_ms) else { continue };
-            gaps.extend((0 < *known_ms).then_some([*known_ms, found.stamp_ms]));
-            *known_ms = found.stamp_ms;
+            let Some(found) = found.filter(|it| *known_ms < it.timestamp_ms) else { continue };
+            gaps.extend((0 < *known_ms).then_some([*known_ms, found.timestamp_ms]));
+            *known_ms = found.timestamp_ms;
         }
         gaps.into_iter().for_each(|gap| self.found_gap(now, gap));
     }
 
     /// A gap that has ended with a checkpoint which is `lost` now ends with the next.
     pub fn lost_checkpoint(&mut self, now: u64, lost: &Checkpoint, intact: &[Checkpoint]) {
-        let has_ended_gap = self.gaps.iter().any(|[from, to]| (*from..=*to).contains(&lost.stamp_ms));
+        let has_ended_gap = self.gaps.iter().any(|[from, to]| (*from..=*to).contains(&lost.timestamp_ms));
         if let Some(next) = intact.iter().find(|it| has_ended_gap && lost.taken_ms < it.taken_ms) {
-            self.found_gap(now, [lost.stamp_ms, next.stamp_ms]);
+            self.found_gap(now, [lost.timestamp_ms, next.timestamp_ms]);
         }
     }
 
     /// Takes a hole that a missing object has left in a group's log, from `from_ms` up to the slot `last`. `intact` is as above.
     pub fn lost_entries(&mut self, now: u64, id: u32, (from_ms, last): (u64, u64), intact: &[Checkpoint]) {
-        let resumed_ms = intact.iter().find(|it| last <= it.slot).map(|it| it.stamp_ms);
+        let resumed_ms = intact.iter().find(|it| last <= it.slot).map(|it| it.timestamp_ms);
         if let Some(Group { progress, .. }) = self.groups.get_mut(&id) {
             progress.lost_slot = progress.lost_slot.max(last);
             progress.start_ms = progress.start_ms.max(resumed_ms.unwrap_or(0));

@@ -18,10 +18,10 @@ pub(super) use stretches::Stretch;
 use super::Plan;
 use crate::groups::unshipped::Unshipped;
 use progress::FOREVER_MS;
-use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, Number, SortedMap};
+use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, SharedCounter, SortedMap};
 
 /// A node that is silent, or behind its peers, for this long leaves its groups to them.
-pub(super) const PATIENCE_MS: u64 = 5000;
+pub(super) const TAKEOVER_MS: u64 = 5000;
 /// How long the nodes keep reporting on a group that was dropped, or that has left them.
 const LINGER_MS: u64 = 60_000;
 const GAPS_MAX: usize = 16;
@@ -30,7 +30,7 @@ const GAPS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub(super) struct Replica {
     pub entries: Unshipped,
-    pub applied: Number,
+    pub applied: SharedCounter,
     pub state_bytes: u64,
     /// It is loaded, and not known to be wrong.
     pub is_sound: bool,
@@ -58,7 +58,7 @@ pub(super) struct Active {
 
 /// The last report of a node.
 #[derive(Clone, Copy, Default)]
-struct Heard {
+struct LastReport {
     at_ms: u64,
     /// When its ledger was made, which tells one run of the node from the next.
     begun_ms: u64,
@@ -92,7 +92,7 @@ struct Group {
     lacking_ms: Option<u64>,
     /// When the last read barrier began, and the last that has succeeded.
     barrier_ms: u64,
-    confirmed_ms: Number,
+    confirmed_ms: SharedCounter,
     /// A checkpoint's time with that of its full base.
     root: (u64, u64),
     /// The oldest checkpoint of this plan that the destination had while the record named none; 0 for none.
@@ -145,7 +145,7 @@ pub(super) struct Ledger {
     pub plan: Plan,
     begun_ms: u64,
     groups: SortedMap<u32, Group>,
-    heard: SortedMap<NodeId, Heard>,
+    heard: SortedMap<NodeId, LastReport>,
     pub stretches: stretches::Stretches,
     /// `groups` has every group that was created by then.
     catalog_ms: u64,
@@ -210,7 +210,7 @@ impl Ledger {
             let new = || Group { seen_ms: now, absent_ms: self.catalog_ms, ..Group::default() };
             self.groups.entry(*id).or_insert_with(new);
         }
-        self.heard.retain(|_, heard| now < heard.at_ms + PATIENCE_MS);
+        self.heard.retain(|_, heard| now < heard.at_ms + TAKEOVER_MS);
         self.groups.retain(|id, group| {
             let members = group.facts.members;
             group.peers.retain(|node, _| members.contains(*node) && self.heard.contains_key(node));
@@ -236,7 +236,7 @@ impl Ledger {
     /// 0 if it cannot ship. To continue the log matters more than to reach the destination, which may come back.
     fn rank(&self, group: &Group, now: u64) -> u8 {
         let is_current =
-            group.left_ms.is_none() && group.behind.is_none_or(|(_, since)| now < since + PATIENCE_MS);
+            group.left_ms.is_none() && group.behind.is_none_or(|(_, since)| now < since + TAKEOVER_MS);
         match group.facts.replica.as_ref().filter(|it| it.is_sound && is_current) {
             Some(replica) => 1 + 2 * u8::from(group.can_continue(replica)) + u8::from(!self.is_failing),
             None => 0,
@@ -248,7 +248,7 @@ impl Ledger {
         let members = group.facts.members;
         let has_reported = |node: NodeId| node == self.me || group.peers.contains_key(&node);
         let has_listened = members.without(group.facts.witnesses).iter().all(has_reported)
-            || group.seen_ms + PATIENCE_MS <= now;
+            || group.seen_ms + TAKEOVER_MS <= now;
         let order = |node: NodeId, rank: u8| {
             let turn = members.iter().position(|it| it == node).map(|at| (at + id as usize) % members.len());
             (rank, u64::from(node.0) == group.progress.checkpoint_node, turn)
@@ -270,7 +270,7 @@ impl Ledger {
 
     /// Whether every node that is up has had the time to report.
     pub fn has_listened(&self, now: u64) -> bool {
-        self.begun_ms + PATIENCE_MS <= now
+        self.begun_ms + TAKEOVER_MS <= now
     }
 
     /// The records of all groups that are not dropped, each with whether it is this node's to ship.
@@ -300,7 +300,7 @@ impl Ledger {
         group.facts.replica.iter().for_each(|replica| replica.entries.trim(progress.slot));
         let ended_ms = group.dropped_ms.filter(|_| progress.through_ms == FOREVER_MS);
         let resumed_ms = match (progress.is_continuous(), ended_ms) {
-            (true, _) => progress.checkpoint_ms.max(progress.checkpoint_stamp_ms),
+            (true, _) => progress.checkpoint_ms.max(progress.checkpoint_timestamp_ms),
             (false, Some(ended_ms)) => ended_ms,
             (false, None) => return,
         };
@@ -315,7 +315,7 @@ impl Ledger {
         }
         let was_broken = had_lost_entries || progress.covered_slot < progress.hole;
         if was_broken {
-            progress.start_ms = progress.start_ms.max(progress.checkpoint_stamp_ms);
+            progress.start_ms = progress.start_ms.max(progress.checkpoint_timestamp_ms);
         }
         (progress.covered_ms, progress.covered_slot) =
             (progress.covered_ms.max(progress.through_ms), progress.slot);

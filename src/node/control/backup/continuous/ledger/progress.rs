@@ -13,7 +13,7 @@ pub(in super::super) struct Progress {
     /// The newest checkpoint, with the time of its last entry, and with `log_bytes` as it was then.
     pub checkpoint_ms: u64,
     pub checkpoint_slot: u64,
-    pub checkpoint_stamp_ms: u64,
+    pub checkpoint_timestamp_ms: u64,
     pub checkpoint_node: u64,
     pub checkpoint_log_bytes: u64,
     /// Every time from `start_ms` to `covered_ms` can be restored. `slot` was `covered_slot` then.
@@ -48,7 +48,7 @@ impl Progress {
     /// Those of its second part.
     pub(super) fn more_fields(&mut self) -> [&mut u64; 7] {
         [
-            &mut self.checkpoint_stamp_ms,
+            &mut self.checkpoint_timestamp_ms,
             &mut self.start_ms,
             &mut self.covered_slot,
             &mut self.oldest_ms,
@@ -73,7 +73,7 @@ impl Progress {
 
     pub(super) fn merge(&mut self, other: Progress) {
         let (older, newer) = if self.slot < other.slot { (*self, other) } else { (other, *self) };
-        let order = |it: &Progress| (it.checkpoint_ms, it.checkpoint_stamp_ms);
+        let order = |it: &Progress| (it.checkpoint_ms, it.checkpoint_timestamp_ms);
         let checkpoint = if order(self) < order(&other) { other } else { *self };
         *self = Progress {
             slot: newer.slot,

@@ -6,7 +6,7 @@
 //! ```
 //! Release 0.3.0 stops reading at `END`, and writes nothing from there on.
 
-use super::{GAPS_MAX, Group, Heard, Ledger, Peer, Progress, Stretch, add_gap};
+use super::{GAPS_MAX, Group, LastReport, Ledger, Peer, Progress, Stretch, add_gap};
 use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 
@@ -97,7 +97,7 @@ impl Ledger {
             add_gap(&mut self.gaps, [number(bytes)?, number(bytes)?]);
         }
         let (mut rows, mut sent_ms, mut heard) =
-            (take_rows(bytes)?, 0, Heard { at_ms: now, ..Heard::default() });
+            (take_rows(bytes)?, 0, LastReport { at_ms: now, ..LastReport::default() });
         if bytes.split_off(..END.len()).is_some() {
             fill([&mut sent_ms, &mut heard.begun_ms], bytes)?;
             heard.is_leaving = bytes.try_get_u8().ok()? != 0;

@@ -4,11 +4,11 @@
 //! which is a linearizable read, shows that, but it wakes an idle group. So while all members report, their applied slots serve instead.
 //! A member that restarts may have acknowledged more than it reports, so its reports count only after a barrier.
 
-use super::{FOREVER_MS, Group, Ledger, PATIENCE_MS, Progress, Replica};
+use super::{FOREVER_MS, Group, Ledger, Progress, Replica, TAKEOVER_MS};
 use crate::control::backup::continuous::objects::Row;
 use crate::groups::unshipped::Run;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{Arrange, NodeId, Number};
+use quorate_core::base::{Arrange, NodeId, SharedCounter};
 use std::sync::Arc;
 
 const OBJECT_BYTES: usize = 8 << 20;
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     /// At most `count` groups that need a read barrier. The caller sets each number to `now` when its barrier has succeeded.
-    pub fn barriers(&mut self, now: u64, count: usize) -> Vec<(u32, Number)> {
+    pub fn barriers(&mut self, now: u64, count: usize) -> Vec<(u32, SharedCounter)> {
         let wanted_ms = now.saturating_sub(UNCONFIRMED_MS_MAX).max(self.flush_ms);
         let is_needed = |group: &Group| {
             let Some(replica) = group.facts.replica.as_ref().filter(|_| !group.facts.is_eventual) else {
@@ -100,7 +100,7 @@ impl Ledger {
             return replica.is_sound && group.can_continue(replica);
         }
         // A hole is for good, so a member that has left, or that is only starting, gets time to ship what this one lacks.
-        let has_waited = slot == 0 || group.lacking_ms.is_some_and(|since| since + PATIENCE_MS <= now);
+        let has_waited = slot == 0 || group.lacking_ms.is_some_and(|since| since + TAKEOVER_MS <= now);
         let is_chosen =
             if group.dropped_ms.is_some() { replica.is_sound } else { self.is_best(id, group, now) };
         is_chosen && (has_waited || group.can_continue(replica))
@@ -110,25 +110,25 @@ impl Ledger {
         &self,
         (id, group): (u32, &Group),
         replica: &Replica,
-        room: usize,
+        space: usize,
         now: u64,
     ) -> (Row, Vec<Arc<Run>>) {
         let (slot, is_eventual) = (group.progress.slot, group.facts.is_eventual);
         // The order matters: an entry that a barrier has seen is recorded before the replica is read.
         let idle_ms = self.idle_through(group, slot.max(replica.last()), now);
         let applied = if is_eventual { slot } else { replica.last() };
-        let runs = replica.entries.after(slot, room);
+        let runs = replica.entries.after(slot, space);
         let (first, last) = match (runs.first(), runs.last()) {
             (Some(first), Some(last)) => (first.first, last.last),
-            _ if room == 0 => (slot + 1, slot),
+            _ if space == 0 => (slot + 1, slot),
             _ => (slot.max(applied) + 1, slot.max(applied)),
         };
         let is_complete = applied <= last && group.left_ms.is_none();
         let is_ahead = is_eventual || group.peers.values().all(|peer| peer.applied <= last);
         let dropped_ms =
-            group.dropped_ms.filter(|time| is_complete && (is_ahead || time + 2 * PATIENCE_MS <= now));
+            group.dropped_ms.filter(|time| is_complete && (is_ahead || time + 2 * TAKEOVER_MS <= now));
         let idle_ms = if is_eventual { now } else { idle_ms };
-        let written = runs.iter().map(|run| run.last_stamp.saturating_sub(1));
+        let written = runs.iter().map(|run| run.last_timestamp.saturating_sub(1));
         let known_ms = Some(group.progress.through_ms).filter(|time| *time < FOREVER_MS && slot <= last);
         let through_ms =
             written.chain(known_ms).chain(is_complete.then_some(idle_ms)).chain(dropped_ms).max();
@@ -147,22 +147,22 @@ impl Ledger {
 
     /// The content of the next object of the log.
     pub fn next_rows(&mut self, now: u64) -> Content {
-        let (mut content, mut room, mut turn) = (Content::default(), OBJECT_BYTES, self.object_turn);
+        let (mut content, mut space, mut turn) = (Content::default(), OBJECT_BYTES, self.object_turn);
         for (id, group) in self.in_turn(turn) {
             let Some(replica) = group.facts.replica.as_ref().filter(|it| self.ships(*id, group, it, now))
             else {
                 continue;
             };
-            let (row, runs) = self.row((*id, group), replica, room, now);
+            let (row, runs) = self.row((*id, group), replica, space, now);
             let ends_flush = group.progress.through_ms < self.flush_ms && self.flush_ms <= row.through_ms;
             let is_last_chance = self.leaving_ms.is_some() || group.left_ms.is_some();
             content.is_urgent |= ends_flush || row.is_dropped || is_last_chance && !runs.is_empty();
-            (turn, room) =
-                (if runs.is_empty() { turn } else { *id }, room.saturating_sub(row.bytes as usize));
+            (turn, space) =
+                (if runs.is_empty() { turn } else { *id }, space.saturating_sub(row.bytes as usize));
             content.rows.push((row, runs));
         }
         self.object_turn = turn;
-        Content { is_full: room == 0, ..content }
+        Content { is_full: space == 0, ..content }
     }
 
     /// The destination has an object with these rows.
@@ -189,7 +189,7 @@ impl Ledger {
             let replica = group.facts.replica.as_ref().filter(|it| it.is_sound && group.can_continue(it))?;
             let last = group.progress.slot.max(replica.last());
             let mut ahead = group.peers.iter().filter(|(_, peer)| last < peer.applied);
-            let is_awaited = now < self.flush_ms + PATIENCE_MS / 2 && ahead.any(|(node, _)| is_leaving(node));
+            let is_awaited = now < self.flush_ms + TAKEOVER_MS / 2 && ahead.any(|(node, _)| is_leaving(node));
             Some(is_awaited || self.flush_ms <= self.idle_through(group, last, now))
         };
         let is_open = |it: &&Group| {

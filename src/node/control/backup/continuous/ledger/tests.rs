@@ -32,8 +32,11 @@ impl World {
     /// The node has a snapshot of everything, and so no entries.
     fn start(&mut self, at: usize) {
         let plan = Plan { retention_ms: u64::MAX, checkpoint_ms: 60_000, ..Plan::default() };
-        let replica =
-            Replica { applied: Number::new(self.log.len() as u64), is_sound: true, ..Replica::default() };
+        let replica = Replica {
+            applied: SharedCounter::new(self.log.len() as u64),
+            is_sound: true,
+            ..Replica::default()
+        };
         let budget = Budget { limit: 2 << 20, ..Budget::default() };
         self.nodes[at] =
             Some(Node { ledger: Ledger::new(NodeId(at as u8 + 1), plan, self.now), replica, budget });
@@ -66,14 +69,14 @@ impl World {
                 self.objects.push(rows);
             }
             if ledger.checkpoints_due(now).any(|(_, may_try)| may_try) {
-                let (slot, stamp_ms) = (self.log.len() as u64, self.log.last().copied().unwrap_or(0));
+                let (slot, timestamp_ms) = (self.log.len() as u64, self.log.last().copied().unwrap_or(0));
                 self.checkpoints.push(Checkpoint {
                     group: GROUP,
                     taken_ms: now,
                     node: at as u8 + 1,
                     root_ms: now,
                     slot,
-                    stamp_ms,
+                    timestamp_ms,
                     parts: 1,
                 });
                 ledger.checkpointed(now, &self.checkpoints[self.checkpoints.len() - 1]);
@@ -92,7 +95,7 @@ impl World {
         self.objects.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
         let ledger = &self.nodes[0].as_ref().unwrap().ledger;
         let (first, newest) = (self.checkpoints[0].taken_ms, ledger.restorable_ms().unwrap());
-        assert!(self.now < newest + 2 * PATIENCE_MS, "seed {seed}: the backup is old");
+        assert!(self.now < newest + 2 * TAKEOVER_MS, "seed {seed}: the backup is old");
         for time in (first..=newest).step_by(500) {
             let route = timeline.route(GROUP, time, 0).filter(|route| time <= route.through_ms);
             let is_named = ledger.gaps.iter().any(|[from, to]| (*from..=*to).contains(&time));
@@ -106,7 +109,7 @@ impl World {
             let last =
                 route.rows.last().map_or(route.checkpoint.map_or(0, |it| it.slot), |(row, _)| row.last);
             assert!(
-                self.log.partition_point(|stamp| *stamp <= time) as u64 <= last,
+                self.log.partition_point(|timestamp| *timestamp <= time) as u64 <= last,
                 "seed {seed}: {time} lacks entries"
             );
         }
@@ -149,7 +152,7 @@ fn nodes_without_a_record_name_the_gap_after_a_checkpoint_of_their_plan() {
         group: GROUP,
         slot,
         taken_ms,
-        stamp_ms: taken_ms,
+        timestamp_ms: taken_ms,
         ..Checkpoint::default()
     };
     for (since_ms, gaps) in [(1000, vec![[2000, 9000]]), (3000, vec![])] {

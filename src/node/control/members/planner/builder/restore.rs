@@ -32,7 +32,7 @@ impl Builder<'_> {
         self.publish(self.catalog.with_phase(Some(Phase::Switched)))?;
         self.publish(self.catalog.with_phase(None))?;
         self.check_quota(name)?;
-        self.check_room(backup)?;
+        self.check_restore_capacity(backup)?;
         self.steps.push(Step::Restore(name.into()));
         Ok(())
     }
@@ -57,7 +57,7 @@ impl Builder<'_> {
     }
 
     /// The old groups stay until the new ones serve.
-    fn check_room(&self, backup: &ClassBackup) -> Result<(), Failure> {
+    fn check_restore_capacity(&self, backup: &ClassBackup) -> Result<(), Failure> {
         let (contents, name) = (backup.summary().contents, backup.name());
         let holds = |set: &Class, node: NodeId| {
             let members = &self.catalog.placement(set).current;

@@ -126,9 +126,13 @@ impl Run {
     fn statuses(&mut self) -> Vec<Status> {
         let now = self.world.now;
         let of = |node: &mut crate::full::node::Node| {
-            let (local, wall, life) = (node.local(now), node.clock(now), node.life.as_ref()?);
-            let _entered = life.keeper.process.enter(local.max(life.driver.now), wall, &mut node.shelf);
-            Some(continuous::status(&life.directory))
+            let (local, wall, instance) = (node.local(now), node.clock(now), node.instance.as_ref()?);
+            let _entered = instance.admin_thread.process.enter(
+                local.max(instance.driver.now),
+                wall,
+                &mut node.data_disk,
+            );
+            Some(continuous::status(&instance.directory))
         };
         self.world.nodes.iter_mut().filter_map(of).collect()
     }
@@ -228,11 +232,14 @@ impl Run {
         self.whole_since = self.whole_since.map(|_| u64::MAX / 2);
         let mut stopping = Vec::new();
         for node in nodes {
-            let Some(life) = &self.world.nodes[*node].life else { continue };
-            let (directory, ending, has_stopped) =
-                (life.directory.clone(), life.ending.clone(), std::rc::Rc::new(std::cell::Cell::new(false)));
+            let Some(instance) = &self.world.nodes[*node].instance else { continue };
+            let (directory, ending, has_stopped) = (
+                instance.directory.clone(),
+                instance.ending.clone(),
+                std::rc::Rc::new(std::cell::Cell::new(false)),
+            );
             stopping.push((*node, has_stopped.clone()));
-            life.keeper.process.spawn(async move {
+            instance.admin_thread.process.spawn(async move {
                 continuous::before_drain(&directory).await;
                 ending.drain.set(1);
                 let began = env::now();

@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn claims_hold_under_crashes_and_partitions_with_a_destination_that_fails_and_lags() {
         let faults =
-            Faults::NONE.with(Fault::Crash).with(Fault::Blackout).with(Fault::Partition).with(Fault::Pause);
+            Faults::NONE.with(Fault::Crash).with(Fault::Blackout).with(Fault::Split).with(Fault::Pause);
         for seed in seeds(&[0]) {
             with_stand_in(|| {
                 let is_small = |it: &Swarm| {

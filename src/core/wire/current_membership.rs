@@ -1,0 +1,77 @@
+//! The current membership, shared with the agents of a node that need it. Only the replica writes it: when an
+//! epoch begins, or while a reconfiguration is pending.
+//!
+//! Under joint consensus it lists:
+//!
+//! - the newest committed membership of group 1 that the node trusts;
+//! - as guests, the members of an uncommitted configuration, nodes that were removed in the last 3 s, and a node that waits to be added.
+//!
+//! Once the catalog needs signatures, a node trusts only memberships that the operator has signed, whether they come from its log or from a
+//! peer.
+
+use super::bft::{EpochCertificate, Vote};
+use super::members::{Member, Membership};
+use crate::base::{Latest, NodeId, Slot};
+use crate::crypto::PublicKey;
+
+/// The latest roll, shared by the agents of a node.
+pub type SharedMembership = Latest<CurrentMembership>;
+
+/// Where a group stands with its members, as one replica sees it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CurrentMembership {
+    /// Who is in it: of epoch 0 those whom the configuration lists.
+    pub membership: Membership,
+    /// The state above which the epoch began, as far as this replica knows it.
+    pub base: Vote,
+    /// How the epochs began of which this replica can show it, for whoever begins with the first members; rising.
+    pub certificates: Vec<EpochCertificate>,
+    /// The last slot before other members, when an amendment waits for it.
+    pub boundary: Option<Slot>,
+    /// The group's window, which an amendment names.
+    pub window: u64,
+    /// The distance of its checkpoints, which an amendment names.
+    pub checkpoint_every: u64,
+    /// Nodes that are linked but are not members: those of an uncommitted configuration, those that were just removed, and this node
+    /// while it waits to be added.
+    pub guests: Vec<Member>,
+}
+
+/// A committed membership of group 1, as peers send it and as a node stores it. Later releases may append fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Notice(pub Membership);
+
+impl Notice {
+    /// The bytes of a notice of `membership`.
+    pub fn encode(membership: &Membership) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        membership.encode(&mut bytes);
+        bytes
+    }
+    /// `None` unless the bytes begin with a valid membership.
+    pub fn decode(mut bytes: &[u8]) -> Option<Notice> {
+        Membership::take(&mut bytes).map(Notice)
+    }
+}
+
+impl CurrentMembership {
+    /// Where a group stands in whose amendments nothing is under way, and of which nobody has shown how it came to this epoch.
+    pub fn new(membership: Membership, base: Vote, window: u64, checkpoint_every: u64) -> CurrentMembership {
+        let (certificates, guests) = Default::default();
+        CurrentMembership { membership, base, certificates, boundary: None, window, checkpoint_every, guests }
+    }
+    /// With whom a node may have links, by which keys, and where it is to dial. Native clients dial themselves.
+    pub fn linked(&self) -> impl Iterator<Item = (NodeId, PublicKey, String)> {
+        let members =
+            self.membership.members.iter().chain(&self.guests).map(|m| (m.id, m.key, m.peer.clone()));
+        members.chain(self.membership.clients.iter().map(|client| (client.id, client.key, String::new())))
+    }
+    /// Whether `node` is a member or a guest.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.contains(node) || self.guests.iter().any(|guest| guest.id == node)
+    }
+    /// Whether `node` is a member.
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        self.membership.nodes().contains(node)
+    }
+}

@@ -1,0 +1,314 @@
+//! [`SessionContext`]: what the connections of one front end share.
+
+use super::*;
+use crate::shared::hub::Notifications;
+
+/// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Identity {
+    /// Rises by one a connection.
+    pub id: u64,
+    pub peer: String,
+    pub local: String,
+    pub name: Vec<u8>,
+    pub library: Vec<u8>,
+    pub library_version: Vec<u8>,
+    pub since: Instant,
+    /// When it last said something, and what its last command was.
+    pub active: Instant,
+    pub command: &'static str,
+    pub version: Version,
+    /// Commands queued since MULTI.
+    pub queued: Option<usize>,
+    pub database: u8,
+    pub is_killed: bool,
+    /// Whether its order across groups is relaxed.
+    pub is_relaxed: bool,
+    pub read_mode: ReadMode,
+    /// Its user, once it is authenticated.
+    pub account: Option<Arc<Account>>,
+}
+
+/// What take has counted since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    pub connections: u64,
+    pub connections_refused: u64,
+    pub connections_abandoned: u64,
+    pub commands: u64,
+    pub writes: u64,
+    pub reads: u64,
+    /// `reads` by `ReadMode::index`.
+    pub reads_by_mode: [u64; ReadMode::NAMES.len()],
+    pub reads_in_log: u64,
+    pub batches: u64,
+    /// Commands that went through the log in chunks.
+    pub staged: u64,
+    pub bytes_in: u64,
+    pub protocol_errors: u64,
+    pub refused_memory: u64,
+    pub refused_overload: u64,
+    pub refused_permission: u64,
+    pub refused_quota: u64,
+    pub authentications_failed: u64,
+}
+
+/// What all sessions of a take share: what they read, and where they leave their work.
+pub(crate) struct SessionContext {
+    pub options: Options,
+    /// The hash of `Options::password`.
+    pub secret: Option<PasswordHash>,
+    pub access: Access,
+    pub view: View,
+    pub shard: u8,
+    pub front_ends: FrontEnds,
+    pub groups: Groups,
+    /// The identity of each open connection, indexed by seat number.
+    pub directory: Vec<Option<Identity>>,
+    pub counters: Counters,
+    pub now: Instant,
+    pub clock: Stamp,
+    pub started: Instant,
+    /// Whether the node is loading its data. Commands for the store go by their own group instead.
+    pub loading: bool,
+    pub draining: bool,
+    pub is_removed: bool,
+    pub has_coordinator: bool,
+    /// The newest outages, and their version.
+    pub(super) outages: (Arc<Outages>, u64),
+    pub(super) pause: Option<pause::Pause>,
+    /// Bytes that are made and unsent, of all connections.
+    pub unsent: u64,
+    /// How many plans and demands the rings take.
+    pub plans_space: usize,
+    pub request_space: usize,
+    /// Plans of the session that runs. Handed on before `requests`, so that reply knows of a batch before its answer can come.
+    pub plans: Vec<Plan>,
+    /// Batches that were closed because they are full.
+    pub requests: Vec<crate::batching::contents::Outbound>,
+    /// Local replies that are not yet a plan, and how many commands they answer.
+    pub replies: Vec<u8>,
+    pub replied: u32,
+    /// Bytes of local replies that the run has composed, whether anybody is to see them or not.
+    pub composed: usize,
+    /// Bytes that all connections have queued since MULTI.
+    pub queued_bytes: SharedCounter,
+    /// The last token given to a WATCH.
+    pub watches: u64,
+    /// How many uploads have begun.
+    pub uploads: u64,
+    /// How often a part of a large command has been queued after MULTI. It shows that a turn has done work.
+    pub queued_parts: u64,
+    /// Draws the group for `RANDOMKEY`.
+    pub random: Prng,
+    pub subscribers: Subscribers,
+    pub waiters: Waiters,
+    pub remote_waiters: RemoteWaiters,
+    /// Numbers the named attempts of blocking commands.
+    pub attempts: u64,
+    pub(super) uses: uses::Uses,
+}
+
+impl SessionContext {
+    /// Counts a command that the quota of a group refuses, and returns its error.
+    #[cold]
+    pub(super) fn refuse_as_full<T: From<&'static str>>(&mut self) -> T {
+        self.counters.refused_memory += 1;
+        "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise it with `quorate ctl groups set-quota`.".into()
+    }
+
+    pub fn new(options: Options, view: View) -> SessionContext {
+        SessionContext {
+            secret: options.password.as_ref().map(|p| hash_password(p.as_bytes())),
+            access: Access::new(),
+            groups: Groups::alone(&options, &view),
+            random: Prng::from_seed(view.incarnation << 8 | u64::from(view.node.0)),
+            options,
+            view,
+            shard: 0,
+            front_ends: FrontEnds::new(1),
+            directory: Vec::new(),
+            counters: Counters::default(),
+            now: Instant::ZERO,
+            clock: Stamp::ZERO,
+            started: Instant::ZERO,
+            loading: false,
+            draining: false,
+            is_removed: false,
+            has_coordinator: false,
+            outages: Default::default(),
+            pause: None,
+            unsent: 0,
+            plans_space: 0,
+            request_space: 0,
+            plans: Vec::new(),
+            requests: Vec::new(),
+            replies: Vec::new(),
+            replied: 0,
+            composed: 0,
+            queued_bytes: SharedCounter::default(),
+            watches: 0,
+            uploads: 0,
+            queued_parts: 0,
+            subscribers: Subscribers::default(),
+            waiters: Waiters::default(),
+            remote_waiters: RemoteWaiters::default(),
+            attempts: 0,
+            uses: Default::default(),
+        }
+    }
+    /// Why a group does not take this command now.
+    #[inline(always)]
+    pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
+        let group = &self.groups[handle];
+        match op {
+            _ if self.is_removed => Some(REMOVED.into()),
+            _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
+            _ if self.draining => Some(DRAINING.into()),
+            _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
+            // `exec` first reports a missing or failed MULTI.
+            Op::Exec => None,
+            _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
+        }
+    }
+    /// Describes a command for the store. `args` follow its name.
+    #[inline(always)]
+    pub fn submission<'a>(
+        &self,
+        handle: Handle,
+        op: Op,
+        args: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Submission {
+        let (bytes, largest) = (batch_bytes(args.clone()), &self.groups[handle].largest);
+        let growth = largest.growth(op, (bytes, 1 + args.size_hint().0), args.clone());
+        Submission {
+            handle,
+            op,
+            bytes,
+            cost: Cost { growth, reply: largest.reply(op, args) },
+            is_part: false,
+        }
+    }
+    /// Whether one more command, which may close a batch, can be handed on.
+    #[inline]
+    pub fn has_space(&self) -> bool {
+        // Two demands are kept for the batches that are still being gathered, two more for those that one command can close.
+        self.plans.len() + 3 <= self.plans_space && self.requests.len() + 4 <= self.request_space
+    }
+    /// Counts a look at every group like a long reply, so that a run ends after a few such commands.
+    pub fn count_groups_as_work(&mut self) {
+        self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
+    }
+    /// Makes a plan of the local replies so far.
+    #[inline]
+    pub fn flush_replies(&mut self) {
+        if 0 < self.replied {
+            let bytes = Bytes::from(std::mem::take(&mut self.replies));
+            self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
+        }
+    }
+    /// Closes a batch if it is too full for so many bytes of commands, with replies of so many.
+    #[inline]
+    pub(super) fn make_space(
+        &mut self,
+        batch: (Handle, BatchKind),
+        bytes: usize,
+        reply: u64,
+    ) -> Result<(), Refusal> {
+        let limit = (self.options.batch_bytes_max, self.now);
+        self.groups.make_space(batch, (bytes, reply), limit, &mut self.requests).map_err(Refusal::Wait)
+    }
+    /// Closes the read batch unless it has this mode, and searches or none as wanted.
+    #[inline(always)]
+    pub(super) fn select_read_batch(
+        &mut self,
+        handle: Handle,
+        wanted: (ReadMode, bool),
+    ) -> Result<(), Refusal> {
+        let gather = &self.groups[handle].gather;
+        if (gather.read_mode, gather.has_searches) == wanted {
+            return Ok(());
+        }
+        self.groups.switch_read_mode(handle, wanted, self.now, &mut self.requests).map_err(Refusal::Wait)
+    }
+    /// Adds a command of the front end's own to a batch, and plans its reply.
+    pub fn send_internal(
+        &mut self,
+        (handle, kind): (Handle, BatchKind),
+        purpose: Purpose,
+        cost: Cost,
+        args: &[&[u8]],
+    ) -> Result<(), Stop> {
+        let bytes = batch_bytes(args.iter().copied());
+        let fits = self.groups.fits_command(handle, bytes, self.options.pending_bytes_max)
+            && self.groups.fits_reply(handle, cost.reply);
+        if !fits || !self.has_space() || self.make_space((handle, kind), bytes, cost.reply).is_err() {
+            return Err(Stop::Full);
+        }
+        let op = match purpose {
+            Purpose::Chunk => Op::Stage,
+            Purpose::Fetch => Op::Fetch,
+            Purpose::Hold => Op::Hold,
+            Purpose::Notice => Op::Relay,
+            Purpose::Use => Op::Touch,
+            Purpose::Awaited | Purpose::Overtaking => Op::Peek,
+        };
+        let flags = if purpose == Purpose::Use { FLAG_UNLOCKED } else { 0 };
+        let (batch, first) = self.groups.add((handle, kind), (op, flags, cost), args.iter().copied());
+        let range =
+            Range { batch, first, count: 1, writes: 0, group: self.groups[handle].id.group(), silent: true };
+        self.flush_replies();
+        self.plans.push(Plan::Internal(InternalPlan { kind, range, purpose }));
+        Ok(())
+    }
+    /// Moves the batches that are due to `requests`.
+    pub fn close_due_batches(&mut self) {
+        self.groups.close_due(self.now, &mut self.requests);
+    }
+    pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
+        (self.shard, self.front_ends) = (shard, routes.latest().front_ends.clone());
+        self.options.divide(self.front_ends.count());
+        self.groups = Groups::routed(routes, &self.options);
+        let flags = Notifications::parse(self.options.notify_keyspace_events.as_bytes());
+        let flags = flags.expect("the configuration has checked the flags");
+        // A value from `CONFIG SET` takes precedence.
+        self.front_ends.hub().change(|interests| _ = interests.notifications.get_or_insert(flags));
+    }
+    /// Reads what others publish.
+    pub fn refresh(&mut self, settled: &Settled) {
+        if self.groups.refresh(self.now, settled) {
+            self.follow_resize();
+        }
+        for (body, latency) in self.groups.answered.drain(..) {
+            self.front_ends.latencies().record(&body, latency, self.clock);
+        }
+        self.access.refresh(self.front_ends.users());
+        self.refresh_remote_waiters(settled);
+        self.unsent = settled.unsent.get();
+        settled.statistics.get_or_init(|| self.front_ends.statistics().clone());
+        settled.cut_off.set(self.front_ends.split_state().is_node_cut_off().into());
+        self.loading = self.view.facts.loaded.get() == 0;
+        self.is_removed = self.front_ends.is_removed();
+        if let Some(outages) = self.front_ends.outages().news(&mut self.outages.1) {
+            self.follow_outages(outages);
+        }
+    }
+}
+
+impl SessionContext {
+    /// Connections that have logged in stay so.
+    pub fn reload(&mut self, new: Options) {
+        self.secret = new.password.as_ref().map(|password| hash_password(password.as_bytes()));
+        self.options = Options {
+            password: new.password,
+            connections_max: new.connections_max,
+            pipeline_max: new.pipeline_max,
+            unsent_bytes_max: new.unsent_bytes_max,
+            unsent_bytes_total_max: new.unsent_bytes_total_max,
+            subscriber_bytes_max: new.subscriber_bytes_max,
+            backlog_bytes_max: new.backlog_bytes_max,
+            backlog_bytes_total_max: new.backlog_bytes_total_max,
+            ..self.options.clone()
+        };
+    }
+}

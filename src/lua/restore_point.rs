@@ -1,0 +1,84 @@
+//! [`RestorePoint`]: makes a used Lua state equal to a new one, down to its memory use and the order of its hash chains.
+
+use mlua::Lua;
+use std::ffi::c_void;
+use std::ptr::NonNull;
+
+unsafe extern "C" {
+    fn checkpoint_prepare(state: *const c_void, strings: u32);
+    fn checkpoint_make_room(state: *const c_void);
+    fn checkpoint_take(state: *const c_void) -> Option<NonNull<c_void>>;
+    fn checkpoint_restore(saved: NonNull<c_void>) -> bool;
+    fn checkpoint_free(saved: NonNull<c_void>);
+}
+
+/// The handles that may exist at once, beside those of the checkpoint, in a state that is to be restored.
+const SPARE_HANDLES: usize = 32;
+
+/// A Lua state as it was at one moment. `rollback.c` has the mechanism.
+pub struct RestorePoint {
+    lua: Lua,
+    state: *const c_void,
+    saved: NonNull<c_void>,
+    bytes: usize,
+}
+
+/// Marks a state with a checkpoint. Restoring one would free the objects of a later one.
+struct Taken;
+
+impl RestorePoint {
+    /// Collects the garbage, stops the collector and removes the memory limit. `None` during a call, or if the state has had a checkpoint.
+    ///
+    /// It leaves room for `strings` more than a run needs.
+    pub fn take(lua: &Lua, strings: u32) -> Option<RestorePoint> {
+        if lua.set_app_data(Taken).is_some() {
+            return None;
+        }
+        lua.set_memory_limit(0).ok()?;
+        // `mlua` keeps what it allocates for its first callback and for further handles.
+        lua.create_function(|_, ()| Ok(())).ok()?.call::<()>(()).ok()?;
+        drop([(); SPARE_HANDLES].map(|()| lua.globals()));
+        let state = lua.current_thread().to_pointer();
+        lua.gc_collect().ok()?;
+        lua.gc_stop();
+        // SAFETY: the address of a thread is its `lua_State`. Without a memory limit, no allocation raises a Lua error.
+        let saved = unsafe {
+            checkpoint_prepare(state, strings);
+            checkpoint_take(state)
+        }?;
+        Some(RestorePoint { lua: lua.clone(), state, saved, bytes: lua.used_memory() })
+    }
+
+    /// Runs `load`, and then makes room for a run if that is needed. It removes the memory limit.
+    pub fn extend<R>(&self, load: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
+        self.lua.set_memory_limit(0)?;
+        let loaded = load()?;
+        self.lua.set_memory_limit(0)?;
+        // SAFETY: `lua` keeps the state alive, and it has no memory limit.
+        unsafe { checkpoint_make_room(self.state) };
+        Ok(loaded)
+    }
+
+    /// A checkpoint of the present state in place of this one. No script can tell whether it was called. `None` during a call.
+    pub fn advance(self) -> Option<RestorePoint> {
+        // SAFETY: `lua` keeps the state alive, and this allocates nothing in it.
+        let saved = unsafe { checkpoint_take(self.state) }?;
+        Some(RestorePoint { lua: self.lua.clone(), state: self.state, saved, bytes: self.lua.used_memory() })
+    }
+
+    /// Undoes everything since the checkpoint. It fails after a collection, while a newer handle or userdata exists, and if the hash part
+    /// of an older table or the string table has been resized.
+    #[must_use]
+    pub fn restore(&self) -> bool {
+        // SAFETY: `lua` keeps the state alive. `mlua` refers to objects only through the registry and the stack of its own thread, and
+        // nothing is freed unless both are unchanged.
+        unsafe { checkpoint_restore(self.saved) && self.lua.used_memory() == self.bytes }
+    }
+}
+
+impl Drop for RestorePoint {
+    fn drop(&mut self) {
+        // SAFETY: `checkpoint_take` has made it, and this is its only owner.
+        unsafe { checkpoint_free(self.saved) }
+    }
+}
