@@ -15,9 +15,9 @@ mod fixtures {
 use fixtures::front_end::{FrontEnd, command};
 use fixtures::group::{Group, raft_trio};
 use fixtures::store::{BATCH, bodies, entry_after, filled, key};
+use quorate_consensus::Protocol;
+use quorate_consensus::pbft::{self, Pbft};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Prng, Stamp, level};
-use quorate_core::protocol::Protocol;
-use quorate_core::protocol::pbft::{self, Pbft};
 use quorate_core::wire::frame::Priority;
 use quorate_core::wire::{Batch, Message};
 use quorate_resp::transaction::Ticket;

@@ -8,11 +8,11 @@
 //! To use a cluster as a store, any Redis client will do.
 
 #[doc(inline)]
-pub use quorate_node::engine;
+pub use quorate_engine as engine;
 
 /// The native client.
 pub mod client {
-    pub use quorate_core::protocol::bft::{Tally, replies_needed as enough};
+    pub use quorate_consensus::bft::{Tally, replies_needed as enough};
     pub use quorate_front::native::{
         Auth, ClientAgent, Core, Ports, Settings, WINDOW, reply_ends, shorten_replies,
     };
@@ -28,11 +28,11 @@ pub mod learn {
 
 /// The types that a state machine or a native client is given and returns.
 pub mod types {
+    pub use quorate_consensus::ProtocolKind;
+    pub use quorate_consensus::bft::CertificateChain;
     pub use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot, Stamp};
     pub use quorate_core::crypto::{SigningKey, VerifyingKey};
     pub use quorate_core::machine::{Replies, Sessions};
-    pub use quorate_core::protocol::ProtocolKind;
-    pub use quorate_core::protocol::bft::CertificateChain;
     pub use quorate_core::wire::bft::EpochCertificate;
     pub use quorate_core::wire::forward::Message;
     pub use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing, SnapshotId};

@@ -1,7 +1,7 @@
 //! Simulated hierarchical consensus. Fixed seeds must reach each scenario's situation, and fresh ones must violate no property.
 
 use crate::{first_seed, setting};
-use quorate_core::protocol::bft::Attack;
+use quorate_consensus::bft::Attack;
 use quorate_sim::regions::{Outcome, Scenario, run};
 
 fn outcome(seed: u64, scenario: Scenario) -> Outcome {

@@ -5,7 +5,7 @@
 use super::record::{TICK, Tick};
 use crate::report::AttackReport;
 use crate::units::grouped;
-use quorate_core::protocol::pbft::attacks;
+use quorate_consensus::pbft::attacks;
 use quorate_runtime::http::client::Client;
 use quorate_runtime::io::process;
 use std::time::Duration;

@@ -5,10 +5,10 @@
 use super::plan::Plan;
 use super::workload::KEY_PREFIX;
 use clap::Args;
+use quorate_catalog::regions::Locality;
+use quorate_catalog::{Definition, GROUPS_MAX, SLOTS, key_slot};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::ReadMode;
-use quorate_core::catalog::regions::Locality;
-use quorate_core::catalog::{Definition, GROUPS_MAX, SLOTS, key_slot};
-use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::cluster::SHARDS_MAX;
 use quorate_runtime::config::groups;
 
@@ -171,8 +171,8 @@ fn hash_tags(partitions: u32) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_catalog::{Catalog, Class, Router};
     use quorate_core::base::NodeSet;
-    use quorate_core::catalog::{Catalog, Class, Router};
     use std::sync::Arc;
 
     fn catalog(topology: Topology) -> Catalog {

@@ -1,11 +1,11 @@
 //! [`Activity`]: what a cluster did between two answers of `GET /overview`. `ctl top` and `ctl latency` show it.
 
 use super::exit::{Exit, Failure};
-use quorate_node::status::Client;
-use quorate_node::status::health::Health;
-use quorate_node::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
-use quorate_node::status::threads::ThreadTime;
-use quorate_node::status::usage::Usage;
+use quorate_replica::status::Client;
+use quorate_replica::status::health::Health;
+use quorate_replica::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
+use quorate_replica::status::threads::ThreadTime;
+use quorate_replica::status::usage::Usage;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::meter::Stage;

@@ -5,7 +5,7 @@ use super::output::{Output, columns};
 use clap::{Args, Subcommand};
 use quorate_core::base::hex::to_hex;
 use quorate_node::admin::routes::audit::{entry_from_json, entry_to_json};
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::text_file;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_store::commands::system::audit::{self, ENTRIES_MAX, Entry, LISTED_MAX};

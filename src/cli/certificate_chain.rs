@@ -4,10 +4,10 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
-use quorate_core::protocol::bft::{CertificateChain, EpochCertificate};
-use quorate_node::control::members::{Control, signed};
-use quorate_node::identity::members;
-use quorate_node::sync::env::block_on;
+use quorate_consensus::bft::{CertificateChain, EpochCertificate};
+use quorate_control::members::{Control, signed};
+use quorate_replica::identity::members;
+use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::token::Token;
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! `ctl --group`: finds the groups that a name, a partition or an id means in a running cluster.
 
 use super::exit::Failure;
+use quorate_catalog::DEFAULT_CLASS;
+use quorate_catalog::change::check_name;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::DEFAULT_CLASS;
-use quorate_core::catalog::change::check_name;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde::Deserialize;
 use std::ops::Range;

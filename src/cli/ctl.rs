@@ -21,10 +21,10 @@ use super::suspects::{self, SuspectsArgs};
 use super::top::{self, TopArgs};
 use crate::certificate_chain;
 use clap::{Args, Subcommand};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::{GROUP_ONE, GroupId};
-use quorate_core::protocol::ProtocolKind;
-use quorate_node::status::health::{Finding, Health, State};
-use quorate_node::status::{Client, Facts};
+use quorate_replica::status::health::{Finding, Health, State};
+use quorate_replica::status::{Client, Facts};
 use quorate_runtime::config::{Resolved, address};
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
@@ -173,7 +173,7 @@ enum LeaderAsk {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        quorate_node::control::members::Failure::from(error).into()
+        quorate_control::members::Failure::from(error).into()
     }
 }
 
@@ -470,7 +470,7 @@ impl NodeReport {
 pub(crate) fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
-    if quorate_node::identity::members::has_learners(config) {
+    if quorate_replica::identity::members::has_learners(config) {
         let found = members::nodes::Nodes::find(config, &[]);
         return if found.membership.epoch == 0 { named } else { found.addresses() };
     }

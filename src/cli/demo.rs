@@ -13,9 +13,9 @@ use chaos::Chaos;
 use clap::Args;
 use quorate_bench::proxy::{Shape, profile};
 use quorate_bench::wan::{self, Site, Wan};
+use quorate_catalog::Catalog;
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::NodeId;
-use quorate_core::catalog::Catalog;
-use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::{Resolved, units};
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
@@ -206,7 +206,7 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
 /// The members may have changed since the cluster was made. Those that have stayed know it.
 fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
-    let now = match quorate_node::identity::members::has_learners(config) {
+    let now = match quorate_replica::identity::members::has_learners(config) {
         true => super::members::nodes::Nodes::find(config, &admins).membership.nodes(),
         false => certificate_chain::shown(config, &admins).latest().nodes(),
     };

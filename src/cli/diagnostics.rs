@@ -4,7 +4,7 @@ use crate::bundle::{self, Entry};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::{Access, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;

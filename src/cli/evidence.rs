@@ -7,14 +7,14 @@ use super::output::{Output, columns};
 use crate::certificate_chain;
 use bytes::Bytes;
 use clap::Args;
+use quorate_catalog::Catalog;
+use quorate_consensus::bft::{CertificateChain, Verdict};
+use quorate_consensus::registry;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{GROUP_ONE, GroupId};
-use quorate_core::catalog::Catalog;
-use quorate_core::protocol::bft::{CertificateChain, Verdict};
-use quorate_core::protocol::registry;
-use quorate_node::identity::members;
-use quorate_node::snapshot_files::proofs;
-use quorate_node::status::Client;
+use quorate_replica::identity::members;
+use quorate_replica::snapshot_files::proofs;
+use quorate_replica::status::Client;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
@@ -346,7 +346,7 @@ mod tests {
         };
         let (config, keys) = (read(&made.nodes[0]), made.nodes.iter().map(key).collect::<Vec<_>>());
         let (early, late) = (&keys[3], SigningKey::from_entropy([9; 32]));
-        let first = quorate_node::identity::members::initial_chain(&config);
+        let first = quorate_replica::identity::members::initial_chain(&config);
         let mut membership = first.latest().clone();
         (membership.epoch, membership.members[3].signing_key) = (1, late.public());
         let vote = Vote { slot: Slot(64), digest: Digest([1; 32]) };
@@ -404,7 +404,7 @@ mod tests {
             .unwrap()
             .first_config()
             .unwrap();
-        let key = quorate_node::identity::keys::read(&config.node.key_file).unwrap().signing();
+        let key = quorate_replica::identity::keys::read(&config.node.key_file).unwrap().signing();
         let verdict = |claimed, signed_for| {
             let signed = |value| {
                 let vote = Vote { slot: Slot(64), digest: Digest([value; 32]) };

@@ -1,6 +1,6 @@
 //! Exit codes: stable, so that scripts may rely on them.
 
-use quorate_node::control::members::{self, Kind};
+use quorate_control::members::{self, Kind};
 use quorate_runtime::config::ConfigError;
 use std::fmt;
 use std::process::ExitCode;

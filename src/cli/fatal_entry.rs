@@ -3,9 +3,9 @@
 use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
-use quorate_node::groups::crash_loop::{EntryId, Skips, fatal_entries};
-use quorate_node::snapshot_files;
-use quorate_node::startup::recovery::snapshots;
+use quorate_replica::groups::crash_loop::{EntryId, Skips, fatal_entries};
+use quorate_replica::snapshot_files;
+use quorate_replica::snapshot_files::load::snapshots;
 use quorate_resp::skip::describe;
 use quorate_runtime::log::inspect::identity;
 use serde_json::json;

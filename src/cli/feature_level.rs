@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use clap::Args;
 use quorate_core::limits::NODES_MAX;
-use quorate_node::status::{Client, Facts};
+use quorate_replica::status::{Client, Facts};
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;

@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, put};
 use super::suspects::ask_all;
 use clap::Subcommand;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;

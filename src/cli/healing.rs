@@ -5,7 +5,7 @@ use super::exit::Failure;
 use super::output::{Output, columns};
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::HTTP_TIMEOUT;

@@ -11,13 +11,13 @@ use crate::files::{NodeLayout, make_dir, write_new};
 use crate::init::hosts;
 use crate::init::topology::Topology;
 use crate::tls::{self, Joining, Security};
+use quorate_consensus::Capabilities;
+use quorate_control::members::blocking::write_charter;
+use quorate_control::members::nodes::Nodes;
 use quorate_core::crypto::SecretKey;
-use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
-use quorate_node::control::members::blocking::write_charter;
-use quorate_node::control::members::nodes::Nodes;
-use quorate_node::groups::token_key;
-use quorate_node::identity::members::{has_learners, plan};
+use quorate_replica::groups::token_key;
+use quorate_replica::identity::members::{has_learners, plan};
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved};
 use quorate_runtime::http::token::{Token, key_in};
 use quorate_runtime::io::entropy::random_bytes;
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
     use crate::init::topology;
     use quorate_core::base::NodeId;
-    use quorate_node::identity::members::{certificates, joining};
+    use quorate_replica::identity::members::{certificates, joining};
     use quorate_runtime::io::scratch::Scratch;
 
     fn args(dir: &Path, protocol: &str, id: Option<u8>) -> InitArgs {

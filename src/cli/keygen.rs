@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::Output;
 use crate::files::{sync_dir, write_new};
 use clap::Args;
-use quorate_node::identity::keys;
+use quorate_replica::identity::keys;
 use quorate_runtime::io::pkcs11::{Purpose, Uri};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub(super) fn run(
         return Err(Failure::usage(message));
     }
     if *backup {
-        let (text, public) = quorate_node::control::backup::continuous::new_identity(*post_quantum);
+        let (text, public) = quorate_control::backup::continuous::new_identity(*post_quantum);
         write_new(&path, &text, 0o600).and_then(|()| path.parent().map_or(Ok(()), sync_dir))?;
         let advice = "Keep it away from the cluster; without it no backup can be restored. Pass this to `quorate ctl backup start`:";
         output.print(

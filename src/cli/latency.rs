@@ -4,7 +4,7 @@ use super::activity::{Activity, Sample, Sampler, parse_window, row, show_seconds
 use super::exit::Failure;
 use super::output::{Output, columns};
 use clap::Args;
-use quorate_node::status::overview::{Histogram, Overview, Summary};
+use quorate_replica::status::overview::{Histogram, Overview, Summary};
 use quorate_runtime::config::units::show_duration;
 use quorate_runtime::meter::Stage;
 use serde::Serialize;
@@ -200,8 +200,8 @@ impl PeerRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_node::status::GroupCounts;
-    use quorate_node::status::overview::{MemberView, StageTotals};
+    use quorate_replica::status::GroupCounts;
+    use quorate_replica::status::overview::{MemberView, StageTotals};
 
     /// Node 1 leads. All times are in milliseconds.
     fn verdict(syncs: [f64; 3], replicate: f64, round_trips: [f64; 3]) -> (&'static str, u32, u32) {

@@ -9,7 +9,7 @@ pub(crate) mod spare;
 
 pub use keys::{KeysAsk, change_keys};
 
-pub(crate) use quorate_node::control::members::nodes;
+pub(crate) use quorate_control::members::nodes;
 
 use super::client;
 use super::exit::{Exit, Failure};
@@ -18,16 +18,16 @@ use crate::certificate_chain::{self, CharterArgs};
 use crate::operator_key::load;
 use crate::rejoin::Successor;
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_catalog::Catalog;
+use quorate_consensus::bft::EpochCertificate;
+use quorate_control::members::blocking::{write_certificates, write_charter};
+use quorate_control::members::{Control, Edit, Joiner, Options, Outcome, Request, Signer};
 use quorate_core::base::NodeId;
-use quorate_core::catalog::Catalog;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
-use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership};
-use quorate_node::control::members::blocking::{write_certificates, write_charter};
-use quorate_node::control::members::{Control, Edit, Joiner, Options, Outcome, Request, Signer};
-use quorate_node::identity::keys::{check_kind, generate, write};
-use quorate_node::identity::members::{self, joining};
-use quorate_node::sync::env::block_on;
+use quorate_replica::identity::keys::{check_kind, generate, write};
+use quorate_replica::identity::members::{self, joining};
+use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::{NativeClient, Resolved, units};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::pkcs11::Purpose;

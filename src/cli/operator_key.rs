@@ -1,9 +1,9 @@
 //! Reads the operator's signing key.
 
 use crate::exit::{Exit, Failure};
+use quorate_control::members::{self, Kind};
 use quorate_core::crypto::SigningKey;
-use quorate_node::control::members::{self, Kind};
-use quorate_node::identity::keys::read_operator;
+use quorate_replica::identity::keys::read_operator;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

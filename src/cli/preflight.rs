@@ -5,9 +5,9 @@
 use quorate_core::crypto::SecretKey;
 use quorate_core::wire::members::MemberId;
 use quorate_node::admin::service;
-use quorate_node::identity::keys::Secrets;
-use quorate_node::identity::members::{self, plan};
-use quorate_node::startup::recovery;
+use quorate_replica::identity::keys::Secrets;
+use quorate_replica::identity::members::{self, plan};
+use quorate_replica::snapshot_files::load;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::process;
@@ -119,7 +119,7 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     can_create_in(dir).map_err(|error| no_access(dir, &error))?;
     shards.clone().try_for_each(|shard| can_use(&log::directory(dir, shard)))?;
     // A start creates these two if they are missing.
-    [recovery::snapshots(dir), recovery::evidence(dir)]
+    [load::snapshots(dir), load::evidence(dir)]
         .iter()
         .filter(|dir| dir.exists())
         .try_for_each(|dir| can_use(dir))?;

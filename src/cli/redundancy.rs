@@ -1,7 +1,7 @@
 //! The part of `quorate ctl status` that says what the next failure would do: the tolerance of each class.
 
 use crate::healing::table;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::{HTTP_TIMEOUT, in_parallel};
 use serde_json::{Value, json};
 

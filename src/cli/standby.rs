@@ -4,10 +4,10 @@ mod endpoint;
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
+use quorate_control::healing::standby::Follower;
 use quorate_node::admin::guard::Guard;
-use quorate_node::control::healing::standby::Follower;
-use quorate_node::identity::members;
-use quorate_node::sync::env;
+use quorate_replica::identity::members;
+use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::tls::Credentials;
 

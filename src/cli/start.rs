@@ -5,12 +5,12 @@ use super::output::Output;
 use super::rejoin;
 use super::settings::Settings;
 use clap::Args;
+use quorate_consensus::Capabilities;
+use quorate_consensus::attacks::{all_attacks, attack_named};
 use quorate_core::base::canary::Canary;
-use quorate_core::protocol::Capabilities;
-use quorate_core::protocol::attacks::{all_attacks, attack_named};
-use quorate_node::byzantine::{Attack, AttackPlan};
-use quorate_node::error::RunError;
 use quorate_node::startup::{self, Ready};
+use quorate_replica::byzantine::{Attack, AttackPlan};
+use quorate_replica::error::RunError;
 use quorate_runtime::config::{ProtocolKind, Resolved, units};
 use quorate_runtime::io::{clock, process, restart};
 

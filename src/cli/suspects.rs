@@ -3,7 +3,7 @@
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use clap::Args;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::{ClientError, in_parallel};
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::files::{make_dir, sync_dir, write_new};
 use crate::output::Output;
 use clap::{ArgGroup, Args, Subcommand};
 use quorate_node::admin::guard::{TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::{Resolved, Tls, address};
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;

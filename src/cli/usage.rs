@@ -3,7 +3,7 @@
 use crate::activity::{Sample, Sampler, row};
 use crate::output::columns;
 use indicatif::HumanBytes;
-use quorate_node::status::usage::{ClassUsage, NodeUsage};
+use quorate_replica::status::usage::{ClassUsage, NodeUsage};
 
 fn percent(ratio: f64) -> String {
     format!("{:.0} %", (100.0 * ratio).floor())
@@ -60,11 +60,11 @@ pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str
 }
 
 /// The line of `ctl status` and `ctl top`. Empty if no backup has run.
-pub(crate) fn backup_summary(status: &quorate_node::control::backup::continuous::Status) -> String {
+pub(crate) fn backup_summary(status: &quorate_control::backup::continuous::Status) -> String {
     if let Some(time) = status.stopped.and_then(|stopped| stopped.restorable_ms) {
         return format!(
             "It was stopped, and can restore up to {}, {} s ago.",
-            quorate_node::control::backup::show_time(time),
+            quorate_control::backup::show_time(time),
             status.now_ms.saturating_sub(time) / 1000
         );
     }
@@ -77,7 +77,7 @@ pub(crate) fn backup_summary(status: &quorate_node::control::backup::continuous:
         None => format!("The first checkpoints are not complete yet.{holder}"),
         Some(time) => format!(
             "It can restore up to {}, {} s ago, and has {}.{holder}",
-            quorate_node::control::backup::show_time(time),
+            quorate_control::backup::show_time(time),
             status.age_ms / 1000,
             crate::backup::count(status.gaps.len(), "gap")
         ),

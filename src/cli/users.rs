@@ -4,7 +4,7 @@ use super::audit::from_any;
 use super::exit::Failure;
 use super::output::Output;
 use quorate_core::base::hex::to_hex;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::entropy::random_bytes;

@@ -1,11 +1,9 @@
-//! The deterministic core of Quorate: basic types, cryptography, message formats and the consensus protocols.
+//! The base of Quorate: basic types, limits, cryptography, message formats and the state machine interface.
 //!
 //! Nothing here does I/O, reads a clock or draws entropy, so the same code runs in a node and in the simulator.
 
 pub mod base;
-pub mod catalog;
 pub mod crypto;
 pub mod limits;
 pub mod machine;
-pub mod protocol;
 pub mod wire;

@@ -50,7 +50,7 @@ pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 * KIB;
 /// Ranges of a snapshot in one question for them.
 pub const RANGES_MAX: usize = 1024;
 /// The bytes of a snapshot that Raft and Paxos send ahead until they know that the link carries more.
-pub(crate) const CHUNK_WINDOW_BYTES_FIRST: u64 = 1 << 20;
+pub const CHUNK_WINDOW_BYTES_FIRST: u64 = 1 << 20;
 /// Bytes of bodies in one append past its first entry, whatever `raft.append_bytes_max` says.
 pub const APPEND_BYTES_MAX: usize = 768 * KIB;
 /// Largest frame in bytes; a receiver closes the link on a longer one.

@@ -8,8 +8,8 @@
 
 use crate::outcome::Outcome;
 use bytes::Bytes;
+use quorate_consensus::bft::{Quorum, Tally, replies_needed};
 use quorate_core::base::{Digest, Instant, NodeId, NodeSet, SortedMap};
-use quorate_core::protocol::bft::{Quorum, Tally, replies_needed};
 use quorate_core::wire::hop::Failure;
 use quorate_core::wire::members::VoterSet;
 use std::time::Duration;

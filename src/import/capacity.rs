@@ -1,6 +1,6 @@
 //! [`Capacity`]: estimates what each partition of the cluster would hold after an import, as its quota counts it.
 
-use quorate_core::catalog::key_slot;
+use quorate_catalog::key_slot;
 use quorate_resp::rdb::{Collection, Key, Piece};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

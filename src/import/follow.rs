@@ -6,7 +6,7 @@ use super::live::Live;
 use super::resp_client::{Connection, Reply, Server, malformed};
 use super::target::Target;
 use super::values::Pass;
-use quorate_node::control::members::Failure;
+use quorate_control::members::Failure;
 use quorate_resp::rdb::Input;
 use quorate_resp::read::{Item, number};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 use super::live::Live;
 use super::resp_client::Reply;
 use super::target::Target;
-use quorate_node::control::members::Failure;
+use quorate_control::members::Failure;
 
 /// The options of an index, and then each field.
 type Clauses<'a> = Vec<Vec<&'a [u8]>>;

@@ -3,7 +3,6 @@
 //! `live` and `follow` read a server, and `source` checks it. `values` and `indexes` make the commands, `replacement` keeps old values safe,
 //! and `target` sends them.
 //! `capacity` and `commands` say whether the cluster has the memory and the commands that the source needs.
-#![allow(missing_docs)]
 
 pub mod capacity;
 pub mod commands;
@@ -18,4 +17,4 @@ pub mod source;
 pub mod target;
 pub mod values;
 
-pub use quorate_node::control::resp_client;
+pub use quorate_control::resp_client;

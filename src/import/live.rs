@@ -5,7 +5,7 @@ use super::resp_client::{Connection, Reply, Server, encode, malformed};
 use super::target::next_cursor;
 use super::target::{CLOCK_SKEW, Target, now_ms};
 use super::values::Pass;
-use quorate_node::control::members::Failure;
+use quorate_control::members::Failure;
 use quorate_resp::database;
 use quorate_resp::rdb::{Input, Key};
 use quorate_resp::read::{Item, Kind};

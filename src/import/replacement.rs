@@ -5,9 +5,9 @@
 
 use super::resp_client::Reply;
 use super::target::{Command, Target};
-use quorate_core::catalog::key_slot;
+use quorate_catalog::key_slot;
+use quorate_control::members::Failure;
 use quorate_core::limits::STAGED_COMMAND_BYTES_MAX;
-use quorate_node::control::members::Failure;
 use quorate_resp::rdb::Key;
 use std::rc::Rc;
 

@@ -5,8 +5,8 @@ use super::info::Info;
 use super::live::Live;
 use super::resp_client::Reply;
 use super::target::Target;
-use quorate_core::catalog::SLOTS;
-use quorate_node::control::members::{Failure, Kind};
+use quorate_catalog::SLOTS;
+use quorate_control::members::{Failure, Kind};
 use std::time::{Duration, Instant};
 
 /// An idle master pings its replicas every 10 s by default.

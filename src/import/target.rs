@@ -3,7 +3,7 @@
 use super::capacity::Capacity;
 use super::report::{Report, show};
 use super::resp_client::{Connection, Reply, Server, TIMEOUT, encode};
-use quorate_node::control::members::{Failure, Kind};
+use quorate_control::members::{Failure, Kind};
 use quorate_resp::rdb::Key;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 
 use crate::Op;
 use crate::batch::FLAGS_DATABASE;
-pub use quorate_core::catalog::database::{COUNT, name, split, stored};
+pub use quorate_catalog::database::{COUNT, name, split, stored};
 use std::iter::{Chain, StepBy};
 use std::ops::Range;
 

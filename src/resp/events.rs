@@ -45,7 +45,6 @@ const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// The class of an event, as a bit of a mask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs)]
 pub enum Class {
     Generic = 1,
     String = 1 << 1,

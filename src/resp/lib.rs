@@ -10,8 +10,6 @@
 //! - `transaction`: `WATCH` and `EXEC` in a batch. `named`: `ONCE` in a batch. `blob`: large values.
 //!   `glob`: the patterns of `KEYS` and `SCAN`. `skip`: commands that an operator has replicas skip.
 
-#![allow(missing_docs, reason = "most items are public only for the store and the front end")]
-
 pub mod acl;
 pub mod batch;
 pub mod blob;

@@ -4,7 +4,6 @@ use crate::database;
 
 /// What is counted. Hits and misses are the keys of the reads that this replica has answered.
 #[derive(Clone, Copy)]
-#[allow(missing_docs)]
 pub enum Count {
     Hits,
     Misses,

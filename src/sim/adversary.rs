@@ -2,7 +2,7 @@
 //! what anyone sends, and never forges. Nodes that it has corrupted, where a protocol endures such, say what it wants them to say
 //! ([`crate::byzantine`]).
 
-pub use quorate_core::protocol::pbft::attacks::{MessageFate, Outbound};
+pub use quorate_consensus::pbft::attacks::{MessageFate, Outbound};
 
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
 use quorate_core::wire::{Message, paxos, raft};

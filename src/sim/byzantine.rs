@@ -1,7 +1,7 @@
 //! Liars in the simulated world: which nodes of a cluster lie, and how, as a seed draws it or a test says. The attacks themselves are
-//! those of [`quorate_core::protocol::pbft::attacks`], which real nodes can play too.
+//! those of [`quorate_consensus::pbft::attacks`], which real nodes can play too.
 
-pub use quorate_core::protocol::pbft::attacks::{Attack, PbftAttackers, mutate, sign};
+pub use quorate_consensus::pbft::attacks::{Attack, PbftAttackers, mutate, sign};
 
 use super::adversary::{Adversary, MessageFate, Outbound};
 use super::host::{Common, keys};

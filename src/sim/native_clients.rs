@@ -6,20 +6,20 @@
 //! with another's number, no read misses what was acknowledged before it began or what an earlier read showed, and in the end, without
 //! faults, everything is answered.
 
+use quorate_consensus::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::base::ring::{Consumer, ring};
 use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Prng, SharedCounter, Slot, SortedMap, Stamp,
     Term, View,
 };
 use quorate_core::crypto::{ClusterId, SigningKey};
-use quorate_core::protocol::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::wire::forward::{Message, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Outgoing};
 use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
 use quorate_core::wire::pbft::{self, EpochCertificate, Vote};
 use quorate_core::wire::{self, Entry, EntryKind};
 use quorate_front::native::{Auth, Core, Settings};
-use quorate_node::apply::ReplySender;
+use quorate_replica::apply::ReplySender;
 use quorate_resp::{Op, batch, read};
 use quorate_store as store;
 use quorate_store::{Admission, HashKey, Replies, Store};

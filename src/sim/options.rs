@@ -1,7 +1,7 @@
 //! What a run is asked to be, beside its seed: how long, of what, with which faults. Whatever is not said, the seed decides.
 
+use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::canary::Canary;
-use quorate_core::protocol::{Capabilities, ProtocolKind};
 use std::fmt;
 
 /// Makes the enum and its names from one list.

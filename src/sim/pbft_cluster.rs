@@ -6,11 +6,11 @@ use super::host::keys;
 use super::machine::Machine;
 use super::violation::hold;
 use bytes::Bytes;
+use quorate_consensus::pbft::{Options, Pbft, Replay, Setup, StartEpoch};
+use quorate_consensus::{Fault, Fetched, Input, Outbox, Protocol, Target};
 use quorate_core::base::{
     Body, Digest, GROUP_ONE, Instant, NodeId, NodeSet, Origin, Slot, SortedMap, Stamp, Ticket,
 };
-use quorate_core::protocol::pbft::{Options, Pbft, Replay, Setup, StartEpoch};
-use quorate_core::protocol::{Fault, Fetched, Input, Outbox, Protocol, Target};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::{Message, Note, Vote};
 use quorate_core::wire::{Batch, Entry, Message as Any, Record};

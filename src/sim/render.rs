@@ -3,7 +3,7 @@
 mod honeybadger;
 mod paxos;
 
-use quorate_core::protocol::raft::Role;
+use quorate_consensus::raft::Role;
 use quorate_core::wire::forward::Message as Forward;
 use quorate_core::wire::hop::Answer;
 use quorate_core::wire::pbft::{

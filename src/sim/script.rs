@@ -30,13 +30,13 @@ use super::render::{brief, entry_text, role_name};
 use crate::host::disk::Snapshot;
 use crate::host::ranges::ChunkResult;
 use bytes::Bytes;
+use quorate_consensus::raft::{Options, Role};
+use quorate_consensus::{Engine, Protocol};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, SortedMap, Stamp};
-use quorate_core::protocol::raft::{Options, Role};
-use quorate_core::protocol::{Engine, Protocol};
 use quorate_core::wire::Message;
 use quorate_core::wire::hop::{Demand, Keep, Opened, Outgoing};
 use quorate_core::wire::members::{Member, MemberId, Membership};
-use quorate_node::replica::{Effects, reads, route};
+use quorate_replica::replica::{Effects, reads, route};
 use std::fmt::Write;
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 
 use crate::ProtocolName;
 use crate::host::{Common, Host};
+use quorate_consensus::{ProtocolExt, pbft};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Slot, Stamp};
-use quorate_core::protocol::{ProtocolExt, pbft};
 use quorate_core::wire::hop::{Decided, Demand, Opened, Outgoing};
 use quorate_core::wire::{Message, forward};
-use quorate_node::replica::shard::Effects;
+use quorate_replica::replica::shard::Effects;
 use std::collections::VecDeque;
 use std::time::Duration;
 

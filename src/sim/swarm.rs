@@ -3,9 +3,9 @@
 
 use super::host::Common;
 use super::options::{Fault, Options, ProtocolName};
+use quorate_consensus::{pbft, raft};
 use quorate_core::base::Prng;
-use quorate_core::protocol::{pbft, raft};
-use quorate_node::replica::{group, reads, route};
+use quorate_replica::replica::{group, reads, route};
 use std::time::Duration;
 
 /// Chances are per 100,000 events unless said otherwise.

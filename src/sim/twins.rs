@@ -14,9 +14,9 @@
 
 use super::violation::hold;
 use crate::pbft_cluster::{Envelope, SimReplica, Table};
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::pbft::Options;
 use quorate_core::base::{NodeId, NodeSet, Prng, View};
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::pbft::Options;
 use quorate_core::wire::pbft::Message;
 use std::time::Duration;
 

@@ -8,7 +8,6 @@ use std::borrow::Cow;
 
 /// A command's refusal. `Display` is the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum CommandError {
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
@@ -186,7 +185,6 @@ pub(super) type Outcome = Result<(), CommandError>;
 
 /// What is wrong with a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[allow(missing_docs)]
 pub enum Damage {
     #[error("not a snapshot, or a snapshot format that this version cannot read")]
     Magic,

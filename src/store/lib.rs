@@ -16,7 +16,6 @@ mod table;
 mod tests;
 #[cfg(test)]
 mod transcript;
-#[allow(missing_docs)]
 pub mod values;
 
 pub use commands::resize::backup::{BackupSource, Contents, RestoreOrder};

@@ -7,11 +7,11 @@ use crate::options::Options;
 #[cfg(test)]
 use crate::table::extents::Extent;
 use bytes::Bytes;
+use quorate_catalog::policy::Writers;
+use quorate_catalog::{Catalog, Class};
 #[cfg(test)]
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GroupId, NodeSet, Origin, Slot, Stamp};
-use quorate_core::catalog::policy::Writers;
-use quorate_core::catalog::{Catalog, Class};
 use quorate_core::machine::{Admission, Applier, Replies, Restoring, Sessions, StateMachine};
 use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;

@@ -5,10 +5,10 @@ mod modules;
 mod table;
 
 use crate::scenario;
+use quorate_consensus::bft::Attack;
 use quorate_core::base::Prng;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_core::protocol::bft::Attack;
 use quorate_sim::asynchronous::{Strategy, Trial};
 use quorate_sim::full::{Swarm, World};
 use quorate_sim::violation::{self, Violation};

@@ -1,11 +1,11 @@
 //! Directed tests of single rooms, for bugs that no run of cores shows: each panics when the room does what its rules forbid.
 
 use bytes::Bytes;
+use quorate_consensus::bft::CertificateChain;
+use quorate_consensus::raft::{Options, Raft, Setup};
+use quorate_consensus::{Input, Outbox, Protocol};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{DirectionKeys, PublicKey, SigningKey};
-use quorate_core::protocol::bft::CertificateChain;
-use quorate_core::protocol::raft::{Options, Raft, Setup};
-use quorate_core::protocol::{Input, Outbox, Protocol};
 use quorate_core::wire::forward::{self, Reply};
 use quorate_core::wire::frame::Priority;
 use quorate_core::wire::hop::{Answer, Demand, Outgoing, SnapshotId};

@@ -5,7 +5,7 @@
 use super::harness::{Cluster, Reply, await_true};
 use super::storage::{pipeline, with_classes};
 use quorate_core::limits::BULK_BYTES_MAX;
-use quorate_node::snapshot_files::format::Reader;
+use quorate_replica::snapshot_files::format::Reader;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};

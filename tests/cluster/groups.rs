@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
-use quorate_core::catalog::{SLOTS, key_slot};
+use quorate_catalog::{SLOTS, key_slot};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 

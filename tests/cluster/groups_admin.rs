@@ -1,8 +1,8 @@
 //! Creating, listing and dropping groups on running clusters, with `ctl groups` and over HTTP.
 
 use super::harness::{Cluster, Reply, Run, await_true, http_exchange, quorate};
+use quorate_catalog::Catalog;
 use quorate_core::base::hex::from_hex;
-use quorate_core::catalog::Catalog;
 use serde_json::{Value, json};
 
 /// The exit code and the output of `ctl`.

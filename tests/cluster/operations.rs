@@ -6,7 +6,7 @@
 use super::harness::{ClientProcess, Cluster, Reply, Run, await_some, await_true, quorate_in};
 use super::members::lifecycle::move_ports;
 use Operation::{OnCluster, OnEachClass};
-use quorate_core::protocol::ProtocolKind;
+use quorate_consensus::ProtocolKind;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use super::groups_admin::{ctl_json, refused};
 use super::harness::{Cluster, Reply, Run, await_true, quorate, quorate_in};
 use super::load::Load;
-use quorate_core::protocol::{Capabilities, ProtocolKind};
+use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::{Value, json};
 

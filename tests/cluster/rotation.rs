@@ -2,8 +2,8 @@
 
 use super::groups_admin::{ctl, ctl_json, refused};
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, has};
+use quorate_catalog::Catalog;
 use quorate_core::base::hex::from_hex;
-use quorate_core::catalog::Catalog;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,7 +2,7 @@
 
 use super::harness::{Cluster, Reply, await_some, await_true, copy_directory, http_get};
 use super::load::Load;
-use quorate_node::status::Facts;
+use quorate_replica::status::Facts;
 use std::collections::BTreeSet;
 
 const ENOUGH: usize = 200;

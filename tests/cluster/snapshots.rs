@@ -2,8 +2,8 @@
 
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, quorate};
 use quorate_core::base::GROUP_ONE;
-use quorate_node::snapshot_files;
-use quorate_node::snapshot_files::format::Reader;
+use quorate_replica::snapshot_files;
+use quorate_replica::snapshot_files::format::Reader;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Blocking pops, consumer groups and subscriptions on real processes: through a leader kill, and across groups and shards.
 
 use super::harness::{Client, Cluster, Reply, await_true};
-use quorate_core::protocol::ProtocolKind;
+use quorate_consensus::ProtocolKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -55,10 +55,10 @@ fn ask(stream: &mut BufReader<impl Read + Write>, command: &str) -> io::Result<S
     stream.read_line(&mut line).map(|_| line.trim_end().into())
 }
 
-fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> quorate_node::status::Client {
+fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> quorate_replica::status::Client {
     let token = token.map(|name| Token::read(&cluster.dir.join(name)).unwrap());
     let access = Access { tls: Some(connector(cluster, None)), read_token: None };
-    quorate_node::status::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
+    quorate_replica::status::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
 }
 
 fn started(mut cluster: Cluster) -> Cluster {

@@ -1,10 +1,10 @@
 //! Single epochs under every strategy of the scheduler and every attack.
 
+use quorate_consensus::bft::Attack;
+use quorate_consensus::honeybadger::Violation;
+use quorate_consensus::honeybadger::attacks::ATTACKS;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_core::protocol::bft::Attack;
-use quorate_core::protocol::honeybadger::Violation;
-use quorate_core::protocol::honeybadger::attacks::ATTACKS;
 use quorate_sim::asynchronous::{Findings, Strategy, Trial};
 use quorate_sim::violation;
 

@@ -1,9 +1,9 @@
 //! Each attack and each strategy of the scheduler against a simulated group in which nothing else goes wrong.
 
+use quorate_consensus::bft::Attack;
+use quorate_consensus::honeybadger::attacks::ATTACKS;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_core::protocol::bft::Attack;
-use quorate_core::protocol::honeybadger::attacks::ATTACKS;
 use quorate_sim::asynchronous::Strategy;
 use quorate_sim::world::byzantine::run_directed;
 use quorate_sim::{Outcome, Reached, violation};

@@ -1,8 +1,8 @@
 //! Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014), by section. Longer stories are in `scenario`.
 
+use quorate_consensus::Protocol;
+use quorate_consensus::raft::{Options, Raft, Setup};
 use quorate_core::base::{Instant, NodeId};
-use quorate_core::protocol::Protocol;
-use quorate_core::protocol::raft::{Options, Raft, Setup};
 use quorate_sim::Script;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,10 +2,10 @@
 
 use super::cases;
 use super::clients::{CLIENT, Group, LONG, OTHER, batch, batch_of};
+use quorate_consensus::Input;
+use quorate_consensus::pbft::Options;
 use quorate_core::base::{Body, Digest, Instant, NodeId, Slot, Stamp, Term, View};
 use quorate_core::crypto::Signature;
-use quorate_core::protocol::Input;
-use quorate_core::protocol::pbft::Options;
 use quorate_core::wire::hop::SnapshotMeta;
 use quorate_core::wire::pbft::{self, Message, Status, Vote};
 use quorate_core::wire::{Entry, Message as Any};

@@ -1,10 +1,10 @@
 //! Short stories of single replicas, told at a table: what each must do at one place of the protocol, and what a classic bug there would
 //! do instead (`tests/canaries` switches the bugs on and plays them again).
 
+use quorate_consensus::pbft::Options;
+use quorate_consensus::{FaultKind, Input};
 use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot, Stamp, View};
 use quorate_core::crypto::Signature;
-use quorate_core::protocol::pbft::Options;
-use quorate_core::protocol::{FaultKind, Input};
 use quorate_core::wire::pbft::{self, Accepted, Change, Message, NULL, NewView, Prepared, Proposal, Vote};
 use quorate_core::wire::{Batch, Entry, EntryKind};
 use quorate_resp::{Op, batch};

@@ -1,9 +1,9 @@
 //! Clients that vouch for their batches by tags, one for each replica (`group.client_auth = "mac"`), and what they may try.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, batch_of, key};
+use quorate_consensus::{FaultKind, Input, RefusalKind, pbft};
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Prng, Stamp, View};
 use quorate_core::crypto::{Keyring, Signature};
-use quorate_core::protocol::{FaultKind, Input, RefusalKind, pbft};
 use quorate_core::wire::Batch;
 use quorate_core::wire::pbft::{Message, Proposal, signed_batch};
 use quorate_sim::{Fault, Faults, Options, ProtocolName};

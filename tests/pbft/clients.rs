@@ -1,11 +1,11 @@
 //! What clients may try against a PBFT group: four real cores, whose messages arrive at once and whose writes are durable at once.
 
-use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
-use quorate_core::crypto::{Keyring, Signature, SigningKey};
-use quorate_core::protocol::pbft::{Options, Pbft, Setup};
-use quorate_core::protocol::{
+use quorate_consensus::pbft::{Options, Pbft, Setup};
+use quorate_consensus::{
     DigestAt, DiskRead, FaultKind, Fetch, Fetched, Input, Outbox, Protocol, RefusalKind, Target,
 };
+use quorate_core::base::{Body, Digest, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp};
+use quorate_core::crypto::{Keyring, Signature, SigningKey};
 use quorate_core::wire::pbft::{Message, Note, signed_batch};
 use quorate_core::wire::{self, Batch, Entry, Record};
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 
 use crate::pbft::cases::{everybody, options};
 use crate::pbft::fast::{executed, fast};
+use quorate_consensus::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::base::{GROUP_ONE, NodeId, View};
 use quorate_core::crypto::Mac;
-use quorate_core::protocol::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::wire::pbft::{
     Certificate, Collected, MacVotes, Message, Phase, Status, Vote, digest, vote_mac_input,
 };

@@ -2,9 +2,9 @@
 
 use crate::pbft::cases::{everybody, options, order, without};
 use crate::pbft::fast::{executed, fast};
+use quorate_consensus::Input;
+use quorate_consensus::pbft::Options;
 use quorate_core::base::{Slot, View};
-use quorate_core::protocol::Input;
-use quorate_core::protocol::pbft::Options;
 use quorate_core::wire::pbft::Message;
 use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;

@@ -2,9 +2,9 @@
 //! way outlives the view.
 
 use crate::pbft::cases::{everybody, options, without};
+use quorate_consensus::Input;
+use quorate_consensus::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::base::{NodeId, Slot, Stamp, View};
-use quorate_core::protocol::Input;
-use quorate_core::protocol::pbft::{DEFERRAL_MAX, Options};
 use quorate_core::wire::Batch;
 use quorate_core::wire::pbft::Message;
 use quorate_sim::pbft_cluster::{Envelope, Table};

@@ -2,9 +2,9 @@
 
 use super::cases::{everybody, options};
 use super::fast::executed;
+use quorate_consensus::pbft::{BLOCK_TIME, Options};
+use quorate_consensus::{FaultKind, Input};
 use quorate_core::base::{Digest, NodeId, Slot, View};
-use quorate_core::protocol::pbft::{BLOCK_TIME, Options};
-use quorate_core::protocol::{FaultKind, Input};
 use quorate_core::wire::pbft::{Message, Status, Vote};
 use quorate_sim::pbft_cluster::{Envelope, Table};
 

@@ -2,8 +2,8 @@
 
 use super::cases::options;
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
+use quorate_consensus::{Input, LogSpace};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, View};
-use quorate_core::protocol::{Input, LogSpace};
 use quorate_core::wire::pbft::{Change, Message};
 use quorate_sim::pbft_cluster::Table;
 

@@ -244,7 +244,7 @@ impl Adversary for StandsStill {
 fn full_tier_a_primary_that_loses_its_core_for_a_tenth_of_a_second_keeps_its_view() {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
     let options = Options { protocol, nodes, faults, ..Options::of(40_000) };
-    let usual = quorate_core::protocol::pbft::Options::default().request_timeout;
+    let usual = quorate_consensus::pbft::Options::default().request_timeout;
     let is_usual = |seed: &u64| {
         let swarm = Swarm::draw(&mut Prng::from_seed(*seed), &options);
         let Swarm { write_us_max, delay_us_max, apply_us_max, .. } = swarm;

@@ -3,8 +3,8 @@
 //! of the slots below, for with a fourth view-change it brings them there.
 
 use super::cases::{everybody, options};
+use quorate_consensus::pbft::new_view::choose;
 use quorate_core::base::{Digest, NodeId, Slot, View};
-use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Status, Vote};
 use quorate_sim::byzantine::sign;
 use quorate_sim::host::keys;

@@ -195,7 +195,7 @@ fn the_page_of_metrics_lists_every_metric() {
     let listed: BTreeSet<&str> = page.split(|c: char| !(c.is_ascii_lowercase() || c == '_')).collect();
     let shows = |file: &File| {
         file.module().is_some_and(|module| !["native", "bench", "sim"].contains(&module))
-            && file.path != "src/node/byzantine.rs"
+            && file.path != "src/replica/byzantine.rs"
     };
     let mut count = 0;
     for file in tree().into_iter().filter(shows) {

@@ -4,7 +4,7 @@ use super::source::File;
 use super::{hold, tells_apart};
 
 /// Rooms that are told everything: no clock, no file, no thread.
-const PURE: &[&str] = &["protocol", "machine", "crypto", "wire", "resp", "store"];
+const PURE: &[&str] = &["consensus", "catalog", "machine", "crypto", "wire", "resp", "store"];
 /// Rooms that meet only in `node`, through values of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
 /// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
@@ -52,7 +52,7 @@ fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
     );
     tells_apart(
         pure_rooms_are_told_everything,
-        "src/core/protocol/x.rs",
+        "src/consensus/x.rs",
         "use std::{fs, fmt};",
         "use std::{fmt};",
     );
@@ -97,7 +97,7 @@ fn bytes_know_no_protocol(file: &File) -> Vec<String> {
     match file.module() {
         Some("log" | "net") => names(
             file,
-            |n| within(n, "crate::protocol"),
+            |n| within(n, "crate::consensus"),
             "a record and a frame are bytes with a group and a kind",
         ),
         _ => Vec::new(),
@@ -109,7 +109,7 @@ fn rule_3_log_and_net_do_not_name_protocol() {
     tells_apart(
         bytes_know_no_protocol,
         "src/runtime/log/x.rs",
-        "use quorate_core::protocol::Input;",
+        "use quorate_consensus::Input;",
         "use quorate_core::wire::Entry;",
     );
     hold(bytes_know_no_protocol);
@@ -163,7 +163,7 @@ fn time_is_passed_in(file: &File) -> Vec<String> {
 fn rule_7_time_and_randomness_are_passed_in() {
     tells_apart(
         time_is_passed_in,
-        "src/node/replica/x.rs",
+        "src/replica/replica/x.rs",
         "let now = Instant::now();",
         "let now = driver.now();",
     );
@@ -171,23 +171,23 @@ fn rule_7_time_and_randomness_are_passed_in() {
     hold(time_is_passed_in);
 }
 
-/// The parts of `src/node` that the simulator runs on `sync::env`.
+/// The parts of `src` that the simulator runs on `sync::env`.
 const SIMULATED: &[&str] = &[
-    "admin/routes",
-    "admin/console",
+    "node/admin/routes",
+    "node/admin/console",
     "control/members",
     "control/backup",
     "control/healing",
-    "snapshot",
-    "status",
+    "replica/snapshot",
+    "replica/status",
 ];
 
 fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
-    let path = file.module().and(file.path.strip_prefix("src/node/")).unwrap_or_default();
-    // That file starts the thread on which healing runs.
+    let path = file.module().and(file.path.strip_prefix("src/")).unwrap_or_default();
+    // One file starts the thread on which healing runs. The other loads snapshots at startup, where the simulator has its own `Snapshots`.
     // The simulator replaces the backup's directory. Only a restore reads key files, and downloads in parallel.
     let outside = ["destination.rs", "objects.rs", "mod.rs"];
-    if path == "control/healing/mod.rs"
+    if ["control/healing/mod.rs", "replica/snapshot_files/load.rs"].contains(&path)
         || path.strip_prefix("control/backup/continuous/").is_some_and(|name| outside.contains(&name))
         || !SIMULATED.iter().any(|part| path.starts_with(part))
     {
@@ -205,7 +205,7 @@ fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
 #[test]
 fn control_code_reaches_the_outside_only_through_its_environment() {
     for (bad, good) in [("at.elapsed()", "env::since(at)"), ("use std::{fs, io};", "use env::fs;")] {
-        tells_apart(simulated_code_uses_the_environment, "src/node/snapshots/x.rs", bad, good);
+        tells_apart(simulated_code_uses_the_environment, "src/replica/snapshots/x.rs", bad, good);
     }
     hold(simulated_code_uses_the_environment);
 }

@@ -2,21 +2,31 @@
 
 use super::source::File;
 use super::{hold, tells_apart, tree};
-use quorate_core::protocol::ProtocolKind;
+use quorate_consensus::ProtocolKind;
 
 /// The crates that host protocols. The simulator and the bench have checkers, attacks and baselines for single protocols.
-const HOSTS: &[&str] = &["src/runtime/", "src/resp/", "src/store/", "src/front/", "src/node/", "src/cli/"];
+const HOSTS: &[&str] = &[
+    "src/runtime/",
+    "src/resp/",
+    "src/store/",
+    "src/front/",
+    "src/replica/",
+    "src/control/",
+    "src/node/",
+    "src/engine/",
+    "src/cli/",
+];
 
 /// The files in them that may name a protocol.
 const MAY_NAME: &[&str] = &[
     // Copies each protocol's own settings out of the configuration.
     "src/runtime/config/protocols.rs",
     // The simulator's small sizes.
-    "src/node/sizes.rs",
+    "src/replica/sizes.rs",
     // The attacks of `start --byzantine`.
-    "src/node/byzantine.rs",
+    "src/replica/byzantine.rs",
     // The engine's public names of the protocols.
-    "src/node/engine/protocol.rs",
+    "src/engine/protocol.rs",
     // The simulator's command line.
     "src/cli/sim/mod.rs",
 ];
@@ -51,7 +61,7 @@ fn node_code_does_not_branch_on_a_protocol() {
     let samples = [
         ("if kind == ProtocolKind::Pbft {}", "if kind.capabilities().is_byzantine() {}"),
         ("if let Engine::Raft(core) = engine {}", "// Engine::Raft"),
-        ("use quorate_core::protocol::{pbft::Options};", "use quorate_core::protocol::bft::Quorum;"),
+        ("use quorate_consensus::{pbft::Options};", "use quorate_consensus::bft::Quorum;"),
         ("if name == \"pbft\" {}", "#[cfg(test)]\nfn f() { g(\"pbft\") }"),
         ("if engine.is_watched() {}", "let rate = config.raft.snapshot_bytes_per_s;"),
         ("if group.protocol != ProtocolKind::DEFAULT {}", "let name = group.protocol.name();"),

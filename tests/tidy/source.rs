@@ -5,9 +5,16 @@ use std::sync::OnceLock;
 
 /// Directories of a crate that are modules with layering rules of their own. Every other file counts as its crate.
 const MODULES: &[&str] = &[
-    "base", "crypto", "wire", "protocol", "machine", "config", "io", "meter", "log", "net", "auth", "http",
-    "native", "replica", "apply",
+    "base", "crypto", "wire", "machine", "config", "io", "meter", "log", "net", "auth", "http", "native",
+    "replica", "apply",
 ];
+
+/// The crates that make up a node. The rules count them as the one module `node`, apart from the directories in `MODULES`.
+const NODE_CRATES: &[&str] = &["replica", "control", "node", "engine"];
+
+fn module_of_crate(package: &str) -> &str {
+    if NODE_CRATES.contains(&package) { "node" } else { package }
+}
 
 /// A file of the tree.
 #[derive(Clone)]
@@ -32,7 +39,7 @@ impl File {
             inside.contains("/tests/") || inside.ends_with("tests.rs") || inside.ends_with("testing.rs");
         let (package, rest) = inside.split_once('/')?;
         let module = rest.split_once('/').map(|(module, _)| module).filter(|module| MODULES.contains(module));
-        (!is_test).then_some(module.unwrap_or(package))
+        (!is_test).then_some(module.unwrap_or(module_of_crate(package)))
     }
     /// A path into the workspace as `crate::MODULE::..`, whichever crate it is written in.
     fn flattened(&self, name: String) -> String {
@@ -42,7 +49,11 @@ impl File {
             return name;
         };
         let is_module = MODULES.contains(&rest.split("::").next().unwrap_or_default());
-        if is_module { format!("crate::{rest}") } else { format!("crate::{package}::{rest}") }
+        if is_module {
+            format!("crate::{rest}")
+        } else {
+            format!("crate::{}::{rest}", module_of_crate(package))
+        }
     }
     /// Every path that the code names, whole: `use a::{b, c::d}` is `a::b` and `a::c::d`.
     pub fn paths(&self) -> Vec<String> {

@@ -5,8 +5,8 @@ use numpy::{
     PyArray1, PyArrayDyn, PyArrayMethods, PyReadonlyArray1, PyReadonlyArrayDyn, PyUntypedArrayMethods,
 };
 use pyo3::prelude::*;
+use quorate_engine::Error;
 use quorate_learn::aggregate::{Aggregator, Pipeline};
-use quorate_node::engine::Error;
 
 fn invalid(message: String) -> PyErr {
     error::to_python(Error::InvalidArgument(message))

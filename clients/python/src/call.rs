@@ -5,7 +5,7 @@
 use crate::error;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use quorate_node::engine::Error;
+use quorate_engine::Error;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::pin::Pin;

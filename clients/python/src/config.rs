@@ -3,7 +3,7 @@
 use crate::error;
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::prelude::*;
-use quorate_node::engine::{ConsensusConfig, Error};
+use quorate_engine::{ConsensusConfig, Error};
 
 /// Raises `ConfigError` if the configuration is invalid.
 #[pyfunction]

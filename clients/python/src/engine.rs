@@ -7,8 +7,8 @@ use bytes::Bytes;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use quorate_node::engine::store_calls::{Reply, StoreCall};
-use quorate_node::engine::{ConsensusEngine, Error, LogEntry};
+use quorate_engine::store_calls::{Reply, StoreCall};
+use quorate_engine::{ConsensusEngine, Error, LogEntry};
 use std::sync::Arc;
 use std::time::Duration;
 

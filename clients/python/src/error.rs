@@ -1,7 +1,7 @@
 //! Maps the engine's errors to the exceptions of `quorate.errors`.
 
 use pyo3::prelude::*;
-use quorate_node::engine::Error;
+use quorate_engine::Error;
 
 pub fn to_python(error: Error) -> PyErr {
     let class = match &error {

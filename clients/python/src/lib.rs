@@ -11,12 +11,12 @@ mod error;
 mod machine;
 
 use pyo3::prelude::*;
-use quorate_node::engine::ConsensusProtocol;
+use quorate_engine::ConsensusProtocol;
 use std::path::PathBuf;
 
 #[pyfunction]
 fn generate_keys(py: Python<'_>, directory: PathBuf, node_ids: Vec<String>) -> PyResult<()> {
-    py.detach(|| quorate_node::engine::generate_keys(&directory, &node_ids)).map_err(error::to_python)
+    py.detach(|| quorate_engine::generate_keys(&directory, &node_ids)).map_err(error::to_python)
 }
 
 #[pymodule]

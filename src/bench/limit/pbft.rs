@@ -9,7 +9,7 @@
 use super::log::Log;
 use super::node::{Link, Node, Step};
 use bytes::Bytes;
-use quorate_core::protocol::bft::Quorum;
+use quorate_consensus::bft::Quorum;
 use quorate_runtime::io::{BufferId, Driver};
 
 /// Bytes of every message, without the commands of a pre-prepare: as many as a frame with one vote has.

@@ -1,6 +1,6 @@
 //! The commands that take a backup and make a new cluster from old data.
 //!
-//! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_node::control::backup` does their work.
+//! - `take`: `ctl backup`. `verify`: `inspect backup`. `quorate_control::backup` does their work.
 //! - `restore` and `force`: `restore` and `force-new-cluster`. Both write through `target`, and keep the old cluster's `protections`.
 //! - `class` and `node`: `restore-class` and `restore-node`. `source` opens the backup for all three kinds of restore.
 

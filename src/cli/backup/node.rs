@@ -6,11 +6,11 @@ use super::{count, verify, warning_lines};
 use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
-use quorate_node::control::backup::continuous::Destination;
-use quorate_node::control::backup::restore::Seeder;
-use quorate_node::control::backup::show_time;
-use quorate_node::sizes::Sizes;
-use quorate_node::startup::new_cluster::NewCluster;
+use quorate_control::backup::continuous::Destination;
+use quorate_control::backup::restore::Seeder;
+use quorate_control::backup::show_time;
+use quorate_control::offline::new_cluster::NewCluster;
+use quorate_replica::sizes::Sizes;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,7 @@ pub(crate) fn run(args: &NodeArgs, output: Output) -> Result<(), Failure> {
         )));
     };
     let _alone =
-        quorate_runtime::log::superblock::lock(&data).map_err(quorate_node::error::RunError::from)?;
+        quorate_runtime::log::superblock::lock(&data).map_err(quorate_replica::error::RunError::from)?;
     remove_written(&data).map_err(unwritable)?;
     let seeder = Seeder::new(&config, &Sizes::NODE).only_for(config.node.id);
     let asked = if Destination::is_named_by(&args.source.from) { moment } else { MomentArgs::default() };

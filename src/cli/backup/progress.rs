@@ -2,7 +2,7 @@
 
 use crate::output::{Output, progress_bar};
 use indicatif::{HumanBytes, ProgressBar};
-use quorate_node::control::backup;
+use quorate_control::backup;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@ use crate::exit::Failure;
 use crate::init::Layout;
 use crate::tls::Security;
 use clap::Args;
-use quorate_node::control::backup::Locations;
+use quorate_control::backup::Locations;
 use quorate_runtime::fs as durable;
 use std::path::Path;
 

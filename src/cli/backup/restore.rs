@@ -10,8 +10,8 @@ use super::verify::{Contents, open, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
+use quorate_control::backup::show_time;
 use quorate_core::base::GROUP_ONE;
-use quorate_node::control::backup::show_time;
 use quorate_runtime::fs as durable;
 use serde_json::json;
 

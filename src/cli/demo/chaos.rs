@@ -6,7 +6,7 @@ use crate::exit::{Exit, Failure};
 use crate::files::NodeLayout;
 use crate::init::Layout;
 use crate::output::Output;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::units::{duration_or_seconds, show_duration};
 use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;

@@ -7,12 +7,12 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
+use quorate_catalog::sections::backup_bytes_max;
+use quorate_control::backup::continuous::{PATH, Plan, Status};
+use quorate_control::backup::{Progress as _, show_time};
+use quorate_control::members::survey::Survey;
 use quorate_core::base::level;
-use quorate_core::catalog::sections::backup_bytes_max;
-use quorate_node::control::backup::continuous::{PATH, Plan, Status};
-use quorate_node::control::backup::{Progress as _, show_time};
-use quorate_node::control::members::survey::Survey;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::config::units::{self, show_duration};
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
@@ -149,7 +149,7 @@ impl StartArgs {
             Some(it) if (&it.to, &it.recipients) == (&plan.to, &plan.recipients) => it.since_ms,
             _ => quorate_import::target::now_ms().max(running.map_or(0, |it| it.since_ms + 1)),
         };
-        Ok(plan.check().map(|()| plan)?)
+        Ok(quorate_control::backup::continuous::check_plan(&plan).map(|()| plan)?)
     }
 }
 
@@ -326,7 +326,7 @@ fn publish(
             target.renew_spares(access, token, output);
             return Ok(());
         }
-        quorate_node::control::members::settings::check_not_rotating(&catalog)?;
+        quorate_control::members::settings::check_not_rotating(&catalog)?;
         catalog = driver.publish(&catalog, catalog.with_backup(plan.clone()))?.0;
     }
     Err(Failure::new(
@@ -426,7 +426,9 @@ fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
                    "sent_log_bytes": log, "sent_checkpoint_bytes": checkpoints, "errors": errors})
         },
     );
-    doubt(&nodes).or(best.warning()).map_or(Ok(()), |warning| Err(Failure::new(Exit::Unhealthy, warning)))
+    doubt(&nodes)
+        .or(quorate_control::backup::continuous::warning(best))
+        .map_or(Ok(()), |warning| Err(Failure::new(Exit::Unhealthy, warning)))
 }
 
 fn checkpoint(
@@ -482,7 +484,7 @@ mod tests {
 
     #[test]
     fn a_repeated_start_changes_only_what_it_is_given() {
-        let key = quorate_node::control::backup::continuous::new_identity(false).1;
+        let key = quorate_control::backup::continuous::new_identity(false).1;
         let all = format!(
             "--to /b --encrypt-to {key} --credentials-file /c --retention 2160h --checkpoint-every 1h --buffer 2MiB"
         );

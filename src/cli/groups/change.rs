@@ -4,16 +4,16 @@ use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::operator_key::read_key;
 use crate::output::Output;
+use quorate_catalog::change::{Change, Request};
+use quorate_catalog::{Catalog, Class, ClassState};
+use quorate_control::members::Failure as Stopped;
+use quorate_control::members::blocking::sign_present;
+use quorate_control::members::catalog::Driver;
+use quorate_control::members::settings::check_not_rotating;
+use quorate_control::members::survey::Survey;
 use quorate_core::base::NodeSet;
-use quorate_core::catalog::change::{Change, Request};
-use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
-use quorate_node::control::members::Failure as Stopped;
-use quorate_node::control::members::blocking::sign_present;
-use quorate_node::control::members::catalog::Driver;
-use quorate_node::control::members::settings::check_not_rotating;
-use quorate_node::control::members::survey::Survey;
-use quorate_node::sync::env::block_on;
+use quorate_replica::sync::env::block_on;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -38,7 +38,7 @@ pub(super) fn run(
     let mut witnesses = NodeSet::default();
     if matches!(request, Request::Create(_)) {
         check_not_rotating(&survey.catalog)?;
-        quorate_node::control::members::resize::check_not_resizing(&survey.catalog)?;
+        quorate_control::members::resize::check_not_resizing(&survey.catalog)?;
         witnesses = block_on(survey.witnesses(access.wait()));
     }
     let request = request.with_witness(

@@ -2,10 +2,10 @@
 
 use crate::exit::Failure;
 use crate::output::{Output, columns};
-use quorate_core::catalog::GROUPS_MAX;
-use quorate_node::control::members::blocking::poll;
-use quorate_node::control::members::poll::{Answers, object};
-use quorate_node::status::Client;
+use quorate_catalog::GROUPS_MAX;
+use quorate_control::members::blocking::poll;
+use quorate_control::members::poll::{Answers, object};
+use quorate_replica::status::Client;
 use quorate_runtime::config::units::show_size;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
@@ -119,7 +119,7 @@ fn table(groups: &[Value]) -> String {
             row[2] = format!("{from}->{}", row[2]);
         }
         row.extend([joined(&group["slots"], "-"), cell(&group["shard"]), members(group)]);
-        let protocol = group["protocol"].as_str().and_then(quorate_core::protocol::ProtocolKind::named);
+        let protocol = group["protocol"].as_str().and_then(quorate_consensus::ProtocolKind::named);
         let absent =
             if protocol.is_some_and(|kind| kind.capabilities().is_leaderless()) { "-" } else { "none" };
         row.push(group["leader"].as_u64().map_or(absent.into(), |leader| leader.to_string()));

@@ -2,9 +2,9 @@
 
 use crate::backup::progress::Progress;
 use crate::exit::{Exit, Failure};
+use quorate_control::members;
 use quorate_import::target::{Target, now_ms};
 use quorate_import::values::Pass;
-use quorate_node::control::members;
 use quorate_resp::rdb::{self, Next};
 use std::io::Read;
 use std::path::Path;

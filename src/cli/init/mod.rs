@@ -11,12 +11,12 @@ use super::output::{Output, columns};
 use super::tls::Security;
 use crate::files::{NodeLayout, OPERATOR_TOKEN, READ_TOKEN, make_dir, sync_dir, write_new};
 use clap::Args;
+use quorate_consensus::Capabilities;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
-use quorate_core::protocol::Capabilities;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy, random_bytes};
@@ -141,7 +141,7 @@ pub(super) fn maxmemory_for_disk(args: &InitArgs) -> Result<u64, Failure> {
     let dir = std::path::absolute(&args.dir).unwrap_or_default();
     let free = dir.ancestors().find_map(quorate_runtime::io::host::space).map_or(0, |[free, _]| free);
     let gibibytes = (free / 2 / sharing.unwrap_or(args.nodes).max(1) as u64) >> 30;
-    Ok((gibibytes.max(1) << 30).min(quorate_core::catalog::quotas::QUOTA_BYTES_MAX))
+    Ok((gibibytes.max(1) << 30).min(quorate_catalog::quotas::QUOTA_BYTES_MAX))
 }
 
 /// How to connect to the new cluster in `dir`, whose first node has this configuration.
@@ -551,7 +551,7 @@ fn operator_key(args: &InitArgs, entropy: [u8; 32]) -> Result<SigningKey, Failur
         return Ok(SigningKey::generate_operator(entropy, post_quantum));
     };
     let key = crate::operator_key::read_key(file)?;
-    let checked = quorate_node::identity::keys::check_kind(file, key.is_post_quantum(), post_quantum);
+    let checked = quorate_replica::identity::keys::check_kind(file, key.is_post_quantum(), post_quantum);
     checked.map(|()| key).map_err(Failure::usage)
 }
 

@@ -2,11 +2,11 @@
 
 use super::InitArgs;
 use crate::exit::Failure;
+use quorate_catalog::Definition;
+use quorate_catalog::regions::{Locality, Regions};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::NodeId;
-use quorate_core::catalog::Definition;
-use quorate_core::catalog::regions::{Locality, Regions};
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::ProtocolKind;
 use quorate_runtime::config::regions;
 
 /// The nodes of each region, unless `--nodes` or `--hosts` says otherwise.

@@ -3,9 +3,9 @@
 use super::{LogArgs, bar};
 use crate::exit::Failure;
 use crate::output::Output;
+use quorate_catalog::switch::{GROUP_IDS_END, tagged, untagged};
+use quorate_catalog::{Catalog, DEFAULT_CLASS};
 use quorate_core::base::{GROUP_ONE, GroupId};
-use quorate_core::catalog::switch::{GROUP_IDS_END, tagged, untagged};
-use quorate_core::catalog::{Catalog, DEFAULT_CLASS};
 use quorate_runtime::log::inspect::{self, GroupReport, Line, LogReport};
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
@@ -209,9 +209,9 @@ mod tests {
     use super::*;
     use crate::exit::Exit;
     use crate::inspect::Selection;
+    use quorate_catalog::{Class, Definition, shard_of};
+    use quorate_consensus::ProtocolKind;
     use quorate_core::base::{Body, NodeId, Term, Ticket};
-    use quorate_core::catalog::{Class, Definition, shard_of};
-    use quorate_core::protocol::ProtocolKind;
     use quorate_core::wire::Record;
     use quorate_runtime::io::Driver;
     use quorate_runtime::io::memory::{Disk, MemoryDriver};

@@ -4,10 +4,10 @@ use super::report::{print_plan, with_warnings};
 use super::{AddArgs, MembersAsk, ReplaceArgs, Session};
 use crate::exit::Failure;
 use crate::output::Output;
-use quorate_core::catalog::Placement;
-use quorate_core::catalog::moves::MoveError;
+use quorate_catalog::Placement;
+use quorate_catalog::moves::MoveError;
+use quorate_control::members::{ClassChange, Failure as Stopped, Outcome, Request};
 use quorate_core::wire::members::{MemberId, MemberRole};
-use quorate_node::control::members::{ClassChange, Failure as Stopped, Outcome, Request};
 use serde_json::json;
 
 pub(super) fn change(session: &Session<'_>, ask: &MembersAsk, name: &str) -> Result<(), Failure> {

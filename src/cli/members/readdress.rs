@@ -3,7 +3,7 @@
 use super::{HowArgs, Session};
 use crate::exit::Failure;
 use clap::Args;
-use quorate_node::control::members::{Edit, Location, Request};
+use quorate_control::members::{Edit, Location, Request};
 use std::path::PathBuf;
 
 #[derive(Args, Debug)]

@@ -2,14 +2,14 @@
 
 use crate::exit::Failure;
 use crate::output::{Output, columns};
+use quorate_catalog::Catalog;
+use quorate_catalog::tolerance::Tolerance;
+use quorate_control::members::{Control, Options, Outcome, Plan, Request, Step};
 use quorate_core::base::NodeSet;
 use quorate_core::base::hex::from_hex;
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::tolerance::Tolerance;
 use quorate_core::wire::members::MemberRole;
-use quorate_node::control::members::{Control, Options, Outcome, Plan, Request, Step};
-use quorate_node::status::{Client, Facts};
-use quorate_node::sync::env::block_on;
+use quorate_replica::status::{Client, Facts};
+use quorate_replica::sync::env::block_on;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! [`Threads`]: how busy each data-plane thread of a cluster was between two samples.
 
 use crate::activity::{Sample, row, show_seconds};
-use quorate_node::status::threads::ThreadTime;
+use quorate_replica::status::threads::ThreadTime;
 use serde::Serialize;
 
 /// A Byzantine node can send any text as its roles.

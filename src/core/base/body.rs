@@ -44,7 +44,7 @@ impl Body {
         (Body::digest_of(&bytes) == digest).then_some(Body { bytes, digest })
     }
     /// A copy that does not keep a larger buffer alive.
-    pub(crate) fn detached(&self) -> Body {
+    pub fn detached(&self) -> Body {
         Body { bytes: Bytes::copy_from_slice(&self.bytes), digest: self.digest }
     }
     /// Returns the body's bytes.

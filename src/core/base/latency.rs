@@ -48,15 +48,15 @@ impl Latency {
         }
     }
     /// The shortest silence.
-    pub(crate) fn least(&self) -> Duration {
+    pub fn least(&self) -> Duration {
         self.least
     }
     /// How long it usually takes; nothing as long as that is not known.
-    pub(crate) fn smoothed(&self) -> Duration {
+    pub fn smoothed(&self) -> Duration {
         self.known.map_or(Duration::ZERO, |(smoothed, _)| smoothed)
     }
     /// The same, within the limits of a silence.
-    pub(crate) fn usual(&self) -> Duration {
+    pub fn usual(&self) -> Duration {
         self.smoothed().max(self.least).min(self.most)
     }
     /// After which silence something goes again.

@@ -20,7 +20,6 @@ pub(crate) mod read_mode;
 pub mod ring;
 pub(crate) mod set;
 pub(crate) mod shared_counter;
-#[allow(missing_docs, reason = "its methods are those of the standard library")]
 mod sorted;
 pub(crate) mod time;
 pub(crate) mod tuning;
@@ -126,7 +125,7 @@ impl Term {
     pub const ZERO: Term = Term(0);
     /// The term after this one.
     #[inline]
-    pub(crate) fn next(self) -> Term {
+    pub fn next(self) -> Term {
         Term(self.0 + 1)
     }
 }

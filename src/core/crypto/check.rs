@@ -11,13 +11,13 @@ pub struct Check {
 }
 
 impl Check {
-    /// For unit tests of what is believed: nobody has looked.
-    #[cfg(test)]
-    pub(crate) fn assumed(key: VerifyingKey, message: [u8; 32], signature: Signature) -> Check {
+    /// A check that was never made, for tests.
+    #[cfg(feature = "canaries")]
+    pub fn assumed(key: VerifyingKey, message: [u8; 32], signature: Signature) -> Check {
         Check { key, message, signature }
     }
     /// Whether it is about this signature, by this key.
-    pub(crate) fn shows(&self, key: VerifyingKey, message: &[u8; 32], signature: &Signature) -> bool {
+    pub fn shows(&self, key: VerifyingKey, message: &[u8; 32], signature: &Signature) -> bool {
         self.signature == *signature && self.message == *message && self.key == key
     }
 }

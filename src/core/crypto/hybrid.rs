@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 const PUBLIC_KEYS_BYTES: usize = 32 + 1952;
 /// The size of a [`Cosignature`].
-pub(crate) const COSIGNATURE_BYTES: usize = PUBLIC_KEYS_BYTES + 3309;
+pub const COSIGNATURE_BYTES: usize = PUBLIC_KEYS_BYTES + 3309;
 
 /// The last bytes of a fingerprint. An X25519 public key never has its top bit set.
 const MARKER: [u8; 2] = [0x65, 0xd5];
@@ -75,7 +75,7 @@ impl Cosignature {
     pub const NONE: Cosignature = Cosignature(Bytes::new());
 
     /// Copies `bytes`, which must be empty or [`COSIGNATURE_BYTES`] long.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Cosignature> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Cosignature> {
         [0, COSIGNATURE_BYTES].contains(&bytes.len()).then(|| Cosignature(Bytes::copy_from_slice(bytes)))
     }
     /// Reads cosignatures that follow each other.
@@ -83,7 +83,7 @@ impl Cosignature {
         bytes.chunks(COSIGNATURE_BYTES).map(Cosignature::from_bytes).collect()
     }
     /// Its encoding.
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.0
     }
     /// The same as the body of a message.
@@ -91,7 +91,7 @@ impl Cosignature {
         Body::new(self.0.clone())
     }
     /// Whether it is [`Cosignature::NONE`].
-    pub(crate) fn is_none(&self) -> bool {
+    pub fn is_none(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -224,7 +224,7 @@ pub fn identity_slot(member: NodeId) -> NodeId {
 }
 
 /// The member that an entry in a list of signing keys belongs to.
-pub(crate) fn slot_owner(id: NodeId) -> NodeId {
+pub fn slot_owner(id: NodeId) -> NodeId {
     let member = id.0.checked_sub(SLOT_OFFSET).filter(|member| usize::from(*member) <= NODES_MAX);
     member.map_or(id, NodeId)
 }
@@ -269,11 +269,11 @@ impl Fingerprints {
 
 impl Keyring {
     /// Whether view changes, checkpoints, evidence and the operator's requests need cosignatures.
-    pub(crate) fn is_post_quantum(&self) -> bool {
+    pub fn is_post_quantum(&self) -> bool {
         !self.fingerprints().0.is_empty()
     }
     /// Whether `node` has signed `message` with both of its keys. In a classical cluster there must be no cosignature.
-    pub(crate) fn verify_both(
+    pub fn verify_both(
         &self,
         node: NodeId,
         message: &[u8],
@@ -295,16 +295,16 @@ impl Keyring {
         classical.is_some_and(|key| Keyring::checking([(node, key)]).verify(node, message, signature))
     }
     /// The same as [`Keyring::verify_both`].
-    pub(crate) fn verify_hybrid(&self, node: NodeId, message: &[u8], signature: &HybridSignature) -> bool {
+    pub fn verify_hybrid(&self, node: NodeId, message: &[u8], signature: &HybridSignature) -> bool {
         self.verify_both(node, message, &signature.classical, &signature.cosignature)
     }
     /// Signs as this node, for [`Keyring::verify_both`].
-    pub(crate) fn sign_both(&self, message: &[u8]) -> (Signature, Cosignature) {
+    pub fn sign_both(&self, message: &[u8]) -> (Signature, Cosignature) {
         let cosignature = self.cosigner().map_or(Cosignature::NONE, |cosigner| cosigner.sign(message));
         (self.sign(message), cosignature)
     }
     /// The same as one value.
-    pub(crate) fn sign_hybrid(&self, message: &[u8]) -> HybridSignature {
+    pub fn sign_hybrid(&self, message: &[u8]) -> HybridSignature {
         let (classical, cosignature) = self.sign_both(message);
         HybridSignature { classical, cosignature }
     }

@@ -19,7 +19,7 @@ pub mod threshold;
 
 pub use check::Check;
 pub use exchange::Exchange;
-pub(crate) use hybrid::COSIGNATURE_BYTES;
+pub use hybrid::COSIGNATURE_BYTES;
 pub use hybrid::{Cosignature, HybridSignature};
 pub use identity::{ClusterId, Fingerprint};
 pub use keys::{PublicKey, SecretKey};

@@ -310,14 +310,14 @@ impl Keyring {
         Some(Zeroizing::new(*hasher.finalize().as_bytes()))
     }
     /// The public key by which `node` is believed.
-    pub(crate) fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
+    pub fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
         match &self.0 {
             Keys::Real { others, .. } => others.get(&node).map(|key| VerifyingKey((*key).into())),
             Keys::Modelled { members, .. } => members.get(&node).copied(),
         }
     }
     /// Whether anything that `node` signs could be believed.
-    pub(crate) fn knows(&self, node: NodeId) -> bool {
+    pub fn knows(&self, node: NodeId) -> bool {
         match &self.0 {
             Keys::Real { others, .. } => others.contains_key(&node),
             Keys::Modelled { members, .. } => members.contains_key(&node),
@@ -329,7 +329,7 @@ impl Keyring {
     }
     /// Lets every node of each set sign for the set's lowest node, as the nodes of a region do for that region.
     #[must_use]
-    pub(crate) fn with_delegates(self, sets: &[NodeSet]) -> Keyring {
+    pub fn with_delegates(self, sets: &[NodeSet]) -> Keyring {
         Keyring(self.0, self.1, sets.to_vec())
     }
     /// Whether `has_signed` holds for `node` or for one of its delegates.

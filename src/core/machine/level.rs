@@ -14,7 +14,7 @@ use crate::wire::level::Vote;
 
 /// The feature level and the members that a group was created with. Equal on all its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Genesis {
+pub struct Genesis {
     pub level: u64,
     pub members: NodeSet,
 }

@@ -17,7 +17,6 @@ const LASTS_MS: u64 = 600_000;
 
 /// What a member has run out of.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[expect(missing_docs)]
 pub struct Lacks {
     pub memory: bool,
     pub disk: bool,

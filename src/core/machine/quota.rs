@@ -25,7 +25,6 @@ pub struct Quota {
 
 /// Which keys a full group deletes, as in Redis's `maxmemory-policy`. Its number is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[allow(missing_docs)]
 pub enum Eviction {
     #[default]
     Never,
@@ -64,11 +63,11 @@ impl Eviction {
         matches!(self, Eviction::AllLru | Eviction::AllLfu | Eviction::VolatileLru | Eviction::VolatileLfu)
     }
 
-    pub(crate) fn pack(self, size: u64) -> u64 {
+    pub fn pack(self, size: u64) -> u64 {
         (self as u64) << Eviction::SHIFT | size
     }
 
-    pub(crate) fn unpack(packed: u64) -> Option<(Eviction, u64)> {
+    pub fn unpack(packed: u64) -> Option<(Eviction, u64)> {
         Some((
             Eviction::ALL.get((packed >> Eviction::SHIFT) as usize)?.0,
             packed & ((1 << Eviction::SHIFT) - 1),

@@ -38,7 +38,7 @@ pub fn signed_batch(group: GroupId, batch: &Batch) -> [u8; 32] {
 }
 
 /// The origins' signatures on these batches. Batches that carry only MACs are skipped.
-pub(crate) fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Batch>) -> Vec<Signed> {
+pub fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Batch>) -> Vec<Signed> {
     let batches = batches.filter(|batch| batch.signature != Signature::NONE);
     batches.map(|batch| (batch.origin.node, signed_batch(group, &batch), batch.signature)).collect()
 }
@@ -70,7 +70,7 @@ pub struct EpochCertificate {
     pub cosignatures: Vec<Cosignature>,
 }
 
-pub(crate) const EPOCH_VOTE_BYTES: usize = 8 + 40 + 32 + 64;
+pub const EPOCH_VOTE_BYTES: usize = 8 + 40 + 32 + 64;
 
 impl EpochVote {
     fn content(&self) -> Vec<u8> {
@@ -89,13 +89,13 @@ impl EpochVote {
         *hasher.finalize().as_bytes()
     }
     /// As the body of a message.
-    pub(crate) fn body(&self) -> Body {
+    pub fn body(&self) -> Body {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
         Body::new(out.into())
     }
     /// Reads it back.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<EpochVote> {
+    pub fn decode(mut bytes: &[u8]) -> Option<EpochVote> {
         let epoch = u64::from_le_bytes(array(&mut bytes)?);
         let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
         let vote = Vote { slot, digest: Digest(array(&mut bytes)?) };

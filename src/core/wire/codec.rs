@@ -110,7 +110,7 @@ pub(super) fn take<T: Flat>(bytes: &mut &[u8]) -> Result<T, CodecError> {
 }
 
 /// Bodies in the order in which heads ask for them.
-pub(crate) trait Bodies {
+pub trait Bodies {
     /// Returns the next body, or `None` if none is left.
     fn next(&mut self) -> Option<Body>;
 }
@@ -241,7 +241,7 @@ pub fn encode(out: &mut HeaderBuffer, group: GroupId, message: &Message) {
 }
 
 /// Takes a message and its padding off the front. The bytes must be aligned to `HEADER_ALIGN`.
-pub(crate) fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Message), CodecError> {
+pub fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Message), CodecError> {
     let prefix: Prefix = take(bytes)?;
     let length = prefix.length as usize;
     let padded = length.next_multiple_of(HEADER_ALIGN);

@@ -41,6 +41,6 @@ impl Marker {
 
 /// Whether the entry makes a snapshot due.
 #[inline]
-pub(crate) fn wants_snapshot(entry: &Entry) -> bool {
+pub fn wants_snapshot(entry: &Entry) -> bool {
     Marker::of(entry.origin, entry.sequence) == Some(Marker::Snapshot)
 }

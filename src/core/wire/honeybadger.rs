@@ -16,7 +16,7 @@ pub enum Message {
     Step {
         /// The epoch that it belongs to.
         epoch: u64,
-        /// An encoded [`protocol::honeybadger::Message`](crate::protocol::honeybadger::Message).
+        /// An encoded [`protocol::honeybadger::Message`](quorate_consensus::honeybadger::Message).
         payload: Body,
     },
     /// How far the sender is.
@@ -127,17 +127,17 @@ pub enum Note {
 }
 
 /// The first epoch that a membership runs.
-pub(crate) fn first_epoch(membership_epoch: u64) -> u64 {
+pub fn first_epoch(membership_epoch: u64) -> u64 {
     (membership_epoch << MEMBERSHIP_SHIFT) + 1
 }
 
 /// The epoch number of the membership that runs an epoch.
-pub(crate) fn membership_epoch(epoch: u64) -> u64 {
+pub fn membership_epoch(epoch: u64) -> u64 {
     epoch >> MEMBERSHIP_SHIFT
 }
 
 /// Whether an entry is the last of its epoch, which is a reconfiguration request or else an empty entry.
-pub(crate) fn ends_epoch(entry: &Entry) -> bool {
+pub fn ends_epoch(entry: &Entry) -> bool {
     entry.kind == EntryKind::Empty || entry.origin.node == OPERATOR
 }
 

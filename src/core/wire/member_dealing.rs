@@ -21,17 +21,17 @@ impl From<&Membership> for Recipients {
 
 impl Membership {
     /// Whether it carries threshold keys for exactly its members.
-    pub(crate) fn is_dealt(&self) -> bool {
+    pub fn is_dealt(&self) -> bool {
         self.dealing.as_ref().is_some_and(|dealing| dealing.is_for(self))
     }
 }
 
 /// The encoded `faulty`.
-pub(crate) fn flagged(faulty: u8, dealing: Option<&Dealing>) -> u8 {
+pub fn flagged(faulty: u8, dealing: Option<&Dealing>) -> u8 {
     if dealing.is_some() { faulty | HAS_DEALING } else { faulty }
 }
 
-pub(crate) fn put(out: &mut Vec<u8>, dealing: Option<&Dealing>) {
+pub fn put(out: &mut Vec<u8>, dealing: Option<&Dealing>) {
     if let Some(dealing) = dealing {
         out.put_u16_le(dealing.bytes().len() as u16);
         out.put_slice(dealing.bytes());
@@ -39,7 +39,7 @@ pub(crate) fn put(out: &mut Vec<u8>, dealing: Option<&Dealing>) {
 }
 
 /// Reads the dealing that an encoded `faulty` announces. Returns it with the plain `faulty`.
-pub(crate) fn take(bytes: &mut &[u8], flagged: u8) -> Option<(u8, Option<Dealing>)> {
+pub fn take(bytes: &mut &[u8], flagged: u8) -> Option<(u8, Option<Dealing>)> {
     if flagged & HAS_DEALING == 0 {
         return Some((flagged, None));
     }

@@ -216,7 +216,7 @@ impl Membership {
         self.members.arrange_by_key(|member| member.id);
     }
     /// The first position at which `next` would let an id be used twice: it forgets a holder, renames one, or admits an id that is not free.
-    pub(crate) fn reused_by(&self, next: &Membership) -> Option<NodeId> {
+    pub fn reused_by(&self, next: &Membership) -> Option<NodeId> {
         let is_reused = |position: &NodeId| {
             let (before, after) = (self.id_at(*position), next.id_at(*position));
             match (self.nodes().contains(*position), next.nodes().contains(*position)) {
@@ -365,7 +365,7 @@ impl ReconfigRequest {
         Batch { signature: signature.classical, body, ..self.batch(number) }
     }
     /// Whether the operator in `keys` has signed a batch for this group.
-    pub(crate) fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
+    pub fn is_signed(batch: &Batch, group: GroupId, keys: &Keyring) -> bool {
         let Some((_, cosignature)) = ReconfigRequest::split(batch.body.bytes()) else { return false };
         let length = batch.body.len() - cosignature.bytes().len();
         let request = Batch { body: Body::new(batch.body.bytes().slice(..length)), ..batch.clone() };
@@ -433,7 +433,7 @@ impl Signed {
 
 impl Members {
     /// The state in which `membership` is in force above `slot`.
-    pub(crate) fn at(slot: Slot, membership: Membership) -> Members {
+    pub fn at(slot: Slot, membership: Membership) -> Members {
         Members { now: Some((slot, membership)), next: None }
     }
     /// The epoch in force after what has been applied.
@@ -473,7 +473,7 @@ impl Members {
     ///
     /// Where nodes are clients too, a node can return with the same key, and its old batches must stay duplicates. There these are the
     /// positions that have no key in the next epoch. Such an epoch lies between any two holders.
-    pub(crate) fn taken_over_after(&self, slot: Slot) -> NodeSet {
+    pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
             (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
                 let has_key =
@@ -487,7 +487,7 @@ impl Members {
         }
     }
     /// The ids under which the holders of these positions send batches. Call it before `reach`.
-    pub(crate) fn origins_at(&self, positions: NodeSet) -> impl Iterator<Item = NodeId> + use<> {
+    pub fn origins_at(&self, positions: NodeSet) -> impl Iterator<Item = NodeId> + use<> {
         let has_clients = self.next.as_ref().is_some_and(|(_, next)| next.has_nodes_as_clients());
         let clients = if has_clients { positions } else { NodeSet::default() };
         positions.iter().chain(clients.iter().map(client_position))
@@ -545,13 +545,13 @@ impl Members {
     }
 }
 
-pub(crate) fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+pub fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (head, rest) = bytes.split_first_chunk::<N>()?;
     *bytes = rest;
     Some(*head)
 }
 
-pub(crate) fn text(bytes: &mut &[u8]) -> Option<String> {
+pub fn text(bytes: &mut &[u8]) -> Option<String> {
     let [length] = array(bytes)?;
     let (text, rest) = bytes.split_at_checked(length.into())?;
     *bytes = rest;

@@ -33,7 +33,7 @@ pub mod hello;
 pub mod honeybadger;
 pub mod hop;
 pub mod level;
-pub(crate) mod member_dealing;
+pub mod member_dealing;
 mod member_id;
 pub mod members;
 pub(crate) mod opened;

@@ -15,7 +15,7 @@ impl Ballot {
     pub const CHOSEN: Ballot = Ballot(u64::MAX);
 
     /// The ballot of `proposer` in `round`.
-    pub(crate) fn new(round: u32, proposer: MemberId) -> Ballot {
+    pub fn new(round: u32, proposer: MemberId) -> Ballot {
         Ballot(u64::from(round) << 32 | u64::from(proposer.get()))
     }
     /// The round, from 1.
@@ -23,7 +23,7 @@ impl Ballot {
         (self.0 >> 32) as u32
     }
     /// The position of its proposer.
-    pub(crate) fn proposer(self) -> Option<NodeId> {
+    pub fn proposer(self) -> Option<NodeId> {
         MemberId::new(self.0 as u32).map(MemberId::position)
     }
     /// The short form that entries carry and operators see: 64 times the round, plus the proposer's position.
@@ -197,7 +197,7 @@ pub enum Kind {
 
 impl Kind {
     /// The entries that it carries.
-    pub(crate) fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[Entry] {
         match self {
             Kind::Promise { entries, .. } | Kind::Accept { entries } | Kind::Decided { entries, .. } => {
                 entries
@@ -252,7 +252,7 @@ pub enum Note {
 
 impl Note {
     /// The slot under which the log keeps the record until its floor passes it; zero for a promise that covers all slots.
-    pub(crate) fn place(&self) -> Slot {
+    pub fn place(&self) -> Slot {
         match self {
             Note::Promised { .. } => Slot::ZERO,
             Note::PromisedSlot { slot, .. } | Note::Chosen { commit: slot } => *slot,

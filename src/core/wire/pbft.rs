@@ -9,7 +9,7 @@ use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Authenticator, Cosignature, HybridSignature, Signature};
 
-pub(crate) use super::bft::signed_by_origins;
+pub use super::bft::signed_by_origins;
 pub use super::bft::{EpochCertificate, EpochVote, NULL, Vote, signed_batch};
 pub use super::pbft_change::{Accepted, Begun, Change, NewView, Prepared};
 pub use super::pbft_collect::{Certificate, Collected, MacVotes, Phase, vote_mac_input};
@@ -161,14 +161,14 @@ pub enum Message {
 
 impl Message {
     /// A checkpoint in the form that its signature needs.
-    pub(crate) fn checkpoint(vote: Vote, signature: HybridSignature, kept: bool) -> Message {
+    pub fn checkpoint(vote: Vote, signature: HybridSignature, kept: bool) -> Message {
         match signature.cosignature.is_none() {
             true => Message::Checkpoint { vote, signature: signature.classical, kept },
             false => Message::CosignedCheckpoint { vote, signature, kept },
         }
     }
     /// A succession in the form that its signature needs.
-    pub(crate) fn epoch_vote((epoch_vote, cosignature): (EpochVote, Cosignature)) -> Message {
+    pub fn epoch_vote((epoch_vote, cosignature): (EpochVote, Cosignature)) -> Message {
         match cosignature.is_none() {
             true => Message::EpochVote(epoch_vote),
             false => Message::CosignedEpochVote(epoch_vote, cosignature),
@@ -307,7 +307,7 @@ pub fn digest(entry: &Entry) -> Digest {
 }
 
 /// The batch that a value carries, as its origin signed it.
-pub(crate) fn batch_of(proposal: &Proposal) -> Option<Batch> {
+pub fn batch_of(proposal: &Proposal) -> Option<Batch> {
     let Entry { kind, origin, sequence, min_pending, ref body, .. } = proposal.entry;
     (kind == EntryKind::Batch).then(|| Batch {
         origin,
@@ -322,7 +322,7 @@ pub(crate) fn batch_of(proposal: &Proposal) -> Option<Batch> {
 }
 
 /// Whether others can judge the value alone: a batch with its signature, or no batch.
-pub(crate) fn is_whole(proposal: &Proposal) -> bool {
+pub fn is_whole(proposal: &Proposal) -> bool {
     proposal.entry.kind == EntryKind::Empty || proposal.signature != Signature::NONE
 }
 

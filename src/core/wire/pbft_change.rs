@@ -84,7 +84,7 @@ pub struct Begun {
 
 impl Begun {
     /// Returns the digest that the primary signs.
-    pub(crate) fn signed(&self, group: GroupId) -> [u8; 32] {
+    pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let mut content = self.view.0.to_le_bytes().to_vec();
         content.put_slice(&self.digest.0);
         signed("quorate v1 pbft new-view", group, &content)
@@ -138,7 +138,7 @@ const ACCEPTED_LATER: u8 = 2;
 
 impl Change {
     /// How many bytes one with so many checkpoints, prepared values, and accepted ones beside those has at most.
-    pub(crate) const fn bytes_max(checkpoints: usize, prepared: usize, others: usize) -> usize {
+    pub const fn bytes_max(checkpoints: usize, prepared: usize, others: usize) -> usize {
         CHANGE_MIN + VOTE * checkpoints + (PLACED + 1 + 8) * prepared + PLACED * others
     }
     /// How many bytes it has without its cosignature.
@@ -161,19 +161,19 @@ impl Change {
         self.accepted.iter().enumerate().filter(is_other).map(|(_, accepted)| accepted)
     }
     /// What prepared at a slot.
-    pub(crate) fn prepared_at(&self, slot: Slot) -> Option<&Prepared> {
+    pub fn prepared_at(&self, slot: Slot) -> Option<&Prepared> {
         let at = self.prepared.binary_search_by_key(&slot, |prepared| prepared.vote.slot).ok()?;
         Some(&self.prepared[at])
     }
     /// What was accepted at a slot.
-    pub(crate) fn accepted_at(&self, slot: Slot) -> &[Accepted] {
+    pub fn accepted_at(&self, slot: Slot) -> &[Accepted] {
         let from = self.accepted.partition_point(|accepted| accepted.vote.slot < slot);
         let count = self.accepted[from..].partition_point(|accepted| accepted.vote.slot == slot);
         &self.accepted[from..from + count]
     }
     /// Leaves out what later views have overtaken, until it is no longer than `most`: accepted values of the oldest views first, then all
     /// that is not what its slot accepted last. That stays, for all replicas may have accepted it.
-    pub(crate) fn shorten(&mut self, most: usize) {
+    pub fn shorten(&mut self, most: usize) {
         let surplus = self.bytes().saturating_sub(most).div_ceil(PLACED);
         if surplus == 0 {
             return;
@@ -225,14 +225,14 @@ impl Change {
         signed("quorate v1 pbft view-change", group, &self.content())
     }
     /// Encodes the message, including its signature.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
         out.put_slice(self.cosignature.bytes());
         out
     }
     /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Change> {
+    pub fn decode(bytes: &[u8]) -> Option<Change> {
         let mut at = Cursor(bytes);
         let (view, node, stable) = (View(at.number()?), NodeId(at.bytes::<1>()?[0]), Slot(at.number()?));
         let counts = [at.count(VOTE)?, at.count(PLACED)?, at.count(PLACED)?];
@@ -272,14 +272,14 @@ impl Change {
         Some(Change { view, node, stable, checkpoints, prepared, accepted, signature, cosignature })
     }
     /// As the body of a message or record.
-    pub(crate) fn body(&self) -> Body {
+    pub fn body(&self) -> Body {
         Body::new(Bytes::from(self.encode()))
     }
 }
 
 impl NewView {
     /// How many bytes one of these view-changes has.
-    pub(crate) fn bytes_of(changes: impl IntoIterator<Item = usize>) -> usize {
+    pub fn bytes_of(changes: impl IntoIterator<Item = usize>) -> usize {
         8 + 4 + SIGNATURE + changes.into_iter().map(|bytes| 4 + bytes).sum::<usize>()
     }
     fn content(&self) -> Vec<u8> {
@@ -294,11 +294,11 @@ impl NewView {
         out
     }
     /// What stands for it in a proof: its view-changes may be long.
-    pub(crate) fn begun(&self) -> Begun {
+    pub fn begun(&self) -> Begun {
         Begun { view: self.view, digest: Digest::of(&self.content()), signature: self.signature }
     }
     /// Returns the digest that the primary signs.
-    pub(crate) fn signed(&self, group: GroupId) -> [u8; 32] {
+    pub fn signed(&self, group: GroupId) -> [u8; 32] {
         self.begun().signed(group)
     }
     /// Encodes the message, including its signature.

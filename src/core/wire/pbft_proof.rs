@@ -155,7 +155,7 @@ impl Proof {
         }
     }
     /// The view that it is about, where it is about one.
-    pub(crate) fn view(&self) -> Option<View> {
+    pub fn view(&self) -> Option<View> {
         match self {
             Proof::Proposals(proposals, _) => Some(proposals.view),
             Proof::Changes(change, _) => Some(change.view),
@@ -167,14 +167,14 @@ impl Proof {
         }
     }
     /// A slot that it is about; zero where it is about a view.
-    pub(crate) fn slot(&self) -> Slot {
+    pub fn slot(&self) -> Slot {
         match self {
             Proof::Checkpoints((vote, _), _) | Proof::Checkpoint { signed_vote: (vote, _), .. } => vote.slot,
             _ => Slot::ZERO,
         }
     }
     /// What it is, in a word.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Proof::Proposals(..) => "two-proposals",
             Proof::Checkpoints(..) => "two-checkpoints",

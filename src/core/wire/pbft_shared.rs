@@ -18,19 +18,19 @@ pub struct SharedView {
 
 impl SharedView {
     /// Reads it from the body of a message or record, which it keeps. `None` as for [`NewView::decode`].
-    pub(crate) fn decode(body: Body) -> Option<SharedView> {
+    pub fn decode(body: Body) -> Option<SharedView> {
         Some(SharedView { new_view: NewView::decode(body.bytes())?.into(), body })
     }
     /// As the body of a message or record.
-    pub(crate) fn body(&self) -> &Body {
+    pub fn body(&self) -> &Body {
         &self.body
     }
     /// The same new-view without a reference to the buffer in which it arrived.
-    pub(crate) fn detached(&self) -> SharedView {
+    pub fn detached(&self) -> SharedView {
         SharedView { new_view: self.new_view.clone(), body: self.body.detached() }
     }
     /// The value, to be changed or kept by itself.
-    pub(crate) fn into_inner(self) -> NewView {
+    pub fn into_inner(self) -> NewView {
         Arc::unwrap_or_clone(self.new_view)
     }
 }

@@ -141,7 +141,7 @@ impl ReconfigRequest {
         ReconfigRequest { cluster, window: 0, checkpoint_every: 1, membership }
     }
     /// Whether it is of that kind.
-    pub(crate) fn is_immediate(&self) -> bool {
+    pub fn is_immediate(&self) -> bool {
         (self.window, self.checkpoint_every) == (0, 1)
     }
 }

@@ -1,6 +1,6 @@
 //! The front end's part in search. An index lives in the class that its name belongs to, as if the name were a key.
 
-use quorate_core::catalog::Router;
+use quorate_catalog::Router;
 use quorate_resp::Op;
 use quorate_resp::coordination::search::has_hash_tag;
 

@@ -10,9 +10,9 @@ use super::transaction::{Transaction, items};
 use crate::replies::merge::{End, Layout, Merge};
 use crate::replies::order::failure_text;
 use bytes::Bytes;
+use quorate_catalog::Class;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, ReadMode, SortedMap};
-use quorate_core::catalog::Class;
 use quorate_resp::Op;
 use quorate_resp::coordination::balance;
 

@@ -8,9 +8,9 @@ use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to
 use super::transaction::{TAKEOVER_TIMEOUT, Transaction, Verdict, is_uncertain, items, status};
 use crate::replies::order::failure_text;
 use bytes::Bytes;
+use quorate_catalog::Class;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
-use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
 use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb, balance};

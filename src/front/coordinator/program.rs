@@ -9,9 +9,9 @@
 use super::split::{self, Atomic, OK, is_dependent, reach};
 use super::transaction::{Transaction, items};
 use bytes::Bytes;
+use quorate_catalog::Class;
 use quorate_core::base::GroupId;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::catalog::Class;
 use quorate_core::limits::MIB;
 use quorate_resp::batch::{Command, FLAG_RESP3, FLAGS_CONNECTION, Frames, Reader, write_frame};
 use quorate_resp::command::Group;

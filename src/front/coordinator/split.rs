@@ -4,8 +4,8 @@
 
 use super::locking::Share;
 use super::runtime::integer;
+use quorate_catalog::{Class, key_slot};
 use quorate_core::base::{GroupId, SortedMap};
-use quorate_core::catalog::{Class, key_slot};
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLAGS_CONNECTION, Frame, Frames, write_frame};
 use quorate_resp::command::Group;

@@ -7,11 +7,11 @@ use crate::batching::contents::Outbound;
 use crate::shared::caller::{CALLS_MAX, Replies};
 use crate::shared::routes::GroupView;
 use bytes::Bytes;
+use quorate_catalog::{Catalog, Class, Router};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{Body, Digest, Instant, NodeId, NodeSet, Prng, SharedCounter};
-use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_core::crypto::ClusterId;
-use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Failure};
 use quorate_core::wire::members::VoterSet;
@@ -167,7 +167,7 @@ fn every_batch_returns_once_to_its_sender_through_tiny_rings_in_any_schedule() {
             if prng.chance(2, 3)
                 && let Some((group, kind, number)) = node.echo(shard)
             {
-                assert_eq!(usize::from(quorate_core::catalog::shard_of(group, 3)), shard);
+                assert_eq!(usize::from(quorate_catalog::shard_of(group, 3)), shard);
                 assert_eq!(numbered.insert((group, kind), number).unwrap_or(0) + 1, number, "no holes");
             }
         }

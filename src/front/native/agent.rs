@@ -1,9 +1,9 @@
 //! The native client between the rings of a process: in the place that the replica has in a node.
 
 use super::core::{Core, Counters};
+use quorate_consensus::bft::CertificateChain;
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{Instant, SharedCounter};
-use quorate_core::protocol::bft::CertificateChain;
 use quorate_core::wire::Message;
 use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::hop::{Answer, Demand, Opened, Outgoing};

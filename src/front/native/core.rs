@@ -31,15 +31,15 @@
 
 use super::split;
 use bytes::Bytes;
+use quorate_consensus::ProtocolKind;
+use quorate_consensus::bft::{
+    CertificateChain, DEFERRAL_MAX, EpochCertificate, Quorum, Tally, replies_needed, signed_batch,
+};
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
     Arrange, Body, Digest, GroupId, Instant, Latency, NodeId, NodeSet, Origin, Prng, SortedMap,
 };
 use quorate_core::crypto::{Keyring, SigningKey};
-use quorate_core::protocol::ProtocolKind;
-use quorate_core::protocol::bft::{
-    CertificateChain, DEFERRAL_MAX, EpochCertificate, Quorum, Tally, replies_needed, signed_batch,
-};
 use quorate_core::wire::forward::{Message, Refusal, Reply};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_core::wire::{self, Batch};

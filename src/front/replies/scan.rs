@@ -9,8 +9,8 @@
 
 use crate::arguments::Args;
 use crate::shared::routes::Routes;
+use quorate_catalog::{Class, ClassState};
 use quorate_core::base::{GROUP_ONE, GroupId};
-use quorate_core::catalog::{Class, ClassState};
 use quorate_resp::Op;
 use quorate_resp::glob::literal_prefix;
 

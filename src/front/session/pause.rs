@@ -3,8 +3,8 @@
 use super::transaction::Transaction;
 use super::{Session, SessionContext};
 use crate::arguments::Args;
+use quorate_catalog::resize::{Phase, Resize};
 use quorate_core::base::{GroupId, Instant};
-use quorate_core::catalog::resize::{Phase, Resize};
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use quorate_resp::command::{Command, Group, Kind, Local};

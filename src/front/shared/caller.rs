@@ -4,8 +4,8 @@ pub use crate::outcome::Replies;
 
 use crate::batching::destination::{Coordination, Destination};
 use bytes::Bytes;
+use quorate_catalog::shards::ShardMap;
 use quorate_core::base::{GroupId, ReadMode};
-use quorate_core::catalog::shards::ShardMap;
 use quorate_core::wire::hop::Failure;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use super::hub::{Message, Topic};
 use super::outages::lacks_quorum;
 use super::routes::Routes;
 use super::view::Member;
+use quorate_catalog::{Class, ClassState};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, SharedCounter, SortedMap, lock};
-use quorate_core::catalog::{Class, ClassState};
 use std::sync::Mutex;
 use std::time::Duration;
 

@@ -8,9 +8,9 @@ use super::outages::Outages;
 use super::statistics::Statistics;
 use super::transactions::Transactions;
 use crate::{Hub, Users};
+use quorate_catalog::shards::ShardMap;
+use quorate_consensus::merging::Replication;
 use quorate_core::base::{GroupId, Latest, SharedCounter, SortedMap, lock};
-use quorate_core::catalog::shards::ShardMap;
-use quorate_core::protocol::merging::Replication;
 use quorate_learn::detect::Activity;
 use std::sync::{Arc, Mutex, Weak};
 

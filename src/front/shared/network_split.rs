@@ -4,8 +4,8 @@
 use super::routes::GroupView;
 use crate::Hub;
 use bytes::Bytes;
+use quorate_catalog::Router;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, SharedCounter, lock};
-use quorate_core::catalog::Router;
 use quorate_resp::deferred::Outcome;
 use quorate_resp::reply::{Version, Writer};
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 
 use super::network_split::Availability;
 use crate::{Extent, FrontEnds, Verification};
+use quorate_catalog::Router;
 use quorate_core::base::{GroupId, SharedCounter, Tuning};
-use quorate_core::catalog::Router;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

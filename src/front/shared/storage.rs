@@ -16,7 +16,6 @@ impl std::fmt::Debug for dyn StorageSource {
 
 /// The metrics of the same names say what they mean.
 #[derive(Clone, Copy, Debug, Default)]
-#[allow(missing_docs)]
 pub struct StorageFigures {
     pub resident_bytes: u64,
     pub ram_limit_bytes: u64,

@@ -70,7 +70,6 @@ pub struct Outcome {
 
 /// Why vectors cannot be aggregated.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages explain the variants and their fields")]
 pub enum Error {
     #[error(
         "{what} needs n >= {bound}, which is {needed} for f = {faulty}, but n is {count}; add workers or lower f"

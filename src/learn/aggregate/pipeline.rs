@@ -4,7 +4,6 @@ use super::{Error, Method, VECTORS_MAX, subsets};
 
 /// The eight of [`Rule`](super::Rule), and five more. Stored models name a rule by its position here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "`Rule` explains them")]
 pub enum Aggregator {
     Mean,
     Median,
@@ -74,7 +73,6 @@ impl Aggregator {
 
 /// A [`Method`] with all rules and stages.
 #[derive(Clone, Copy, PartialEq, Debug)]
-#[allow(missing_docs, reason = "`Method` explains them")]
 pub struct Pipeline {
     pub rule: Aggregator,
     pub faulty: usize,

@@ -2,8 +2,8 @@
 
 use super::routes::table::{self, Handler, Right};
 use super::site::Site;
-use crate::context::Context;
-use crate::sync::env;
+use quorate_replica::context::Context;
+use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::http::token::{self, Token, is_signed_for};

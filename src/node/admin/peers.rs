@@ -1,11 +1,11 @@
 //! Serves the routes of healing over the peer links.
 
 use super::routes::table::{self, Handler, Right, Route};
-use crate::context::Context;
-use crate::control::healing::requests;
-use crate::observations::{Topic, calls};
-use crate::sync::env::{self, Task};
+use quorate_control::healing::requests;
 use quorate_core::base::NodeId;
+use quorate_replica::context::Context;
+use quorate_replica::observations::{Topic, calls};
+use quorate_replica::sync::env::{self, Task};
 use quorate_runtime::http::message::{Request, Response};
 use std::rc::Rc;
 

@@ -5,11 +5,11 @@ use super::listener::Listener;
 pub(super) use super::listener::Stream;
 use super::routes::backup::Captured;
 use super::routes::table::Handler;
-use crate::context::Context;
-use crate::sync::bell::Bell;
-use crate::sync::env::{self, Sender, sleep, timeout, within};
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, future};
 use futures_rustls::TlsAcceptor;
+use quorate_replica::context::Context;
+use quorate_replica::sync::bell::Bell;
+use quorate_replica::sync::env::{self, Sender, sleep, timeout, within};
 use quorate_runtime::http::message::{
     self, ANY_BODY_BYTES_MAX, HEAD_BYTES_MAX, Malformed, Method, Request, Response,
 };
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 /// The server's limits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// Most connections at once; each may hold `HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX` bytes and one response.
     pub connections_max: usize,
     /// How long a connection may be silent between requests.
@@ -211,9 +211,9 @@ async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io
     let unread = |session: &mut rustls::ServerConnection| drop(session.read_tls(&mut &first[..]));
     let handshake = TlsAcceptor::from(credentials.for_admin()).accept_with(stream, unread);
     let log = |error: &io::Error| {
-        certificate_refusal(error)
-            .into_iter()
-            .for_each(|what| place.server.context.status.audit.log(crate::events::Event::Warning { what }))
+        certificate_refusal(error).into_iter().for_each(|what| {
+            place.server.context.status.audit.log(quorate_replica::events::Event::Warning { what })
+        })
     };
     let mut stream = Box::new(within(limits.transfer_wait, handshake).await.inspect_err(log)?);
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

@@ -3,17 +3,17 @@
 use super::guard::Guard;
 use super::listener::Listener;
 use super::server::{Counts, Limits, serve};
-use crate::context::Context;
-use crate::control::backup::continuous;
-use crate::control::network_split::{former_nodes, removal};
-use crate::control::{detection, leader_regions};
-use crate::error::ServiceError;
-use crate::events::{Event, EventSink};
-use crate::snapshots::SnapshotManager;
-use crate::status::snapshot_requests::ManagerBell;
-use crate::sync::bell::Bell;
-use crate::sync::env;
 use glommio::{GlommioError, LocalExecutorBuilder, Placement, PoolPlacement};
+use quorate_control::backup::continuous;
+use quorate_control::network_split::{former_nodes, removal};
+use quorate_control::{detection, leader_regions};
+use quorate_replica::context::Context;
+use quorate_replica::error::ServiceError;
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::snapshots::SnapshotManager;
+use quorate_replica::status::snapshot_requests::ManagerBell;
+use quorate_replica::sync::bell::Bell;
+use quorate_replica::sync::env;
 use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::process::memlock;
@@ -139,7 +139,7 @@ impl Service {
     }
 
     /// Whether the thread has ended by itself, which only a panic makes it do.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 

@@ -2,18 +2,18 @@
 
 use super::server::Limits;
 use super::service::{Service, ServiceOptions};
-use crate::context::Context;
-use crate::error::ServiceError;
-use crate::events::EventSink;
-use crate::identity::keys::KeyMaker;
-use crate::probe::{Answer, Ask, Probe};
-use crate::status::{Client, Facts, Status};
-use crate::sync::bell::Give;
 use quorate_core::base::{Digest, GROUP_ONE, NodeId, Slot};
 use quorate_core::crypto::{ClusterId, PublicKey, SigningKey, VerifyingKey};
 use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::members::{Member, Membership, ReconfigRequest, Signed};
 use quorate_core::wire::pbft::Vote;
+use quorate_replica::context::Context;
+use quorate_replica::error::ServiceError;
+use quorate_replica::events::EventSink;
+use quorate_replica::identity::keys::KeyMaker;
+use quorate_replica::probe::{Answer, Ask, Probe};
+use quorate_replica::status::{Client, Facts, Status};
+use quorate_replica::sync::bell::Give;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::message::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use quorate_runtime::http::token::Token;

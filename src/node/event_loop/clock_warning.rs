@@ -1,7 +1,7 @@
 //! Tells operators when this node's clock disagrees with its peers' or with the time of the log.
 
-use crate::events::{Event, EventSink};
-use crate::groups::status::ReplicaStatus;
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::groups::status::ReplicaStatus;
 
 /// The warning, from one look a second to the next.
 #[derive(Default)]

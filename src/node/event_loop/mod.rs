@@ -8,9 +8,9 @@ pub(crate) mod reporting;
 pub(crate) mod shard_reporting;
 pub(crate) mod wakeups;
 
-use super::agent::NodeAgent;
-use crate::error::CoreError;
 use quorate_core::base::{Instant, SharedCounter, place};
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::error::CoreError;
 use quorate_runtime::io::bind_retry::with_retries;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::{Completion, Driver, clock};

@@ -2,19 +2,19 @@
 
 use super::clock_warning::ClockWarning;
 use super::shard_reporting::{CatalogReporter, LinksSight, LogReporter, disk_error};
-use crate::agent::NodeAgent;
-use crate::events::{Event, EventSink};
-use crate::groups::status::{ReplicaStatus, StoreStatus};
-use crate::status::groups::{fill_replica, fill_role};
-use crate::status::threads::ThreadTime;
-use crate::status::{Facts, PeerFacts, Status};
+use quorate_consensus::Cause;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{EpochTerm, NodeId, SharedCounter};
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::Cause;
 use quorate_core::wire::current_membership::SharedMembership;
 use quorate_core::wire::hop::{LinkEvent, PeerCounters};
 use quorate_core::wire::members::Membership;
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::groups::status::{ReplicaStatus, StoreStatus};
+use quorate_replica::status::groups::{fill_replica, fill_role};
+use quorate_replica::status::threads::ThreadTime;
+use quorate_replica::status::{Facts, PeerFacts, Status};
 use quorate_runtime::io::{Driver, process};
 use quorate_runtime::log::LogStatus;
 use quorate_runtime::meter::turn::Turns;
@@ -334,7 +334,7 @@ impl ReplicaReporter {
         fill_role(facts, &self.membership.latest().membership);
         facts.applied = self.applied.get();
         facts.memory.store_bytes = self.memory.get();
-        facts.memory.resident_bytes = crate::sync::env::resident_bytes();
+        facts.memory.resident_bytes = quorate_replica::sync::env::resident_bytes();
         facts.connections = self.connections.get();
         facts.log.segments = self.log.segments.get();
         facts.log.bytes = self.log.bytes.get();
@@ -381,9 +381,9 @@ fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::Severity;
-    use crate::replica::group::LOG_SPACE_MIN;
     use quorate_core::wire::current_membership::CurrentMembership;
+    use quorate_replica::events::Severity;
+    use quorate_replica::replica::group::LOG_SPACE_MIN;
 
     fn reporter() -> ReplicaReporter {
         let membership =

@@ -1,11 +1,11 @@
 //! What operators see of the shards after the first, and of the catalog. Shard 0 reports through `reporting`, together with group 1.
 
-use crate::events::{Event, EventSink};
-use crate::groups::Directory;
-use crate::replica::group::LOG_SPACE_MIN;
-use crate::status::{LogFacts, Status};
 use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::wire::hop::LinkEvent;
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::groups::Directory;
+use quorate_replica::replica::group::LOG_SPACE_MIN;
+use quorate_replica::status::{LogFacts, Status};
 use quorate_runtime::log::LogStatus;
 
 /// Publishes the state of one shard's log.

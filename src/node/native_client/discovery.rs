@@ -3,13 +3,13 @@
 //! It adopts what the operator has signed, and anything else once more than a third of the voters have sent the same bytes. An old
 //! catalog could route a Byzantine-tolerant key to a weaker class, so the client serves nothing until a majority has no newer one.
 
-use crate::groups::Directory;
-use crate::identity::members::approval;
-use crate::replica::agent::native_clients::Versions;
+use quorate_catalog::Catalog;
 use quorate_core::base::{Digest, NodeId, NodeSet, SortedMap, level};
-use quorate_core::catalog::Catalog;
 use quorate_core::wire::current_membership::{CurrentMembership, Notice};
 use quorate_core::wire::forward::Message;
+use quorate_replica::groups::Directory;
+use quorate_replica::identity::members::approval;
+use quorate_replica::replica::agent::native_clients::Versions;
 
 pub(super) struct Discovery {
     pub directory: Directory,
@@ -89,13 +89,27 @@ impl Discovery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::group_tests::directory;
     use quorate_core::base::Body;
     use quorate_core::wire::members::Membership;
+    use quorate_replica::identity::members;
+    use quorate_replica::sizes::Sizes;
+    use quorate_runtime::config::Layers;
+
+    fn five_nodes() -> Directory {
+        let mut text = format!("[node]\nid = 1\ndir = 'data'\n[cluster]\nid = '{}'\n", "07".repeat(16));
+        for id in 1..=5 {
+            text += &format!(
+                "[[cluster.members]]\nid = {id}\npeer = '127.0.0.1:7{id}00'\nclient = '127.0.0.1:7{id}01'\nkey = '{}'\n",
+                format!("{id:02x}").repeat(32)
+            );
+        }
+        let config = Layers::from_text(&text, "/node.toml".as_ref()).unwrap().resolve().unwrap();
+        Directory::new(&config, &Sizes::NODE, &members::first(&config))
+    }
 
     #[test]
     fn one_node_can_neither_forge_news_nor_hide_them() {
-        let mut discovery = Discovery::new(directory(&[]));
+        let mut discovery = Discovery::new(five_nodes());
         let catalog = Catalog { version: 1, ..Catalog::clone(&discovery.directory.latest().catalog) };
         let membership = Membership { epoch: 1, ..discovery.directory.initial_nodes() };
         let newest = Versions { catalog: 1, epoch: 1, level: 0 };

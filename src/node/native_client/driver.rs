@@ -4,9 +4,9 @@
 //! and what they say to each other stays in memory (`io::pipe`). Such agents take nothing from other threads: no doorbell wakes who is parked
 //! here.
 
-use crate::error::CoreError;
 use crate::event_loop::{Core, Running};
 use quorate_core::base::{Instant, Stamp};
+use quorate_replica::error::CoreError;
 use quorate_runtime::io::driver::{Buffer, BufferId, Doorbell, Fd, FileId, Op, OpenOptions, Token};
 use quorate_runtime::io::pipe::Pipes;
 use quorate_runtime::io::{Completion, Driver, Uring};

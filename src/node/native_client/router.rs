@@ -2,15 +2,9 @@
 
 use super::discovery::Discovery;
 use super::routes;
-use crate::groups::{Directory, Groups};
-use crate::observations::{unwrap_subscriptions, wrap_subscriptions};
-use crate::replica::Effects;
-use crate::replica::agent::has_era;
-use crate::replica::agent::native_clients::ASK_EVERY;
-use crate::replica::remotes::Remotes;
+use quorate_catalog::switch::{tagged, untagged};
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Latest, NodeId, NodeSet, Origin, SortedMap, level};
-use quorate_core::catalog::switch::{tagged, untagged};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::grouped::{Selection, drain_selected};
@@ -19,6 +13,12 @@ use quorate_core::wire::members::NativeClient;
 use quorate_core::wire::{Message, forward};
 use quorate_front::Hub;
 use quorate_front::shared::routes::Routes;
+use quorate_replica::groups::{Directory, Groups};
+use quorate_replica::observations::{unwrap_subscriptions, wrap_subscriptions};
+use quorate_replica::replica::Effects;
+use quorate_replica::replica::agent::has_era;
+use quorate_replica::replica::agent::native_clients::ASK_EVERY;
+use quorate_replica::replica::remotes::Remotes;
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
@@ -324,7 +324,7 @@ impl Agent for GroupRouter {
             shard.remotes.settle(
                 self.now,
                 shard.linked,
-                |_| None::<&quorate_core::protocol::Engine>,
+                |_| None::<&quorate_consensus::Engine>,
                 &mut self.effects,
             );
         }

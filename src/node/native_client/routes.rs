@@ -1,10 +1,10 @@
 //! The groups as the front end of a native client sees them. It has one shard, and shows itself as the leader of all.
 
-use crate::groups::{Group, Groups};
+use quorate_catalog::{Catalog, Class, Router};
 use quorate_core::base::{GROUP_ONE, SharedCounter, level};
-use quorate_core::catalog::{Catalog, Class, Router};
 use quorate_front::shared::routes::{GroupView, Routes};
 use quorate_front::{Facts, FrontEnds};
+use quorate_replica::groups::{Group, Groups};
 use std::sync::Arc;
 
 /// Sends every key to group 1, which refuses those of other classes.

@@ -11,23 +11,23 @@ use super::{STALL_AFTER, reclaim, snapshots};
 use crate::admin::guard::Guard;
 use crate::admin::server::Limits as HttpLimits;
 use crate::admin::{Service, ServiceOptions};
-use crate::byzantine::{self, AttackPlan, Coalition};
-use crate::context::Context;
-use crate::control::{adapt, healing, network_split};
-use crate::error::{MORE_PROCESSES, RunError, machine};
 use crate::event_loop::Core;
 use crate::event_loop::reporting::{MembersReporter, Reporters, Watch};
 use crate::event_loop::shard_reporting::{CatalogReporter, LinksSight, LogReporter};
-use crate::events::{Event, EventSink};
-use crate::groups::Directory;
-use crate::identity::keys::{Maker, Secrets};
-use crate::probe::GroupAccess;
-use crate::snapshots::{Limits as SnapshotLimits, SnapshotManager};
-use crate::status::snapshot_requests::ManagerBell;
-use crate::status::{Facts, PeerFacts, ProvenFault, Status};
 use crossbeam::channel::{Receiver, Sender};
+use quorate_consensus::ProtocolExt;
+use quorate_control::{adapt, healing, network_split};
 use quorate_core::base::{GROUP_ONE, SharedCounter};
-use quorate_core::protocol::ProtocolExt;
+use quorate_replica::byzantine::{self, AttackPlan, Coalition};
+use quorate_replica::context::Context;
+use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::groups::Directory;
+use quorate_replica::identity::keys::{Maker, Secrets};
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::snapshots::{Limits as SnapshotLimits, SnapshotManager};
+use quorate_replica::status::snapshot_requests::ManagerBell;
+use quorate_replica::status::{Facts, PeerFacts, ProvenFault, Status};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::http::client::Access;
@@ -44,7 +44,7 @@ const APPLIED_LAG_MAX: u64 = 1024;
 const PROBE_WAIT: Duration = Duration::from_secs(2);
 
 /// Everything but the threads of the data plane.
-pub(crate) struct Node {
+pub struct Node {
     /// In the order of the threads.
     pub cores: Vec<Core>,
     pub service: Service,
@@ -52,7 +52,7 @@ pub(crate) struct Node {
     /// Reaches shard 0.
     pub probe: Arc<DataPlaneProbe>,
     /// Of the snapshot manager of shard 0.
-    pub counts: Arc<crate::snapshots::Counts>,
+    pub counts: Arc<quorate_replica::snapshots::Counts>,
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
     safeguards: Option<Safeguards>,
@@ -84,7 +84,7 @@ struct Common<'a> {
     tls: Option<Credentials>,
 }
 
-pub(crate) fn assemble(
+pub fn assemble(
     directory: &Directory,
     attack_plan: Option<AttackPlan>,
     threads: &Threads,

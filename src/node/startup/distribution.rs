@@ -2,8 +2,8 @@
 
 use super::threads::Threads;
 use super::wiring::{CrossThreadRing, Helper, Wired};
-use crate::agent::NodeAgent;
 use crate::event_loop::wakeups::Wakeups;
+use quorate_replica::agent::NodeAgent;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;

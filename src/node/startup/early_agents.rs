@@ -1,12 +1,12 @@
 //! What a core does before the node has read its state back: the agents that need none of it run ahead of the others. So a client that
 //! comes early finds an open port and is told that the node is loading (`-LOADING`), which it knows how to wait for.
 
-use crate::agent::NodeAgent;
-use crate::error::CoreError;
 use crate::event_loop::{Core, start};
 use crossbeam::channel::{Receiver, TryRecvError};
 use quorate_core::base::Arrange;
 use quorate_core::base::place;
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::error::CoreError;
 use quorate_runtime::io::{Completion, Driver};
 
 /// An agent that runs ahead, and its place on its core.

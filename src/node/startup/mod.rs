@@ -1,11 +1,10 @@
 //! Starts a node, assembles it from its parts, and stops it. [`run`] does all three.
 
-pub(crate) mod assembly;
+pub mod assembly;
 mod distribution;
 pub(crate) mod early_agents;
-pub mod new_cluster;
 pub mod placement;
-pub(crate) mod probe;
+pub mod probe;
 pub(crate) mod reclaim;
 pub mod recovery;
 pub mod reload;
@@ -13,18 +12,19 @@ pub mod safeguards;
 pub(crate) mod signals;
 pub mod simulated;
 pub(crate) mod snapshots;
-pub(crate) mod threads;
+pub mod threads;
 pub(crate) mod tls;
 pub mod wiring;
 
-use crate::byzantine::AttackPlan;
-use crate::control::backup::continuous;
-use crate::error::{MORE_PROCESSES, RunError, machine};
-use crate::events::log_lines::{LogFormat, LogLines};
-use crate::events::{Event, EventSink};
-use crate::sync::env;
-use crate::{groups, identity, startup};
+use crate::startup;
+use quorate_control::backup::continuous;
 use quorate_core::base::NodeId;
+use quorate_replica::byzantine::AttackPlan;
+use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
+use quorate_replica::events::log_lines::{LogFormat, LogLines};
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::sync::env;
+use quorate_replica::{groups, identity};
 use quorate_runtime::config::{LineFormat, Resolved};
 use quorate_runtime::io::{clock, process, restart};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
@@ -218,7 +218,7 @@ fn finish_transactions(directory: &groups::Directory, within: Duration) {
 }
 
 /// Logs one line for the recovery of all shards, and their warnings.
-pub(crate) fn log_recovery(shards: &[BootedShard], events: &EventSink) {
+pub fn log_recovery(shards: &[BootedShard], events: &EventSink) {
     let torn = |(number, shard): (usize, &BootedShard)| {
         let of = if number == 0 { String::new() } else { format!("shard {number}: ") };
         shard.log.torn().map(|flaw| format!("{of}{flaw}"))

@@ -1,10 +1,10 @@
 //! Delivers the admin thread's requests to the data plane.
 
-use crate::probe::{Answer, Ask, GroupAccess, Probe};
-use crate::replica::agent::{MoveRequest, Question};
-use crate::sync::bell::Give;
 use crossbeam::channel::Sender;
 use quorate_core::base::{GroupId, NodeId};
+use quorate_replica::probe::{Answer, Ask, GroupAccess, Probe};
+use quorate_replica::replica::agent::{MoveRequest, Question};
+use quorate_replica::sync::bell::Give;
 
 use quorate_core::crypto::SecretKey;
 use quorate_runtime::io::driver::Doorbell;
@@ -27,7 +27,7 @@ impl DataPlaneProbe {
         self.send(Question::Hold(key.signing()));
     }
     /// A full channel drops the question, which tells the asker.
-    pub(crate) fn send(&self, question: Question) {
+    pub fn send(&self, question: Question) {
         if self.ask.try_send(question).is_ok() {
             self.doorbell.ring();
         }

@@ -1,10 +1,10 @@
 //! What SIGHUP changes in a running node or native client: the log level, the tokens, the client password and the limits of clients.
 
-use crate::control::backup::continuous::agent;
-use crate::events::{Event, EventSink, log_lines};
-use crate::status::SETTINGS;
+use quorate_control::backup::continuous::agent;
 use quorate_core::base::lock;
 use quorate_front::FrontEnds;
+use quorate_replica::events::{Event, EventSink, log_lines};
+use quorate_replica::status::SETTINGS;
 use quorate_runtime::config::{ClientCerts, ConfigError, Layers, Origin, Resolved, is_local};
 use quorate_runtime::http::token;
 use quorate_runtime::io::backend;
@@ -37,11 +37,12 @@ pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
     backend::choose(io);
     log_lines::set_severity_min(severity);
     quorate_front::show_single_master(layers.single_master()?);
-    for (limit, bytes) in crate::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
+    for (limit, bytes) in quorate_replica::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
         limit.store(bytes, std::sync::atomic::Ordering::Relaxed);
     }
     let scrub_interval = layers.scrub_interval()?.as_millis() as u64;
-    crate::groups::damage::SCRUB_INTERVAL_MS.store(scrub_interval, std::sync::atomic::Ordering::Relaxed);
+    quorate_replica::groups::damage::SCRUB_INTERVAL_MS
+        .store(scrub_interval, std::sync::atomic::Ordering::Relaxed);
     *lock(&agent::GENESIS) = Some(agent::Genesis::of(layers));
     let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
     *lock(&SETTINGS) = set

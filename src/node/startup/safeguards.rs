@@ -7,16 +7,16 @@
 //! - `ballast` holds a part of the disk's reserve (`groups::disk`).
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
-use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
-use crate::events::{Event, EventSink};
-use crate::groups::{Directory, membership};
-use crate::identity::members;
-use crate::sync::env;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use quorate_core::base::level::{self, Levels};
 use quorate_core::base::{Digest, NodeId, incarnation};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hop::PeerCounters;
+use quorate_replica::error::{CoreError, MORE_PROCESSES, RunError, machine};
+use quorate_replica::events::{Event, EventSink};
+use quorate_replica::groups::{Directory, membership};
+use quorate_replica::identity::members;
+use quorate_replica::sync::env;
 use quorate_runtime::log::LogError;
 use quorate_runtime::log::superblock::Superblock;
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ pub fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
 }
 
 /// Makes the refusal survive restarts, if the node has stopped because of a rollback.
-pub(crate) fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
+pub fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
     let why = match error {
         RunError::Core(CoreError::Failed { why, .. }) if incarnation::is_refusal(why) => why.clone(),
         RunError::Log(LogError::Generation { .. }) => {

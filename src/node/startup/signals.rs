@@ -1,8 +1,8 @@
 //! Signals: SIGTERM and SIGINT stop a node in order, and SIGHUP reloads settings. Others that operators send to daemons are logged and ignored.
 
-use crate::error::{MORE_PROCESSES, RunError, machine};
-use crate::events::{Event, EventSink};
 use crossbeam::channel::{Receiver, Sender, unbounded};
+use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
+use quorate_replica::events::{Event, EventSink};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::signal_name;

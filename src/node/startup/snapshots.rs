@@ -1,12 +1,12 @@
 //! The keeper of snapshots as this node has it: where its files lie, how fast it may be, and how it checks what a leader sends.
 
-use super::recovery::{self, evidence};
-use crate::events::EventSink;
-use crate::groups::Directory;
-use crate::snapshots::{self, Check, Limits, SnapshotManager, Verify};
-use crate::status::Status;
-use crate::status::snapshot_requests::ManagerBell;
 use quorate_core::wire::hop::SnapshotId;
+use quorate_replica::events::EventSink;
+use quorate_replica::groups::Directory;
+use quorate_replica::snapshot_files::load::{self, evidence};
+use quorate_replica::snapshots::{self, Check, Limits, SnapshotManager, Verify};
+use quorate_replica::status::Status;
+use quorate_replica::status::snapshot_requests::ManagerBell;
 use quorate_runtime::config::Resolved;
 use quorate_store as store;
 use quorate_store::snapshot::inspect::Inspection;
@@ -33,7 +33,7 @@ pub fn for_shard(
 ) -> SnapshotManager {
     let config = directory.config();
     let options = snapshots::Options {
-        directory: recovery::snapshots(&config.node.dir),
+        directory: load::snapshots(&config.node.dir),
         evidence: evidence(&config.node.dir),
         write_bytes_per_second: config.raft.snapshot_bytes_per_s,
         read_bytes_per_second: config.raft.snapshot_bytes_per_s,

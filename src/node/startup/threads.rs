@@ -3,17 +3,18 @@
 
 use super::early_agents::{self, Ahead};
 use super::placement::Placement;
-use super::recovery::{self, BootedShard, RecordObserver, SnapshotFiles};
+use super::recovery::{self, BootedShard, RecordObserver};
 use super::wiring::Ending;
-use crate::agent::NodeAgent;
-use crate::error::{CoreError, MORE_PROCESSES, RunError, machine};
 use crate::event_loop::{self, Core};
-use crate::groups::Directory;
-use crate::identity::keys::Secrets;
-use crate::sizes::Sizes;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use quorate_core::base::place::Place as Work;
 use quorate_core::base::{Arrange, Origin, SharedCounter};
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::error::{CoreError, MORE_PROCESSES, RunError, machine};
+use quorate_replica::groups::Directory;
+use quorate_replica::identity::keys::Secrets;
+use quorate_replica::sizes::Sizes;
+use quorate_replica::snapshot_files::load::SnapshotFiles;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
@@ -56,8 +57,8 @@ enum ThreadEvent {
 pub(crate) type Place = (usize, usize);
 
 /// The threads of the data plane, numbered shard by shard.
-pub(crate) struct Threads {
-    pub(crate) placement: Placement,
+pub struct Threads {
+    pub placement: Placement,
     doorbells: Vec<Arc<dyn Doorbell>>,
     aheads: Vec<Sender<Vec<Ahead>>>,
     cores: Vec<Sender<Core>>,
@@ -67,7 +68,7 @@ pub(crate) struct Threads {
     /// What the kernel offers the data plane.
     pub(crate) ring: String,
     /// What is not as the configuration wishes, though the node goes on.
-    pub(crate) remarks: Vec<String>,
+    pub remarks: Vec<String>,
 }
 
 /// What a core's thread begins with.
@@ -82,7 +83,7 @@ struct Awake {
 
 impl Threads {
     /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
-    pub(crate) fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
+    pub fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
         let placement = Placement::of_node(config);
         let (tell, thread_events) = unbounded();
         let (tell_bell, bells) = unbounded();
@@ -152,7 +153,7 @@ impl Threads {
     }
 
     /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
-    pub(crate) fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
+    pub fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
         match self.next_event(signals)? {
             None => Ok(None),
             Some(ThreadEvent::Known(origin, directory)) => Ok(Some((origin, directory))),
@@ -161,7 +162,7 @@ impl Threads {
     }
 
     /// Lets these agents run ahead of the others.
-    pub(crate) fn run_ahead(&mut self, agents: Vec<(Place, Box<dyn NodeAgent>)>) {
+    pub fn run_ahead(&mut self, agents: Vec<(Place, Box<dyn NodeAgent>)>) {
         let mut by_core: Vec<Vec<Ahead>> = self.cores.iter().map(|_| Vec::new()).collect();
         agents.into_iter().for_each(|((core, slot), agent)| by_core[core].push((slot, agent)));
         for (hand, agents) in self.aheads.drain(..).zip(by_core) {
@@ -171,7 +172,7 @@ impl Threads {
     }
 
     /// Waits for what each shard has stored. `None` when a signal comes before.
-    pub(crate) fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
+    pub fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
         match self.next_event(signals)? {
             None => Ok(None),
             Some(ThreadEvent::Booted(booted)) => Ok(Some(booted)),
@@ -192,7 +193,7 @@ impl Threads {
     }
 
     /// Gives each core its agents and waits until all have begun.
-    pub(crate) fn hand_out(&mut self, cores: Vec<Core>) -> Result<(), RunError> {
+    pub fn hand_out(&mut self, cores: Vec<Core>) -> Result<(), RunError> {
         for (hand, core) in self.cores.iter().zip(cores) {
             let _ = hand.send(core);
         }
@@ -229,7 +230,7 @@ impl Threads {
     }
 
     /// Lets the node finish what it has begun, for so long at most.
-    pub(crate) fn drain(&self, shards: &[Ending], within: Duration) {
+    pub fn drain(&self, shards: &[Ending], within: Duration) {
         shards.iter().for_each(|ending| ending.drain.set(1));
         let until = quorate_runtime::io::clock::monotonic().after(within);
         while shards.iter().any(|ending| ending.replica.get() == 0 || ending.clients.get() == 0)
@@ -272,12 +273,12 @@ impl Threads {
     }
 
     /// Wakes one of a shard's threads.
-    pub(crate) fn doorbell_at(&self, shard: u8, thread: usize) -> Arc<dyn Doorbell> {
+    pub fn doorbell_at(&self, shard: u8, thread: usize) -> Arc<dyn Doorbell> {
         self.doorbells[self.index(shard, thread)].clone()
     }
 
     /// Wakes a shard's first agent of a role.
-    pub(crate) fn doorbell(&self, shard: u8, role: Role) -> Arc<dyn Doorbell> {
+    pub fn doorbell(&self, shard: u8, role: Role) -> Arc<dyn Doorbell> {
         self.doorbell_at(shard, self.placement.core_of(role))
     }
 
@@ -288,7 +289,7 @@ impl Threads {
     }
 
     /// The error with which a thread has ended, if one has.
-    pub(crate) fn failure(&self) -> Option<RunError> {
+    pub fn failure(&self) -> Option<RunError> {
         self.thread_events.try_iter().find_map(|event| match event {
             ThreadEvent::Ended(Err(error)) => Some(error),
             _ => None,
@@ -342,7 +343,7 @@ fn guarded(body: impl FnOnce() -> Result<(), RunError>) -> Result<(), RunError> 
     })
 }
 
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
+pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
     format!("panicked: {}", text.unwrap_or("no message"))
 }

@@ -1,10 +1,10 @@
 //! TLS in a node: puts the agents of a client port on a TLS layer, and reloads the certificate when its files change.
 
-use crate::agent::NodeAgent;
-use crate::error::{MORE_PROCESSES, RunError, machine};
-use crate::events::{Event, EventSink};
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_core::base::{Instant, lock};
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
+use quorate_replica::events::{Event, EventSink};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::http::client::Access;

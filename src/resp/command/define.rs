@@ -24,7 +24,6 @@ macro_rules! commands {
         /// A command that the store carries out. The number is in every log: never reuse one.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
         #[repr(u8)]
-        #[allow(missing_docs)]
         pub enum Op { $($(#[doc = $summary] $op = $opcode,)*)* $($i_op = $i_opcode,)* }
 
         /// A command that the node a client talks to answers itself.

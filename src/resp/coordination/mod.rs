@@ -16,10 +16,10 @@ use super::batch::{Command, Frame, Frames, write_frame};
 use super::read::{self, Kind};
 use super::reply::{Version, Writer};
 use bytes::Buf;
+use quorate_catalog::Class;
+use quorate_consensus::Capabilities;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::Class;
 use quorate_core::limits::MIB;
-use quorate_core::protocol::Capabilities;
 
 /// It is not an [`Op`], so no transaction or script can contain it.
 pub const OPCODE: u8 = 237;
@@ -141,7 +141,6 @@ const VERBS: [Verb; 24] = {
 
 /// A request to one group. Its [`Verb`] gives the other fields their meaning.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs)]
 pub struct Message<'a> {
     pub verb: Verb,
     pub id: Id,

@@ -4,8 +4,8 @@ use super::PARTITIONS_MAX;
 use crate::Op;
 use crate::batch::Command;
 use bytes::Bytes;
+use quorate_catalog::Class;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::Class;
 use quorate_core::wire::hop::Failure;
 use std::pin::Pin;
 

@@ -4,10 +4,10 @@
 //! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
 //! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
 
+use quorate_catalog::{Class, Placement};
+use quorate_consensus::registry;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, SharedCounter, SortedMap};
-use quorate_core::catalog::{Class, Placement};
 use quorate_core::crypto::Keyring;
-use quorate_core::protocol::registry;
 use quorate_core::wire::Opened;
 use quorate_core::wire::current_membership::SharedMembership;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl SignatureVerifier {
     /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
     /// many there are.
     pub(crate) fn verify(&mut self, opened: &mut Opened) -> usize {
-        let group = quorate_core::catalog::switch::untagged(opened.group);
+        let group = quorate_catalog::switch::untagged(opened.group);
         let found = match &mut self.find_group {
             Some(find_group) => find_group(group).map(|(class, leader)| (Some(class), leader)),
             None => (opened.group == GROUP_ONE).then(|| (None, NodeId(self.leader.get() as u8))),

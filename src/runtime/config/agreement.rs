@@ -2,13 +2,13 @@
 
 use super::cluster::FORMAT_VERSION;
 use super::process::Resolved;
+use quorate_catalog::Definition;
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::registry::Settings;
+use quorate_consensus::{ProtocolKind, Reconfiguration};
 use quorate_core::base::level;
-use quorate_core::catalog::Definition;
 use quorate_core::crypto::Fingerprint;
 use quorate_core::limits;
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::registry::Settings;
-use quorate_core::protocol::{ProtocolKind, Reconfiguration};
 
 impl Resolved {
     /// The group that this node is a member of, as it began: its protocol, its first members' ids, and whose word changes them. A data

@@ -1,9 +1,9 @@
 //! The groups with which a cluster begins.
 
 use super::process::Resolved;
+use quorate_catalog::clients::with_client_keys;
+use quorate_catalog::{Catalog, Class};
 use quorate_core::base::level;
-use quorate_core::catalog::clients::with_client_keys;
-use quorate_core::catalog::{Catalog, Class};
 use quorate_core::wire::members::NativeClient;
 
 impl Resolved {

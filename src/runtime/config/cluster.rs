@@ -1,8 +1,8 @@
 //! What is equal on every node of a cluster.
 
+use quorate_catalog::Definition;
+use quorate_catalog::regions::Regions;
 use quorate_core::base::{NodeId, NodeSet};
-use quorate_core::catalog::Definition;
-use quorate_core::catalog::regions::Regions;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 pub use quorate_core::wire::members::NativeClient;

@@ -3,8 +3,8 @@
 use super::ConfigError;
 use super::layers::Layers;
 use super::process::Resolved;
+use quorate_catalog::Catalog;
 use quorate_core::base::level;
-use quorate_core::catalog::Catalog;
 use quorate_core::crypto::threshold::Dealing;
 
 /// The name of the setting.

@@ -2,8 +2,8 @@
 
 use super::tests::{PREAMBLE, load, member};
 use super::*;
+use quorate_catalog::Catalog;
 use quorate_core::base::NodeSet;
-use quorate_core::catalog::Catalog;
 use quorate_core::crypto::SigningKey;
 
 type Flags<'a> = &'a [(&'a str, &'a str)];

@@ -7,12 +7,12 @@ use super::layers::{Layers, WrittenMember};
 use super::process::Resolved;
 use super::resolve::bad_of;
 use super::{ConfigError, units};
+use quorate_catalog::change::{self, ChangeError};
+use quorate_catalog::regions::Regions;
+use quorate_catalog::{Definition, SLOTS};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::{NodeId, NodeSet, level};
-use quorate_core::catalog::change::{self, ChangeError};
-use quorate_core::catalog::regions::Regions;
-use quorate_core::catalog::{Definition, SLOTS};
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::ProtocolKind;
 
 impl Layers {
     /// Reads each table on its own. `check_groups` checks them against each other and the cluster.

@@ -1,9 +1,9 @@
 //! The table of all settings: one row each, with its kind and limits, its default, what it does and what it costs.
 
+use quorate_catalog::SLOTS;
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::level;
-use quorate_core::catalog::SLOTS;
 use quorate_core::limits;
-use quorate_core::protocol::ProtocolKind;
 
 /// What values a setting takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

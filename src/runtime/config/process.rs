@@ -1,7 +1,7 @@
 //! What may differ from node to node: resolved, checked, every value present. The doc of each knob is in [`super::knobs`], with its
 //! unit, its default and what it costs.
 
-pub use quorate_core::protocol::ProtocolKind;
+pub use quorate_consensus::ProtocolKind;
 
 use super::cluster::Cluster;
 use super::cores::Cores;
@@ -286,7 +286,7 @@ pub struct Times {
 
 impl Times {
     /// `write_wait` and `answer_within` for a protocol with these capabilities.
-    pub fn waits(&self, capabilities: quorate_core::protocol::Capabilities) -> (Duration, Duration) {
+    pub fn waits(&self, capabilities: quorate_consensus::Capabilities) -> (Duration, Duration) {
         let [write_wait, answer_within] =
             self.asynchronous.map(|wait| wait.filter(|_| capabilities.is_asynchronous()));
         (write_wait.unwrap_or(self.write_wait), answer_within.unwrap_or(self.answer_within))

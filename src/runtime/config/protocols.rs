@@ -1,10 +1,10 @@
 //! Translates the configuration into the plain settings from which each protocol derives its options.
 
 use super::process::{ClientAuth, Durability, Resolved};
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::registry::Settings;
+use quorate_consensus::{pbft, raft};
 use quorate_core::limits::NEW_VIEW_BYTES_MAX;
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::registry::Settings;
-use quorate_core::protocol::{pbft, raft};
 
 impl Resolved {
     /// Like `protocol_settings`, with what follows from the default class's protocol and age.

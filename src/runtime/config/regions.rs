@@ -8,8 +8,8 @@ use super::knobs::{JOINED_KEY, MEMBERS_KEY};
 use super::layers::{Layers, WrittenMember};
 use super::process::Resolved;
 use super::resolve::bad_of;
+use quorate_catalog::regions::{Locality, RegionError, Regions, region_name};
 use quorate_core::base::SortedSet;
-use quorate_core::catalog::regions::{Locality, RegionError, Regions, region_name};
 
 impl Resolved {
     /// This node's region.

@@ -9,12 +9,12 @@ use super::layers::{Layers, Setting, WrittenMember};
 use super::origin::Origin;
 use super::process::*;
 use super::{ConfigError, address, text_file, units};
+use quorate_catalog::Definition;
+use quorate_catalog::regions::Regions;
+use quorate_consensus::Capabilities;
 use quorate_core::base::{Arrange, NodeId, level};
-use quorate_core::catalog::Definition;
-use quorate_core::catalog::regions::Regions;
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
-use quorate_core::protocol::Capabilities;
 use quorate_core::wire::members::MemberId;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -64,8 +64,7 @@ impl Layers {
         const KEY: &str = "client.sentinel_names";
         let (text, mut names) = (self.text(KEY).unwrap_or_default(), Vec::<(String, String)>::new());
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-            let (name, class) =
-                entry.split_once('=').unwrap_or((entry, quorate_core::catalog::DEFAULT_CLASS));
+            let (name, class) = entry.split_once('=').unwrap_or((entry, quorate_catalog::DEFAULT_CLASS));
             let is_word = |it: &str| !it.is_empty() && it.bytes().all(|b| b.is_ascii_graphic() && b != b'=');
             if !is_word(name) || !is_word(class) {
                 let cure = "write NAME or NAME=CLASS without spaces, and separate several with commas";

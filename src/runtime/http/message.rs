@@ -2,7 +2,7 @@
 //!
 //! `httparse` reads the syntax. What RFC 9112 lets a server refuse is refused too, because leniency allows request smuggling.
 
-use quorate_core::catalog::CATALOG_BYTES_MAX;
+use quorate_catalog::CATALOG_BYTES_MAX;
 use std::fmt::Write;
 
 /// Longest head of a request: its first line and its fields.

@@ -14,8 +14,8 @@ use super::writer::{FETCH, Log};
 use crate::io::driver::ALIGN;
 use crate::io::{Completion, Driver, Op, Outcome};
 use bytes::Bytes;
+use quorate_catalog::GROUPS_MAX;
 use quorate_core::base::{GroupId, Slot, SortedSet};
-use quorate_core::catalog::GROUPS_MAX;
 use quorate_core::wire::hop::{LogFetch, LogFetched, META_MAX, RecordKind, Stored};
 use std::collections::VecDeque;
 

@@ -9,8 +9,8 @@ use super::segment::{self, FIRST_BATCH, Found, SegmentHeader};
 use super::{LogError, Options};
 use crate::fs::{self, File};
 use crate::io::driver::ALIGN;
+use quorate_catalog::switch::untagged;
 use quorate_core::base::{Digest, GroupId, Slot, SortedMap, SortedSet};
-use quorate_core::catalog::switch::untagged;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,6 @@ pub(super) const STEP_BYTES: usize = 1 << 20;
 
 /// A live record whose header is intact, and whose body is not.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MissingBody {
     /// The id under which its group logs.
     pub group: GroupId,

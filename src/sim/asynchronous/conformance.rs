@@ -1,10 +1,10 @@
 //! [`Conformance`]: checks each message of a correct member against the messages that it had received. It reads no state of the member.
 
 use crate::violation::hold;
+use quorate_consensus::honeybadger::attacks::{Packet, Target};
+use quorate_consensus::honeybadger::{Bits, Content, Vote};
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Combiner;
-use quorate_core::protocol::honeybadger::attacks::{Packet, Target};
-use quorate_core::protocol::honeybadger::{Bits, Content, Vote};
 
 const JUSTIFIED: &str = "hb-justified-votes";
 const COIN_SECRECY: &str = "hb-coin-secrecy";
@@ -125,11 +125,11 @@ mod tests {
     use super::*;
     use crate::host::members;
     use crate::violation::violates;
+    use quorate_consensus::bft::Quorum;
+    use quorate_consensus::honeybadger::Message;
+    use quorate_consensus::honeybadger::attacks::invalid_share;
     use quorate_core::base::Digest;
     use quorate_core::crypto::threshold::deal;
-    use quorate_core::protocol::bft::Quorum;
-    use quorate_core::protocol::honeybadger::Message;
-    use quorate_core::protocol::honeybadger::attacks::invalid_share;
     use std::sync::Arc;
 
     #[test]

@@ -16,11 +16,11 @@ use super::conformance::Conformance;
 use super::scheduler::{Scheduler, Strategy};
 use crate::host::members;
 use crate::violation::hold;
+use quorate_consensus::bft::{Attack, Quorum};
+use quorate_consensus::honeybadger::attacks::{Attackers, Packet, Target};
+use quorate_consensus::honeybadger::{Content, Epoch, Output, Setup, Violation};
 use quorate_core::base::{Digest, NodeId, NodeSet, Prng, SortedSet};
 use quorate_core::crypto::threshold::deal;
-use quorate_core::protocol::bft::{Attack, Quorum};
-use quorate_core::protocol::honeybadger::attacks::{Attackers, Packet, Target};
-use quorate_core::protocol::honeybadger::{Content, Epoch, Output, Setup, Violation};
 use std::sync::Arc;
 
 const TERMINATION: &str = "hb-termination";

@@ -5,12 +5,12 @@
 //! - `hb-agreed-time`: An epoch's timestamp lies between two clocks that correct members proposed, or equals the previous one.
 
 use crate::violation::hold;
+use quorate_consensus::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::base::{NodeId, Origin, SortedMap, SortedSet, Stamp};
 use quorate_core::crypto::sign::OPERATOR;
-use quorate_core::protocol::honeybadger::{HoneyBadger, Proposal, WINDOW};
 use quorate_core::wire::honeybadger::Note;
 use quorate_core::wire::{Entry, EntryKind, Record};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 const BOUNDED_EPOCHS: &str = "hb-bounded-epochs";
 const ONCE_PER_EPOCH: &str = "hb-once-per-epoch";

@@ -4,9 +4,9 @@
 //! schedule is fair.
 
 use super::split::Split;
+use quorate_consensus::honeybadger::Content;
+use quorate_consensus::honeybadger::attacks::{Attackers, Packet, step_of};
 use quorate_core::base::{NodeId, Prng};
-use quorate_core::protocol::honeybadger::Content;
-use quorate_core::protocol::honeybadger::attacks::{Attackers, Packet, step_of};
 
 /// How the scheduler orders messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

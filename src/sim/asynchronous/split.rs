@@ -11,10 +11,10 @@
 //! A variant gives the laggard only the coin's value in round 0, so that it decides alone. The Byzantine members then fall silent, and the
 //! others depend on the votes of a member that has decided.
 
+use quorate_consensus::honeybadger::attacks::{Packet, Target, invalid_share};
+use quorate_consensus::honeybadger::{Bits, Content, Message, Vote};
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Combiner;
-use quorate_core::protocol::honeybadger::attacks::{Packet, Target, invalid_share};
-use quorate_core::protocol::honeybadger::{Bits, Content, Message, Vote};
 
 /// The attack forgets its oldest rounds beyond this many.
 const ROUNDS_MAX: usize = 1024;

@@ -6,13 +6,13 @@ use crate::host::Common;
 use crate::host::Host;
 use crate::host::replica::Replica;
 use crate::violation::hold;
+use quorate_consensus::Engine;
+use quorate_consensus::raft::Raft;
 #[cfg(test)]
 use quorate_core::base::GROUP_ONE;
 use quorate_core::base::{NodeId, Slot};
-use quorate_core::protocol::Engine;
-use quorate_core::protocol::raft::Raft;
-use quorate_node::replica::gate::HELD_MAX;
-use quorate_node::replica::group::GroupReplica;
+use quorate_replica::replica::gate::HELD_MAX;
+use quorate_replica::replica::group::GroupReplica;
 
 const PROPERTY: &str = "bounded-queues";
 

@@ -5,8 +5,8 @@ use crate::host::Common;
 use crate::host::replica::Replica;
 use crate::options::ProtocolName;
 use crate::violation::hold;
+use quorate_consensus::StateTransfer;
 use quorate_core::base::{GroupId, NodeId};
-use quorate_core::protocol::StateTransfer;
 use std::time::Duration;
 
 const PROPERTY: &str = "bounded-wal";

@@ -4,7 +4,7 @@
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId};
 use quorate_core::wire::{Message, forward};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 const PROPERTY: &str = "dropped-group-is-silent";
 

@@ -1,8 +1,8 @@
 //! An idle group is silent: on a healed network, a group without requests soon sends nothing, and its replicas set no timer.
 
 use crate::violation::hold;
+use quorate_consensus::{Engine, Protocol, ProtocolExt};
 use quorate_core::base::{GroupId, Instant, NodeId};
-use quorate_core::protocol::{Engine, Protocol, ProtocolExt};
 use std::time::Duration;
 
 const PROPERTY: &str = "idle-group-is-silent";

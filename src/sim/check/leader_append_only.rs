@@ -2,8 +2,8 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::{NodeId, Slot, SortedMap, Term};
-use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::Entry;
 
 const PROPERTY: &str = "leader-append-only";

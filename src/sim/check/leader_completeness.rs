@@ -2,8 +2,8 @@
 //! all higher-numbered terms" (thesis, figure 3.2).
 
 use crate::violation::hold;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::{Slot, Term};
-use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::Entry;
 
 const PROPERTY: &str = "leader-completeness";

@@ -3,8 +3,8 @@
 
 use crate::machine::digest;
 use crate::violation::hold;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::{Slot, SortedMap, Term};
-use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::Entry;
 
 const PROPERTY: &str = "log-matching";

@@ -7,7 +7,7 @@ use quorate_core::base::{NodeId, NodeSet, Slot, Term};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::members::Membership;
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 const PROPERTY: &str = "witness-keeps-what-is-needed";
 const STATELESS: &str = "witness-has-no-state";

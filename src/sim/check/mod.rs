@@ -38,17 +38,17 @@ use super::asynchronous::ReplicaChecks;
 use super::coverage::{Coverage, Reached};
 use super::host::{Common, Host};
 use crate::host::replica::Replica;
+use quorate_consensus::paxos::Replica as PaxosReplica;
+use quorate_consensus::{Engine, ProtocolExt};
 use quorate_core::base::{NodeSet, Slot};
 use quorate_core::crypto::ClusterId;
 use quorate_core::crypto::sign::OPERATOR;
-use quorate_core::protocol::paxos::Replica as PaxosReplica;
-use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::members::{Membership, ReconfigRequest};
 use quorate_core::wire::sequence::Verdict;
 use quorate_core::wire::{Batch, Entry, Record};
-use quorate_node::replica::Effects;
-use quorate_node::replica::group::GroupReplica;
+use quorate_replica::replica::Effects;
+use quorate_replica::replica::group::GroupReplica;
 
 /// All checkers of a run.
 pub struct Checks {

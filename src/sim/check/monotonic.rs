@@ -3,8 +3,8 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::{NodeId, Slot, SortedMap, Term};
-use quorate_core::protocol::raft::Raft;
 
 const PROPERTY: &str = "monotonic";
 

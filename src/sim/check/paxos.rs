@@ -14,12 +14,12 @@ use crate::host::acceptor_history::AcceptorHistory;
 use crate::host::replica::Replica;
 use crate::machine::digest;
 use crate::violation::{fail, hold};
+use quorate_consensus::paxos::{self, Acceptor};
 use quorate_core::base::{NodeId, NodeSet, Slot, SortedMap, Stamp};
-use quorate_core::protocol::paxos::{self, Acceptor};
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::paxos::{Ballot, Kind, Message, Note};
 use quorate_core::wire::{self, Entry, Record};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 /// An acceptor announces only durable promises and acceptances (2.5).
 const DURABLE: &str = "paxos-durable-before-announced";

@@ -5,16 +5,16 @@
 use crate::coverage::{Coverage, Reached};
 use crate::host::replica::Replica;
 use crate::violation::{fail, hold};
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::pbft::new_view::choose;
+use quorate_consensus::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
+use quorate_consensus::pbft::{Options, Pbft};
 use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, SortedMap, View};
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::pbft::new_view::choose;
-use quorate_core::protocol::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
-use quorate_core::protocol::pbft::{Options, Pbft};
 use quorate_core::wire::pbft::{
     Certificate, Change, Collected, MacVotes, Message, Phase, SignedProposals, Vote, digest,
 };
 use quorate_core::wire::{Entry, EntryKind, Message as Any};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 const DURABLE: &str = "pbft-durable-before-it-speaks";
 const ONE_VALUE: &str = "pbft-one-value-a-slot";

@@ -4,8 +4,8 @@
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::NodeId;
-use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::raft::{AppendOutcome, Message};
 
 const PROPERTY: &str = "promises";

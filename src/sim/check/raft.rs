@@ -6,10 +6,10 @@ use super::{
 };
 use crate::coverage::{Coverage, Reached};
 use crate::host::replica::Replica;
+use quorate_consensus::raft::Raft;
 use quorate_core::base::{NodeId, Slot, SortedMap};
-use quorate_core::protocol::raft::Raft;
 use quorate_core::wire::{Entry, Message, Record, raft};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 /// The checkers that know Raft's words.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use crate::host::{Common, Host, members};
 use crate::options::ProtocolName;
 use bytes::Bytes;
+use quorate_consensus::raft::{Options, Raft, Replay, Setup};
+use quorate_consensus::{Input, Outbox, Protocol};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
-use quorate_core::protocol::raft::{Options, Raft, Replay, Setup};
-use quorate_core::protocol::{Input, Outbox, Protocol};
 use quorate_core::wire::{Batch, Entry, EntryKind, Record};
 
 /// So many nodes that have just been made.

@@ -19,7 +19,6 @@ pub struct Trace {
 
 /// A stretch of time in which one node has suspected a node or a link.
 #[derive(Serialize)]
-#[allow(missing_docs, reason = "these are the fields of the command's JSON")]
 pub struct Suspicion {
     pub detector: &'static str,
     pub observer: u32,

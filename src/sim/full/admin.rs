@@ -8,7 +8,7 @@ use super::node::{Node, admin_address};
 use super::process::{Dial, Process};
 use super::world::{Event, MS, World};
 use quorate_core::base::{Instant, SortedMap, Stamp};
-use quorate_node::sync::env::{self, Receiver, Sender};
+use quorate_replica::sync::env::{self, Receiver, Sender};
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::rc::Rc;

@@ -5,8 +5,8 @@ use super::inspect::Waiter;
 use super::world::World;
 use crate::check::linearizability::Linearizability;
 use crate::check::staleness::Staleness;
+use quorate_catalog::{Class, key_slot};
 use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedMap};
-use quorate_core::catalog::{Class, key_slot};
 use quorate_core::wire::hop::Failure;
 use std::time::Duration;
 

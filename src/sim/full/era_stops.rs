@@ -2,7 +2,7 @@
 
 use crate::violation::hold;
 use quorate_core::base::{GroupId, SortedMap, SortedSet};
-use quorate_node::groups::Group;
+use quorate_replica::groups::Group;
 
 /// All replicas seal a log at one slot, and the next era begins with the data that they had there.
 const STOPPED_STATE: &str = "an era begins with the sealed state";
@@ -90,9 +90,9 @@ mod tests {
     use crate::full::world::{Event, World};
     use crate::violation::violates;
     use crate::{Faults, Options, ProtocolName, SimLevel};
-    use quorate_core::catalog::Definition;
+    use quorate_catalog::Definition;
+    use quorate_consensus::ProtocolKind;
     use quorate_core::crypto::threshold::with_stand_in;
-    use quorate_core::protocol::ProtocolKind;
 
     const ERA: (GroupId, u32) = (GroupId(2), 1);
 

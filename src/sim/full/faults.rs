@@ -11,7 +11,7 @@ use super::world::{Event, MS, World};
 use crate::coverage::Reached;
 use crate::network::Break;
 use quorate_core::base::{GroupId, Prng};
-use quorate_node::replica::agent::Question;
+use quorate_replica::replica::agent::Question;
 
 /// Harm at rest hits what has lain for so long: before that a log cannot tell it from a write that never came to rest.
 pub(super) const RESTS_AFTER_MS: u64 = 3_000;

@@ -10,8 +10,8 @@ use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::{fail, hold};
 use hdrhistogram::Histogram;
+use quorate_catalog::{Catalog, Class, ClassState, Configuration, Router};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, SortedMap, SortedSet};
-use quorate_core::catalog::{Catalog, Class, ClassState, Configuration, Router};
 use quorate_runtime::log;
 use quorate_runtime::meter::Report;
 use std::sync::Arc;
@@ -257,7 +257,7 @@ impl World {
             let instance = node.instance.as_ref()?;
             let files = super::snapshots::snapshots_on(
                 &node.data_disk,
-                &quorate_node::startup::recovery::snapshots(&super::node::data()),
+                &quorate_replica::snapshot_files::load::snapshots(&super::node::data()),
             );
             let excess = excess_snapshot(files.into_iter(), &instance.directory.latest().catalog)
                 .or_else(|| excess_log(instance))?;
@@ -342,9 +342,9 @@ pub(super) mod tests {
     use super::super::{GroupMix, Swarm};
     use super::*;
     use crate::violation::violates;
+    use quorate_catalog::Definition;
+    use quorate_consensus::ProtocolKind;
     use quorate_core::base::NodeId;
-    use quorate_core::catalog::Definition;
-    use quorate_core::protocol::ProtocolKind;
 
     /// No faults, two shards, a class on nodes 1 and 2, and an idle class.
     pub fn calm(nodes: usize) -> Swarm {

@@ -2,14 +2,14 @@
 
 use super::world::World;
 use super::{bank, counters, eventual};
+use quorate_catalog::shard_of;
+use quorate_consensus::Engine;
 use quorate_core::base::{GroupId, NodeId, ReadMode};
-use quorate_core::catalog::shard_of;
-use quorate_core::protocol::Engine;
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Replies;
-use quorate_node::apply::StoreAgent;
-use quorate_node::groups::Group;
-use quorate_node::replica::{ReplicaAgent, Shard};
+use quorate_replica::apply::StoreAgent;
+use quorate_replica::groups::Group;
+use quorate_replica::replica::{ReplicaAgent, Shard};
 use quorate_resp::{Op, batch};
 use quorate_store::Store;
 use std::sync::Arc;

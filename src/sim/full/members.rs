@@ -5,11 +5,11 @@ use super::node::{Common, Down};
 use super::world::{Event, World};
 use crate::coverage::Reached;
 use crate::violation::hold;
+use quorate_catalog::Catalog;
+use quorate_consensus::bft::{EpochCertificate, Vote};
 use quorate_core::base::{NodeId, NodeSet, Prng, SortedMap};
-use quorate_core::catalog::Catalog;
-use quorate_core::protocol::bft::{EpochCertificate, Vote};
 use quorate_core::wire::members::{MemberId, Membership};
-use quorate_node::identity::members::{self, plan};
+use quorate_replica::identity::members::{self, plan};
 use std::sync::Arc;
 
 /// All nodes follow the same members in one epoch.

@@ -4,15 +4,15 @@
 use super::inspect::index;
 use super::world::{Event, MS, World};
 use crate::render::brief;
+use quorate_catalog::switch::untagged;
+use quorate_consensus::Engine;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet, lock};
-use quorate_core::catalog::switch::untagged;
 use quorate_core::limits::is_client;
-use quorate_core::protocol::Engine;
 use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::hop::{Keep, Opened, Outgoing, SnapshotId};
 use quorate_core::wire::{Message, forward};
-use quorate_node::replica::agent::Tap;
-use quorate_node::replica::{Effects, ReplicaAgent};
+use quorate_replica::replica::agent::Tap;
+use quorate_replica::replica::{Effects, ReplicaAgent};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 

@@ -2,9 +2,9 @@
 
 use super::pbft::Pbft;
 use crate::options::{Faults, Options, ProtocolName};
+use quorate_catalog::Definition;
+use quorate_catalog::change::BYZANTINE_MEMBERS_MIN;
 use quorate_core::base::{NodeId, NodeSet, Prng};
-use quorate_core::catalog::Definition;
-use quorate_core::catalog::change::BYZANTINE_MEMBERS_MIN;
 
 /// The groups and shards of a run, and how its operators change them.
 #[derive(Clone, Debug)]

@@ -6,27 +6,28 @@ use super::pbft::{self, Pbft};
 use super::process::Process;
 use super::snapshots::{self, SimAdminThread};
 use super::swarm::Swarm;
+use quorate_control::backup::continuous;
 use quorate_core::base::{Instant, NodeId, Prng, SharedCounter, SortedMap, Stamp, place};
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::wire::hop::PeerCounters;
 use quorate_core::wire::members::Membership;
 use quorate_front::shared::caller::Caller;
-use quorate_node::agent::NodeAgent;
-use quorate_node::byzantine::Coalition;
-use quorate_node::control::backup::continuous;
-use quorate_node::error::RunError;
-use quorate_node::events::EventSink;
-use quorate_node::groups::Directory;
-use quorate_node::groups::status::{ReplicaStatus, StoreStatus};
-use quorate_node::identity::keys::Secrets;
-use quorate_node::identity::members;
-use quorate_node::probe::Probe;
-use quorate_node::sizes::Sizes;
 use quorate_node::startup::placement::Placement;
-use quorate_node::startup::recovery::{BootedShard, SnapshotFiles, boot_shard, identify_with};
+use quorate_node::startup::recovery::{BootedShard, boot_shard, identify_with};
 use quorate_node::startup::simulated::Services;
 use quorate_node::startup::wiring::{AgentEnv, Ending, Wired, begin, wire_shard};
-use quorate_node::sync::env;
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::byzantine::Coalition;
+use quorate_replica::error::RunError;
+use quorate_replica::events::EventSink;
+use quorate_replica::groups::Directory;
+use quorate_replica::groups::status::{ReplicaStatus, StoreStatus};
+use quorate_replica::identity::keys::Secrets;
+use quorate_replica::identity::members;
+use quorate_replica::probe::Probe;
+use quorate_replica::sizes::Sizes;
+use quorate_replica::snapshot_files::load::SnapshotFiles;
+use quorate_replica::sync::env;
 use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
 use quorate_runtime::http::token::{self, Token};
@@ -591,7 +592,7 @@ impl Instance {
     pub fn standing(&self) -> String {
         let followers = self.status.followers.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = self.directory.latest();
-        let other = |group: &Arc<quorate_node::groups::Group>| {
+        let other = |group: &Arc<quorate_replica::groups::Group>| {
             let (status, store, class) = (&group.status, &group.store, &group.class);
             let counters = [
                 &status.leader,

@@ -1,15 +1,15 @@
 //! What a seed stands for of a PBFT group of whole nodes: its times and tiny windows, and which of its nodes lie. A node that lies runs all
-//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_node::byzantine`]). All Byzantine nodes of a group
+//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_replica::byzantine`]). All Byzantine nodes of a group
 //! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
 
 use crate::options::{Fault, Options};
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::pbft::Sizes as PbftSizes;
+use quorate_consensus::pbft::attacks::Attack;
 use quorate_core::base::{Arrange, NodeId, NodeSet, Prng, SharedCounter};
 use quorate_core::crypto::SecretKey;
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::pbft::Sizes as PbftSizes;
-use quorate_core::protocol::pbft::attacks::Attack;
-use quorate_node::byzantine::Coalition;
-use quorate_node::sizes::Sizes;
+use quorate_replica::byzantine::Coalition;
+use quorate_replica::sizes::Sizes;
 use quorate_runtime::config::{Group, ProtocolKind, Resolved};
 use std::time::Duration;
 
@@ -101,7 +101,7 @@ impl Pbft {
         while self.byzantine.len() < count {
             self.byzantine.insert(NodeId(1 + prng.below(nodes as u64) as u8));
         }
-        let all: Vec<Attack> = quorate_core::protocol::attacks::attacks_on(options.protocol.kind())
+        let all: Vec<Attack> = quorate_consensus::attacks::attacks_on(options.protocol.kind())
             .filter(|attack| !attack.is_of_a_store())
             .collect();
         let count = 1 + prng.below(3);
@@ -133,8 +133,7 @@ impl Pbft {
     /// Bytes of the longest new-view.
     pub(crate) fn new_view_bytes(&self, nodes: usize) -> usize {
         let PbftSizes { window, checkpoint_every, .. } = self.sizes;
-        let options =
-            quorate_core::protocol::pbft::Options { window, checkpoint_every, ..Default::default() };
+        let options = quorate_consensus::pbft::Options { window, checkpoint_every, ..Default::default() };
         options.new_view_bytes(self.quorum(nodes))
     }
 }

@@ -3,9 +3,9 @@
 use super::disk::{Disk, Files, Mounted};
 use super::node::Seeded;
 use quorate_core::base::{Instant, Prng, Stamp};
-use quorate_node::sizes::Sizes;
-use quorate_node::sync::bell::{Give, once};
-use quorate_node::sync::env::{self, Executor, Receiver, Simulation};
+use quorate_replica::sizes::Sizes;
+use quorate_replica::sync::bell::{Give, once};
+use quorate_replica::sync::env::{self, Executor, Receiver, Simulation};
 use quorate_runtime::io::Entropy;
 use std::cell::{Cell, RefCell};
 use std::io;

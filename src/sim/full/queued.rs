@@ -4,10 +4,10 @@ use super::inspect::{Waiter, encode, id};
 use super::members::member_id;
 use super::world::World;
 use crate::violation::hold;
+use quorate_catalog::Class;
 use quorate_core::base::{ReadMode, SortedMap};
-use quorate_core::catalog::Class;
 use quorate_front::shared::network_split::Write;
-use quorate_node::identity::members::plan::has_left;
+use quorate_replica::identity::members::plan::has_left;
 use std::sync::{Arc, OnceLock};
 
 /// Once the faults end, every node that still has its files hands over its eventual and queued writes, also after its removal.

@@ -9,23 +9,23 @@ use quorate_core::base::Slot;
 use quorate_core::base::Stamp;
 use quorate_core::base::{GroupId, Instant, NodeId};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_node::events::{Event, EventSink, TimedEvent};
-use quorate_node::snapshot_files::format::Reader;
-use quorate_node::snapshot_files::{self, Found};
-#[cfg(test)]
-use quorate_node::snapshots::Options;
-#[cfg(test)]
-use quorate_node::snapshots::Ports;
-#[cfg(test)]
-use quorate_node::snapshots::SnapshotManager;
 #[cfg(test)]
 use quorate_node::startup::simulated::check_of;
+use quorate_replica::events::{Event, EventSink, TimedEvent};
+use quorate_replica::snapshot_files::format::Reader;
+use quorate_replica::snapshot_files::{self, Found};
 #[cfg(test)]
-use quorate_node::status::Facts;
+use quorate_replica::snapshots::Options;
 #[cfg(test)]
-use quorate_node::status::Status;
+use quorate_replica::snapshots::Ports;
 #[cfg(test)]
-use quorate_node::status::snapshot_requests::ManagerBell;
+use quorate_replica::snapshots::SnapshotManager;
+#[cfg(test)]
+use quorate_replica::status::Facts;
+#[cfg(test)]
+use quorate_replica::status::Status;
+#[cfg(test)]
+use quorate_replica::status::snapshot_requests::ManagerBell;
 #[cfg(test)]
 use quorate_runtime::fs;
 #[cfg(test)]

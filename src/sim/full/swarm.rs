@@ -10,7 +10,7 @@ use super::pbft::Pbft;
 use crate::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{NodeId, NodeSet, Prng};
 use quorate_core::limits::NODES_MAX;
-use quorate_node::sizes::Sizes;
+use quorate_replica::sizes::Sizes;
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Cluster, Resolved};
 use quorate_runtime::log::record::batch_bytes;

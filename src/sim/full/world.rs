@@ -27,8 +27,8 @@ use crate::machine::mix;
 use crate::network::Network;
 use crate::violation::{self, fail, hold};
 use bytes::Bytes;
+use quorate_catalog::{Catalog, Class};
 use quorate_core::base::{NodeSet, Prng};
-use quorate_core::catalog::{Catalog, Class};
 use quorate_runtime::io::Token;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -970,8 +970,8 @@ mod tests {
     use super::*;
     use crate::options::{Faults, Options, ProtocolName, SimLevel};
     use crate::violation::violates;
+    use quorate_consensus::pbft::attacks::Attack;
     use quorate_core::base::NodeId;
-    use quorate_core::protocol::pbft::attacks::Attack;
 
     #[test]
     fn a_calm_cluster_elects_a_leader_and_answers() {

@@ -3,9 +3,9 @@
 use super::acceptor_history::AcceptorHistory;
 use super::ranges;
 use bytes::Bytes;
+use quorate_consensus::raft::Mark;
+use quorate_consensus::{Fetched, registry};
 use quorate_core::base::{Body, Digest, NodeId, Slot, SortedMap, SortedSet, Term, Ticket, View};
-use quorate_core::protocol::raft::Mark;
-use quorate_core::protocol::{Fetched, registry};
 use quorate_core::wire::hop::{RecordKind, SnapshotId};
 use quorate_core::wire::pbft::{Note, Vote, digest};
 use quorate_core::wire::{Entry, Record};

@@ -1,7 +1,7 @@
 //! HoneyBadgerBFT's messages and records in traces.
 
+use quorate_consensus::honeybadger;
 use quorate_core::base::Body;
-use quorate_core::protocol::honeybadger;
 use quorate_core::wire::honeybadger::{Message, Note};
 
 /// The rest of a step is shards and shares.

@@ -8,9 +8,9 @@ use crate::asynchronous::scheduler::Strategy;
 use crate::coverage::Reached;
 use crate::options::{Faults, Options, ProtocolName};
 use crate::violation::hold;
+use quorate_consensus::Fault;
+use quorate_consensus::bft::Attack;
 use quorate_core::base::{NodeId, NodeSet, Prng};
-use quorate_core::protocol::Fault;
-use quorate_core::protocol::bft::Attack;
 use quorate_core::wire::{Message, pbft};
 use std::time::Duration;
 

@@ -12,8 +12,8 @@ use crate::host::Common;
 use crate::machine::mix;
 use crate::options::{Options, ProtocolName};
 use crate::swarm::{Swarm, often};
+use quorate_catalog::shard_of;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeSet, Prng};
-use quorate_core::catalog::shard_of;
 use std::time::Duration;
 
 /// The most groups at one time, and in a whole run.

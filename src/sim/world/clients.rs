@@ -8,8 +8,8 @@ use crate::coverage::Reached;
 use crate::host::Effect;
 use crate::host::disk::Snapshot;
 use bytes::Bytes;
+use quorate_consensus::{ProtocolExt, StateTransfer};
 use quorate_core::base::{Body, Digest, Instant, NodeId, Slot};
-use quorate_core::protocol::{ProtocolExt, StateTransfer};
 use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
 

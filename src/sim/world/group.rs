@@ -7,9 +7,9 @@ use crate::adversary::Adversary;
 use crate::check::Checks;
 use crate::host::Common;
 use crate::host::replica::Replica;
+use quorate_consensus::Engine;
 use quorate_core::base::{GroupId, Instant, NodeSet, Slot};
-use quorate_core::protocol::Engine;
-use quorate_node::replica::{Effects, Shard};
+use quorate_replica::replica::{Effects, Shard};
 
 /// One group. It stays in the world after its drop, because some nodes learn of that late.
 pub struct Group {

@@ -10,7 +10,7 @@ use super::World;
 use super::group::Place;
 use crate::check::progress::{self, Right};
 use crate::coverage::Reached;
-use quorate_core::protocol::{Engine, ProtocolExt};
+use quorate_consensus::{Engine, ProtocolExt};
 use std::time::Duration;
 
 /// A node that applies nothing more for so long, and has not what is awaited, is stuck.

@@ -8,9 +8,9 @@ use crate::check::membership::is_quorum;
 use crate::coverage::Reached;
 use crate::host;
 use crate::host::disk::Disk;
+use quorate_consensus::{Engine, ProtocolExt, ReconfigError};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet};
 use quorate_core::crypto::ClusterId;
-use quorate_core::protocol::{Engine, ProtocolExt, ReconfigError};
 use quorate_core::wire::members::{Member, MemberId, Membership, ReconfigRequest};
 use std::time::Duration;
 

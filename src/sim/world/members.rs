@@ -6,11 +6,11 @@ use super::node::{Node, id_of, index_of};
 use crate::coverage::Reached;
 use crate::host;
 use crate::host::replica::Replica;
+use quorate_consensus::bft::{CheckpointSchedule, Vote};
+use quorate_consensus::{Engine, ProtocolExt};
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::ClusterId;
 use quorate_core::crypto::sign::{OPERATOR, modelled_key};
-use quorate_core::protocol::bft::{CheckpointSchedule, Vote};
-use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Membership, ReconfigRequest};
 

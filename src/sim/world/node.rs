@@ -4,9 +4,9 @@ use super::clock::Clock;
 use super::wal::Wal;
 use super::{Planned, World};
 use crate::host::{Common, empty_shard};
+use quorate_consensus::Engine;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet};
-use quorate_core::protocol::Engine;
-use quorate_node::replica::Shard;
+use quorate_replica::replica::Shard;
 use std::collections::{BTreeSet, VecDeque};
 
 /// One node.

@@ -10,7 +10,7 @@ use super::node::{id_of, index_of};
 use super::{Event, World};
 use crate::check::{bounded_wal, idle, leader_spread};
 use crate::coverage::Reached;
-use quorate_core::protocol::{Engine, ProtocolExt};
+use quorate_consensus::{Engine, ProtocolExt};
 use std::time::Duration;
 
 /// A group is silent when no replica has a timer and it has sent nothing for this long, which outlasts every message in flight.

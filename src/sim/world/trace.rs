@@ -3,10 +3,10 @@
 use super::group::Place;
 use super::{Event, World};
 use crate::render::{answer_text, brief, record_text};
+use quorate_consensus::Fetched;
 use quorate_core::base::{Instant, NodeId};
-use quorate_core::protocol::Fetched;
 use quorate_core::wire::hop::{Decided, Demand, Keep};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 
 /// The destination of trace lines.
 pub struct Trace {

@@ -11,12 +11,12 @@ use crate::host::CLIENT;
 use crate::host::ranges::ChunkResult;
 use crate::machine::mix;
 use crate::swarm::Swarm;
+use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GroupId, Instant, NodeId};
-use quorate_core::protocol::ProtocolExt;
 use quorate_core::wire::grouped::drain_selected;
 use quorate_core::wire::hop::{Decided, Keep, LogFetch, Opened, Outgoing};
 use quorate_core::wire::{Message, Record};
-use quorate_node::replica::Effects;
+use quorate_replica::replica::Effects;
 use std::time::Duration;
 
 impl World {

@@ -36,15 +36,17 @@ use crate::table::extents::Extent;
 use crate::table::prefetch::Commands;
 use bytes::Bytes;
 use participant::{Announce, Notify, Parts};
+use quorate_catalog::{Catalog, Class};
+use quorate_core::base::SortedMap;
 use quorate_core::base::bounds::Bounds;
 use quorate_core::base::{Digest, GROUP_ONE, Prng, Stamp, level};
-use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::machine::quota::Eviction;
 use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Frames};
+use quorate_resp::coordination::Id;
 use std::sync::Arc;
 
 /// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
@@ -70,6 +72,8 @@ pub struct Keyspace {
     log_time: Stamp,
     announcement: Option<(Announce, Option<Arc<()>>)>,
     notify: Option<Notify>,
+    /// The transactions that an offline restore has yet to finish, each with its program once the commit has removed the part.
+    unfinished: SortedMap<Id, Vec<u8>>,
     /// What the next snapshot is for.
     purpose: storage::SnapshotPurpose,
     /// What `set_full` has said of the next entry.
@@ -91,6 +95,7 @@ impl Keyspace {
             log_time: Stamp::ZERO,
             announcement: None,
             notify: None,
+            unfinished: SortedMap::new(),
             purpose: Default::default(),
             is_full: false,
             passes: Default::default(),

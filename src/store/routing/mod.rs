@@ -2,7 +2,7 @@
 //!
 //! - `Routing` is the replicated state: a group's fences, and in group 1 the catalog.
 //! - `commands::system::catalog` changes and reads it. These commands have no name, so Redis clients cannot send them.
-//! - [`Procedure`] sends them, to carry out a `quorate_core::catalog::change::Change`.
+//! - [`Procedure`] sends them, to carry out a `quorate_catalog::change::Change`.
 
 pub(crate) mod procedure;
 
@@ -12,8 +12,8 @@ pub use procedure::{Call, Outcome, Procedure, ProcedureError};
 
 use crate::error::CommandError;
 use bytes::BufMut;
-use quorate_core::catalog::policy::Writers;
-use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog, Class};
+use quorate_catalog::policy::Writers;
+use quorate_catalog::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_resp::batch::Command;
 use quorate_resp::command::keys;
 use quorate_resp::coordination::{FROZEN, KEYS_MOVED};

@@ -2,9 +2,9 @@
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
 use bytes::Bytes;
+use quorate_catalog::change::{Change, ChangeError, Finding, Preparation};
+use quorate_catalog::{Catalog, Class, ClassState};
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, Stamp};
-use quorate_core::catalog::change::{Change, ChangeError, Finding, Preparation};
-use quorate_core::catalog::{Catalog, Class, ClassState};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;

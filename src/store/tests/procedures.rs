@@ -8,10 +8,10 @@ use crate::routing::procedure::batch;
 use crate::routing::{CALLS_OPEN_MAX, Call, FENCE, Outcome, Procedure, ProcedureError};
 use crate::transcript::argv;
 use crate::{Options, Replies, Store};
+use quorate_catalog::change::{Change, ChangeError, Cluster, Finding, Preparation, Request};
+use quorate_catalog::handovers::Handover;
+use quorate_catalog::{Catalog, ClassState, Definition, Router};
 use quorate_core::base::{GROUP_ONE, GroupId, Prng, Stamp, level};
-use quorate_core::catalog::change::{Change, ChangeError, Cluster, Finding, Preparation, Request};
-use quorate_core::catalog::handovers::Handover;
-use quorate_core::catalog::{Catalog, ClassState, Definition, Router};
 use quorate_core::crypto::ClusterId;
 use quorate_core::wire::hop::Failure;
 use std::collections::BTreeMap;
@@ -355,7 +355,7 @@ fn definitions_are_refused_with_value_limit_and_cure() {
 
 #[test]
 fn a_catalog_stays_within_its_limits() {
-    use quorate_core::catalog::change::check_genesis;
+    use quorate_catalog::change::check_genesis;
     let numbered = |count: usize, partitions, padding: usize| -> Vec<Definition> {
         let one = |n| Definition {
             partitions,

@@ -2,7 +2,7 @@
 
 use super::bench;
 use crate::cluster::harness::{Cluster, Run, has, quorate_in};
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::{Value, json};
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::super::harness::{Cluster, Reply};
 use super::{PROBE, await_shipped, json, moment};
-use quorate_node::control::backup::show_time;
+use quorate_control::backup::show_time;
 use quorate_runtime::io::scratch::Scratch;
 
 #[test]

@@ -1,7 +1,7 @@
 //! Requests to the admin endpoint: pages, JSON and metrics.
 
 use super::{Cluster, TIMEOUT, await_true};
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::io::{Read, Write};

@@ -3,7 +3,7 @@
 use crate::cluster::harness::{Cluster, Run, await_some, free_base, has, http_exchange};
 use crate::cluster::load::Load;
 use quorate_bench::launch::Process;
-use quorate_node::status::Client;
+use quorate_replica::status::Client;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! `restore-class --replace` on running clusters. The simulator kills the command and the nodes in each phase.
 
 use crate::cluster::harness::{Cluster, Reply, Run, await_true, quorate_in};
-use quorate_node::control::backup::show_time;
+use quorate_control::backup::show_time;
 use serde_json::Value;
 use std::time::{Duration, UNIX_EPOCH};
 

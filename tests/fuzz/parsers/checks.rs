@@ -8,7 +8,7 @@ use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::{ClusterId, DirectionKeys, Fingerprint, SecretKey};
 use quorate_core::wire::frame::{HEADER_BYTES, Header};
 use quorate_core::wire::opener::Opener;
-use quorate_node::snapshot_files::format::Reader;
+use quorate_replica::snapshot_files::format::Reader;
 use quorate_resp::parse::{Limits, Parsed, Parser};
 use quorate_runtime::http::message;
 use quorate_runtime::io::scratch::Scratch;
@@ -57,7 +57,7 @@ pub fn resp(data: &[u8]) -> bool {
 pub fn http(data: &[u8]) -> bool {
     let Ok(Some((request, used))) = message::parse(data) else { return false };
     assert!(used <= data.len().min(message::HEAD_BYTES_MAX) && request.path.starts_with('/'));
-    assert!(request.body_bytes <= quorate_core::catalog::CATALOG_BYTES_MAX);
+    assert!(request.body_bytes <= quorate_catalog::CATALOG_BYTES_MAX);
     assert_eq!(message::parse(&data[..used - 1]), Ok(None));
     assert_eq!(message::parse(&data[..used]), Ok(Some((request, used))));
     true
@@ -201,7 +201,7 @@ pub fn snapshot_file(data: &[u8]) -> bool {
 /// A backup file, which is refused with a cause if at all. The same bytes also go to the parser of the stream that a node sends.
 pub fn backup(data: &[u8]) -> bool {
     let mut stream = data;
-    while quorate_node::control::backup::protocol::Frame::read(&mut stream).is_ok() {}
+    while quorate_control::backup::protocol::Frame::read(&mut stream).is_ok() {}
     let (mut bytes, mut at, mut checksum) = (data.to_vec(), 8, [0; 32]);
     while let Some(length) = data.get(at + 1..).and_then(<[u8]>::first_chunk) {
         let end = at + 5 + u32::from_le_bytes(*length) as usize;

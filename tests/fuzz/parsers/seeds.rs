@@ -105,7 +105,7 @@ pub fn snapshots() -> Vec<Vec<u8>> {
 }
 
 pub fn snapshot_files() -> Vec<Vec<u8>> {
-    let full = include_str!("../../../src/node/snapshot_files/format/chain.hex").lines().next().unwrap();
+    let full = include_str!("../../../src/replica/snapshot_files/format/chain.hex").lines().next().unwrap();
     vec![from_hex(full).unwrap()]
 }
 

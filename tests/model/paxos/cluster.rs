@@ -2,8 +2,8 @@
 
 use super::super::explore::{Model, Property};
 use super::node::{Core, Effects, Mail, NODES, Node, Value};
+use quorate_consensus::Input;
 use quorate_core::base::{Body, NodeId, Origin, Stamp};
-use quorate_core::protocol::Input;
 use quorate_core::wire::Batch;
 use quorate_core::wire::paxos::{Ballot, Kind, Message};
 use std::collections::BTreeSet;

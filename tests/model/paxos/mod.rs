@@ -11,7 +11,7 @@ pub mod scenarios;
 use super::explore;
 use cluster::{Bounds, Budget, Cluster};
 use node::Core;
-use quorate_core::protocol::paxos::{MultiPaxos, Paxos};
+use quorate_consensus::paxos::{MultiPaxos, Paxos};
 use std::marker::PhantomData;
 
 const CONFLICT: &str = "two values are proposed in a slot";

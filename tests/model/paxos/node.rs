@@ -1,9 +1,9 @@
 //! A node of the model: a real Paxos core, its disk, and what waits for the disk.
 
+use quorate_consensus::paxos::{MultiPaxos, Paxos, Replay, Setup};
+use quorate_consensus::raft::{Base, Mark, Options};
+use quorate_consensus::{Input, Outbox, ProtocolExt, Target};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, Slot, Ticket};
-use quorate_core::protocol::paxos::{MultiPaxos, Paxos, Replay, Setup};
-use quorate_core::protocol::raft::{Base, Mark, Options};
-use quorate_core::protocol::{Input, Outbox, ProtocolExt, Target};
 use quorate_core::wire::paxos::{Ballot, Kind, Message, Note};
 use quorate_core::wire::{self, Entry, Record};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,8 +4,8 @@ use super::super::explore::Model;
 use super::cluster::{Bounds, Budget, Cluster, Event, State};
 use super::duel;
 use super::node::Core;
+use quorate_consensus::paxos::{MultiPaxos, Paxos};
 use quorate_core::base::Slot;
-use quorate_core::protocol::paxos::{MultiPaxos, Paxos};
 use quorate_core::wire::paxos::Kind;
 use std::marker::PhantomData;
 

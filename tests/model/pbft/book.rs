@@ -1,10 +1,10 @@
 //! Replicas and letters by number. What a replica does upon a letter depends on the two of them alone, so it is computed once, however
 //! many states of the group it is a part of.
 
+use quorate_consensus::Protocol;
+use quorate_consensus::pbft::Options;
+use quorate_consensus::pbft::new_view::choose;
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot, View};
-use quorate_core::protocol::Protocol;
-use quorate_core::protocol::pbft::Options;
-use quorate_core::protocol::pbft::new_view::choose;
 use quorate_core::wire::pbft::{Change, Message, Status, Vote, digest};
 use quorate_core::wire::{Batch, Entry, EntryKind};
 use quorate_sim::pbft_cluster::{Envelope, SimReplica, setup};
@@ -86,7 +86,7 @@ impl Book {
         host.tick(now);
         for batch in pending {
             let (from, batch) = (batch.origin.node, batch.clone());
-            host.step(now, quorate_core::protocol::Input::Request { from, batch });
+            host.step(now, quorate_consensus::Input::Request { from, batch });
         }
         self.enter(host, now, false)
     }

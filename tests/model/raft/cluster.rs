@@ -2,10 +2,10 @@
 
 use super::super::explore::{Model, Property};
 use super::node::{Effects, Mail, NODES, Node};
+use quorate_consensus::Input;
+use quorate_consensus::raft::Role;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Body, NodeId, Origin, Slot, Stamp, Term};
-use quorate_core::protocol::Input;
-use quorate_core::protocol::raft::Role;
 use quorate_core::wire::raft::Message;
 use quorate_core::wire::{Batch, Entry};
 use std::collections::BTreeSet;

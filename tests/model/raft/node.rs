@@ -1,9 +1,9 @@
 //! A node of the model: the real core, its disk, and what waits for the disk.
 
+use quorate_consensus::raft::recover::Replay;
+use quorate_consensus::raft::{Mark, Options, Raft, Setup};
+use quorate_consensus::{Input, Outbox, Protocol, Target};
 use quorate_core::base::{GROUP_ONE, Instant, NodeId, Term, Ticket};
-use quorate_core::protocol::raft::recover::Replay;
-use quorate_core::protocol::raft::{Mark, Options, Raft, Setup};
-use quorate_core::protocol::{Input, Outbox, Protocol, Target};
 use quorate_core::wire::raft::Message;
 use quorate_core::wire::{Entry, Record};
 use std::hash::{DefaultHasher, Hash, Hasher};

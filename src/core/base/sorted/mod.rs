@@ -90,7 +90,7 @@ impl<K, V> SortedMap<K, V> {
         let (key, value) = self.first_key_value()?;
         if is_due(key, value) { self.pop_first() } else { None }
     }
-    pub(crate) fn pop_last(&mut self) -> Option<(K, V)> {
+    pub fn pop_last(&mut self) -> Option<(K, V)> {
         let (chunk, len) = self.end();
         Some(self.remove_at((chunk, len.checked_sub(1)?)))
     }

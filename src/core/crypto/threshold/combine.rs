@@ -14,7 +14,7 @@ const COMPARED_NEEDED_MAX: usize = 6;
 
 /// The verified product of a base and the dealt secret: a signature, or the key to a ciphertext.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Combined(pub(super) [u8; G1_BYTES]);
+pub struct Combined(pub(super) [u8; G1_BYTES]);
 
 /// The shares for one base. It takes one share per member, and may do so before the base is known.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +36,7 @@ impl Combined {
 
 impl PublicKeys {
     /// The number of shares with which `Combiner::combine_with` is fastest.
-    pub(crate) fn shares_wanted(&self) -> usize {
+    pub fn shares_wanted(&self) -> usize {
         if self.needed <= COMPARED_NEEDED_MAX { 2 * self.needed - 1 } else { self.needed }
     }
 }
@@ -52,7 +52,7 @@ impl Combiner {
     /// The result, once enough valid shares have arrived. `report` gets each share that proves invalid, once.
     ///
     /// All calls must pass the same keys and base.
-    pub(crate) fn combine(
+    pub fn combine(
         &mut self,
         keys: &PublicKeys,
         base: &Base,
@@ -73,7 +73,7 @@ impl Combiner {
     }
 
     /// Like `combine`, and faster with `shares_wanted` shares. It requires that fewer than `needed` members are faulty.
-    pub(crate) fn combine_with(
+    pub fn combine_with(
         &mut self,
         keys: &PublicKeys,
         base: &Base,

@@ -46,7 +46,7 @@ pub struct Recipients {
 
 /// One member's view of a dealing.
 #[derive(Clone)]
-pub(crate) struct DealtKeys {
+pub struct DealtKeys {
     /// The key of the common coin.
     pub coin: (PublicKeys, SecretShare),
     /// The key for proposals.
@@ -110,7 +110,7 @@ impl Dealing {
     }
 
     /// The keys of member `me`. `None` unless `ring` signs with the key to which its shares were encrypted.
-    pub(crate) fn open(&self, me: NodeId, ring: &Keyring) -> Option<DealtKeys> {
+    pub fn open(&self, me: NodeId, ring: &Keyring) -> Option<DealtKeys> {
         let row = self.rows().chunks(ROW_BYTES).find(|row| row[0] == me.0)?;
         let one_time = VerifyingKey(*self.0[32..].first_chunk()?);
         let mut shares = pad(ring, &one_time, me)?;

@@ -12,19 +12,19 @@ use bytes::Bytes;
 use zeroize::Zeroizing;
 
 /// A ciphertext is this much longer than its message.
-pub(crate) const CIPHERTEXT_OVERHEAD_BYTES: usize = G1_BYTES + G2_BYTES;
+pub const CIPHERTEXT_OVERHEAD_BYTES: usize = G1_BYTES + G2_BYTES;
 const PROOF_DOMAIN: &[u8] = b"QUORATE-V01-CS01-with-BLS12381G2_XMD:SHA-256_SSWU_RO_";
 
 /// A ciphertext whose proof has been verified, so that members may release their shares for it.
 #[derive(Clone, Debug)]
-pub(crate) struct Ciphertext {
+pub struct Ciphertext {
     base: Base,
     masked: Bytes,
 }
 
 impl PublicKeys {
     /// Encrypts a message for the use that `label` names. `seed` must be secret; it may be used for other labels and messages too.
-    pub(crate) fn encrypt(&self, label: &[u8], message: &[u8], seed: &[u8; 32]) -> Vec<u8> {
+    pub fn encrypt(&self, label: &[u8], message: &[u8], seed: &[u8; 32]) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new_derive_key("quorate threshold encryption nonce");
         hasher.update(seed).update(blake3::hash(label).as_bytes()).update(message);
         let nonce = Zeroizing::new(draw(&mut hasher.finalize_xof()));
@@ -48,7 +48,7 @@ impl Ciphertext {
     }
 
     /// The base of a ciphertext that the caller has made itself, and so need not verify.
-    pub(crate) fn base_of_own(bytes: &[u8]) -> Base {
+    pub fn base_of_own(bytes: &[u8]) -> Base {
         bytes.first_chunk().and_then(Base::from_bytes).expect("`encrypt` has written it")
     }
 

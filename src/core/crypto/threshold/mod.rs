@@ -14,9 +14,9 @@ mod tests;
 pub(crate) use combine::Combined;
 pub use combine::Combiner;
 pub use curve::with_stand_in;
-pub(crate) use dealing::DealtKeys;
+pub use dealing::DealtKeys;
 pub use dealing::{DEALING_BYTES_MAX, Dealing, Recipients};
-pub(crate) use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
+pub use encryption::{CIPHERTEXT_OVERHEAD_BYTES, Ciphertext};
 
 use crate::base::{NodeId, NodeSet};
 use blstrs::Scalar;
@@ -75,7 +75,7 @@ impl PublicKeys {
     }
 
     /// Whether `share` is the contribution of `member` for `base`. It costs two pairings.
-    pub(crate) fn verifies(&self, member: NodeId, base: &Base, share: &Share) -> bool {
+    pub fn verifies(&self, member: NodeId, base: &Base, share: &Share) -> bool {
         self.of(member).zip(share.point()).is_some_and(|(key, point)| base.yields(&point, key))
     }
 
@@ -117,11 +117,11 @@ impl PublicKeys {
 
 impl SecretShare {
     /// This member's contribution for `base`.
-    pub(crate) fn share(&self, base: &Base) -> Share {
+    pub fn share(&self, base: &Base) -> Share {
         Share(base.0.times(&self.0).to_compressed())
     }
     /// The secret, for a key file.
-    pub(crate) fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
+    pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(self.0.to_bytes_le())
     }
     /// The inverse of [`SecretShare::to_bytes`].
@@ -135,15 +135,15 @@ impl SecretShare {
 
 impl Base {
     /// The base of a signature over `message`.
-    pub(crate) fn of_message(message: &[u8]) -> Base {
+    pub fn of_message(message: &[u8]) -> Base {
         Base(G1::hash(message, MESSAGE_DOMAIN))
     }
     /// The compressed point.
-    pub(crate) fn to_bytes(self) -> [u8; G1_BYTES] {
+    pub fn to_bytes(self) -> [u8; G1_BYTES] {
         self.0.to_compressed()
     }
     /// The inverse of [`Base::to_bytes`].
-    pub(crate) fn from_bytes(bytes: &[u8; G1_BYTES]) -> Option<Base> {
+    pub fn from_bytes(bytes: &[u8; G1_BYTES]) -> Option<Base> {
         G1::decode(bytes).map(Base)
     }
     /// Whether `point` is this base times the secret of `key`.
@@ -154,7 +154,7 @@ impl Base {
 
 impl Share {
     /// The negative point, which decodes but does not verify. Fault injection sends it.
-    pub(crate) fn negated(mut self) -> Share {
+    pub fn negated(mut self) -> Share {
         self.0[0] ^= SIGN_FLAG;
         self
     }

@@ -7,7 +7,7 @@ const OFFER: u8 = 17;
 const TAKEN: u8 = 18;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Former {
+pub enum Former {
     /// With the generation of the sender's id, and its final vector.
     Offer(u64, VersionVector),
     /// A host has durably merged the offer with this vector.

@@ -16,8 +16,8 @@
 //! that restore a count do not double it.
 
 pub mod control;
-pub(crate) mod former;
-pub(crate) mod reset;
+pub mod former;
+pub mod reset;
 mod vector;
 
 pub use vector::{Dot, VersionVector};

@@ -7,7 +7,7 @@ const REQUEST: u8 = 15;
 const DONE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Reset {
+pub enum Reset {
     /// With the sender's incarnation.
     Request(u64),
     /// With that incarnation, and a vector that includes all that the sender will ever have of the receiver's lost writes.

@@ -85,7 +85,7 @@ impl VersionVector {
         other.iter().for_each(|dot| self.insert(dot));
     }
     /// Keeps only the writes that `other` includes too.
-    pub(crate) fn intersect(&mut self, other: &VersionVector) {
+    pub fn intersect(&mut self, other: &VersionVector) {
         self.dots.retain_mut(|dot| {
             dot.counter = dot.counter.min(other.get(dot.node));
             0 < dot.counter

@@ -3,11 +3,11 @@
 use super::*;
 use crate::shared::routes::{GroupView, Routes};
 use crate::{FrontEnds, Verification};
+use quorate_catalog::{Catalog, Definition, Router};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::Body;
 use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Origin, Prng, SharedCounter, Term, level};
-use quorate_core::catalog::{self, Catalog, Definition, Router};
 use quorate_core::crypto::ClusterId;
-use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::VoterSet;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::{HashKey, Replies, Store};
@@ -31,7 +31,7 @@ const NODES: NodeSet = NodeSet(0b1110);
 
 /// A default class with `partitions` groups, followed by one group for each prefix.
 pub(super) fn catalog(partitions: u32, prefixes: &[&str]) -> Catalog {
-    let default = catalog::Class::new_default(ProtocolKind::Raft, partitions, NODES, level::NEWEST);
+    let default = quorate_catalog::Class::new_default(ProtocolKind::Raft, partitions, NODES, level::NEWEST);
     let define = |prefix: &&str| Definition::new(*prefix, ProtocolKind::Raft, *prefix);
     Catalog::genesis(ClusterId([1; 16]), default, &prefixes.iter().map(define).collect::<Vec<_>>())
 }

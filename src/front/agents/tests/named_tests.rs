@@ -2,7 +2,7 @@
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
-use quorate_core::catalog::handovers::Handover;
+use quorate_catalog::handovers::Handover;
 
 fn single() -> (Node, Fd) {
     let mut node = Node::new(routes(catalog(1, &[]), None));

@@ -5,8 +5,8 @@ use super::*;
 use crate::UserSource;
 use crate::shared::outages::OutageWatch;
 use crate::shared::users::lease::CHANGE_DELAY;
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::NodeSet;
-use quorate_core::protocol::ProtocolKind;
 
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 

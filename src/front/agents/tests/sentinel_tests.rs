@@ -3,8 +3,8 @@
 use super::group_tests::{Node, catalog, routes};
 use super::*;
 use crate::shared::discovery::{Health, MasterWatch, Nodes, Report, set_aliases};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::{NodeId, NodeSet};
-use quorate_core::protocol::ProtocolKind;
 
 struct Sentinel {
     node: Node,

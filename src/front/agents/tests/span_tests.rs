@@ -3,8 +3,8 @@
 use super::group_tests::{Node, catalog, routes};
 use super::*;
 use crate::session::span::PARTS_MAX;
+use quorate_catalog::ClassState;
 use quorate_core::base::Latest;
-use quorate_core::catalog::ClassState;
 use std::collections::BTreeSet;
 
 /// The strings of a reply that holds no others.

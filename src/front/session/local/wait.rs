@@ -7,8 +7,8 @@ use super::{NOT_AN_INTEGER, integer};
 use crate::arguments::Args;
 use crate::session::groups::Group;
 use crate::session::{CommandCounts, Session, SessionContext, Stop, Taken};
+use quorate_consensus::merging::{Replication, Service};
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Slot, SortedMap};
-use quorate_core::protocol::merging::{Replication, Service};
 use quorate_resp::Op;
 use std::time::Duration;
 

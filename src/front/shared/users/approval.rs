@@ -1,8 +1,8 @@
 //! In a zero-trust cluster, a front end takes only the tables of users whose digests are in the signed catalog. So it need not trust group 1.
 
 use super::{Shared, Users};
+use quorate_catalog::Catalog;
 use quorate_core::base::{Digest, NodeId, SortedMap, lock};
-use quorate_core::catalog::Catalog;
 use quorate_resp::acl::{Table, decode_list, digest, encode_list};
 use std::sync::atomic::Ordering;
 
@@ -98,10 +98,10 @@ impl Users {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_catalog::Class;
+    use quorate_catalog::policy::Policy;
+    use quorate_consensus::ProtocolKind;
     use quorate_core::base::{GROUP_ONE, NodeSet};
-    use quorate_core::catalog::Class;
-    use quorate_core::catalog::policy::Policy;
-    use quorate_core::protocol::ProtocolKind;
     use quorate_resp::acl::{VERSION_FIELD, encode_list};
 
     #[test]

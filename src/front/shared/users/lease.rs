@@ -6,8 +6,8 @@
 use super::Users;
 use crate::shared::caller::Caller;
 use crate::shared::routes::Routes;
+use quorate_catalog::Class;
 use quorate_core::base::{GROUP_ONE, Instant, level};
-use quorate_core::catalog::Class;
 use quorate_resp::{Op, batch};
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -3,16 +3,16 @@
 use super::health::{self, Reach, Reports};
 use super::peers;
 use super::usage::Commands;
-use crate::context::Context;
-use crate::groups::{Directory, Group, Groups};
-use crate::status::overview::{
-    ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
-};
-use crate::status::usage::Usage;
-use crate::status::{Facts, FollowerFacts, groups};
 use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, SortedMap};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::Membership;
+use quorate_replica::context::Context;
+use quorate_replica::groups::{Directory, Group, Groups};
+use quorate_replica::status::overview::{
+    ClassTotals, GroupView, MemberView, Overview, ReplicaProgress, StageTotals, Summary,
+};
+use quorate_replica::status::usage::Usage;
+use quorate_replica::status::{Facts, FollowerFacts, groups};
 use quorate_runtime::http::message::Response;
 use quorate_runtime::meter::{Buckets, Figures, Stage};
 use serde_json::{Value, json};
@@ -43,14 +43,14 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
     let mut usage =
         Usage::of(answered.filter_map(|(node, id)| Some((*id, usage.get(node)?.clone()?))).collect());
-    usage.backup = crate::control::backup::continuous::agent::status(&access.directory);
+    usage.backup = quorate_control::backup::continuous::agent::status(&access.directory);
     let nodes = peers::state(context).health.clone();
     let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
     let nodes = BTreeMap::from_iter(answered.filter_map(|(node, id)| Some((*id, nodes.get(node)?.clone()?))));
     if usage.backup.plan.is_none() {
         usage.backup.stopped = nodes.values().filter_map(|node| node.stopped_backup).max();
     }
-    usage.warnings.extend(usage.backup.warning());
+    usage.warnings.extend(quorate_control::backup::continuous::warning(&usage.backup));
     let mut members: Vec<_> =
         all.into_iter().map(|(node, id)| MemberView { id, summary: summaries.remove(&node) }).collect();
     members.arrange_by_key(|member| member.id);
@@ -173,7 +173,7 @@ fn warnings(facts: &Facts, directory: &Directory) -> Vec<String> {
                 .push(format!("its follower at position {node} is {behind} entries behind (state: {state})"));
         }
     }
-    let backup = crate::control::backup::continuous::agent::status(directory);
+    let backup = quorate_control::backup::continuous::agent::status(directory);
     warnings
         .extend(backup.error.map(|why| format!("the continuous backup fails: {why}; check its destination")));
     warnings

@@ -7,11 +7,11 @@ mod keys;
 mod names;
 
 use super::super::routes::error;
-use crate::context::Context;
-use crate::control::resp_client::{Connection, Reply, Server, encode};
-use crate::sync::env;
+use quorate_control::resp_client::{Connection, Reply, Server, encode};
 use quorate_core::base::hex::to_hex;
 use quorate_front::FrontEnds;
+use quorate_replica::context::Context;
+use quorate_replica::sync::env;
 use quorate_resp::acl::hash_password;
 use quorate_resp::command::Kind;
 use quorate_resp::table;

@@ -3,8 +3,8 @@
 use super::peers;
 use super::usage::{Commands, Counts};
 use crate::admin::routes::diagnostics::cpu_seconds;
-use crate::context::Context;
-use crate::sync::env;
+use quorate_replica::context::Context;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::Response;
 use quorate_runtime::io::host;
 use serde_json::{Value, json};

@@ -4,16 +4,16 @@
 //! byte 3 the groups that the sender leads.
 
 use super::collect;
-use crate::context::Context;
-use crate::groups::Directory;
-use crate::observations::Topic;
-use crate::status::health::NodeHealth;
-use crate::status::overview::{State, StorageTotals, Summary};
-use crate::status::threads::ThreadTime;
-use crate::status::usage::NodeUsage;
-use crate::sync::env;
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level, lock};
 use quorate_front::{StorageFigures, StorageSource};
+use quorate_replica::context::Context;
+use quorate_replica::groups::Directory;
+use quorate_replica::observations::Topic;
+use quorate_replica::status::health::NodeHealth;
+use quorate_replica::status::overview::{State, StorageTotals, Summary};
+use quorate_replica::status::threads::ThreadTime;
+use quorate_replica::status::usage::NodeUsage;
+use quorate_replica::sync::env;
 use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 use std::sync::MutexGuard;

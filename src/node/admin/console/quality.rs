@@ -1,8 +1,8 @@
 //! `POST /model-quality`: applications report figures such as a model's accuracy, and the node exports them beside its own metrics.
 
 use crate::admin::routes::error;
-use crate::context::Context;
-use crate::sync::env;
+use quorate_replica::context::Context;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::json;
 
@@ -16,7 +16,7 @@ pub(in crate::admin) fn record_quality(context: &Context, request: &Request) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::model_quality::{KEPT_FOR, ModelQuality, SERIES_MAX};
+    use quorate_replica::status::model_quality::{KEPT_FOR, ModelQuality, SERIES_MAX};
 
     #[test]
     fn bad_samples_are_rejected_and_old_series_make_space() {

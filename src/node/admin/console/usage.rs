@@ -1,11 +1,11 @@
 //! Measures how full this node's replicas and disk are: for `GET /overview`, the metrics and the alert `class_full`.
 
-use crate::context::Context;
-use crate::groups::{CLASSES_MAX, Directory, Group, Groups};
-use crate::status::usage::{ClassUsage, NodeUsage};
-use crate::sync::env;
 use quorate_core::machine::quota::Eviction;
 use quorate_front::shared::outcomes::Totals;
+use quorate_replica::context::Context;
+use quorate_replica::groups::{CLASSES_MAX, Directory, Group, Groups};
+use quorate_replica::status::usage::{ClassUsage, NodeUsage};
+use quorate_replica::sync::env;
 use quorate_runtime::io::host;
 use quorate_runtime::meter::{Metered, Report};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ fn classes(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<ClassUsage> 
 
 /// What became of some commands of this node's clients.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Counts {
+pub struct Counts {
     pub reads: u64,
     pub writes: u64,
     pub refused: u64,

@@ -1,15 +1,15 @@
 //! `GET /adapt` and `POST /adapt/permit`. A permit is the file `permits/VERSION.json` in the data directory.
 
 use super::error;
-use crate::context::Context;
-use crate::control::adapt::permit_file::write_permit;
-use crate::control::adapt::{timeouts, tuned};
-use crate::groups::Directory;
-use crate::groups::permit::Permit;
-use crate::sync::env;
+use quorate_catalog::Class;
+use quorate_control::adapt::permit_file::write_permit;
+use quorate_control::adapt::{timeouts, tuned};
 use quorate_core::base::{NodeId, lock};
-use quorate_core::catalog::Class;
 use quorate_learn::adapt::batching::SETTINGS;
+use quorate_replica::context::Context;
+use quorate_replica::groups::Directory;
+use quorate_replica::groups::permit::Permit;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Method, Request, Response};
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,9 +1,9 @@
 //! `/members/addresses`: where this node runs, and where others have moved.
 
 use super::error;
-use crate::context::Context;
-use crate::identity::members;
 use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId};
+use quorate_replica::context::Context;
+use quorate_replica::identity::members;
 use quorate_runtime::config::address;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::net::rx::Addresses;
@@ -12,7 +12,7 @@ use serde_json::json;
 const NO_GROUPS: &str = "this node has no directory of groups";
 
 /// The addresses in the configuration with which this node has started.
-pub(super) fn show(context: &Context) -> Response {
+pub fn show(context: &Context) -> Response {
     let Some(config) = context.probe.groups().map(|access| access.directory.config()) else {
         return error(503, NO_GROUPS);
     };

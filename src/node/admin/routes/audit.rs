@@ -1,11 +1,11 @@
 //! `GET /audit`, the events of witnesses, and the JSON form of an entry.
 
 use super::error;
-use crate::context::Context;
-use crate::control::audit::trail::Trail;
-use crate::status::audit::{event_from_json, event_to_json};
+use quorate_control::audit::trail::Trail;
 use quorate_core::base::Digest;
 use quorate_core::base::hex::{from_hex, to_hex};
+use quorate_replica::context::Context;
+use quorate_replica::status::audit::{event_from_json, event_to_json};
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::commands::system::audit::{self, Entry, Event, LISTED_MAX, Page};
 use serde_json::{Value, json};

@@ -1,22 +1,22 @@
 //! The routes under `/backup`, which `ctl backup` calls. `protocol` has their messages. The caller has checked the token.
 
 use crate::admin::server::{Stream, send};
-use crate::context::Context;
-use crate::control::backup::manifest::{Locations, Manifest};
-use crate::control::backup::protocol::{
+use quorate_control::backup::manifest::{Locations, Manifest};
+use quorate_control::backup::protocol::{
     CaptureRequest, Fingerprinting, Frame, GROUPS_PER_REQUEST_MAX, PAYLOAD_BYTES_MAX, Role, Survey,
     SurveyReply,
 };
-use crate::groups::captures::{Capture, CaptureItem, Captures, Marker};
-use crate::groups::{Directory, Group};
-use crate::probe::GroupAccess;
-use crate::sync::bell::once;
-use crate::sync::env;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, SharedCounter, level};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::transactions::Coordination;
+use quorate_replica::context::Context;
+use quorate_replica::groups::captures::{Capture, CaptureItem, Captures, Marker};
+use quorate_replica::groups::{Directory, Group};
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::bell::once;
+use quorate_replica::sync::env;
 use quorate_resp::coordination::is_transactional;
 use quorate_runtime::http::message::{Request, Response};
 use std::io;

@@ -1,9 +1,9 @@
 //! `/compaction`: begins a compaction of this node, and shows its progress.
 
 use super::error;
-use crate::context::Context;
-use crate::groups::compaction::Kept;
 use quorate_core::base::{GroupId, level, lock};
+use quorate_replica::context::Context;
+use quorate_replica::groups::compaction::Kept;
 use quorate_runtime::http::message::{Method, Request, Response};
 use serde_json::{Value, json};
 

@@ -1,11 +1,11 @@
 //! `GET /suspects`, `POST /suspects/scores` and `GET /features`.
 
 use super::error;
-use crate::context::Context;
-use crate::control::detection::id_of;
-use crate::groups::Directory;
+use quorate_control::detection::id_of;
 use quorate_core::base::{NodeId, SortedMap};
 use quorate_learn::detect::{Opinion, Row, Suspicion, THRESHOLD};
+use quorate_replica::context::Context;
+use quorate_replica::groups::Directory;
 use quorate_runtime::http::message::{Request, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,10 +1,10 @@
 //! What `bench`, `ctl profile` and `ctl debug-bundle` ask a node about its process and its host.
 
-use crate::context::Context;
-use crate::events::{Event, log_lines};
-use crate::status::SETTINGS;
-use crate::sync::env;
 use quorate_core::base::lock;
+use quorate_replica::context::Context;
+use quorate_replica::events::{Event, log_lines};
+use quorate_replica::status::SETTINGS;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::io::host::{self, Filesystem, Host};
 use quorate_runtime::io::{backend, process, profile};

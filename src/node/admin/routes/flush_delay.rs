@@ -1,6 +1,6 @@
 //! `/flush-delay`: shows and changes `log.flush_delay` while the node runs. A restart returns to the configured value.
 
-use crate::context::Context;
+use quorate_replica::context::Context;
 use quorate_runtime::config::knobs::FLUSH_DELAY_MS_MAX;
 use quorate_runtime::config::units::{parse_duration, show_duration};
 use quorate_runtime::http::message::{Method, Request, Response};

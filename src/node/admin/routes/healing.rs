@@ -1,19 +1,19 @@
 //! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The controller uses the others.
 
 use super::{approvals, error};
-use crate::context::Context;
-use crate::control::audit::trail::Trail;
-use crate::control::healing::policy::Spare;
-use crate::control::healing::policy::state::{Incident, Running, State};
-use crate::control::healing::{redundancy, requests, shares};
-use crate::identity::members::plan;
-use crate::probe::{Ask, GroupAccess};
-use crate::status::audit::now_ms;
-use crate::status::groups;
-use crate::status::healing::{Instruction, Observation};
-use crate::sync::env;
+use quorate_control::audit::trail::Trail;
+use quorate_control::healing::policy::Spare;
+use quorate_control::healing::policy::state::{Incident, Running, State};
+use quorate_control::healing::{redundancy, requests, shares};
 use quorate_core::base::{ReadMode, level};
 use quorate_core::wire::members::MemberId;
+use quorate_replica::context::Context;
+use quorate_replica::identity::members::plan;
+use quorate_replica::probe::{Ask, GroupAccess};
+use quorate_replica::status::audit::now_ms;
+use quorate_replica::status::groups;
+use quorate_replica::status::healing::{Instruction, Observation};
+use quorate_replica::sync::env;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::commands::system::audit::{self, Register};

@@ -2,24 +2,24 @@
 //! signature where one is needed.
 
 use super::error;
-use crate::context::Context;
-use crate::groups::Directory;
-use crate::probe::Ask;
-use crate::replica::agent::Question;
-use crate::sync::bell::{Give, once};
-use crate::sync::env;
+use quorate_consensus::ReplicationStatus;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
-use quorate_core::protocol::ReplicationStatus;
 use quorate_core::wire::Batch;
 use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::members::{Member, MemberRole, Signed};
+use quorate_replica::context::Context;
+use quorate_replica::groups::Directory;
+use quorate_replica::probe::Ask;
+use quorate_replica::replica::agent::Question;
+use quorate_replica::sync::bell::{Give, once};
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::{Value, json};
 
 /// Who is in the group: once for people, and once as the bytes that replicas agree on.
 /// `?catalog` adds this node's catalog, and `?stored` the epoch in its file `members`.
-pub(in crate::admin) fn show(context: &Context, request: &Request) -> Response {
+pub fn show(context: &Context, request: &Request) -> Response {
     let (current, facts) = (context.membership.latest(), context.status.facts());
     let membership = &current.membership;
     let directory = context.probe.groups().map(|access| &access.directory);

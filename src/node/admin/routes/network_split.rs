@@ -1,9 +1,9 @@
 //! `GET /partition`, and `POST /partition/reports` for outside monitors.
 
 use super::error;
-use crate::context::Context;
-use crate::observations::Observation;
 use quorate_core::limits::NODES_MAX;
+use quorate_replica::context::Context;
+use quorate_replica::observations::Observation;
 use quorate_runtime::http::message::{Request, Response};
 use serde::Deserialize;
 use serde_json::json;
@@ -18,7 +18,7 @@ struct MonitorReport {
     observations: Vec<Observation>,
 }
 
-pub(super) fn show(context: &Context) -> Response {
+pub fn show(context: &Context) -> Response {
     match context.status.facts().partition {
         Some(view) => Response::json(200, &json!(view)),
         None => error(503, "this node has just started; try again in a moment"),

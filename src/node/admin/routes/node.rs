@@ -1,16 +1,16 @@
 //! The routes of the node itself: metrics, health, status, evidence, leadership and the feature level.
 
 use super::error;
-use crate::context::Context;
-use crate::groups::capacity::Capacity;
-use crate::groups::{Group, Groups};
-use crate::probe::{Answer, Ask};
-use crate::status::groups::{facts, readiness};
-use crate::status::{Facts, ProvenFault, Status};
 use bytes::Bytes;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use quorate_core::limits::NODES_MAX;
+use quorate_replica::context::Context;
+use quorate_replica::groups::capacity::Capacity;
+use quorate_replica::groups::{Group, Groups};
+use quorate_replica::probe::{Answer, Ask};
+use quorate_replica::status::groups::{facts, readiness};
+use quorate_replica::status::{Facts, ProvenFault, Status};
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::meter::{Figures, Metered};
 use serde_json::{Value, json};

@@ -5,10 +5,10 @@ use super::{
     members, network_split, node, users,
 };
 use crate::admin::console;
-use crate::context::Context;
-use crate::control::backup::continuous::agent as continuous;
-use crate::control::network_split::{former_nodes, handover, replicas};
 use Right::{Admin, Anyone, Peer, Reader, Signed};
+use quorate_control::backup::continuous::agent as continuous;
+use quorate_control::network_split::{former_nodes, handover, replicas};
+use quorate_replica::context::Context;
 use quorate_runtime::http::message::Method::{self, Delete, Get, Head, Post};
 use quorate_runtime::http::message::{Request, Response};
 use std::pin::Pin;

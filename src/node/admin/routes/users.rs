@@ -1,15 +1,15 @@
 //! The routes by which an operator changes users without logging in.
 
 use super::error;
-use crate::context::Context;
-use crate::control::audit::trail::Trail;
-use crate::control::healing::policy::state::State;
-use crate::probe::GroupAccess;
-use crate::sync::bell::once;
-use crate::sync::env;
 use bytes::Bytes;
+use quorate_control::audit::trail::Trail;
+use quorate_control::healing::policy::state::State;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, ReadMode, level};
+use quorate_replica::context::Context;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::bell::once;
+use quorate_replica::sync::env;
 use quorate_resp::acl::{REPLACE, recovery_batch};
 use quorate_resp::{Op, batch, read};
 use quorate_runtime::http::message::{Request, Response};

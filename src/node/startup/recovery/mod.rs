@@ -1,37 +1,20 @@
 //! What happens before any agent runs: who this node is, what it had stored.
 
-pub mod continuous;
-pub mod queued;
 mod shard;
-mod snapshot_files;
-pub mod survivor;
-pub mod transactions;
 
 pub(crate) use shard::Recovered;
 pub use shard::{BootedShard, boot_shard};
-pub use snapshot_files::{SnapshotFiles, Snapshots};
 
-use crate::error::RunError;
-use crate::identity::members;
+use quorate_consensus::bft::EpochCertificate;
 use quorate_core::base::{GroupId, Instant, Origin, Slot};
-use quorate_core::protocol::bft::EpochCertificate;
 use quorate_core::wire::Record;
+use quorate_replica::error::RunError;
+use quorate_replica::identity::members;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::io::{Driver, Entropy, SystemEntropy};
 use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::Superblock;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-
-/// Where snapshots lie within a node's directory.
-pub fn snapshots(data: &Path) -> PathBuf {
-    data.join("snapshots")
-}
-
-/// Where proof lies, within a node's directory, that replicas lie.
-pub fn evidence(data: &Path) -> PathBuf {
-    data.join("evidence")
-}
 
 /// Sees each record that is read back from a log.
 pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;

@@ -1,27 +1,27 @@
 //! Recovers one shard: replays its log into a core for each of its groups, and loads their snapshots.
 
 use super::Known;
-use super::snapshot_files::{Loaded, PassedOver, Snapshots, load_newest};
-use crate::error::RunError;
-use crate::groups::damage::Lack;
-use crate::groups::{Directory, Group, Groups, Replicas, Start};
-use crate::identity::keys::Secrets;
-use crate::identity::members;
-use crate::replica::agent::Logged;
-use crate::snapshot_files::fences::Mark;
-use crate::snapshot_files::{Found, KEEP_NONE};
-use crate::value_files::{self, ValueFiles};
+use quorate_catalog::switch::{ready_marker, tagged, untagged};
+use quorate_catalog::{CATALOG_BYTES_MAX, Catalog};
+use quorate_consensus::offline::era_records;
+use quorate_consensus::registry::{Recovery, logged_entry};
+use quorate_consensus::{Engine, ProtocolExt, ProtocolKind, Reconfiguration, RecoveryError};
 use quorate_core::base::incarnation::History;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, Origin, Slot, SortedMap, SortedSet, lock};
-use quorate_core::catalog::switch::{ready_marker, tagged, untagged};
-use quorate_core::catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
-use quorate_core::protocol::offline::era_records;
-use quorate_core::protocol::registry::{Recovery, logged_entry};
-use quorate_core::protocol::{Engine, ProtocolExt, ProtocolKind, Reconfiguration, RecoveryError};
 use quorate_core::wire::Record;
 use quorate_core::wire::hop::{RecordKind, SnapshotId, Stored};
+use quorate_replica::error::RunError;
+use quorate_replica::groups::damage::Lack;
+use quorate_replica::groups::{Directory, Group, Groups, Replicas, Start};
+use quorate_replica::identity::keys::Secrets;
+use quorate_replica::identity::members;
+use quorate_replica::replica::agent::Logged;
+use quorate_replica::snapshot_files::fences::Mark;
+use quorate_replica::snapshot_files::load::{Loaded, PassedOver, Snapshots, load_newest};
+use quorate_replica::snapshot_files::{Found, KEEP_NONE};
+use quorate_replica::value_files::{self, ValueFiles};
 use quorate_runtime::config::Durability;
 use quorate_runtime::fs;
 use quorate_runtime::io::{Driver, Entropy};
@@ -36,7 +36,7 @@ use std::time::Duration;
 
 /// The stored state of one shard.
 pub struct BootedShard {
-    pub(crate) rest: Rest,
+    pub rest: Rest,
     /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
     /// The shard's log.
@@ -50,7 +50,7 @@ pub struct BootedShard {
 }
 
 /// The part of a shard's state that only the wiring uses.
-pub(crate) struct Rest {
+pub struct Rest {
     pub superblock: Superblock,
     /// The node's starts, and where each ended in this shard's log.
     pub history: History,
@@ -60,7 +60,7 @@ pub(crate) struct Rest {
 }
 
 /// One group's replica.
-pub(crate) struct Recovered {
+pub struct Recovered {
     pub group: GroupId,
     pub engine: Engine,
     pub store: Store,
@@ -284,7 +284,8 @@ fn replay_log<'a>(
     outcome.map(|()| (log, history, replay))
 }
 
-const _: () = assert!(CATALOG_BYTES_MAX <= crate::sizes::Sizes::NODE.body_max, "a catalog fits a record");
+const _: () =
+    assert!(CATALOG_BYTES_MAX <= quorate_replica::sizes::Sizes::NODE.body_max, "a catalog fits a record");
 
 impl Replay<'_> {
     /// Keeps the marker of a replica that was ready for the next era, and has not entered it.

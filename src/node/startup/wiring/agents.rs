@@ -1,11 +1,11 @@
 //! A shard's agents in the order of their roles: those that every node has, around those of its [`Application`].
 
-use crate::agent::NodeAgent;
-use crate::apply::StoreAgent;
-use crate::byzantine::{Interceptor, behind};
-use crate::replica::ReplicaAgent;
-use crate::replica::agent::Tap;
-use quorate_core::protocol::Engine;
+use quorate_consensus::Engine;
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::apply::StoreAgent;
+use quorate_replica::byzantine::{Interceptor, behind};
+use quorate_replica::replica::ReplicaAgent;
+use quorate_replica::replica::agent::Tap;
 use quorate_runtime::auth::{Open, Seal};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::log::LogAgent;
@@ -14,7 +14,7 @@ use quorate_runtime::net::rx::{Redirect, RefusalNotice};
 use quorate_runtime::net::tx::Tx;
 
 /// What differs between a Redis node and an embedded one.
-pub(crate) struct Application {
+pub struct Application {
     pub store: Box<dyn NodeAgent>,
     /// `None` if the agent is not needed, or runs already.
     pub take: Option<Box<dyn NodeAgent>>,

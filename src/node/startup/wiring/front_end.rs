@@ -3,10 +3,6 @@
 use super::Ending;
 use super::ports::{self, PeerPort};
 use super::spread::Spread;
-use crate::agent::NodeAgent;
-use crate::groups::Directory;
-use crate::groups::status::{ReplicaStatus, StoreStatus};
-use crate::identity::members;
 use crate::startup::placement::Placement;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Origin, SharedCounter};
@@ -17,6 +13,10 @@ use quorate_front::replies::plan::Settled;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::routes::GroupView;
 use quorate_front::{Facts, Member, Passwordless, Reply, Take, TakePorts, View};
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::groups::Directory;
+use quorate_replica::groups::status::{ReplicaStatus, StoreStatus};
+use quorate_replica::identity::members;
 use quorate_resp::parse::Limits;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{ClientCerts, Resolved, is_local};
@@ -53,7 +53,7 @@ pub(super) struct ShardEnds {
 }
 
 /// The ends of the rings that the agents of the client port hold.
-pub(crate) struct ClientEnds {
+pub struct ClientEnds {
     pub requests: Producer<Demand>,
     pub answers: Consumer<Answer>,
     pub refusals: Consumer<Answer>,
@@ -61,7 +61,7 @@ pub(crate) struct ClientEnds {
 
 impl Begun {
     /// Drops the client port, for a caller that submits batches itself.
-    pub(crate) fn replace_clients(&mut self) -> ClientEnds {
+    pub fn replace_clients(&mut self) -> ClientEnds {
         let ends;
         (self.clients, (self.shard_ends, ends)) = (None, client_rings(self.directory.sizes().ring_values));
         ends
@@ -160,7 +160,7 @@ impl FrontEnd {
 }
 
 /// Who may log in without a password at a port on `listen`.
-pub(crate) fn passwordless(config: &Resolved, listen: &str) -> Passwordless {
+pub fn passwordless(config: &Resolved, listen: &str) -> Passwordless {
     match config.tls.as_ref().map(|tls| tls.client_certs) {
         _ if config.client.insecure || is_local(listen) => Passwordless::Anyone,
         Some(ClientCerts::Required) => Passwordless::CertifiedAsDefault,
@@ -169,7 +169,7 @@ pub(crate) fn passwordless(config: &Resolved, listen: &str) -> Passwordless {
 }
 
 /// What the client port may use.
-pub(crate) fn client_options(config: &Resolved) -> quorate_front::Options {
+pub fn client_options(config: &Resolved) -> quorate_front::Options {
     let client = &config.client;
     let command_bytes_max = client.bulk_bytes_max + STAGED_COMMAND_BYTES_MAX;
     quorate_front::Options {

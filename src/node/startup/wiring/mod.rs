@@ -15,39 +15,39 @@ mod relay;
 mod rings;
 mod spread;
 
-pub(crate) use agents::Application;
+pub use agents::Application;
 pub use front_end::{Begun, begin};
-pub(crate) use front_end::{ClientEnds, client_options, passwordless};
+pub use front_end::{ClientEnds, client_options, passwordless};
 pub(crate) use spread::CrossThreadRing;
 pub use spread::Helper;
 
 use super::probe::DataPlaneProbe;
 use super::recovery::{BootedShard, Recovered};
-use crate::agent::NodeAgent;
-use crate::apply::{Ports as StorePorts, ReplySender, StoreAgent};
-use crate::byzantine::Coalition;
 use crate::event_loop::reporting::ReplicaReporter;
-use crate::groups::status::StoreStatus;
-use crate::groups::{Directory, Group, Replicas};
-use crate::identity::keys::{Maker, Secrets};
-use crate::observations::Subscriptions;
-use crate::replica::agent::ObservedState;
-use crate::replica::monitor::Monitor;
-use crate::replica::offload::Offload;
-use crate::replica::{ReplicaAgent, Shard, group, shard};
-use crate::snapshots;
 use agents::Agents;
+use quorate_catalog::Class;
+use quorate_consensus::Engine;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{GROUP_ONE, NodeId, Origin, SharedCounter};
-use quorate_core::catalog::Class;
 use quorate_core::limits::NODES_MAX;
-use quorate_core::protocol::Engine;
 use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerCounters, SealLink, SealedFrame};
 use quorate_front::replies::NativeTally;
 use quorate_front::shared::caller::Caller;
+use quorate_replica::agent::NodeAgent;
+use quorate_replica::apply::{Ports as StorePorts, ReplySender, StoreAgent};
+use quorate_replica::byzantine::Coalition;
+use quorate_replica::groups::status::StoreStatus;
+use quorate_replica::groups::{Directory, Group, Replicas};
+use quorate_replica::identity::keys::{Maker, Secrets};
+use quorate_replica::observations::Subscriptions;
+use quorate_replica::replica::agent::ObservedState;
+use quorate_replica::replica::monitor::Monitor;
+use quorate_replica::replica::offload::Offload;
+use quorate_replica::replica::{ReplicaAgent, Shard, group, shard};
+use quorate_replica::snapshots;
 use quorate_runtime::auth::seal::{Renewal, Settings as SealSettings};
 use quorate_runtime::auth::{Open, Seal, SignatureVerifier};
 use quorate_runtime::config::Resolved;
@@ -144,8 +144,14 @@ pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: A
 }
 
 /// Builds the application of a node that runs inside another program.
-pub(crate) type Embedding =
-    Box<dyn FnOnce(Directory, Origin, crate::apply::Ports, &BTreeMap<NodeId, PeerCounters>) -> Application>;
+pub type Embedding = Box<
+    dyn FnOnce(
+        Directory,
+        Origin,
+        quorate_replica::apply::Ports,
+        &BTreeMap<NodeId, PeerCounters>,
+    ) -> Application,
+>;
 
 /// Like `wire_shard`. An `embedding` replaces the Redis store and the client port.
 pub(crate) fn wire_embedded(

@@ -3,12 +3,6 @@
 use super::Doorbells;
 use super::front_end::ShardEnds;
 use super::spread::Spread;
-use crate::apply::Ports as StorePorts;
-use crate::byzantine::{Coalition, Interceptor};
-use crate::groups::Directory;
-use crate::replica::agent::{Ports as ReplicaPorts, Question};
-use crate::sizes::Sizes;
-use crate::snapshots;
 use crossbeam::channel::Receiver;
 use quorate_core::base::SharedCounter;
 use quorate_core::base::ring::{Consumer, Producer, ring};
@@ -17,6 +11,12 @@ use quorate_core::wire::hop::{
     Decided, Feedback, Incoming, Keep, Kept, LinkEvent, Load, LogFetch, LogFetched, Opened, Outgoing,
     SealLink, SealedFrame, SendLink, Stored,
 };
+use quorate_replica::apply::Ports as StorePorts;
+use quorate_replica::byzantine::{Coalition, Interceptor};
+use quorate_replica::groups::Directory;
+use quorate_replica::replica::agent::{Ports as ReplicaPorts, Question};
+use quorate_replica::sizes::Sizes;
+use quorate_replica::snapshots;
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::log::Rings as LogRings;

@@ -1,9 +1,9 @@
 //! [`Spread`]: connects the agents of a shard that run on several threads.
 
 use super::relay::{Classify, Relay};
-use crate::agent::NodeAgent;
 use crate::startup::placement::Placement;
 use quorate_core::base::ring::{Arrivals, Consumer, Producer, ring};
+use quorate_replica::agent::NodeAgent;
 use quorate_runtime::config::cores::Role;
 
 /// An agent without a role, which runs on the thread of another.

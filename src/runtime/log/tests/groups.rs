@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::log::bytes_max;
+use quorate_catalog::{CATALOG_BYTES_MAX, GROUPS_MAX};
 use quorate_core::base::JobId;
-use quorate_core::catalog::{CATALOG_BYTES_MAX, GROUPS_MAX};
 use quorate_core::wire::hop::LogFetch;
 
 pub(super) const IDLE: GroupId = GroupId(3);

@@ -1,9 +1,9 @@
 //! The protocols rebuild the same state from a rewritten log as from every record that they wrote.
 
 use super::*;
+use quorate_consensus::{Outbox, Protocol, pbft, raft};
 use quorate_core::base::{Digest, Instant, NodeSet, Origin, Prng, Stamp, Term, View};
 use quorate_core::crypto::{Keyring, SigningKey};
-use quorate_core::protocol::{Outbox, Protocol, pbft, raft};
 use quorate_core::wire::pbft::{Note, Vote, digest};
 use quorate_core::wire::{Entry, EntryKind, Record};
 

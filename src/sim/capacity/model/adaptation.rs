@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Raft};
+use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_core::protocol::ProtocolExt;
 use quorate_learn::adapt::batching::{Period, SETTINGS, Tuner};
 use quorate_learn::adapt::links::Links;
 use quorate_learn::adapt::placement::{Forecast, Layout, Placer, Site};

@@ -5,10 +5,10 @@ use crate::full::World;
 use crate::full::inspect::id;
 use crate::full::members::member_id;
 use crate::full::operator::Command;
+use quorate_catalog::Definition;
+use quorate_consensus::ProtocolKind;
+use quorate_control::members::{ClassChange, Request};
 use quorate_core::base::GroupId;
-use quorate_core::catalog::Definition;
-use quorate_core::protocol::ProtocolKind;
-use quorate_node::control::members::{ClassChange, Request};
 
 const AWAY: usize = 3;
 const GROUP: GroupId = GroupId(2);
@@ -102,8 +102,8 @@ fn a_write_with_a_receipt_that_has_not_run_is_noticed() {
 
 #[test]
 fn a_class_is_not_dropped_while_a_quorum_of_it_is_cut_off() {
+    use quorate_catalog::change;
     use quorate_core::base::NodeSet;
-    use quorate_core::catalog::change;
     for (protocol, nodes) in [(ProtocolKind::Raft, 0b10000), (ProtocolKind::Eventual, 0b11000)] {
         let (mut world, class) = (world(ProtocolKind::Raft), Definition::new("b", protocol, "b:"));
         let create = change::Request::Create(Definition { nodes: Some(NodeSet(nodes)), ..class });

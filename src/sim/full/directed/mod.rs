@@ -19,7 +19,7 @@ mod threads;
 
 use super::messages::Carried;
 use super::{GroupMix, Swarm};
-use quorate_core::catalog::Definition;
+use quorate_catalog::Definition;
 
 /// Nodes without faults and without connected clients, whose messages the world carries.
 pub(super) fn swarm(nodes: usize, classes: Vec<Definition>) -> Swarm {

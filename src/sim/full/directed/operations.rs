@@ -7,11 +7,11 @@ use crate::full::operator::{Command, Operation};
 use crate::full::{GroupMix, Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
 use crate::violation::hold;
+use quorate_catalog::resize::Phase;
+use quorate_catalog::{Definition, change};
+use quorate_consensus::ProtocolKind;
+use quorate_control::members::{ClassChange, Request, Trust};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, ReadMode};
-use quorate_core::catalog::resize::Phase;
-use quorate_core::catalog::{Definition, change};
-use quorate_core::protocol::ProtocolKind;
-use quorate_node::control::members::{ClassChange, Request, Trust};
 
 /// A cluster with one class beside the default class, whose operator does nothing yet.
 fn world(nodes: usize, protocol: ProtocolKind) -> World {

@@ -6,11 +6,11 @@ use crate::full::counters::key_in;
 use crate::full::inspect::{Waiter, encode};
 use crate::full::operator::Command;
 use crate::violation::hold;
+use quorate_catalog::{Class, Definition};
+use quorate_consensus::ProtocolKind;
+use quorate_control::members::Request;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::{Class, Definition};
-use quorate_core::protocol::ProtocolKind;
 use quorate_front::shared::transactions::Coordination::{self, Batched, Single};
-use quorate_node::control::members::Request;
 
 const LOCAL: &str = "an outage stays in its partition";
 /// A wait for the partition, or for a lock that it keeps, would take at least a second.

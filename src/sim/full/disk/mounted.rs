@@ -273,7 +273,7 @@ impl MountedFile for Handle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_node::startup::recovery::{SnapshotFiles, Snapshots};
+    use quorate_replica::snapshot_files::load::{SnapshotFiles, Snapshots};
     use std::io::Write;
 
     const FILE: &str = "data/snapshots/snapshot-1-1.qs";

@@ -8,15 +8,15 @@ use crate::full::inspect::{index, read};
 use crate::full::node::{Common, data};
 use crate::full::{GroupMix, Swarm, World};
 use crate::violation::{fail, hold};
+use quorate_control::backup::Manifest;
+use quorate_control::backup::file::Reader;
+use quorate_control::backup::restore::{self, Seeder};
+use quorate_control::backup::take::Taken;
+use quorate_control::members::Failure;
+use quorate_control::offline::new_cluster::write_logs;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Prng, Slot, Stamp};
-use quorate_node::control::backup::Manifest;
-use quorate_node::control::backup::file::Reader;
-use quorate_node::control::backup::restore::{self, Seeder};
-use quorate_node::control::backup::take::Taken;
-use quorate_node::control::members::Failure;
-use quorate_node::snapshot_files::path_of;
-use quorate_node::startup::new_cluster::write_logs;
-use quorate_node::startup::recovery::snapshots;
+use quorate_replica::snapshot_files::load::snapshots;
+use quorate_replica::snapshot_files::path_of;
 use quorate_store::Store;
 use quorate_store::snapshot::import::Imported;
 
@@ -178,7 +178,7 @@ impl World {
         let common = Common::new(&swarm, &mut Prng::from_seed(0));
         let (seeder, router) = (
             Seeder::new(&common.config, &common.sizes),
-            quorate_core::catalog::Router::new(common.config.catalog().into()),
+            quorate_catalog::Router::new(common.config.catalog().into()),
         );
         let ids = seeder.new_ids(manifest);
         acknowledged.counters.iter_mut().for_each(|(group, key, _)| *group = router.group_of(key.as_bytes()));

@@ -1,14 +1,14 @@
 //! The operator's commands. Each runs the production control plane in a simulated process, as `quorate ctl` does in a real one.
 
 use crate::full::node::{admin_token, operator_key};
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{self, Change, ChangeError};
-use quorate_core::protocol::bft::EpochCertificate;
-use quorate_node::control::backup::take::{self, Taken};
-use quorate_node::control::healing::spares;
-use quorate_node::control::members::survey::{Survey, Target};
-use quorate_node::control::members::{Control, Failure, Joiner, Kind, Options, Request, Signer, Stopped};
-use quorate_node::sync::env;
+use quorate_catalog::Catalog;
+use quorate_catalog::change::{self, Change, ChangeError};
+use quorate_consensus::bft::EpochCertificate;
+use quorate_control::backup::take::{self, Taken};
+use quorate_control::healing::spares;
+use quorate_control::members::survey::{Survey, Target};
+use quorate_control::members::{Control, Failure, Joiner, Kind, Options, Request, Signer, Stopped};
+use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::token::with_key;
 use std::cell::{Cell, RefCell};

@@ -4,13 +4,13 @@ use super::Command;
 use crate::full::inspect::{id, index};
 use crate::full::members::member_id;
 use crate::full::world::World;
+use quorate_catalog::operation::NodeChange;
+use quorate_catalog::switch::SWITCHABLE;
+use quorate_catalog::{Class, ClassState, DEFAULT_CLASS, change};
+use quorate_consensus::ProtocolKind;
+use quorate_control::members::{ClassChange, Joiner, Request};
 use quorate_core::base::{NodeId, NodeSet};
-use quorate_core::catalog::operation::NodeChange;
-use quorate_core::catalog::switch::SWITCHABLE;
-use quorate_core::catalog::{Class, ClassState, DEFAULT_CLASS, change};
-use quorate_core::protocol::ProtocolKind;
 use quorate_core::wire::members::MemberRole;
-use quorate_node::control::members::{ClassChange, Joiner, Request};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::full) enum Operation {

@@ -19,11 +19,11 @@ use crate::violation::hold;
 use backup::Acknowledged;
 pub(super) use commands::Command;
 use commands::{Done, Terminal};
+use quorate_catalog::{Catalog, Definition, change};
+use quorate_control::members::nodes::admins;
+use quorate_control::members::{ClassChange, Kind, Request, Stopped};
 use quorate_core::base::{NodeId, SortedSet};
-use quorate_core::catalog::{Catalog, Definition, change};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
-use quorate_node::control::members::nodes::admins;
-use quorate_node::control::members::{ClassChange, Kind, Request, Stopped};
 use std::rc::Rc;
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@ use super::*;
 use crate::full::{MemberMix, groups};
 use crate::options::{Faults, Options};
 use crate::violation::violates;
+use quorate_control::members::Failure;
 use quorate_core::base::GROUP_ONE;
 use quorate_core::crypto::threshold::with_stand_in;
-use quorate_node::control::members::Failure;
 
 #[test]
 fn full_tier_every_operation_succeeds_beside_all_seven_kinds_of_class() {

@@ -10,10 +10,10 @@ use super::messages::Output;
 use super::world::World;
 use crate::violation::hold;
 use consistency::Consistency;
+use quorate_catalog::switch::tagged;
+use quorate_consensus::hierarchical::Hierarchical;
+use quorate_consensus::{Engine, ProtocolExt};
 use quorate_core::base::{GroupId, Slot, SortedMap, SortedSet};
-use quorate_core::catalog::switch::tagged;
-use quorate_core::protocol::hierarchical::Hierarchical;
-use quorate_core::protocol::{Engine, ProtocolExt};
 use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::{Message, raft};
 

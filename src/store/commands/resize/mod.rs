@@ -15,8 +15,8 @@ pub(crate) mod target;
 #[cfg(test)]
 mod tests;
 
+use quorate_catalog::Class;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::Class;
 
 /// `[key]`
 const DELETE: u8 = 200;

@@ -11,12 +11,12 @@ use crate::tests::support::{OPTIONS, apply_batch, ask, call, keyspace, tick};
 use crate::tests::transactions::batch_of;
 use crate::transcript::argv;
 use crate::{Options, Store};
+use quorate_catalog::resize::{Phase, Size};
+use quorate_catalog::restore::Restore;
+use quorate_catalog::{Catalog, Class, Definition, key_slot};
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::{GroupId, NodeSet, Prng, Stamp, level};
-use quorate_core::catalog::resize::{Phase, Size};
-use quorate_core::catalog::restore::Restore;
-use quorate_core::catalog::{Catalog, Class, Definition, key_slot};
 use quorate_core::crypto::SigningKey;
-use quorate_core::protocol::ProtocolKind;
 use quorate_resp::named::{Name, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 

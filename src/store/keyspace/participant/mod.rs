@@ -2,6 +2,7 @@
 //! `queue` decides who gets a lock next. `tentative` makes a transaction all or nothing under the limits of its groups.
 
 mod guard;
+mod offline;
 mod queue;
 mod steps;
 mod table;
@@ -18,15 +19,15 @@ use crate::commands::system::balance;
 use crate::commands::transaction::needs_rehearsal;
 use crate::commands::upload;
 use crate::table::format::LENGTH_MAX;
+use quorate_catalog::clients::sender_of;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, level};
-use quorate_core::catalog::clients::sender_of;
+use quorate_core::base::level;
 use quorate_core::limits::{BATCH_REPLIES_MAX, MIB};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::locks::UNDECLARED;
-use quorate_resp::coordination::{Id, Message, OPCODE, Part, Scoped, Status, Verb, decode_groups};
+use quorate_resp::coordination::{Id, Message, OPCODE, Part, Scoped, Status, Verb};
 use quorate_resp::reply::{Version, Writer};
 use std::sync::Arc;
 use table::{Open, Phase, Terms};
@@ -69,31 +70,6 @@ impl Keyspace {
     /// From now on, calls `notify` whenever a poll of an enqueued part would have news.
     pub fn notify_coordinators(&mut self, notify: Notify) {
         self.notify = Some(notify);
-    }
-
-    /// The transactions that this group has not committed, each with all its groups.
-    pub fn open_transactions(&self) -> Vec<(Id, Vec<GroupId>)> {
-        let open = self.parts.open.iter().filter(|(_, open)| open.phase != Phase::Committed);
-        open.map(|(id, open)| (*id, decode_groups(&open.groups))).filter(|(_, it)| !it.is_empty()).collect()
-    }
-
-    /// Whether its part of a transaction has begun to run.
-    pub fn has_run_part(&self, id: &Id) -> bool {
-        self.parts.open.get(id).is_some_and(|open| Phase::Running <= open.phase)
-    }
-
-    /// Whether its part of a transaction lacks its locks.
-    pub fn has_waiting_part(&self, id: &Id) -> bool {
-        self.parts.open.get(id).is_some_and(|open| open.phase == Phase::Waiting)
-    }
-
-    /// Gives a waiting part its locks, whoever else wants them. Only for the state of a stopped cluster.
-    pub fn force_locks(&mut self, id: Id) {
-        if self.has_waiting_part(&id)
-            && let Some(open) = self.parts.open.remove(&id)
-        {
-            self.parts.save(&mut self.state, id, Open { phase: Phase::Locked, is_refused: false, ..open });
-        }
     }
 
     pub(super) fn update_announcement(&mut self) {
@@ -199,6 +175,7 @@ impl Keyspace {
             Verb::Inquire => return self.inquire(id),
             Verb::List => return Some(self.list_parts()),
             Verb::Abort if phase? < Phase::Running => self.parts.delete(&mut self.state, &id),
+            Verb::Forget if self.unfinished.contains_key(&id) => {}
             Verb::Forget if phase? == Phase::Committed => self.parts.delete(&mut self.state, &id),
             Verb::Abort | Verb::Forget => return Some(bare(Status::Running)),
             Verb::Resume => return Some(self.resume(message)),
@@ -286,7 +263,8 @@ impl Keyspace {
         // The attempts of an enqueued transaction are numbered separately in each group.
         let (is_enqueued, attempt) = (open.origin.is_some(), open.origin.map_or(open.attempt, |_| 1));
         out.integer(if open.holds_locks() { attempt.into() } else { 0 });
-        out.bulk(table::part(&self.state, &id).map_or(&[], |part| part.program));
+        let kept_program = self.unfinished.get(&id).map_or(&[][..], Vec::as_slice);
+        out.bulk(table::part(&self.state, &id).map_or(kept_program, |part| part.program));
         if is_enqueued {
             out.integer(1);
         }
@@ -333,6 +311,9 @@ impl Keyspace {
             }
             let record = open.commit(&mut self.state, &id);
             let part = record.as_ref().and_then(table::part_in);
+            if let Some((kept_program, part)) = self.unfinished.get_mut(&id).zip(part) {
+                *kept_program = part.program.to_vec();
+            }
             let (commands, amount) = part.map_or((&[][..], 0), |part| (part.commands, part.amount));
             balance::add(&mut self.state, amount);
             made.spent = BATCH_REPLIES_MAX - commit_reply_bytes(&open.groups);

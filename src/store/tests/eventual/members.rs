@@ -1,8 +1,8 @@
 //! Replicas join and leave.
 
 use super::*;
+use quorate_consensus::merging::Obstacle;
 use quorate_core::base::Prng;
-use quorate_core::protocol::merging::Obstacle;
 
 impl Group {
     /// Begins a move.

@@ -6,15 +6,13 @@ mod merging;
 
 use crate::commands::types::crdt::Statistics;
 use crate::{HashKey, Keyspace, Options, Replies, Store};
+use quorate_consensus::bft::Quorum;
+use quorate_consensus::merging::{Hosts, Service, TimeBounds};
+use quorate_consensus::registry::{Recovery, Settings};
+use quorate_consensus::{Engine, Input, Outbox, Protocol, ProtocolExt, ProtocolKind, Startup, Target, pbft};
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, Origin, Stamp, level};
 use quorate_core::crypto::{Keyring, SigningKey};
 use quorate_core::machine::Applier;
-use quorate_core::protocol::bft::Quorum;
-use quorate_core::protocol::merging::{Hosts, Service, TimeBounds};
-use quorate_core::protocol::registry::{Recovery, Settings};
-use quorate_core::protocol::{
-    Engine, Input, Outbox, Protocol, ProtocolExt, ProtocolKind, Startup, Target, pbft,
-};
 use quorate_core::wire::crdt::Packets;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::{Batch, Message};

@@ -2,7 +2,7 @@
 
 use super::Reader;
 use super::names::{NAME_BYTES_MAX, escape, show, unescape, unescape_prefix};
-use crate::control::resp_client::Reply;
+use quorate_control::resp_client::Reply;
 use serde_json::{Value, json};
 use std::io;
 

@@ -21,7 +21,7 @@ pub(super) fn escape(bytes: &[u8]) -> String {
 }
 
 /// Like `escape`. A name that is cut ends with its length and its digest.
-pub(super) fn show(name: &[u8]) -> String {
+pub fn show(name: &[u8]) -> String {
     if name.len() <= NAME_BYTES_MAX {
         return escape(name);
     }

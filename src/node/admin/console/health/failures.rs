@@ -1,10 +1,10 @@
 //! The findings that make writes fail, each with its cause and its cure.
 
 use super::symptoms::CANNOT_EVICT;
-use crate::groups::Directory;
-use crate::status::Status;
-use crate::status::health::{Cause, Finding, NodeHealth, Symptom, name_nodes};
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
+use quorate_replica::groups::Directory;
+use quorate_replica::status::Status;
+use quorate_replica::status::health::{Cause, Finding, NodeHealth, Symptom, name_nodes};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The members that a node reaches, directly or through others, and the node itself.

@@ -13,12 +13,12 @@ mod warnings;
 pub(super) use failures::Reach;
 pub(super) use symptoms::of_node;
 
-use crate::context::Context;
-use crate::probe::GroupAccess;
-use crate::status::health::{Cause, Finding, Health, NodeHealth};
-use crate::status::overview::MemberView;
-use crate::status::usage::Usage;
-use crate::sync::env;
+use quorate_replica::context::Context;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::status::health::{Cause, Finding, Health, NodeHealth};
+use quorate_replica::status::overview::MemberView;
+use quorate_replica::status::usage::Usage;
+use quorate_replica::sync::env;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -1,11 +1,11 @@
 //! The reasons for failing writes that a node sees itself: the state of its replicas, and the errors that its clients get.
 
-use crate::groups::{Directory, Group, Groups};
-use crate::status::Status;
-use crate::status::health::{Cause, LastFailure, Memory, NodeHealth, Symptom};
-use crate::sync::env;
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 use quorate_front::shared::outcomes::{self, Totals};
+use quorate_replica::groups::{Directory, Group, Groups};
+use quorate_replica::status::Status;
+use quorate_replica::status::health::{Cause, LastFailure, Memory, NodeHealth, Symptom};
+use quorate_replica::sync::env;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

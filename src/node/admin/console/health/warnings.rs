@@ -2,17 +2,17 @@
 
 use super::{Reach, Reports};
 use crate::admin::console::collect::id_of;
-use crate::context::Context;
-use crate::control::audit::trail::Trail;
-use crate::control::healing::policy::state::State;
-use crate::control::healing::redundancy;
-use crate::groups::Directory;
-use crate::probe::GroupAccess;
-use crate::status::Status;
-use crate::status::health::name_nodes;
-use crate::status::overview::MemberView;
-use crate::sync::env;
+use quorate_control::audit::trail::Trail;
+use quorate_control::healing::policy::state::State;
+use quorate_control::healing::redundancy;
 use quorate_core::base::NodeId;
+use quorate_replica::context::Context;
+use quorate_replica::groups::Directory;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::status::Status;
+use quorate_replica::status::health::name_nodes;
+use quorate_replica::status::overview::MemberView;
+use quorate_replica::sync::env;
 use quorate_store::commands::system::audit::{Register, Request};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,12 +1,13 @@
 //! `POST /groups` and `DELETE /groups/NAME`.
 
+use super::drive;
 use super::{Answer, error, refusal};
-use crate::context::Context;
-use crate::probe::GroupAccess;
+use quorate_catalog::Definition;
+use quorate_catalog::change::{Change, Request};
+use quorate_catalog::regions::{Locality, region_name};
 use quorate_core::base::NodeId;
-use quorate_core::catalog::Definition;
-use quorate_core::catalog::change::{Change, Request};
-use quorate_core::catalog::regions::{Locality, region_name};
+use quorate_replica::context::Context;
+use quorate_replica::probe::GroupAccess;
 use quorate_runtime::config::error::Invalid;
 use quorate_runtime::config::{groups, units};
 use quorate_runtime::http::message::{Request as HttpRequest, Response};
@@ -44,7 +45,7 @@ pub(super) async fn create(access: &GroupAccess, body: &[u8]) -> Answer {
     let Outcome { catalog, has_changed, .. } =
         carry_out(access, Request::Create(definition), replicas).await?;
     let class = &catalog.whole(catalog.named(&name).expect("a finished creation leaves its class"));
-    access.probe(class, catalog.clone()).await?;
+    drive::probe(access, class, catalog.clone()).await?;
     let voters = access.directory.membership().latest().membership.voters();
     let answer = json!({
         "outcome": if has_changed { "created" } else { "exists" },
@@ -64,7 +65,7 @@ pub(super) async fn drop(context: &Context, access: &GroupAccess, request: &Http
     let reached =
         facts.peers.iter().filter(|peer| peer.up).map(|peer| peer.node).chain([facts.node]).map(NodeId);
     if request.parameter("accept-data-loss").is_none() {
-        let change = Change::new(Request::Drop(name.to_string()), access.cluster());
+        let change = Change::new(Request::Drop(name.to_string()), super::cluster(access));
         let checked =
             change.and_then(|it| it.check_reached(&access.directory.latest().catalog, reached.collect()));
         checked.map_err(|why| refusal(&why.into()))?;
@@ -81,19 +82,19 @@ async fn carry_out(
     request: Request,
     replicas: Option<u8>,
 ) -> Result<Outcome, Response> {
-    access.check_may_change()?;
+    super::check_may_change(access)?;
     let known = access.directory.latest().catalog.clone();
     if known.needs_signature(&known) {
         return Err(refusal(&ProcedureError::Unsigned));
     }
-    let nodes = access.nodes(known.version);
-    let witnesses = if replicas.is_none() { access.witnesses() } else { Default::default() };
+    let nodes = super::nodes(access, known.version);
+    let witnesses = if replicas.is_none() { super::witnesses(access) } else { Default::default() };
     let named_nodes = request.named_nodes();
     let request = request.placed(&known, &nodes).map(|it| it.with_witness(&known, &nodes, witnesses));
-    let change = request.and_then(|it| Change::new(it, access.cluster())?.among(nodes));
+    let change = request.and_then(|it| Change::new(it, super::cluster(access))?.among(nodes));
     let change = change.map_err(|why| refusal(&why.into()))?.with_named_nodes(named_nodes);
     let change = change.with_replicas(replicas).map_err(|why| error(400, why))?;
-    access.run(Procedure::change(change, access.genesis())).await
+    drive::run(access, Procedure::change(change, super::genesis(access))).await
 }
 
 fn definition(body: &[u8]) -> Result<(Definition, Option<u8>), String> {

@@ -1,15 +1,15 @@
 //! Runs a [`Procedure`] on the admin thread.
 
 use super::{error, refusal};
-use crate::groups::Rejection;
-use crate::probe::GroupAccess;
-use crate::sync::bell::once;
-use crate::sync::env;
 use bytes::Bytes;
-use quorate_core::catalog::change::Finding;
-use quorate_core::catalog::{Catalog, Class};
+use quorate_catalog::change::Finding;
+use quorate_catalog::{Catalog, Class};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
+use quorate_replica::groups::Rejection;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::bell::once;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::Response;
 use quorate_store::routing::{Call, Outcome, Procedure};
 use std::collections::VecDeque;
@@ -22,120 +22,122 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The data plane fails a call at its time limit. This is added to it in case that answer never comes.
 const CALL_GRACE: Duration = Duration::from_secs(10);
 
-impl GroupAccess {
-    /// Runs a procedure that begins at group 1, and adopts the catalog that it ends with.
-    pub(super) async fn run(&self, procedure: Procedure) -> Result<Outcome, Response> {
-        let known = self.directory.latest().catalog.clone();
-        let outcome = self.drive(procedure).await?;
-        // A Byzantine-tolerant group 1 has checked the signature with the key in force then, which may have been replaced since.
-        let is_trusted = known.default_class().protocol.capabilities().is_byzantine();
-        let offered = self.directory.offer(Catalog::clone(&outcome.catalog));
-        if !is_trusted {
-            offered.map_err(|why| error(409, why))?;
-            self.verify(&known, &outcome.catalog)?;
-        }
-        Ok(outcome)
+/// Runs a procedure that begins at group 1, and adopts the catalog that it ends with.
+pub(super) async fn run(access: &GroupAccess, procedure: Procedure) -> Result<Outcome, Response> {
+    let known = access.directory.latest().catalog.clone();
+    let outcome = drive(access, procedure).await?;
+    // A Byzantine-tolerant group 1 has checked the signature with the key in force then, which may have been replaced since.
+    let is_trusted = known.default_class().protocol.capabilities().is_byzantine();
+    let offered = access.directory.offer(Catalog::clone(&outcome.catalog));
+    if !is_trusted {
+        offered.map_err(|why| error(409, why))?;
+        verify(access, &known, &outcome.catalog)?;
     }
+    Ok(outcome)
+}
 
-    /// Commits this node's catalog if it begins a signed move and group 1 lacks it. The operator's command may have died in between.
-    pub(super) async fn commit_signed_move(&self) -> Result<(), Response> {
-        let known = self.directory.latest().catalog.clone();
-        if known.has_signed_move() {
-            let committed = self.drive(Procedure::read(self.genesis())).await?.catalog;
-            if committed.version.checked_add(1) == Some(known.version) {
-                self.drive(Procedure::publish(Catalog::clone(&known), self.genesis())).await?;
-            }
+/// Commits this node's catalog if it begins a signed move and group 1 lacks it. The operator's command may have died in between.
+pub(super) async fn commit_signed_move(access: &GroupAccess) -> Result<(), Response> {
+    let known = access.directory.latest().catalog.clone();
+    if known.has_signed_move() {
+        let committed = drive(access, Procedure::read(super::genesis(access))).await?.catalog;
+        if committed.version.checked_add(1) == Some(known.version) {
+            drive(access, Procedure::publish(Catalog::clone(&known), super::genesis(access))).await?;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Brings this node to a committed catalog, and returns its newest.
-    pub(super) async fn adopt(&self, committed: Catalog) -> Result<Arc<Catalog>, Response> {
-        let version = committed.version;
-        if committed.signature.is_some() || self.directory.is_witness() {
-            // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
-            self.directory.offer(committed).map_err(|why| error(409, why))?;
-        } else if self.directory.latest().catalog.version < version {
-            self.run(Procedure::read(self.genesis())).await?;
-        }
-        let catalog = self.directory.latest().catalog.clone();
-        if self
-            .directory
-            .latest()
-            .withheld
-            .as_ref()
-            .is_some_and(|next| catalog.version < version && version <= next.version)
-        {
-            return Err(error(503, "this node is handing over the writes of an eventual class"));
-        }
-        if catalog.version < version {
-            return Err(error(
-                409,
-                format!("version {version} is not committed; the newest is {}", catalog.version),
-            ));
-        }
-        Ok(catalog)
+/// Brings this node to a committed catalog, and returns its newest.
+pub(super) async fn adopt(access: &GroupAccess, committed: Catalog) -> Result<Arc<Catalog>, Response> {
+    let version = committed.version;
+    if committed.signature.is_some() || access.directory.is_witness() {
+        // The signature is enough, so this works on a node that group 1 does not reach. A witness has no other source.
+        access.directory.offer(committed).map_err(|why| error(409, why))?;
+    } else if access.directory.latest().catalog.version < version {
+        run(access, Procedure::read(super::genesis(access))).await?;
     }
+    let catalog = access.directory.latest().catalog.clone();
+    if access
+        .directory
+        .latest()
+        .withheld
+        .as_ref()
+        .is_some_and(|next| catalog.version < version && version <= next.version)
+    {
+        return Err(error(503, "this node is handing over the writes of an eventual class"));
+    }
+    if catalog.version < version {
+        return Err(error(
+            409,
+            format!("version {version} is not committed; the newest is {}", catalog.version),
+        ));
+    }
+    Ok(catalog)
+}
 
-    /// Succeeds once every group of an active class answers a read through this node.
-    pub(super) async fn probe(&self, class: &Class, catalog: Arc<Catalog>) -> Result<(), Response> {
-        self.drive(Procedure::probe(&catalog.whole(class), catalog)).await.map(drop)
-    }
+/// Succeeds once every group of an active class answers a read through this node.
+pub(super) async fn probe(
+    access: &GroupAccess,
+    class: &Class,
+    catalog: Arc<Catalog>,
+) -> Result<(), Response> {
+    drive(access, Procedure::probe(&catalog.whole(class), catalog)).await.map(drop)
+}
 
-    /// Puts the policy of a zero-trust cluster into the logs of a class. A crash-tolerant one needs it only after a switch, which repeats this.
-    pub(super) async fn hand_out_policy(
-        &self,
-        class: &Class,
-        catalog: &Arc<Catalog>,
-    ) -> Result<(), Response> {
-        if catalog.policy().is_none() || catalog.version == 0 || class.protocol.capabilities().is_eventual() {
-            return Ok(());
-        }
-        let outcome = self.drive(Procedure::fence(catalog.whole(class).ids(), catalog.clone())).await;
-        match !catalog.is_guarded(class.first_group) || outcome?.finding == Some(Finding::Clear) {
-            true => Ok(()),
-            false => Err(error(503, format!("a group of {} has the policy of another catalog", class.name))),
-        }
+/// Puts the policy of a zero-trust cluster into the logs of a class. A crash-tolerant one needs it only after a switch, which repeats this.
+pub(super) async fn hand_out_policy(
+    access: &GroupAccess,
+    class: &Class,
+    catalog: &Arc<Catalog>,
+) -> Result<(), Response> {
+    if catalog.policy().is_none() || catalog.version == 0 || class.protocol.capabilities().is_eventual() {
+        return Ok(());
     }
+    let outcome = drive(access, Procedure::fence(catalog.whole(class).ids(), catalog.clone())).await;
+    match !catalog.is_guarded(class.first_group) || outcome?.finding == Some(Finding::Clear) {
+        true => Ok(()),
+        false => Err(error(503, format!("a group of {} has the policy of another catalog", class.name))),
+    }
+}
 
-    /// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
-    fn verify(&self, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
-        // A version that was signed and never committed can put this node ahead by one.
-        let is_far_behind = reported.version.saturating_add(1) < known.version;
-        // From there the operator could be led to abort the creation of a class that already holds data.
-        let hides_a_class = known.signature.is_some()
-            && reported.version <= known.version
-            && known.active().any(|class| reported.class_of(class.first_group).is_none());
-        // Or to sign a second membership for an epoch that some groups have entered.
-        let hides_a_move = reported.version < known.version && known.has_signed_move();
-        let is_stale = is_far_behind || hides_a_class || hides_a_move;
-        let is_forged = 0 < reported.version
-            && reported != known
-            && !matches!(self.directory.check(known, reported), Ok(()) | Err(Rejection::Conflict(_)));
-        if !is_stale && !is_forged {
-            return Ok(());
-        }
-        let why = format!(
-            "group 1 reports version {} of the catalog, which contradicts this node's version {}; a member of group 1 is faulty",
-            reported.version, known.version
-        );
-        Err(error(409, why))
+/// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
+fn verify(access: &GroupAccess, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
+    // A version that was signed and never committed can put this node ahead by one.
+    let is_far_behind = reported.version.saturating_add(1) < known.version;
+    // From there the operator could be led to abort the creation of a class that already holds data.
+    let hides_a_class = known.signature.is_some()
+        && reported.version <= known.version
+        && known.active().any(|class| reported.class_of(class.first_group).is_none());
+    // Or to sign a second membership for an epoch that some groups have entered.
+    let hides_a_move = reported.version < known.version && known.has_signed_move();
+    let is_stale = is_far_behind || hides_a_class || hides_a_move;
+    let is_forged = 0 < reported.version
+        && reported != known
+        && !matches!(access.directory.check(known, reported), Ok(()) | Err(Rejection::Conflict(_)));
+    if !is_stale && !is_forged {
+        return Ok(());
     }
+    let why = format!(
+        "group 1 reports version {} of the catalog, which contradicts this node's version {}; a member of group 1 is faulty",
+        reported.version, known.version
+    );
+    Err(error(409, why))
+}
 
-    pub(super) async fn drive(&self, mut procedure: Procedure) -> Result<Outcome, Response> {
-        let times = &self.directory.config().times;
-        let wait = times.write_wait.max(times.answer_within_max()) + CALL_GRACE;
-        let mut open = VecDeque::new();
-        loop {
-            while let Some(call) = procedure.next_call() {
-                open.push_back((call.group, env::spawn(send(self.caller.clone(), call, wait))));
-            }
-            let Some((group, task)) = open.pop_front() else { break };
-            procedure.reply(group, task.await.as_deref().map_err(|failure| *failure));
+pub(super) async fn drive(access: &GroupAccess, mut procedure: Procedure) -> Result<Outcome, Response> {
+    let times = &access.directory.config().times;
+    let wait = times.write_wait.max(times.answer_within_max()) + CALL_GRACE;
+    let mut open = VecDeque::new();
+    loop {
+        while let Some(call) = procedure.next_call() {
+            open.push_back((call.group, env::spawn(send(access.caller.clone(), call, wait))));
         }
-        let outcome = procedure.outcome().expect("a procedure without calls has ended");
-        outcome.clone().map_err(|why| refusal(&why))
+        let Some((group, task)) = open.pop_front() else { break };
+        procedure.reply(group, task.await.as_deref().map_err(|failure| *failure));
     }
+    let outcome = procedure.outcome().expect("a procedure without calls has ended");
+    outcome.clone().map_err(|why| refusal(&why))
 }
 
 pub(super) async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {

@@ -1,9 +1,9 @@
 //! `GET /groups`: each group as this node sees it.
 
 use super::{Answer, error};
-use crate::groups::{Directory, Groups};
+use quorate_catalog::{Catalog, Class};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, SharedCounter};
-use quorate_core::catalog::{Catalog, Class};
+use quorate_replica::groups::{Directory, Groups};
 use quorate_runtime::http::message::{Request, Response};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -120,7 +120,8 @@ fn row<'a>(directory: &Directory, groups: &Groups, class: &'a Class, id: GroupId
     };
     let positions = |nodes: NodeSet| nodes.iter().map(|node| node.0).collect();
     let replica = group.filter(|group| group.is_member);
-    let number = |of: fn(&crate::groups::Group) -> &SharedCounter| replica.map(|group| of(group).get());
+    let number =
+        |of: fn(&quorate_replica::groups::Group) -> &SharedCounter| replica.map(|group| of(group).get());
     let replication = directory.routes().latest().front_ends.replication(id);
     let whole = group.map_or(class, |group| &group.whole);
     let slots = whole.slots(id);

@@ -18,14 +18,14 @@ mod sizes;
 mod steps;
 
 use super::error;
-use crate::context::Context;
-use crate::probe::GroupAccess;
+use quorate_catalog::change::{ChangeError, Cluster, Nodes};
+use quorate_catalog::clients::with_client_keys;
+use quorate_catalog::{Catalog, Class};
 use quorate_core::base::{GROUP_ONE, NodeSet, level};
-use quorate_core::catalog::change::{ChangeError, Cluster, Nodes};
-use quorate_core::catalog::clients::with_client_keys;
-use quorate_core::catalog::{Catalog, Class};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{ReconfigRequest, Signed};
+use quorate_replica::context::Context;
+use quorate_replica::probe::GroupAccess;
 use quorate_runtime::http::message::{Method, Request, Response};
 use quorate_store::routing::ProcedureError;
 use std::sync::Arc;
@@ -105,64 +105,61 @@ pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> R
     Ok(())
 }
 
-impl GroupAccess {
-    fn genesis(&self) -> Arc<Catalog> {
-        Arc::new(self.directory.config().catalog())
-    }
+fn genesis(access: &GroupAccess) -> Arc<Catalog> {
+    Arc::new(access.directory.config().catalog())
+}
 
-    /// The nodes of the cluster as a new class would get them.
-    fn cluster(&self) -> Cluster {
-        let (current, config) = (self.directory.membership().latest(), self.directory.config());
-        let keys = current.membership.members.iter().map(|member| (member.id, member.signing_key));
-        let keys = keys.chain(
-            current.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)),
-        );
-        // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
-        let may_differ = !config.group.protocol.capabilities().is_byzantine();
-        let level = self.directory.latest().all[&GROUP_ONE].store.level.get();
-        let clients =
-            if level < quorate_core::base::level::METERING { &[] } else { &current.membership.clients[..] };
-        Cluster {
-            nodes: current.membership.nodes(),
-            keys: with_client_keys(keys.filter(|(_, key)| *key != VerifyingKey::default()), clients),
-            operator: self.directory.operator(),
-            level,
-            memory_max: may_differ.then_some(config.store.maxmemory),
-        }
+/// The nodes of the cluster as a new class would get them.
+fn cluster(access: &GroupAccess) -> Cluster {
+    let (current, config) = (access.directory.membership().latest(), access.directory.config());
+    let keys = current.membership.members.iter().map(|member| (member.id, member.signing_key));
+    let keys = keys
+        .chain(current.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
+    // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
+    let may_differ = !config.group.protocol.capabilities().is_byzantine();
+    let level = access.directory.latest().all[&GROUP_ONE].store.level.get();
+    let clients =
+        if level < quorate_core::base::level::METERING { &[] } else { &current.membership.clients[..] };
+    Cluster {
+        nodes: current.membership.nodes(),
+        keys: with_client_keys(keys.filter(|(_, key)| *key != VerifyingKey::default()), clients),
+        operator: access.directory.operator(),
+        level,
+        memory_max: may_differ.then_some(config.store.maxmemory),
     }
+}
 
-    /// The members of group 1, which are read after the catalog had `version`.
-    fn nodes(&self, version: u64) -> Nodes {
-        let membership = &self.directory.membership().latest().membership;
-        let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
-        Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
-    }
+/// The members of group 1, which are read after the catalog had `version`.
+fn nodes(access: &GroupAccess, version: u64) -> Nodes {
+    let membership = &access.directory.membership().latest().membership;
+    let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
+    Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
+}
 
-    /// The witness of group 1, once it votes.
-    fn witnesses(&self) -> NodeSet {
-        let membership = &self.directory.membership().latest().membership;
-        membership.witnesses.and(membership.voters())
-    }
+/// The witness of group 1, once it votes.
+fn witnesses(access: &GroupAccess) -> NodeSet {
+    let membership = &access.directory.membership().latest().membership;
+    membership.witnesses.and(membership.voters())
+}
 
-    /// Below level 3, replicas of older releases would not know the commands.
-    fn check_level(&self) -> Result<(), Response> {
-        match self.cluster().level {
-            0 => Err(error(503, "this node is recovering its log; try again in a moment")),
-            level if level < level::GROUPS => Err(refusal(&ChangeError::Level { level }.into())),
-            _ => Ok(()),
-        }
+/// Below level 3, replicas of older releases would not know the commands.
+fn check_level(access: &GroupAccess) -> Result<(), Response> {
+    match cluster(access).level {
+        0 => Err(error(503, "this node is recovering its log; try again in a moment")),
+        level if level < level::GROUPS => Err(refusal(&ChangeError::Level { level }.into())),
+        _ => Ok(()),
     }
+}
 
-    fn check_may_change(&self) -> Result<(), Response> {
-        self.check_level()?;
-        let Some(slot) = self.directory.membership().latest().boundary else { return Ok(()) };
-        let why = format!(
-            "a reconfiguration is in progress and takes effect after slot {}; change classes once `quorate ctl members` \
-             shows the new epoch",
-            slot.0
-        );
-        Err(error(409, why))
-    }
+fn check_may_change(access: &GroupAccess) -> Result<(), Response> {
+    check_level(access)?;
+    let Some(slot) = access.directory.membership().latest().boundary else { return Ok(()) };
+    let why = format!(
+        "a reconfiguration is in progress and takes effect after slot {}; change classes once `quorate ctl members` \
+         shows the new epoch",
+        slot.0
+    );
+    Err(error(409, why))
 }
 
 fn refusal(why: &ProcedureError) -> Response {

@@ -1,13 +1,13 @@
 //! `POST /catalog/move`: one round of a move, for a bounded list of groups.
 
 use super::{Answer, error};
-use crate::context::Context;
-use crate::probe::GroupAccess;
-use crate::replica::agent::{MoveReport, MoveRequest};
-use crate::sync::bell::once;
-use crate::sync::env;
 use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{GroupId, SortedMap};
+use quorate_replica::context::Context;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::replica::agent::{MoveReport, MoveRequest};
+use quorate_replica::sync::bell::once;
+use quorate_replica::sync::env;
 
 use quorate_core::crypto::HybridSignature;
 use quorate_runtime::http::message::Response;

@@ -2,17 +2,18 @@
 //!
 //! `?fence=ID` gives the class with that group its fences. `?copy=ID,...` begins to copy these groups from this node's replicas.
 
+use super::drive;
 use super::drive::send;
 use super::{Answer, error, steps};
-use crate::groups::captures::Marker;
-use crate::groups::copies::{Copying, Report};
-use crate::groups::{Directory, Group};
-use crate::probe::GroupAccess;
-use crate::sync::env;
+use quorate_catalog::Catalog;
+use quorate_catalog::change::Finding;
+use quorate_catalog::resize::{Phase, Resize};
 use quorate_core::base::{GroupId, lock};
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::Finding;
-use quorate_core::catalog::resize::{Phase, Resize};
+use quorate_replica::groups::captures::Marker;
+use quorate_replica::groups::copies::{Copying, Report};
+use quorate_replica::groups::{Directory, Group};
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::{Call, Procedure};
 use quorate_store::{CopyOrder, CopyStep};
@@ -32,7 +33,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     let given = steps::decode(&request.body)?;
     let wanted = given.resize().cloned();
-    let catalog = access.adopt(given).await?;
+    let catalog = drive::adopt(access, given).await?;
     let resize = wanted.filter(|wanted| catalog.resize() == Some(wanted));
     let resize =
         resize.ok_or_else(|| error(409, "the catalog has no such resize; see `quorate ctl status`"))?;
@@ -71,7 +72,7 @@ pub(super) async fn fence(
     ids: Range<u32>,
     catalog: &Arc<Catalog>,
 ) -> Result<(), Response> {
-    match access.drive(Procedure::fence(ids, catalog.clone())).await?.finding {
+    match drive::drive(access, Procedure::fence(ids, catalog.clone())).await?.finding {
         Some(Finding::Clear) => Ok(()),
         _ => Err(error(409, "a group has the fences of a later catalog; see `quorate ctl status`")),
     }

@@ -7,14 +7,15 @@
 //! | `/catalog/restore?complete=ID` | | whether that new group has all keys, and for an eventual one how many other members do |
 //! | `/catalog/restore/switch` | | once a frozen restore has switched |
 
+use super::drive;
 use super::drive::send;
 use super::resize::{CALL_WAIT, fence, piece_bytes};
 use super::{Answer, error};
-use crate::probe::GroupAccess;
-use crate::sync::env;
 use bytes::Bytes;
+use quorate_catalog::resize::Phase;
 use quorate_core::base::GroupId;
-use quorate_core::catalog::resize::Phase;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::{Call, Procedure};
 use serde_json::json;
@@ -83,11 +84,11 @@ async fn apply(
 
 /// It publishes only what the operator has decided, and signed where that is needed.
 pub(super) async fn switch(access: &GroupAccess) -> Answer {
-    let catalog = access.run(Procedure::read(access.genesis())).await?.catalog;
+    let catalog = drive::run(access, Procedure::read(super::genesis(access))).await?.catalog;
     if let Some((next, resize)) = catalog.switch_of_restore().zip(catalog.resize()) {
         access.directory.check(&catalog, &next).map_err(|why| error(409, why))?;
         fence(access, resize.from.clone(), &catalog).await?;
-        access.run(Procedure::publish(next, access.genesis())).await?;
+        drive::run(access, Procedure::publish(next, super::genesis(access))).await?;
     }
     Ok(Response::json(200, &json!({ "version": access.directory.latest().catalog.version })))
 }

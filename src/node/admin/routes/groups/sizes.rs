@@ -4,9 +4,9 @@
 
 use super::drive::send;
 use super::{Answer, error};
-use crate::probe::GroupAccess;
-use crate::sync::env;
 use quorate_core::base::GroupId;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::Call;
 use std::time::Duration;

@@ -1,15 +1,16 @@
 //! The steps of a change that `quorate ctl groups` drives. Each answer holds the newest committed catalog that the step saw.
 
+use super::drive;
 use super::{Answer, error};
-use crate::probe::GroupAccess;
-use crate::sync::env;
+use quorate_catalog::Catalog;
+use quorate_catalog::change::{Cluster, Finding, Nodes, Preparation};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::level;
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::change::{Cluster, Finding, Nodes, Preparation};
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::is_native;
 use quorate_core::wire::members::MemberId;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::sync::env;
 use quorate_runtime::config::text_file;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::Procedure;
@@ -27,16 +28,16 @@ struct Prepare {
 
 /// `GET /catalog`: the committed catalog, and what a new class takes from the cluster.
 pub(super) async fn read(access: &GroupAccess) -> Answer {
-    let catalog = match access.cluster().level {
+    let catalog = match super::cluster(access).level {
         // No later version can exist, and the reader learns the level from the answer.
-        level::FIRST..level::GROUPS => access.genesis(),
+        level::FIRST..level::GROUPS => super::genesis(access),
         _ => {
-            access.check_level()?;
-            access.commit_signed_move().await?;
-            access.run(Procedure::read(access.genesis())).await?.catalog
+            super::check_level(access)?;
+            drive::commit_signed_move(access).await?;
+            drive::run(access, Procedure::read(super::genesis(access))).await?.catalog
         }
     };
-    let Cluster { keys, operator, level, memory_max, .. } = access.cluster();
+    let Cluster { keys, operator, level, memory_max, .. } = super::cluster(access);
     let config = access.directory.config();
     let listed = |node| keys.iter().find(|(id, _)| *id == node).map(|(_, key)| key.to_string());
     // The configuration of a crash-tolerant cluster need not list signing keys.
@@ -47,7 +48,7 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
     let mut answer = describe(&catalog);
     answer["node"] = json!(config.node.id.0);
     answer["signing_key"] = json!(listed(config.node.id).or_else(from_file));
-    let Nodes { ids, voters, .. } = access.nodes(catalog.version);
+    let Nodes { ids, voters, .. } = super::nodes(access, catalog.version);
     let node = |id: &MemberId| {
         let (position, is_voter) = (id.position(), voters.contains(id.position()));
         json!({ "id": position.0, "member_id": id.get(), "data_voter": is_voter, "signing_key": listed(position),
@@ -59,7 +60,7 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
     if !clients.is_empty() {
         answer["clients"] = json!(clients);
     }
-    answer["witnesses"] = access.witnesses().iter().map(|node| node.0).collect();
+    answer["witnesses"] = super::witnesses(access).iter().map(|node| node.0).collect();
     answer["operator"] = json!(operator.map(|key| key.to_string()));
     answer["feature_level"] = json!(level);
     answer["maxmemory"] = json!(memory_max);
@@ -70,9 +71,10 @@ pub(super) async fn read(access: &GroupAccess) -> Answer {
 pub(super) async fn prepare(access: &GroupAccess, body: &[u8]) -> Answer {
     let Prepare { version, prefix, fence, scan } = serde_json::from_slice(body)
         .map_err(|why| error(400, format!("the body is invalid: {why}; use `quorate ctl groups`")))?;
-    access.check_may_change()?;
+    super::check_may_change(access)?;
     let preparation = Preparation { prefix, fence, scan };
-    let outcome = access.run(Procedure::prepare(version, preparation, access.genesis())).await?;
+    let outcome =
+        drive::run(access, Procedure::prepare(version, preparation, super::genesis(access))).await?;
     let mut answer = describe(&outcome.catalog);
     answer["horizon"] = json!(outcome.horizon.0);
     answer["finding"] = json!(match outcome.finding {
@@ -90,14 +92,14 @@ pub(super) async fn prepare(access: &GroupAccess, body: &[u8]) -> Answer {
 /// `POST /catalog`: compare-and-set. The answer holds another catalog if that one has won.
 pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
     let next = decode(body)?;
-    access.check_may_change()?;
+    super::check_may_change(access)?;
     // A crash-tolerant group 1 commits any next version. One that the nodes reject would block all later changes.
-    let current = access.run(Procedure::read(access.genesis())).await?.catalog;
+    let current = drive::run(access, Procedure::read(super::genesis(access))).await?.catalog;
     if current.version.checked_add(1) != Some(next.version) {
         return Ok(Response::json(200, &describe(&current)));
     }
     access.directory.check(&current, &next).map_err(|why| error(409, why))?;
-    let outcome = access.run(Procedure::publish(next, access.genesis())).await?;
+    let outcome = drive::run(access, Procedure::publish(next, super::genesis(access))).await?;
     Ok(Response::json(200, &describe(&outcome.catalog)))
 }
 
@@ -106,7 +108,7 @@ pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
 pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
     let committed = decode(&request.body)?;
     let version = committed.version;
-    let catalog = access.adopt(committed).await?;
+    let catalog = drive::adopt(access, committed).await?;
     if request.parameter("durable").is_some() && access.directory.durable_version() < version {
         return Err(error(503, format!("version {version} of the catalog is not on this node's disk yet")));
     }
@@ -117,8 +119,8 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
         match access.directory.is_witness() {
             true => answer["serves"] = json!(false),
             false => {
-                access.hand_out_policy(class, &catalog).await?;
-                access.probe(class, catalog.clone()).await?
+                drive::hand_out_policy(access, class, &catalog).await?;
+                drive::probe(access, class, catalog.clone()).await?
             }
         }
     }
@@ -131,7 +133,7 @@ pub(super) async fn adopt(access: &GroupAccess, request: &Request) -> Answer {
         let classes = catalog
             .active()
             .filter(|class| !access.directory.is_witness() && catalog.named(&class.name) == Some(class));
-        env::join_all(classes.map(|class| access.hand_out_policy(class, &catalog)))
+        env::join_all(classes.map(|class| drive::hand_out_policy(access, class, &catalog)))
             .await
             .into_iter()
             .collect::<Result<(), _>>()?;

@@ -7,9 +7,9 @@ use crate::full::eventual::statistics;
 use crate::full::inspect::Waiter;
 use crate::full::{Swarm, World};
 use crate::violation::hold;
+use quorate_catalog::Definition;
+use quorate_consensus::ProtocolKind;
 use quorate_core::base::{GroupId, Prng};
-use quorate_core::catalog::Definition;
-use quorate_core::protocol::ProtocolKind;
 use quorate_store::Store;
 
 const CONVERGENCE: &str = "eventual-convergence";

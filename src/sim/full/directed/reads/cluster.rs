@@ -4,9 +4,9 @@ use crate::full::World;
 use crate::full::counters::Answers;
 use crate::full::world::MS;
 use crate::options::ProtocolName;
+use quorate_catalog::Definition;
+use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GROUP_ONE, ReadMode};
-use quorate_core::catalog::Definition;
-use quorate_core::protocol::ProtocolExt;
 use std::time::Duration;
 
 /// The drift bound that the nodes are configured with. It is large, so that drift matters within one election timeout.

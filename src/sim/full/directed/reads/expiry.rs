@@ -51,7 +51,7 @@ pub fn a_deadline_passes_in_an_idle_group() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::protocol::ProtocolExt;
+    use quorate_consensus::ProtocolExt;
 
     const LINEARIZABLE: Option<ReadMode> = Some(ReadMode::Linearizable);
 

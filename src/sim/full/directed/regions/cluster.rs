@@ -6,10 +6,10 @@ use crate::full::inspect::id;
 use crate::full::{Pbft, Swarm, World};
 use crate::options::{Faults, Options};
 use crate::violation::{fail, hold};
+use quorate_catalog::Definition;
+use quorate_consensus::bft::Attack;
+use quorate_consensus::{ProtocolExt, ProtocolKind, pbft};
 use quorate_core::base::{Arrange, GroupId, Prng, ReadMode};
-use quorate_core::catalog::Definition;
-use quorate_core::protocol::bft::Attack;
-use quorate_core::protocol::{ProtocolExt, ProtocolKind, pbft};
 use std::time::Duration;
 
 const AVAILABILITY: &str = "availability";

@@ -11,10 +11,10 @@ use crate::full::era_stops::EraStops;
 use crate::full::world::{MS, World};
 use crate::violation::{self, Violation, hold};
 use cluster::{Cluster, GLOBAL, SNAPSHOT_EVERY, regional};
+use quorate_catalog::Catalog;
+use quorate_catalog::switch::Era;
+use quorate_consensus::bft::Attack;
 use quorate_core::base::lock;
-use quorate_core::catalog::Catalog;
-use quorate_core::catalog::switch::Era;
-use quorate_core::protocol::bft::Attack;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -31,8 +31,8 @@ fn two_regions_of_four_serve_no_global_keys() {
 
 #[test]
 fn a_proof_against_a_region_verifies_and_survives_a_restart() {
-    use quorate_core::protocol::bft::{CertificateChain, FAULTY_REGION, Verdict};
-    use quorate_core::protocol::{ProtocolExt, registry};
+    use quorate_consensus::bft::{CertificateChain, FAULTY_REGION, Verdict};
+    use quorate_consensus::{ProtocolExt, registry};
     let mut cluster = Cluster::new(0, Scenario::RegionAttacks(Attack::FalseCheckpoints));
     cluster.run(3000);
     let world = &mut cluster.world;

@@ -6,9 +6,9 @@
 use super::scope::{STEPS_PER_WORK, check_prefixes};
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
+use quorate_catalog::clients::sender_of;
 use quorate_core::base::NodeId;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::catalog::clients::sender_of;
 use quorate_core::limits::is_client;
 use quorate_resp::acl::{Budget, UNSIGNED, User, client_refusal, client_user};
 use quorate_resp::batch::Command;

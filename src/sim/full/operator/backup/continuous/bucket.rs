@@ -1,7 +1,7 @@
 //! [`Bucket`]: a destination that fails, lags and loses objects.
 
+use quorate_control::backup::continuous::{Destination, SimulatedStore, simulate};
 use quorate_core::base::{Prng, SortedMap, lock};
-use quorate_node::control::backup::continuous::{Destination, SimulatedStore, simulate};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use super::Run;
 use crate::full::{GroupMix, Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
-use quorate_core::catalog::Definition;
-use quorate_core::protocol::ProtocolKind;
+use quorate_catalog::Definition;
+use quorate_consensus::ProtocolKind;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -105,7 +105,8 @@ mod tests {
             (&[Move], "move"),
         ];
         // In seed 2, a transaction has run in one partition while it still waits for its locks in the other.
-        for seed in seeds(&[0, 2]) {
+        // In seed 7, a script has committed in one partition before it has run in the other.
+        for seed in seeds(&[0, 2, 7]) {
             with_stand_in(|| {
                 let mut run = begin(seed, Faults::NONE, has_all);
                 run.check_every_ms = 5000;

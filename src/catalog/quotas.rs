@@ -1,0 +1,90 @@
+//! The memory quotas that were set in a running cluster.
+//!
+//! [`Class::memory_max`] stays the initial one, because the replicas' cores must keep equal settings. [`quorate_core::machine::quota`] puts a later
+//! one in force.
+
+use super::{Catalog, Class};
+use bytes::BufMut;
+use quorate_core::base::GroupId;
+use quorate_core::machine::quota::Eviction;
+use quorate_core::machine::quota::Quota;
+use quorate_core::wire::members::array;
+use std::collections::BTreeMap;
+
+/// The largest quota. It equals that of `store.maxmemory`, which a restored default class gets.
+pub const QUOTA_BYTES_MAX: u64 = 1 << 44;
+
+impl Catalog {
+    /// The present quota of a whole class, as in [`Class::memory_max`].
+    pub fn memory_max(&self, class: &Class) -> Option<u64> {
+        self.sections()
+            .quotas
+            .get(&self.sets_of(class)[0].first_group)
+            .map(|quota| quota.bytes)
+            .or(class.memory_max)
+    }
+
+    /// The eviction policy of a class.
+    pub fn eviction(&self, class: &Class) -> Eviction {
+        self.sections()
+            .quotas
+            .get(&self.sets_of(class)[0].first_group)
+            .map_or(Eviction::Never, |quota| quota.eviction)
+    }
+
+    /// The quota of each group of a class, if it has changed.
+    pub(crate) fn group_quota(&self, class: &Class) -> Option<Quota> {
+        let whole = self.sections().quotas.get(&self.sets_of(class)[0].first_group)?;
+        Some(Quota { bytes: self.whole(class).share_of(whole.bytes), ..*whole })
+    }
+
+    /// The same, but a class with a number of replicas divides its quota among the partitions of its fullest node, so that it holds more on
+    /// more nodes. `default` is `store.maxmemory`.
+    pub fn quota_in_force(&self, class: &Class, default: u64) -> Option<Quota> {
+        let (sets, changed) = (self.sets_of(class), self.group_quota(class));
+        if sets.len() == 1 {
+            return changed;
+        }
+        // Each move raises an epoch, and so the version. The initial quota has version 1, so a change has a higher one.
+        let (mut held, mut version) = ([0; 256], 1 + changed.map_or(0, |quota| quota.version));
+        for set in sets {
+            let current = &self.placement(set).current;
+            version = version.saturating_add(current.epoch);
+            current.members.iter().for_each(|node| held[usize::from(node.0)] += set.partitions);
+        }
+        let fullest = Class { partitions: held.into_iter().fold(1, u32::max), ..class.clone() };
+        Some(Quota {
+            version,
+            bytes: fullest.share_of(self.memory_max(class).unwrap_or(default)),
+            eviction: self.eviction(class),
+        })
+    }
+
+    /// The next version, unsigned, in which `class` has a quota of at most [`QUOTA_BYTES_MAX`]. `None` if it has that one.
+    pub fn with_quota(&self, class: &Class, bytes: u64, eviction: Eviction) -> Option<Catalog> {
+        let mut next = self.successor();
+        let quota = Quota { version: next.version, bytes, eviction };
+        next.sections_mut().quotas.insert(self.sets_of(class)[0].first_group, quota);
+        (self.memory_max(class) != Some(bytes) || self.eviction(class) != eviction).then_some(next)
+    }
+}
+
+pub(super) fn put(quotas: &BTreeMap<GroupId, Quota>, out: &mut Vec<u8>) {
+    out.put_u16_le(quotas.len() as u16);
+    for (class, quota) in quotas {
+        out.put_u32_le(class.0);
+        out.put_u64_le(quota.version);
+        out.put_u64_le(quota.eviction.pack(quota.bytes));
+    }
+}
+
+pub(super) fn take(bytes: &mut &[u8]) -> Option<BTreeMap<GroupId, Quota>> {
+    let one = |bytes: &mut &[u8]| {
+        let class = GroupId(u32::from_le_bytes(array(bytes)?));
+        let version = u64::from_le_bytes(array(bytes)?);
+        let (eviction, bytes) = Eviction::unpack(u64::from_le_bytes(array(bytes)?))?;
+        let quota = Quota { version, bytes, eviction };
+        (quota.bytes <= QUOTA_BYTES_MAX).then_some((class, quota))
+    };
+    (0..u16::from_le_bytes(array(bytes)?)).map(|_| one(bytes)).collect()
+}

@@ -1,0 +1,66 @@
+//! [`Spacing`]: lets a replica skip periodic snapshots of a large state that has changed little.
+//!
+//! A replica skips up to 31 periodic snapshots in a row while the log since its last one is below a quarter of the state. It still attests
+//! to the state at those slots. A snapshot's slot tells how long it can stay the newest, so the others attest to it that long.
+
+use quorate_core::base::Slot;
+
+/// A snapshot stays the newest for at most this many periods.
+const PERIODS_MAX: u64 = 32;
+/// The most snapshot slots whose [`lifetime_end`] lies more than a period after them, and beyond a given slot.
+pub(crate) const LONG_LIVED_MAX: usize = PERIODS_MAX.ilog2() as usize;
+/// The approximate bytes that a period adds to the log besides its values.
+const PERIOD_BYTES: u64 = 1 << 20;
+const WRITE_AMPLIFICATION_MAX: u64 = 4;
+
+/// The slot by which a replica replaces its snapshot of `slot`, if that can be more than a period later.
+///
+/// It depends on the slot alone, so that the others know for how long they must attest to that state.
+pub(crate) fn lifetime_end(slot: Slot, period: u64) -> Option<Slot> {
+    let periods = 1 << ((slot.0 / period) | PERIODS_MAX).trailing_zeros();
+    (slot.0.is_multiple_of(period) && 1 < periods).then(|| Slot(slot.0 + periods * period))
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Spacing {
+    /// The size of the newest snapshot that was written since the start.
+    pub state_bytes: u64,
+    /// The bytes of values in the skipped periods.
+    skipped_bytes: u64,
+}
+
+impl Spacing {
+    /// Whether to skip the snapshot at `slot`, which ends a period with `bytes` of values. The newest snapshot is of `newest`.
+    pub fn skips(&mut self, newest: Slot, slot: Slot, period: u64, bytes: u64) -> bool {
+        let periods = slot.0.saturating_sub(newest.0) / period;
+        let bytes = std::mem::take(&mut self.skipped_bytes) + bytes;
+        // A snapshot at such a distance may live as long again.
+        let factor = if periods.is_power_of_two() { WRITE_AMPLIFICATION_MAX } else { 1 };
+        let skips = lifetime_end(newest, period).is_some_and(|end| slot < end)
+            && (bytes + periods.max(1) * PERIOD_BYTES) * factor < self.state_bytes;
+        if skips {
+            self.skipped_bytes = bytes;
+        }
+        skips
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_distance_follows_the_ratio_of_state_to_changes() {
+        for (state_mib, period_mib, distance) in
+            [(1, 0, 1), (30, 0, 8), (1000, 0, 32), (1000, 100, 4), (1000, 300, 1)]
+        {
+            let (mut spacing, mut newest) = (Spacing { state_bytes: state_mib << 20, skipped_bytes: 0 }, 32);
+            for at in 33..200 {
+                if !spacing.skips(Slot(newest * 10), Slot(at * 10), 10, period_mib << 20) {
+                    newest = at;
+                }
+                assert_eq!(newest, at - at % distance, "{state_mib} MiB");
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! A replica that was removed while it was away hands over its writes when it returns.
+//!
+//! The *former* replica closes, and offers its final vector to the hosts. A host that lacks some of those writes fetches them by a repair,
+//! and confirms the offer. The writes keep their dots, so it does no harm if several hosts merge them, or one does so twice. A node that
+//! has left the cluster has no links, and relays the packets through the members' admin endpoints.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - The hosts have collected tombstones without waiting for these *late* writes, and not all hosts the same ones. A store that decides
+//!   against a late write says so in a write of its own (`quorate_store::crdt::late`).
+//! - The former replica has writes of a host that has lost its state since, and has used their dots again. No write of another host is
+//!   taken from it. The late writes may depend on those, so they wait until that host has delivered all that it has.
+//! - The node has joined the class again, and its new replica continues the counter. The node starts that one only after the handover.
+//! - Another node has had the position since. The admin endpoint refuses the handover.
+
+use super::Eventual;
+use super::peers::Peer;
+use crate::{Outbox, Target};
+use quorate_core::base::{Instant, NodeId, NodeSet, Slot, SortedMap};
+use quorate_core::wire::crdt::control::Stage;
+use quorate_core::wire::crdt::former::Former;
+use quorate_core::wire::crdt::{Dot, Message, Packet, VersionVector};
+
+/// The state of a replica that is no host any more.
+pub(super) struct Departure {
+    /// The hosts that it can reach over links.
+    recipients: NodeSet,
+    /// No later entry changes the store's vector.
+    end: Option<Slot>,
+    is_taken: bool,
+}
+
+/// The offer that a repair fetches.
+pub(super) struct Late {
+    pub offered: VersionVector,
+    /// The part of it that the store's vector is to include.
+    pub accepted: VersionVector,
+}
+
+/// The newest packet of a handover for each node without a link. Whoever loses one repeats its request.
+pub(super) type Relayed = SortedMap<NodeId, Packet>;
+
+impl Eventual {
+    pub(super) fn depart(&mut self, recipients: NodeSet) {
+        self.departure.get_or_insert(Departure { recipients, end: None, is_taken: false }).recipients =
+            recipients;
+        self.close();
+        self.delivery.drop_held();
+        self.repair = None;
+    }
+
+    /// Call it once the replica has closed.
+    pub(super) fn advance_departure(&mut self) {
+        if let Some(departure) = &mut self.departure {
+            departure.end.get_or_insert(self.log.last());
+        }
+    }
+
+    fn final_vector(&self) -> Option<&VersionVector> {
+        let end = self.departure.as_ref()?.end?;
+        self.store.as_ref().filter(|_| self.log.is_applied(end)).map(|store| &store.vector)
+    }
+
+    /// Whether this replica is no host any more, and can be deleted without a loss.
+    pub(super) fn has_handed_over(&self) -> bool {
+        let is_taken = self.departure.as_ref().is_some_and(|departure| departure.is_taken);
+        self.final_vector().is_some_and(|vector| is_taken || vector.total() == 0)
+    }
+
+    fn offer(&self) -> Option<Packet> {
+        let vector = self.final_vector().filter(|_| !self.has_handed_over())?;
+        Some(Former::Offer(self.generation.into(), vector.clone()).packet())
+    }
+
+    pub(super) fn send_offers(&self, out: &mut Outbox) {
+        let recipients = self.departure.iter().flat_map(|departure| departure.recipients.iter());
+        for host in recipients.filter(|host| *host != self.me && self.peers.is_linked(*host)) {
+            self.offer().into_iter().for_each(|offer| out.send(Target::One(host), offer));
+        }
+    }
+
+    /// Sends a packet of a repair or a handover.
+    pub(super) fn send_or_relay(&mut self, to: NodeId, packet: Packet, out: &mut Outbox) {
+        match self.peers.is_linked(to) {
+            true => out.send(Target::One(to), packet),
+            false => drop(self.relayed.insert(to, packet)),
+        }
+    }
+
+    pub(super) fn next_relayed(&mut self, to: NodeId) -> Option<Packet> {
+        self.relayed.remove(&to).or_else(|| self.offer())
+    }
+
+    /// All that a former replica takes from its peers.
+    pub(super) fn receive_as_former(&mut self, from: NodeId, packet: &Packet, out: &mut Outbox) {
+        if let Some(Former::Taken(vector)) = Former::decode(packet.0.bytes()) {
+            let is_taken = self.final_vector() == Some(&vector);
+            self.departure.iter_mut().for_each(|departure| departure.is_taken |= is_taken);
+        }
+        match Message::decode(packet.0.bytes()) {
+            Some(Message::HashRequest(id, _)) if id.node == from => self.serve(packet, out),
+            Some(Message::ChangeRequest(request)) if request.id.node == from => self.serve(packet, out),
+            _ => {}
+        }
+    }
+
+    pub(super) fn receive_offer(
+        &mut self,
+        now: Instant,
+        (from, generation): (NodeId, u64),
+        offered: VersionVector,
+        out: &mut Outbox,
+    ) {
+        let is_host =
+            self.hosts.replicas.iter().any(|(id, own)| (*id, u64::from(*own)) == (from, generation));
+        if is_host {
+            return;
+        }
+        self.peers.receive_offer(from, &offered);
+        let is_ready = Stage::Ready <= self.stage() && self.is_admitted();
+        let Some(own) = self.store.as_ref().filter(|_| is_ready).map(|store| &store.vector) else { return };
+        let accepted = offered.iter().map(|dot| self.acceptable(dot, own)).collect();
+        let Some(accepted): Option<VersionVector> = accepted else { return };
+        if own.covers(&accepted) {
+            self.send_or_relay(from, Former::Taken(offered).packet(), out);
+        } else if self.repair.is_none() && self.has_space && !self.log.is_congested() {
+            self.begin_repair(from, Some(Late { offered, accepted }));
+            self.continue_repair(now, out);
+        }
+    }
+
+    /// How many of the writes up to `last` this replica is to have after the handover. `None` while their origin may still deliver more.
+    fn acceptable(&self, last: Dot, own: &VersionVector) -> Option<Dot> {
+        let is_offered = self.peers.iter().any(|peer| peer.id == last.node && last.counter <= peer.offered);
+        if is_offered || !self.hosts.positions().contains(last.node) || own.contains(last) {
+            return Some(last);
+        }
+        let delivered = Dot { counter: own.get(last.node), ..last };
+        let has_no_more = |peer: &Peer| {
+            peer.id == last.node
+                && peer.stage != Stage::Unknown
+                && peer.vector.get(peer.id) <= delivered.counter
+        };
+        (last.node == self.me || self.peers.linked().any(has_no_more)).then_some(delivered)
+    }
+}

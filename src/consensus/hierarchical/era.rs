@@ -1,0 +1,95 @@
+//! The start of an era. New signing keys come into force in a new core, which continues from the sealed state of the old one.
+//!
+//! Any node may enter the era without that state, so every regional log begins empty. The first leader that has the state writes it there
+//! as the overlay's stable checkpoint. The overlay's views name the era's epoch, so no view-change of an earlier era counts.
+//!
+//! Each risk is followed by its defence:
+//!
+//! - A node cannot tell from its regional log alone that the seal is committed. It saves a snapshot of the sealed state before it reports
+//!   the seal.
+//! - Representatives without a state are a quorum, and decide slot 1. Such a node prefers not to lead. If it does, its overlay takes only
+//!   statuses and checkpoints until it has fetched a state.
+//! - A distant region is left behind, and its clients lose replies. A quorum waits up to a quarter of `times.answer_within` for linked
+//!   members to reach the seal.
+//! - No core takes over the outstanding batches of a member that leaves. It sends new batches as a client of the next era. The others vote
+//!   for the seal when it has none left, or after that same time.
+//! - The quorums of the two eras share no correct region, so the old one could order a stale read. A read that is ordered behind the seal
+//!   waits for the next core.
+//!
+//! The switch counts nodes. Any `f` regions have less than a third of them, so at least `f + 1` correct regions hold the sealed state. One
+//! of them can be the member that leaves. If a Byzantine member has also lied about the seal, the new era may then have too few holders to
+//! certify the state, and the class stops until it is restored from a backup or from a survivor.
+
+use super::Hierarchical;
+use super::entries::Item;
+use crate::{Input, Outbox};
+use quorate_core::base::{Instant, NodeId, Slot, Stamp};
+use quorate_core::wire::Record;
+use quorate_core::wire::members::Members;
+use quorate_core::wire::pbft::{Message, Note, Vote};
+use std::time::Duration;
+
+const YIELD_EVERY: Duration = Duration::from_secs(5);
+
+/// The era of a core.
+pub(super) struct Era {
+    /// 0 in the first era.
+    pub epoch: u64,
+    /// The slot at which a later era began, once this node has a state of it.
+    base: Option<Slot>,
+    /// When a leader without a state asks the others again to take over.
+    yield_at: Option<Instant>,
+}
+
+impl Era {
+    /// `state` is from the node's snapshot.
+    pub fn new(epoch: u64, state: &Members) -> Era {
+        Era { epoch, yield_at: None, base: state.now().filter(|_| 0 < epoch).map(|(since, _)| *since) }
+    }
+}
+
+impl Hierarchical {
+    /// Whether this node has entered an era without a state. A quorum of such representatives would begin the log anew at slot 1.
+    pub(super) fn lacks_state(&self) -> bool {
+        0 < self.era.epoch && self.snapshot.0 == Slot::ZERO
+    }
+
+    /// Raft asks each member only once to take over. That can fail, and the state cannot be certified until enough of its holders lead.
+    pub(super) fn yield_without_state(&mut self, now: Instant, out: &mut Outbox) {
+        if !self.lacks_state() || !self.raft.is_leader() {
+            self.era.yield_at = None;
+        } else if *self.era.yield_at.get_or_insert(now.after(YIELD_EVERY)) <= now {
+            self.era.yield_at = None;
+            self.raft.yield_again(now);
+            self.step_region(now, Input::Wake, out);
+        }
+    }
+
+    /// Without a state, the overlay takes only the messages that lead to a state transfer.
+    pub(super) fn may_receive(&self, message: &Message) -> bool {
+        !self.lacks_state()
+            || matches!(
+                message,
+                Message::Status(_)
+                    | Message::Idle { .. }
+                    | Message::Checkpoint { .. }
+                    | Message::CosignedCheckpoint { .. }
+            )
+    }
+
+    /// Whether this node has the era's first state, and its region has yet to record a stable checkpoint.
+    pub(super) fn must_record_base(&self) -> bool {
+        self.era.base == Some(self.snapshot.0) && !self.journal.has_stable_checkpoint
+    }
+
+    /// Proposes that record, once the store has computed the digest.
+    pub(super) fn record_base(&mut self, now: Instant, out: &mut Outbox) {
+        let slot = self.snapshot.0;
+        let Some(digest) = self.delivery.digest(slot) else { return };
+        let note = Note::Checkpoint { vote: Vote { slot, digest }, stable: true, kept: true };
+        for batch in Item::of_record(Record::Pbft { group: self.group, note }).encode(NodeId::default()) {
+            self.step_region(now, Input::Propose { batch, clock: Stamp::ZERO }, out);
+        }
+        self.settle_region(now, out);
+    }
+}

@@ -1,0 +1,23 @@
+//! False answers to a replica that catches up or reads.
+
+use quorate_core::base::{Body, Prng, Stamp};
+use quorate_core::wire::honeybadger::Message;
+
+/// A false `begun` makes the others run empty epochs, so it is left alone once the attackers are calm.
+pub(super) fn falsify(prng: &mut Prng, message: &mut Message, is_calm: bool) {
+    let mut shift = |epoch: &mut u64| {
+        *epoch = [0, epoch.saturating_sub(1), epoch.saturating_add(3), u64::MAX][prng.below(4) as usize];
+    };
+    match message {
+        Message::Status { next, .. } if is_calm => shift(next),
+        Message::Status { next, begun, .. } => [next, begun].into_iter().for_each(shift),
+        Message::ReadReply { voted, .. } => shift(voted),
+        Message::Entries { entries, .. } => {
+            entries.iter_mut().for_each(|entry| entry.stamp = Stamp(entry.stamp.0 ^ 1));
+        }
+        Message::Digests { digests, .. } => {
+            *digests = Body::new(digests.bytes().iter().map(|byte| !byte).collect())
+        }
+        _ => (),
+    }
+}

@@ -1,0 +1,78 @@
+//! Decides when the entries below the floor leave the log.
+
+use super::Checkpointer;
+use crate::bft::{self, trail::Trail};
+use crate::{LogSpace, Outbox};
+use quorate_core::base::{Instant, NodeId, Slot, SortedMap, Stamp};
+use quorate_core::wire::Record;
+use std::time::Duration;
+
+const SLOTS_MAX: u64 = 16 * bft::SNAPSHOT_EVERY;
+/// A lagging peer repeats its request for entries at least every two seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Default)]
+pub(super) struct Retention {
+    pub trail: Trail,
+    /// The first unfinished epoch of each peer that is catching up, and when it asked for entries.
+    lagging: SortedMap<NodeId, (u64, Instant)>,
+    /// Nothing is kept up to this slot, because the log may have a gap there or a membership has ended.
+    pub useless: Slot,
+    log_space: LogSpace,
+}
+
+impl Retention {
+    /// When a silent peer stops holding the log.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.trail
+            .snapshots
+            .first()
+            .and_then(|_| self.lagging.values().map(|(_, asked)| asked.after(SILENCE_MAX)).min())
+    }
+}
+
+impl Checkpointer {
+    /// A member has asked for entries.
+    pub fn retain_for(&mut self, now: Instant, peer: NodeId) {
+        self.retention.lagging.entry(peer).or_default().1 = now;
+    }
+
+    /// A member has finished the epochs below `next`.
+    pub fn note_progress(&mut self, peer: NodeId, next: u64) {
+        if self.position.next_epoch <= next {
+            self.retention.lagging.remove(&peer);
+        } else if let Some((epoch, _)) = self.retention.lagging.get_mut(&peer) {
+            *epoch = next;
+        }
+    }
+
+    pub fn set_log_space(&mut self, log_space: LogSpace) {
+        self.retention.log_space = log_space;
+    }
+
+    pub(super) fn forget_silent_peers(&mut self, now: Instant) {
+        self.retention.lagging.retain(|_, (_, asked)| now.since(*asked) < SILENCE_MAX);
+    }
+
+    pub(super) fn compact(&mut self, out: &mut Outbox) {
+        let Retention { trail, lagging, useless, log_space } = &mut self.retention;
+        let may_keep = *log_space == LogSpace::Enough && *useless == Slot::ZERO;
+        let reached = |next: u64| {
+            trail.snapshots.iter().rfind(|(_, term, _)| term.0 < next).map_or(Slot::ZERO, |it| it.0)
+        };
+        let needed = lagging.values().map(|(next, _)| *next).min().filter(|_| may_keep).map(reached);
+        let count_max = (SLOTS_MAX / self.options.snapshot_every) as usize;
+        if let Some((slot, term)) = trail.release(needed, count_max, self.checkpoints.spacing.state_bytes) {
+            if *useless <= slot {
+                *useless = Slot::ZERO;
+            }
+            out.append(Record::Compaction {
+                group: self.group,
+                slot,
+                term,
+                stamp: Stamp::ZERO,
+                reset: false,
+            });
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! What a node exchanges with a core whose replicas merge their writes (`Capabilities::is_eventual`). No common log can order a change of
+//! members there, so the node passes on what the catalog says.
+
+use quorate_core::base::{NodeId, NodeSet, Slot, Stamp};
+
+/// The replicas of a group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Hosts {
+    /// Rises with every change of the other fields. It is 0 for the initial members.
+    pub epoch: u64,
+    /// The position of each replica and the generation of its id, including those that join or leave.
+    pub replicas: Vec<(NodeId, u32)>,
+    /// The members when the last move ended.
+    pub current: NodeSet,
+    /// The members once the move in progress, if any, has ended.
+    pub goal: NodeSet,
+    /// The positions that had been left when the last move ended.
+    pub retired: NodeSet,
+}
+
+impl Hosts {
+    /// The hosts of a group whose members have never changed.
+    pub fn initial(members: NodeSet) -> Hosts {
+        let replicas = members.iter().map(|position| (position, 0)).collect();
+        Hosts { replicas, current: members, goal: members, ..Hosts::default() }
+    }
+    /// The positions of all replicas.
+    pub fn positions(&self) -> NodeSet {
+        self.replicas.iter().map(|(position, _)| *position).collect()
+    }
+}
+
+/// The log's time waits for clocks that are at most this far behind it.
+const CLOCK_JITTER_MS: u64 = 1000;
+
+/// What the clocks of a majority of the nodes say. One wrong clock cannot move the true time outside these bounds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TimeBounds {
+    /// A majority has reached this time.
+    pub earliest: Stamp,
+    /// A majority has not passed this one.
+    pub latest: Stamp,
+}
+
+impl TimeBounds {
+    /// Whether `time` must have come from a wrong clock.
+    pub fn is_exceeded_by(self, time: Stamp) -> bool {
+        self.latest.0.saturating_add(CLOCK_JITTER_MS) < time.0
+    }
+}
+
+/// Who answers the clients of a replica's node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Service {
+    /// The replica knows once it has replayed its log.
+    #[default]
+    Undecided,
+    /// The replica.
+    Local,
+    /// Another member, because this one is joining or leaving.
+    Forwarded,
+}
+
+/// What a replica waits for before its part in a move is done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Obstacle {
+    #[error("is applying its log")]
+    Log,
+    #[error("has yet to copy the data from a member")]
+    Copy,
+    #[error("has no link to a remaining member, so it cannot hand over its writes")]
+    NoSuccessor,
+    #[error("is handing over its writes to node {0}")]
+    HandOver(NodeId),
+    #[error("waits for the last writes of node {0}")]
+    Leaver(NodeId),
+}
+
+/// How far a replica's writes have spread, as far as it has heard since its start.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Replication {
+    /// The end of its log.
+    pub last: Slot,
+    /// The last slot that `written` includes.
+    pub applied: Slot,
+    /// The counter of its own last write.
+    pub written: u64,
+    /// For each peer, up to which counter it has made this replica's writes durable.
+    pub copied: Vec<u64>,
+    /// The number of writes, of any origin, that no peer has reported.
+    pub unshared: u64,
+    /// The peers that have reported writes which this replica lacks.
+    pub missing_from: NodeSet,
+    /// Who answers the node's clients.
+    pub service: Service,
+    /// It is no host any more, and a host has all its writes.
+    pub has_handed_over: bool,
+}

@@ -1,0 +1,103 @@
+//! View-changes that lie: P that nobody else accepted, P and Q left out, water marks in the clouds, views that nobody wants or that
+//! begin although nobody does, another view-change for each receiver.
+
+use super::{AttackContext, Outbound, Strategy, outbound};
+use quorate_core::base::{Digest, NodeId, Slot, View};
+use quorate_core::crypto::Signature;
+use quorate_core::wire::Message as Any;
+use quorate_core::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Vote};
+
+/// An attack that sends false view-change messages.
+pub struct FalseChanges {
+    fabricates: bool,
+    forgets: bool,
+    soars: bool,
+    /// Of a hundred messages heard, so many are answered by a wish for another view.
+    wishes: u64,
+    differs: bool,
+}
+
+impl FalseChanges {
+    /// Draws a variant of the attack from the scene's generator.
+    pub fn new(context: &mut AttackContext) -> FalseChanges {
+        let prng = &mut context.prng;
+        FalseChanges {
+            fabricates: prng.chance(1, 2),
+            forgets: prng.chance(1, 3),
+            soars: prng.chance(1, 5),
+            wishes: [0, 0, 3][prng.below(3) as usize],
+            differs: prng.chance(1, 3),
+        }
+    }
+
+    fn falsify(&self, context: &mut AttackContext, change: &mut Change, to: NodeId) {
+        if self.forgets {
+            change.prepared.clear();
+            change.accepted.clear();
+        }
+        if self.soars {
+            let every = context.options.checkpoint_every;
+            let slot = Slot((change.stable.0 / every + 1 + context.prng.below(5)) * every);
+            change.stable = slot;
+            change.checkpoints = vec![Vote { slot, digest: Digest([7; 32]) }];
+            (change.prepared, change.accepted) = (Vec::new(), Vec::new());
+        }
+        if self.fabricates && 0 < change.view.0 {
+            let slots = 1 + context.prng.below(context.options.window);
+            let view = View(change.view.0 - 1);
+            let value = if self.differs { to.0 } else { 1 };
+            let vote = |slot| Vote { slot: Slot(change.stable.0 + slot), digest: Digest([value; 32]) };
+            change.prepared = (1..=slots).map(|slot| Prepared { vote: vote(slot), view }).collect();
+            change.accepted = (1..=slots).map(|slot| Accepted { vote: vote(slot), view }).collect();
+        }
+    }
+}
+
+impl Strategy for FalseChanges {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::ViewChange(change)) = &mut said.message {
+            self.falsify(context, change, said.to);
+            let forged = context.signed(said.from, Message::ViewChange(change.clone()));
+            said.message = forged.into();
+        }
+        out.push(said);
+    }
+
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, _: &Message, out: &mut Vec<Outbound>) {
+        if context.prng.chance(self.wishes, 100) {
+            let ahead = [1, 1, 2, 1 << 20, 1 << 40][context.prng.below(5) as usize];
+            let empty = Vote { slot: Slot::ZERO, digest: quorate_core::wire::pbft::NULL };
+            let change = Change {
+                view: View(context.view.0.saturating_add(ahead)),
+                node: context.any_corrupted(),
+                stable: Slot::ZERO,
+                checkpoints: vec![empty],
+                prepared: Vec::new(),
+                accepted: Vec::new(),
+                signature: Signature::NONE,
+                cosignature: Default::default(),
+            };
+            let from = change.node;
+            let forged = if context.prng.chance(1, 2) {
+                Message::ViewChange(change)
+            } else {
+                Message::NewView(begun_alone(context, change).into())
+            };
+            let forged = context.signed(from, forged);
+            out.extend(context.correct().map(|to| outbound(from, to, forged.clone())));
+        }
+    }
+}
+
+/// The next view that the liar leads begins because it alone has asked for it.
+fn begun_alone(context: &AttackContext, mut change: Change) -> NewView {
+    while context.primary_of(change.view) != change.node {
+        change.view = change.view.next();
+    }
+    NewView {
+        view: change.view,
+        changes: vec![change],
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    }
+}

@@ -1,0 +1,70 @@
+//! Lying checkpoints: another state for each receiver, states of slots that nobody has executed, standings that are not.
+
+use super::{AttackContext, Outbound, Strategy, outbound};
+use quorate_core::base::{Digest, NodeId, Slot};
+use quorate_core::wire::Message as Any;
+use quorate_core::wire::pbft::{Message, Status, Vote};
+
+/// An attack that sends false checkpoints.
+pub struct FalseCheckpoints {
+    differs: bool,
+    /// Of ten standings, so many say that more is stable and executed.
+    boasts: u64,
+    /// An own checkpoint for each that is heard, before the own state is there.
+    hurries: bool,
+}
+
+impl FalseCheckpoints {
+    /// Draws a variant of the attack from the scene's generator.
+    pub fn new(context: &mut AttackContext) -> FalseCheckpoints {
+        let prng = &mut context.prng;
+        FalseCheckpoints {
+            differs: prng.chance(2, 3),
+            boasts: [0, 5][prng.below(2) as usize],
+            hurries: prng.chance(1, 2),
+        }
+    }
+}
+
+impl Strategy for FalseCheckpoints {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+        let to = said.to;
+        match &mut said.message {
+            Any::Pbft(
+                Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. },
+            ) if self.differs => {
+                let vote = Vote { digest: Digest([to.0; 32]), ..*vote };
+                let forged = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
+                said.message = context.signed(said.from, forged).into();
+            }
+            Any::Pbft(Message::Status(Status { stable, executed, .. }))
+                if context.prng.chance(self.boasts, 10) =>
+            {
+                let every = context.options.checkpoint_every;
+                let more = every * [1, 5, 1 << 40][context.prng.below(3) as usize];
+                *stable = Slot(executed.0 / every * every + more);
+                *executed = Slot(stable.0 + 1);
+            }
+            _ => (),
+        }
+        out.push(said);
+    }
+
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
+        let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = said else {
+            return;
+        };
+        if self.hurries && context.prng.chance(1, 4) {
+            let far = Vote {
+                slot: Slot(vote.slot.0.saturating_add(context.options.snapshot_every)),
+                digest: vote.digest,
+            };
+            let vote = if context.prng.chance(1, 2) { *vote } else { far };
+            for attacker in context.corrupted.iter() {
+                let forged = Message::Checkpoint { vote, signature: Default::default(), kept: true };
+                let to = context.any_correct();
+                out.push(outbound(attacker, to, context.signed(attacker, forged)));
+            }
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Decisions that were never made: values of the liar's own, told to those who are a little behind.
+
+use super::{AttackContext, Outbound, Strategy, outbound};
+use quorate_core::base::{NodeId, Slot};
+use quorate_core::wire::Message as Any;
+use quorate_core::wire::pbft::{Message, Status};
+use quorate_core::wire::{Entry, pbft};
+
+/// An attack that reports decisions which were never made.
+pub struct FalseDecisions {
+    /// Of a hundred standings heard, so many are answered.
+    answers: u64,
+}
+
+impl FalseDecisions {
+    /// Often, or now and then.
+    pub fn new(context: &mut AttackContext) -> FalseDecisions {
+        FalseDecisions { answers: [10, 60][context.prng.below(2) as usize] }
+    }
+}
+
+impl Strategy for FalseDecisions {
+    fn twist(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::Decided { entries, .. } | Message::Have { entries }) = &mut said.message {
+            for entry in entries {
+                entry.stamp.0 += 1;
+            }
+        }
+        out.push(said);
+    }
+
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        from: NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
+        let Message::Status(Status { executed, .. }) = said else { return };
+        if !context.prng.chance(self.answers, 100) {
+            return;
+        }
+        let value = |slot: u64| Entry { slot: Slot(executed.0.saturating_add(slot)), ..Entry::default() };
+        let entries: Vec<Entry> = (1..=1 + context.prng.below(4)).map(value).collect();
+        let vote = |entry: &Entry| pbft::Vote { slot: entry.slot, digest: pbft::digest(entry) };
+        let votes = entries.iter().map(vote).collect();
+        let is_whole = context.prng.chance(1, 2);
+        for attacker in context.corrupted.iter() {
+            let forged = match is_whole {
+                true => Message::Decided { entries: entries.clone(), votes: Vec::new() },
+                false => Message::Decided { entries: Vec::new(), votes: Vec::clone(&votes) },
+            };
+            out.push(outbound(attacker, from, forged));
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Floods: votes for slots and views that are far away, questions without end. What correct nodes hold must stay bounded.
+
+use super::{AttackContext, Outbound, Strategy, outbound};
+use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp, View};
+use quorate_core::crypto::Signature;
+use quorate_core::wire::Entry;
+use quorate_core::wire::pbft::{Message, Proposal, Vote};
+
+/// An attack that floods replicas with useless votes and requests.
+pub struct Flooding {
+    /// Of ten messages heard, so many are followed by nonsense.
+    often: u64,
+    /// Other processes that flood. Each would else answer the others without end, and take the cores that a test's nodes share.
+    fellows: NodeSet,
+}
+
+impl Flooding {
+    /// Much, or very much.
+    pub fn new(context: &mut AttackContext) -> Flooding {
+        Flooding { often: [1, 5][context.prng.below(2) as usize], fellows: NodeSet::default() }
+    }
+}
+
+/// A number that is far away in some sense.
+fn far(context: &mut AttackContext, near: u64) -> u64 {
+    let window = context.options.window;
+    let ahead =
+        [1, window, 2 * window + 1, 1 << 20, 1 << 61, u64::MAX - near][context.prng.below(6) as usize];
+    near.saturating_add(ahead) - context.prng.below(ahead.clamp(1, 8))
+}
+
+impl Strategy for Flooding {
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        sender: NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
+        if let Message::Chunk { total: u64::MAX, .. } = said {
+            self.fellows.insert(sender);
+        }
+        if self.fellows.contains(sender) || !context.prng.chance(self.often, 10) {
+            return;
+        }
+        let (from, to) = (context.any_corrupted(), context.flooded());
+        let view = context.view;
+        let ahead = View(far(context, view.0));
+        let view = if context.prng.chance(1, 2) { view } else { ahead };
+        let first = far(context, 0);
+        let vote = |n: u64| Vote { slot: Slot(first.saturating_add(n)), digest: Digest([n as u8; 32]) };
+        let votes: Vec<Vote> = (0..32).map(vote).collect();
+        let (slot, vote) = (votes[0].slot, votes[0]);
+        let entry = Entry { slot, ..Entry::default() };
+        let signature = Signature([1; 64]);
+        let forged = match context.prng.below(10) {
+            0 | 1 => Message::Prepare { view, votes },
+            2 | 3 => Message::Commit { view, votes },
+            4 => Message::Want { votes },
+            5 => Message::Decided { entries: vec![entry], votes },
+            6 => Message::ChunkRequest {
+                slot,
+                offset: far(context, 0),
+                round: far(context, 0),
+                ranges: Body::EMPTY,
+            },
+            7 => Message::Checkpoint { vote, signature, kept: true },
+            8 => Message::Chunk {
+                round: far(context, 0),
+                slot,
+                stamp: Stamp(0),
+                offset: 0,
+                total: u64::MAX,
+                body: Body::EMPTY,
+            },
+            _ => Message::PrePrepare {
+                view,
+                proposals: vec![Proposal { entry, signature, ..Proposal::default() }],
+                signature,
+            },
+        };
+        let forged = context.signed(from, forged);
+        // Large groups decide fewer slots a second, so there is less to answer.
+        for _ in 0..(context.nodes / 4).pow(2).max(1) {
+            out.extend(to.iter().map(|to| outbound(from, to, forged.clone())));
+        }
+    }
+}

@@ -1,0 +1,456 @@
+//! Liars: what corrupted replicas of a PBFT group do, one file an attack. An attack twists what the correct replica of a corrupted node
+//! wants to say, keeps things from it, and says what it likes in the name and with the keys of all nodes that are corrupted. Several
+//! go together. The simulator (`sim::byzantine`) and a node of a test (`node::byzantine`) put the same ones between a replica and everybody else;
+//! at a node they also stand between its store and who is told what it replied.
+//!
+//! Their power is that of the adversary of Castro and Liskov (1999, 2): it sees all messages, coordinates the faulty nodes and delays
+//! the correct ones, and cannot forge a correct node's tag or signature.
+
+mod changes;
+mod checkpoints;
+mod decisions;
+mod equivocate;
+mod flood;
+mod greedy;
+pub mod mutate;
+mod omit_prepared;
+mod parting;
+mod poison;
+mod replay;
+mod replies;
+mod requests;
+mod silent;
+mod slow;
+mod small_batches;
+mod spoiling;
+mod two_faced;
+mod unfair;
+
+pub use crate::bft::{Attack, MessageFate, Outbound};
+pub use mutate::mutate;
+
+use super::{NUMBER_MAX, Options, Quorum};
+use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Prng, View};
+use quorate_core::crypto::{Keyring, Mac, Signature};
+use quorate_core::wire::Message as Any;
+use quorate_core::wire::pbft::{
+    Change, MacVotes, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
+};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// `None` for an attack on another protocol.
+fn make(attack: Attack, context: &mut AttackContext) -> Option<Box<dyn Strategy>> {
+    Some(match attack {
+        Attack::Silent => Box::new(silent::Mute),
+        Attack::Omitting => Box::new(silent::Silent::to_some(context)),
+        Attack::Equivocating => Box::new(equivocate::Equivocating::new(context)),
+        Attack::TwoFaced => Box::new(two_faced::TwoFaced::new(context)),
+        Attack::Spoiling => Box::new(spoiling::Spoiling::new(context)),
+        Attack::Slow => Box::new(slow::Slow::new(context)),
+        Attack::Unfair => Box::new(unfair::Unfair::new(context)),
+        Attack::OmitsPrepared => Box::new(omit_prepared::OmitsPrepared::new(context)),
+        Attack::FalseChanges => Box::new(changes::FalseChanges::new(context)),
+        Attack::FalseCheckpoints => Box::new(checkpoints::FalseCheckpoints::new(context)),
+        Attack::PoisonedState => Box::new(poison::PoisonedState::new(context)),
+        Attack::FalseDecisions => Box::new(decisions::FalseDecisions::new(context)),
+        Attack::Replaying => Box::new(replay::Replaying::new(context)),
+        Attack::ForgedRequests => Box::new(requests::ForgedRequests::new(context)),
+        Attack::Flooding => Box::new(flood::Flooding::new(context)),
+        Attack::Mutating => Box::new(mutate::Mutating::new(context)),
+        Attack::Parting => Box::new(parting::Parting::new(context)),
+        Attack::FalseReplies => Box::new(replies::FalseReplies),
+        Attack::Greedy => Box::new(greedy::Greedy::new(context)),
+        Attack::SmallBatches => Box::new(small_batches::SmallBatches),
+        Attack::BadShares | Attack::BadShards | Attack::BadCiphertexts | Attack::FalseClocks => return None,
+    })
+}
+
+/// What attacks know and may use.
+pub(crate) struct AttackContext {
+    /// The adversary's dice.
+    pub prng: Prng,
+    /// The current time.
+    pub now: Instant,
+    /// How many nodes there are.
+    pub nodes: usize,
+    /// The nodes whose keys the adversary holds.
+    pub corrupted: NodeSet,
+    /// What the group is tuned by.
+    pub options: Options,
+    /// Sizes of quorums.
+    pub quorum: Quorum,
+    /// The newest view that a correct node has spoken of.
+    pub view: View,
+    members: NodeSet,
+    keys: BTreeMap<NodeId, Keyring>,
+    leader_offset: usize,
+    group: GroupId,
+}
+
+impl AttackContext {
+    /// Iterates over the ids of all members.
+    pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.members.iter()
+    }
+    /// Those that are not corrupted.
+    pub fn correct(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let corrupted = self.corrupted;
+        self.all().filter(move |node| !corrupted.contains(*node))
+    }
+    /// Returns the primary of `view`.
+    pub fn primary_of(&self, view: View) -> NodeId {
+        self.all()
+            .nth(super::primary_index(view, self.leader_offset, self.nodes))
+            .expect("the index is a member's")
+    }
+    /// One of the corrupted.
+    pub fn any_corrupted(&mut self) -> NodeId {
+        let at = self.prng.below(self.corrupted.len() as u64) as usize;
+        self.corrupted.iter().nth(at).expect("somebody is corrupted")
+    }
+    /// One of the correct.
+    pub fn any_correct(&mut self) -> NodeId {
+        let count = (self.nodes - self.corrupted.len()) as u64;
+        let at = self.prng.below(count) as usize;
+        self.correct().nth(at).expect("somebody is correct")
+    }
+    /// Whom a flood goes to that answers one message: one of the correct, or all of them where votes are collected, for there a backup hears
+    /// so much less.
+    pub fn flooded(&mut self) -> NodeSet {
+        let (one, is_collected) = (self.any_correct(), self.options.collect_from <= self.nodes);
+        self.correct().filter(|node| is_collected || *node == one).collect()
+    }
+    /// The message with whatever signature of `from` it needs.
+    pub fn signed(&self, from: NodeId, message: Message) -> Message {
+        sign_in(self.group, &self.keys[&from], message)
+    }
+    /// What convinces `to` that a corrupted node says this.
+    fn mac(&self, from: NodeId, to: NodeId, message: &[u8]) -> Mac {
+        self.keys[&from].mac(to, message).unwrap_or_default()
+    }
+    /// A ballot as votes that go to each replica itself: so attacks can tell each something else.
+    fn spread(&self, send: &Outbound) -> Option<Vec<Outbound>> {
+        let Any::Pbft(Message::MacVotes(MacVotes { phase, view, votes, .. })) = &send.message else {
+            return None;
+        };
+        let message = match phase {
+            Phase::Prepare => Message::Prepare { view: *view, votes: votes.clone() },
+            Phase::Commit => Message::Commit { view: *view, votes: votes.clone() },
+        };
+        let others = self.all().filter(|node| *node != send.from);
+        Some(others.map(|to| Outbound { to, message: message.clone().into(), ..*send }).collect())
+    }
+    /// Signs as a corrupted node.
+    pub fn sign(&self, from: NodeId, message: &[u8]) -> Signature {
+        self.keys[&from].sign(message)
+    }
+}
+
+/// What an attack does. Whatever it does not say stays as it is.
+trait Strategy: Send {
+    /// A corrupted node's replica, or an attack before this one, wants to say `message`. What is said instead goes into `out`.
+    fn twist(&mut self, _context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+        out.push(send);
+    }
+    /// A correct node says `message`, to whomever. What is said thereupon goes into `out`.
+    fn overhear(
+        &mut self,
+        _context: &mut AttackContext,
+        _from: NodeId,
+        _message: &Message,
+        _out: &mut Vec<Outbound>,
+    ) {
+    }
+    /// Whether and when a corrupted node's replica is to hear of this.
+    fn hears(&mut self, _context: &mut AttackContext, _from: NodeId, _message: &Any) -> MessageFate {
+        MessageFate::Pass
+    }
+    /// What becomes of a correct node's message, while the network obeys.
+    fn fate(
+        &mut self,
+        _context: &mut AttackContext,
+        _from: NodeId,
+        _to: NodeId,
+        _message: &Any,
+    ) -> MessageFate {
+        MessageFate::Pass
+    }
+}
+
+/// A word of PBFT.
+fn outbound(from: NodeId, to: NodeId, message: Message) -> Outbound {
+    Outbound { from, to, message: message.into(), after: Duration::ZERO }
+}
+
+/// Most words that wait to be said.
+const WAITING_MAX: usize = 256;
+/// Requests that are still made up once the network obeys nobody.
+const CALM_REQUESTS_MAX: usize = 200;
+
+/// Corrupted nodes and their attacks.
+pub struct PbftAttackers {
+    context: AttackContext,
+    attacks: Vec<Box<dyn Strategy>>,
+    /// Words that the attacks have thought of by themselves.
+    waiting: VecDeque<Outbound>,
+    /// Requests that they may still make up.
+    requests_left: usize,
+    is_calm: bool,
+}
+
+impl PbftAttackers {
+    /// What the nodes do whose `keys` they have, of a group of the nodes 1 to `nodes`.
+    ///
+    /// # Panics
+    /// When more are corrupted than the group endures, or none.
+    pub fn new(
+        prng: Prng,
+        nodes: usize,
+        options: Options,
+        keys: BTreeMap<NodeId, Keyring>,
+        attacks: &[Attack],
+    ) -> PbftAttackers {
+        PbftAttackers::among(prng, (1..=nodes as u8).map(NodeId).collect(), options, keys, attacks)
+    }
+
+    /// The same for a group with any members.
+    pub fn among(
+        prng: Prng,
+        members: NodeSet,
+        options: Options,
+        keys: BTreeMap<NodeId, Keyring>,
+        attacks: &[Attack],
+    ) -> PbftAttackers {
+        let (nodes, quorum) = (members.len(), options.quorum(members.len()));
+        let corrupted: NodeSet = keys.keys().copied().collect();
+        assert!(!corrupted.is_empty() && corrupted.len() <= quorum.f());
+        let (now, view) = (Instant::ZERO, View::ZERO);
+        let mut context = AttackContext {
+            prng,
+            now,
+            nodes,
+            corrupted,
+            options,
+            quorum,
+            view,
+            keys,
+            members,
+            leader_offset: 0,
+            group: GROUP_ONE,
+        };
+        let attacks = attacks.iter().filter_map(|attack| make(*attack, &mut context)).collect();
+        let (waiting, requests_left) = (VecDeque::new(), usize::MAX);
+        PbftAttackers { context, attacks, waiting, requests_left, is_calm: false }
+    }
+
+    /// Sets the offset by which the attacked group rotates its primaries.
+    #[must_use]
+    pub fn with_leader_offset(mut self, offset: Option<usize>) -> PbftAttackers {
+        self.context.leader_offset = offset.unwrap_or(0);
+        self
+    }
+
+    /// Attacks another group than group 1.
+    #[must_use]
+    pub fn in_group(mut self, group: GroupId) -> PbftAttackers {
+        self.context.group = group;
+        self
+    }
+
+    fn wait(&mut self, sends: Vec<Outbound>) {
+        for send in sends {
+            let is_request = matches!(send.message, Any::Pbft(Message::Request { .. }));
+            if self.waiting.len() < WAITING_MAX && (!is_request || 0 < self.requests_left) {
+                self.requests_left -= usize::from(is_request);
+                self.waiting.push_back(send);
+            }
+        }
+    }
+}
+
+impl PbftAttackers {
+    /// The nodes that lie.
+    pub fn corrupted(&self) -> NodeSet {
+        self.context.corrupted
+    }
+
+    /// A corrupted node's replica wants to say `outbound`. What is said instead goes into `out`.
+    pub fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
+        self.context.now = now;
+        let Some(votes) = self.context.spread(&send) else { return out.extend(self.twisted(vec![send])) };
+        let twisted = self.twisted(votes.clone());
+        // Votes without a ballot are a lie of their own, which ends the fast path: other attacks would never meet that.
+        out.extend(if twisted == votes { vec![send] } else { twisted });
+    }
+
+    fn twisted(&mut self, mut sends: Vec<Outbound>) -> Vec<Outbound> {
+        for attack in &mut self.attacks {
+            let mut next = Vec::new();
+            sends.into_iter().for_each(|send| attack.twist(&mut self.context, send, &mut next));
+            sends = next;
+        }
+        sends
+    }
+
+    /// Whether and when a corrupted node's replica is to hear of this.
+    pub fn hears(&mut self, now: Instant, from: NodeId, message: &Any) -> MessageFate {
+        self.context.now = now;
+        first_of(self.attacks.iter_mut().map(|attack| attack.hears(&mut self.context, from, message)))
+    }
+
+    /// What they say of their own accord: asked after each message that they heard or said.
+    pub fn unasked(&mut self, out: &mut Vec<Outbound>) {
+        // A few at a time: each is a message of which correct nodes may say more.
+        out.extend(self.waiting.drain(..self.waiting.len().min(4)));
+    }
+
+    /// A correct node's message is overheard. What becomes of it, where the network obeys.
+    pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> MessageFate {
+        self.context.now = now;
+        if let Any::Pbft(said) = message {
+            // No replica takes a later one: another liar has made it up.
+            if let Some(view) = view_of(said).filter(|view| view.0 < NUMBER_MAX) {
+                self.context.view = self.context.view.max(view);
+            }
+            let mut sends = Vec::new();
+            let overhear =
+                |attack: &mut Box<dyn Strategy>| attack.overhear(&mut self.context, from, said, &mut sends);
+            self.attacks.iter_mut().for_each(overhear);
+            self.wait(sends);
+        }
+        if self.is_calm {
+            return MessageFate::Pass;
+        }
+        first_of(self.attacks.iter_mut().map(|attack| attack.fate(&mut self.context, from, to, message)))
+    }
+
+    /// From now on the network obeys nobody. Lies go on, but for floods of requests, which come to an end: each well-signed one is
+    /// work that a correct group does, so while they come it is never done.
+    pub fn calm(&mut self) {
+        self.is_calm = true;
+        self.requests_left = self.requests_left.min(CALM_REQUESTS_MAX);
+    }
+}
+
+/// What the first attack wants that does not let it pass. All are asked: some only listen.
+fn first_of(fates: impl Iterator<Item = MessageFate>) -> MessageFate {
+    fates.fold(MessageFate::Pass, |first, next| if first == MessageFate::Pass { next } else { first })
+}
+
+/// The message with whatever signature it needs, in the order that `wire` asks for.
+pub fn sign(keys: &Keyring, message: Message) -> Message {
+    sign_in(GROUP_ONE, keys, message)
+}
+
+fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
+    match message {
+        Message::PrePrepare { view, proposals, signature } => {
+            let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
+            let votes: Vec<Vote> = proposals.iter().map(vote).collect();
+            let is_signed = signature != Signature::NONE;
+            let own = || keys.sign(&signed_proposals(group, view, &votes));
+            let signature = if is_signed { own() } else { Signature::NONE };
+            Message::PrePrepare { view, proposals, signature }
+        }
+        Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. } => {
+            Message::checkpoint(vote, keys.sign_hybrid(&signed_checkpoint(group, &vote)), kept)
+        }
+        Message::ViewChange(mut change) => {
+            order(&mut change);
+            (change.signature, change.cosignature) = keys.sign_both(&change.signed(group));
+            Message::ViewChange(change)
+        }
+        Message::NewView(view) => {
+            let mut view = view.into_inner();
+            view.changes.iter_mut().for_each(order);
+            view.changes.arrange_by_key(|change| change.node);
+            view.changes.dedup_by_key(|change| change.node);
+            (view.signature, view.cosignature) = keys.sign_both(&view.signed(group));
+            Message::NewView(view.into())
+        }
+        Message::EpochVote(statement) | Message::CosignedEpochVote(statement, _) => {
+            let (signature, cosignature) = keys.sign_both(&statement.signed(group));
+            Message::epoch_vote((quorate_core::wire::pbft::EpochVote { signature, ..statement }, cosignature))
+        }
+        other => other,
+    }
+}
+
+/// Lists out of order are no message at all: `wire` lets none in.
+fn order(change: &mut Change) {
+    change.checkpoints.arrange();
+    change.checkpoints.dedup_by_key(|vote| vote.slot);
+    change.prepared.arrange();
+    change.prepared.dedup_by_key(|prepared| prepared.vote.slot);
+    change.accepted.arrange();
+    change.accepted.dedup_by_key(|accepted| accepted.vote);
+}
+
+/// The view that a message speaks of.
+fn view_of(message: &Message) -> Option<View> {
+    match message {
+        Message::PrePrepare { view, .. }
+        | Message::Prepare { view, .. }
+        | Message::Commit { view, .. }
+        | Message::Status(Status { view, .. }) => Some(*view),
+        Message::MacVotes(mac_votes) => Some(mac_votes.view),
+        Message::Collected(collected) => Some(collected.view),
+        Message::ViewChange(change) => Some(change.view),
+        Message::NewView(view) => Some(view.view),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::Slot;
+
+    #[test]
+    fn a_ballot_stays_as_it_is_unless_the_attack_is_about_votes() {
+        let (members, attacker) = ((1..=7).map(NodeId).collect(), NodeId(4));
+        let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
+        let mac_votes =
+            MacVotes { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
+        let wanted = outbound(attacker, NodeId(1), Message::MacVotes(mac_votes));
+        for (attack, expected) in [(Attack::Slow, vec![wanted.clone()]), (Attack::Silent, Vec::new())] {
+            let (keys, mut said) = ([(attacker, Keyring::modelled(attacker, members))].into(), Vec::new());
+            let mut attackers =
+                PbftAttackers::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
+            attackers.instead(Instant::ZERO, wanted.clone(), &mut said);
+            assert_eq!(said, expected);
+        }
+    }
+
+    #[test]
+    fn floods_of_requests_end_when_the_network_is_calm() {
+        let (members, attacker) = ((1..=4).map(NodeId).collect(), NodeId(4));
+        let keys = [(attacker, Keyring::modelled(attacker, members))].into();
+        let attacks = [Attack::ForgedRequests, Attack::Flooding];
+        let mut attackers = PbftAttackers::new(Prng::from_seed(1), 4, Options::default(), keys, &attacks);
+        let received = Message::Prepare {
+            view: View(1),
+            votes: vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }],
+        };
+        // What they say of so many messages: requests, and the rest.
+        let hear = |attackers: &mut PbftAttackers, count: usize| {
+            let mut said = Vec::new();
+            for _ in 0..count {
+                attackers.fate(Instant::ZERO, NodeId(1), attacker, &received.clone().into());
+                attackers.unasked(&mut said);
+            }
+            let is_request = |send: &&Outbound| matches!(send.message, Any::Pbft(Message::Request { .. }));
+            let requests = said.iter().filter(is_request).count();
+            (requests, said.len() - requests)
+        };
+        assert!(CALM_REQUESTS_MAX < hear(&mut attackers, 50_000).0);
+        attackers.calm();
+        let (requests, others) = hear(&mut attackers, 50_000);
+        assert!(
+            requests <= CALM_REQUESTS_MAX + WAITING_MAX && CALM_REQUESTS_MAX < others,
+            "{requests} {others}"
+        );
+        assert_eq!(hear(&mut attackers, 1_000).0, 0);
+    }
+}

@@ -1,0 +1,73 @@
+//! Votes that differ from receiver to receiver: each hears what it wants, something else, the same twice, or all at once.
+
+use super::{AttackContext, Outbound, Strategy, outbound};
+use quorate_core::base::Digest;
+use quorate_core::wire::Message as Any;
+use quorate_core::wire::pbft::{Message, Vote};
+
+/// An attack that sends different votes to different receivers.
+pub struct TwoFaced {
+    /// Of ten votes, so many come twice.
+    repeats: u64,
+    /// Of ten votes, so many name another value.
+    forgeries: u64,
+    /// Of ten votes heard, so many are echoed to all at once by all liars, in both phases.
+    echoes: u64,
+}
+
+impl TwoFaced {
+    /// Draws a variant of the attack from the scene's generator.
+    pub fn new(context: &mut AttackContext) -> TwoFaced {
+        let of_ten = |context: &mut AttackContext| [0, 3, 10][context.prng.below(3) as usize];
+        TwoFaced { repeats: of_ten(context), forgeries: of_ten(context).min(3), echoes: of_ten(context) }
+    }
+
+    fn turn(&self, context: &mut AttackContext, votes: &mut [Vote]) {
+        for vote in votes {
+            if context.prng.chance(self.forgeries, 10) {
+                vote.digest = Digest([context.prng.below(3) as u8; 32]);
+            }
+        }
+    }
+}
+
+impl Strategy for TwoFaced {
+    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::Prepare { votes, .. } | Message::Commit { votes, .. }) = &mut said.message {
+            self.turn(context, votes);
+            if context.prng.chance(self.repeats, 10) {
+                out.push(said.clone());
+            }
+        }
+        out.push(said);
+    }
+
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        _: quorate_core::base::NodeId,
+        said: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
+        let (view, votes) = match said {
+            Message::PrePrepare { view, proposals, .. } => {
+                let vote = |p: &quorate_core::wire::pbft::Proposal| Vote {
+                    slot: p.entry.slot,
+                    digest: quorate_core::wire::pbft::digest(&p.entry),
+                };
+                (*view, proposals.iter().map(vote).collect::<Vec<_>>())
+            }
+            Message::Prepare { view, votes } => (*view, votes.clone()),
+            _ => return,
+        };
+        if !context.prng.chance(self.echoes, 10) {
+            return;
+        }
+        // Whoever accepted it is told at once that all liars have, and that they know it prepared.
+        let to = context.any_correct();
+        for attacker in context.corrupted.iter() {
+            out.push(outbound(attacker, to, Message::Prepare { view, votes: votes.clone() }));
+            out.push(outbound(attacker, to, Message::Commit { view, votes: votes.clone() }));
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! What a liar may ask for as often as it likes must not cost a correct replica more than it costs the liar.
+
+use super::super::{Options, Setup};
+use super::*;
+use crate::{Input, Protocol};
+use quorate_core::base::{GROUP_ONE, Stamp, View};
+use quorate_core::crypto::{Keyring, Signature};
+use quorate_core::wire::members::Membership;
+use quorate_core::wire::pbft::{EpochCertificate, Status};
+
+const ATTACKER: NodeId = NodeId(3);
+
+/// One of four, in a view in which this many slots are assigned to empty values.
+fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
+    let members = (1..=4).map(NodeId).collect();
+    let options = Options { sign_pre_prepares: false, ..Options::default() };
+    let keys = Keyring::modelled(NodeId(me), members);
+    let (cluster, start_epoch, state) = Default::default();
+    let (group, me, boot) = (GROUP_ONE, NodeId(me), 1);
+    let mut replica = Pbft::new(
+        Setup { cluster, group, me, members, boot, options, keys, start_epoch, state },
+        Instant::ZERO,
+    );
+    let mut out = Outbox::default();
+    out.enter(GROUP_ONE);
+    for slot in 1..=slots {
+        let entry = Entry { slot: Slot(slot), stamp: Stamp(1), ..Entry::default() };
+        let proposals = vec![Proposal { entry, ..Proposal::default() }];
+        let message = Message::PrePrepare { view: View(0), proposals, signature: Signature::NONE };
+        match replica.is_primary() {
+            true => assert!(replica.assign(Default::default()).is_ok()),
+            false => replica.step(Instant::ZERO, Input::Receive { from: NodeId(1), message }, &mut out),
+        }
+    }
+    replica.settle(Instant::ZERO, &mut out);
+    out.sends.clear();
+    (replica, out)
+}
+
+/// Says, as the liar, that nothing was executed there; how many of the answer's messages are such.
+fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
+    let message = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot::ZERO) });
+    replica.step(now, Input::Receive { from: ATTACKER, message }, out);
+    count(out, is_such)
+}
+fn count(out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
+    let is_such = |send: &crate::Send| match &send.message {
+        quorate_core::wire::Message::Pbft(message) => is_such(message),
+        _ => false,
+    };
+    out.sends.drain(..).filter(is_such).count()
+}
+fn lose(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
+    replica.step(now, Input::Lost { peer: ATTACKER }, out);
+    count(out, is_such)
+}
+
+#[test]
+fn votes_are_told_again_after_a_pause_or_where_a_link_was_lost_once() {
+    let is_vote = |message: &Message| matches!(message, Message::Prepare { .. });
+    let (mut replica, mut out) = replica(2, 3);
+    let (soon, later) =
+        (Instant::ZERO.after(Duration::from_millis(6)), Instant::ZERO.after(Duration::from_millis(60)));
+    assert_eq!(ask(&mut replica, Instant::ZERO, &mut out, is_vote), 1);
+    assert_eq!(ask(&mut replica, soon, &mut out, is_vote), 0);
+    assert_eq!(lose(&mut replica, soon, &mut out, is_vote), 1);
+    assert_eq!(lose(&mut replica, soon, &mut out, is_vote), 0);
+    assert_eq!(ask(&mut replica, later, &mut out, is_vote), 1);
+}
+
+#[test]
+fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
+    let (mut replica, mut out) = replica(2, 0);
+    for slot in (1..=1600).map(Slot) {
+        for from in [1, 4].map(NodeId) {
+            let entries = vec![Entry { slot, stamp: Stamp(1), ..Entry::default() }];
+            replica.on_decided(Instant::ZERO, from, entries, Vec::new(), &mut out);
+        }
+    }
+    assert_eq!(replica.executed, Slot(1600));
+    replica.checkpoints.compacted = Slot(1600);
+    let answers = [0, 255, 256, 256, 0, 1280, 1280].map(|executed| {
+        let message = Message::Status(Status::at(View(0), Slot(executed)));
+        replica.step(Instant::ZERO, Input::Receive { from: ATTACKER, message }, &mut out);
+        count(&mut out, |message| matches!(message, Message::Decided { .. }))
+    });
+    assert_eq!(answers, [1, 0, 1, 0, 0, 1, 0]);
+}
+
+#[test]
+fn the_log_is_kept_for_a_lagging_peer_within_limits() {
+    let (mut replica, mut out) = replica(2, 0);
+    let mut compacted_after = |snapshot, bytes, executed| {
+        replica
+            .peers
+            .hear(ATTACKER, PeerStatus { executed: Slot(executed), lags: true, ..PeerStatus::default() });
+        (replica.checkpoints.stable.slot, replica.checkpoints.bytes) = (Slot(snapshot), bytes);
+        replica.checkpoints.keep(Slot(snapshot), replica.options.snapshot_every);
+        replica.snapshotted(Slot(snapshot), if snapshot <= 21 { 1 } else { 1 << 30 }, &mut out);
+        assert_eq!(replica.shippable(), Some(Slot(snapshot)));
+        replica.checkpoints.compacted.0
+    };
+    (1..=20).for_each(|snapshot| assert_eq!(compacted_after(snapshot, 1, 0), snapshot.saturating_sub(16)));
+    assert_eq!(
+        [compacted_after(21, 256 << 20, 0), compacted_after(21, 0, 19), compacted_after(21, 0, 21)],
+        [18, 19, 21]
+    );
+    // Twice a state of 1 GiB covers 20 intervals of 100 MiB.
+    (22..=50)
+        .for_each(|snapshot| assert_eq!(compacted_after(snapshot, 100 << 20, 21), 21.max(snapshot - 20)));
+}
+
+#[test]
+fn who_loses_its_link_again_and_again_is_not_told_all_that_is_open_each_time() {
+    let is_proposal = |message: &Message| matches!(message, Message::PrePrepare { .. });
+    let (mut replica, mut out) = replica(1, 3);
+    assert_eq!(ask(&mut replica, Instant::ZERO, &mut out, is_proposal), 0, "they are on their way");
+    assert_eq!(lose(&mut replica, Instant::ZERO, &mut out, is_proposal), 1);
+    assert_eq!(lose(&mut replica, Instant::ZERO, &mut out, is_proposal), 0);
+    let later = Instant::ZERO.after(replica.repeat_after());
+    assert_eq!(lose(&mut replica, later, &mut out, is_proposal), 1);
+}
+
+#[test]
+fn an_own_state_is_signed_once_a_key() {
+    let (mut replica, mut out) = replica(2, 0);
+    let vote = Vote { slot: Slot(512), digest: Digest([5; 32]) };
+    let mut say = |replica: &mut Pbft| {
+        replica.say_checkpoint(Target::Others, vote, &mut out);
+        out.sends.pop().expect("it is said").message
+    };
+    let first = say(&mut replica);
+    replica.keys = Keyring::modelled(ATTACKER, replica.member_set());
+    assert_eq!(say(&mut replica), first, "nobody signs again");
+    replica.checkpoints.retain(replica.member_set());
+    assert_ne!(say(&mut replica), first, "another epoch, another key");
+}
+
+#[test]
+fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
+    let (mut replica, mut out) = replica(2, 0);
+    for epoch in 1..=12 {
+        let membership = Membership { epoch, ..Membership::default() };
+        let signatures = vec![(ATTACKER, Signature::NONE)];
+        replica.remember(EpochCertificate {
+            vote: Vote::default(),
+            membership,
+            signatures,
+            cosignatures: Vec::new(),
+        });
+    }
+    let mut shown = |now: Instant, epoch: u64| {
+        replica.send_epoch_certificates(now, ATTACKER, epoch, &mut out);
+        count(&mut out, |message| matches!(message, Message::EpochCertificate(_)))
+    };
+    assert_eq!([0, 0, 8, 8].map(|epoch| shown(Instant::ZERO, epoch)), [8, 0, 4, 0]);
+    assert_eq!(shown(Instant::ZERO.after(Options::default().status_every), 0), 8);
+}
+
+#[test]
+fn a_replica_far_behind_fetches_many_messages_per_round_trip_even_if_a_peer_withholds_values() {
+    for withholder in [None, Some(ATTACKER)] {
+        let mut replicas = [1, 2, 3, 4].map(|me| replica(me, 0));
+        for (index, (replica, out)) in replicas.iter_mut().enumerate() {
+            replica.options.message_bytes_max = 16;
+            for (slot, from) in
+                (1..=2000).filter(|_| index < 3).flat_map(|slot| [(Slot(slot), 1), (Slot(slot), 2)])
+            {
+                let entry = Entry {
+                    slot,
+                    stamp: Stamp(1),
+                    body: quorate_core::base::Body::new(vec![7; 10].into()),
+                    ..Entry::default()
+                };
+                replica.on_decided(Instant::ZERO, NodeId(from), vec![entry], Vec::new(), out);
+            }
+        }
+        // 2,000 messages in 100 round trips.
+        for now in (0..200).map(|hop| Instant::ZERO.after(Duration::from_millis(100 * hop))) {
+            let sends =
+                replicas.each_mut().map(|(replica, out)| (replica.me, std::mem::take(&mut out.sends)));
+            for (replica, out) in &mut replicas {
+                for (from, send) in
+                    sends.iter().flat_map(|(from, sends)| sends.iter().map(|send| (*from, send)))
+                {
+                    let quorate_core::wire::Message::Pbft(message) = send.message.clone() else { panic!() };
+                    if send.to == Target::One(replica.me)
+                        && (Some(from) != withholder || !matches!(message, Message::Have { .. }))
+                    {
+                        replica.step(now, Input::Receive { from, message }, out);
+                    }
+                }
+                replica.step(now, Input::Applied { slot: replica.executed }, out);
+                replica.step(now, Input::Timeout, out);
+                replica.settle(now, out);
+                assert!(out.faults.is_empty(), "{:?}", out.faults);
+            }
+        }
+        assert_eq!(replicas[3].0.executed, Slot(2000), "{withholder:?}");
+    }
+}

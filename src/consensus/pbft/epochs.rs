@@ -1,0 +1,474 @@
+//! Epochs: who is in the group changes, or which keys they have, without a moment at which two groups could decide. The last slot of one
+//! configuration is agreed on before the first of the next (Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", SIGACT News 2010).
+//!
+//! 1. An operator's *amendment* is ordered like a request. It names the next membership whole ([`quorate_core::wire::members`]).
+//! 2. It takes effect at its *boundary*, the first checkpoint a whole window above its slot. Whoever has not executed it has its window
+//!    below the boundary, and whoever has takes no part beyond: so no slot is open in two epochs. The primary fills the way there with
+//!    empty values, and is watched lest it do not.
+//! 3. At the boundary each member signs which state it has and who is next (a *succession*). A quorum of such words is the *charter* of
+//!    the next epoch, and nothing else lets a replica enter it. Charters make a chain: whoever knows the members of one epoch knows by
+//!    its charter those of the next, however long it has slept.
+//! 4. Above the boundary nothing was ever assigned, so an epoch begins as a group does: in a view that needs no proof. A view's number
+//!    begins with its epoch's, so whatever names a view names its epoch, and words of one count in no other.
+//! 5. The charter certifies the state at the boundary, of which everybody makes a snapshot: a newcomer needs one honest source.
+//!
+//! A request states the complete next membership: ids, keys, `f`, retired ids, native clients and the next operator key. Its signature
+//! covers the cluster, group and epoch, so it cannot be replayed. At least `f + 1` members must remain, and ids are never reused.
+//!
+//! The protocol names a node by its *position*, from 1 to 63. A node's id `n` has the position `(n - 1) % 63 + 1`. A position that was
+//! vacant for an epoch can go to a higher id. At that boundary the sessions of the previous holder are removed, because a Byzantine one
+//! could have left an incarnation that makes every batch of its successor stale. Peers also forget the starts and log positions that they
+//! saw of it.
+//!
+//! Signatures by a replaced key are no longer accepted. Nodes re-sign their pending batches, and proofs against a rekeyed replica are
+//! dropped.
+//!
+//! A replica that missed epochs follows the certificate chain. A removed replica learns of its removal the same way, and stops
+//! participating. Replicas keep the last 64 certificates in memory, and rewrite them to the log at each compaction.
+
+use super::{NUMBER_MAX, Pbft, set};
+use crate::bft::{self, Certificates, EpochVoteOutcome, EpochVotes, Quorum, SignedEpochVote};
+use crate::{FaultKind, Outbox, ReconfigError, Target};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Body, Instant, NodeId, NodeSet, Slot, View};
+use quorate_core::crypto::SigningKey;
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::wire::members::{Members, Membership, ReconfigRequest};
+use quorate_core::wire::pbft::{EpochCertificate, Message, Note, Proof, Vote};
+use quorate_core::wire::{Batch, Entry, EntryKind};
+
+/// In so many steps a primary fills the way from one checkpoint to the next. Each may take as long as a request.
+const PAD_STEPS: u32 = 4;
+
+/// The epoch whose members a replica is configured with, and the state above which it begins: the first one, unless the replica joins a
+/// group later.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StartEpoch {
+    /// The epoch's number.
+    pub epoch: u64,
+    /// The slot and digest of the state from which the replica starts.
+    pub base: Vote,
+}
+
+/// Where a replica stands among epochs.
+#[derive(Clone, Debug)]
+pub(super) struct Epochs {
+    /// The one that it is in. Rises; a record is written in the step that changes it.
+    pub number: u64,
+    /// The state that the epoch begins above.
+    pub base: Vote,
+    /// Its members, unless it is the one that this replica was set up with.
+    membership: Option<Membership>,
+    /// What the executed log says of members.
+    pub state: Members,
+    /// Since when an amendment waits for the next checkpoint on the way to its boundary.
+    pub waits_since: Option<Instant>,
+    /// Words that this epoch ends: the first of each of its members.
+    statements: EpochVotes,
+    /// The own word that the last epoch ended, of who came out of it by a state: others may lack it for a quorum, and there may be no
+    /// charter yet to show them.
+    parting: Option<SignedEpochVote>,
+    /// How the epochs that this replica knows of began, the newest few.
+    certificates: Certificates,
+}
+
+impl Epochs {
+    /// In the epoch of an anchor, after what a state says.
+    pub fn new(start: StartEpoch, state: Members) -> Epochs {
+        Epochs {
+            number: start.epoch,
+            base: start.base,
+            membership: None,
+            state,
+            waits_since: None,
+            statements: EpochVotes::default(),
+            parting: None,
+            certificates: Certificates::default(),
+        }
+    }
+    /// Keeps a charter for those who come later.
+    pub fn keep(&mut self, certificate: EpochCertificate) {
+        self.certificates.keep(certificate);
+    }
+    /// The membership that this replica has yet to enter, and the last slot before it.
+    fn pending(&self) -> Option<&(Slot, Membership)> {
+        let later = |one: &&(Slot, Membership)| self.number < one.1.epoch;
+        self.state.now().into_iter().chain(self.state.next()).find(later)
+    }
+}
+
+impl Pbft {
+    /// Which epoch this replica is in.
+    pub fn epoch(&self) -> u64 {
+        self.epochs.number
+    }
+    /// The state above which it begins.
+    pub fn epoch_base(&self) -> Vote {
+        self.epochs.base
+    }
+    /// Returns the members of the current epoch.
+    pub fn member_set(&self) -> NodeSet {
+        set(&self.members)
+    }
+    /// Whether this replica is one of them: else it stands by, and says no more than how the epochs came about that it has seen.
+    pub fn is_member(&self) -> bool {
+        self.members.contains(&self.me)
+    }
+    /// The last slot of this epoch, once that is known.
+    pub fn boundary(&self) -> Option<Slot> {
+        self.epochs.pending().map(|(slot, _)| *slot)
+    }
+    /// Who will be in the group after it, as an amendment says.
+    pub(crate) fn coming(&self) -> Option<&Membership> {
+        self.epochs.pending().map(|(_, membership)| membership)
+    }
+    /// Whether an amendment is under way, as far as this replica knows.
+    pub fn is_reconfiguring(&self) -> bool {
+        self.boundary().is_some() || self.requests.hears(OPERATOR)
+    }
+    /// Can show from now on how an epoch began.
+    pub(crate) fn remember(&mut self, certificate: EpochCertificate) {
+        self.epochs.keep(certificate);
+    }
+    /// How the epochs began of which this replica can show it; rising.
+    pub(crate) fn epoch_certificates(&self) -> impl Iterator<Item = &EpochCertificate> {
+        self.epochs.certificates.iter()
+    }
+
+    /// Whether an operator's batch may be ordered in this epoch, if it is signed. Whoever votes in a view is in its epoch, so all come to
+    /// one verdict.
+    pub(super) fn is_valid_reconfig(&self, batch: &Batch) -> bool {
+        let reconfig = ReconfigRequest::decode(batch.body.bytes());
+        reconfig.is_some_and(|reconfig| self.fits(&reconfig).is_ok())
+    }
+    fn fits(&self, reconfig: &ReconfigRequest) -> Result<(), ReconfigError> {
+        let super::Options { window, checkpoint_every, .. } = self.options;
+        let current = (self.epochs.number, self.member_set());
+        let quorum = bft::check_next(reconfig, self.cluster, current, (window, checkpoint_every))?;
+        if self.options.new_view_bytes_max < self.options.new_view_bytes(quorum) {
+            return Err(ReconfigError::Many { members: quorum.n(), window });
+        }
+        Ok(())
+    }
+    /// Why an amendment would have no effect if this replica had it ordered now, for whoever hands it in.
+    pub(crate) fn validate_reconfig(&self, batch: &Batch) -> Result<(), ReconfigError> {
+        if !self.is_member() {
+            return Err(ReconfigError::NoMember { epoch: self.epochs.number });
+        }
+        let reconfig = ReconfigRequest::decode(batch.body.bytes()).filter(|_| batch.origin.node == OPERATOR);
+        let reconfig = reconfig.ok_or(ReconfigError::Malformed)?;
+        self.fits(&reconfig)?;
+        if !self.is_signed(batch) {
+            return Err(ReconfigError::Unsigned { epoch: self.epochs.number });
+        }
+        if let Some(boundary) = self.boundary() {
+            return Err(ReconfigError::UnderWay { boundary });
+        }
+        let stored = self.epochs.state.now().map(|(_, now)| now);
+        bft::check_ids(&reconfig.membership, (self.epochs.number, self.member_set()), stored)
+    }
+    /// Who is in the group in this epoch; `None` in the one that this replica was set up with.
+    pub(crate) fn membership(&self) -> Option<&Membership> {
+        self.epochs.membership.as_ref()
+    }
+    /// Holds another key, to sign with from the epoch on that lists it for this replica.
+    pub(crate) fn hold(&mut self, key: SigningKey) {
+        self.keys = self.keys.clone().with_spare(key);
+    }
+
+    /// An entry was executed: perhaps it is an amendment, perhaps it ends the epoch.
+    pub(super) fn heed(&mut self, now: Instant, entry: &Entry) {
+        let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
+        let is_accepted = is_batch && self.epochs.state.reconfigure(entry.slot, entry.body.bytes());
+        let positions = self.epochs.state.taken_over_after(entry.slot);
+        if !positions.is_empty() {
+            self.epochs.state.origins_at(positions).for_each(|origin| self.requests.forget_executed(origin));
+        }
+        let is_reached = self.epochs.state.reach(entry.slot);
+        let is_checkpoint = entry.slot.0.is_multiple_of(self.options.checkpoint_every);
+        if (is_accepted || is_checkpoint) && self.boundary().is_some() {
+            self.epochs.waits_since = Some(now);
+        }
+        if is_accepted || is_reached {
+            self.fence();
+        }
+    }
+
+    /// Nobody takes part in anything beyond the boundary before the next epoch is entered.
+    pub(super) fn fence(&mut self) {
+        self.slots.fence = self.boundary();
+    }
+
+    /// The primary fills the way to the boundary, else a group in which nobody writes would never come there. Step by step, with
+    /// clients' batches in between: a whole window at once takes a large group longer than its patience.
+    pub(super) fn pad(&mut self) {
+        let Some(boundary) = self.boundary().filter(|_| self.is_primary()) else { return };
+        let step = self.options.checkpoint_every.div_ceil(PAD_STEPS.into());
+        let upto = self.executed.max(self.slots.base()).0 + step;
+        while self.newest().0 + self.schedule.empty_values() < upto.min(boundary.0) {
+            let assigned = self.assign(Batch::default());
+            assert!(assigned.is_ok(), "what carries a stamp alone is never refused");
+        }
+    }
+
+    /// When a primary is suspected that does not lead the group to its boundary.
+    pub(super) fn boundary_suspicion_at(&self) -> Option<Instant> {
+        let waits_since = self.epochs.waits_since.filter(|_| !self.is_primary())?;
+        let is_ahead = self.boundary().is_some_and(|boundary| self.executed < boundary);
+        let since = waits_since.max(self.changing.entered);
+        is_ahead.then(|| since.after(PAD_STEPS * self.changing.timeout.span()))
+    }
+
+    /// The own state at a checkpoint is on the disk. At the boundary that is the time to say who is next.
+    pub(super) fn succeed(&mut self, vote: Vote, out: &mut Outbox) {
+        let Some((boundary, next)) = self.epochs.pending() else { return };
+        if vote.slot != *boundary || self.epochs.statements.of(self.me).is_some() || !self.is_member() {
+            return;
+        }
+        let statement = self.epoch_vote(vote, next);
+        self.epochs.statements.add_own(self.me, statement.clone());
+        self.say(Target::Others, Message::epoch_vote(statement), out);
+    }
+
+    fn epoch_vote(&self, vote: Vote, next: &Membership) -> SignedEpochVote {
+        EpochVotes::sign(self.group, &self.keys, vote, next)
+    }
+
+    /// The own word may have been lost on its way to this one, who is in that epoch.
+    pub(super) fn succeed_again(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
+        let mut own = self.epochs.statements.of(self.me).into_iter().chain(&self.epochs.parting);
+        if let Some(statement) = own.find(|(statement, _)| statement.epoch == epoch + 1) {
+            self.say(Target::One(to), Message::epoch_vote(statement.clone()), out);
+        }
+    }
+
+    pub(super) fn on_epoch_vote(&mut self, from: NodeId, signed: SignedEpochVote, out: &mut Outbox) {
+        let statement = signed.0;
+        if statement.epoch != self.epochs.number + 1 {
+            return;
+        }
+        match self.epochs.statements.add(self.group, &self.keys, from, &signed) {
+            EpochVoteOutcome::Counted => (),
+            EpochVoteOutcome::BadSignature => out.fault(from, FaultKind::BadSignature),
+            EpochVoteOutcome::Contradicts((first, cosignature)) => {
+                out.fault(from, FaultKind::Contradicts { slot: statement.vote.slot });
+                self.accuse_with(from, Proof::EpochVotes(first, statement), vec![cosignature, signed.1], out);
+            }
+        }
+    }
+
+    /// Enters the next epoch once a quorum says what this replica says.
+    pub(super) fn cross(&mut self, now: Instant, out: &mut Outbox) {
+        let Some((_, next)) = self.epochs.pending() else { return };
+        if let Some(certificate) = self.epochs.statements.certified(self.me, self.quorum, next) {
+            self.enter(now, certificate, out);
+        }
+    }
+
+    /// How an epoch began that this replica has not come to: its members of this epoch have signed it.
+    pub(super) fn on_epoch_certificate(
+        &mut self,
+        now: Instant,
+        certificate: EpochCertificate,
+        out: &mut Outbox,
+    ) {
+        let slot = certificate.vote.slot;
+        let is_checkpoint = slot.0 < NUMBER_MAX && slot.0.is_multiple_of(self.options.checkpoint_every);
+        if certificate.membership.epoch != self.epochs.number + 1 || !is_checkpoint || slot < self.slots.low()
+        {
+            return;
+        }
+        if !bft::is_signed(&certificate, self.group, (self.member_set(), self.quorum), &self.keys) {
+            return;
+        }
+        if self.checkpoints.own(slot).is_some_and(|own| own != certificate.vote.digest) {
+            // The own disk, memory or code is at fault.
+            out.fault(self.me, FaultKind::StateDiverges { slot });
+            return;
+        }
+        self.enter(now, certificate, out);
+    }
+
+    /// A state came whole from others, and `f + 1` members of this epoch or its charter vouch for it: it knows who is in the group.
+    pub(super) fn learn_members(&mut self, now: Instant, vote: Vote, members: &Body, out: &mut Outbox) {
+        self.epochs.state = Members::decode(members.bytes()).expect("it was read before it was installed");
+        self.epochs.waits_since = self.boundary().map(|_| now);
+        self.fence();
+        if let Some((above, membership)) = self.epochs.state.now().cloned()
+            && self.epochs.number < membership.epoch
+        {
+            if above == vote.slot && membership.epoch == self.epochs.number + 1 && self.is_member() {
+                self.epochs.parting = Some(self.epoch_vote(vote, &membership));
+            }
+            self.enter(now, EpochCertificate::unsigned(vote, membership), out);
+        }
+    }
+
+    /// The log's floor is about to pass the record that says which epoch this is. It is written once more above: a snapshot at the next
+    /// boundary says who is next, and no longer who is in the group until then. So are those of earlier ones, for whoever begins with the
+    /// first members.
+    pub(super) fn note_epoch_above(&mut self, compacted: Slot, out: &mut Outbox) {
+        let membership = self.epochs.membership.clone().filter(|_| !canary::on(Canary::EpochLeavesTheLog));
+        let Some(membership) = membership else { return };
+        let (vote, epoch) = (self.epochs.base, membership.epoch);
+        let kept = self.epochs.certificates.get(epoch).cloned();
+        let present = kept.unwrap_or(EpochCertificate::unsigned(vote, membership));
+        let earlier =
+            self.epochs.certificates.iter().filter(|certificate| certificate.membership.epoch < epoch);
+        let bodies: Vec<Body> = earlier.chain([&present]).map(EpochCertificate::body).collect();
+        for certificate in bodies {
+            self.note(Note::Epoch { since: compacted, certificate }, out);
+        }
+    }
+
+    /// The members change, and with them the quorums, the primaries and the keys. What only the last epoch's words stood for is over.
+    pub(super) fn enter(&mut self, now: Instant, certificate: EpochCertificate, out: &mut Outbox) {
+        let EpochCertificate { vote, membership, .. } = certificate.clone();
+        assert!(self.epochs.number < membership.epoch);
+        // First of all: a checkpoint that is stable without it would leave nobody who can tell how the epoch began.
+        self.note(Note::Epoch { since: vote.slot, certificate: certificate.body() }, out);
+        self.quit_view(now, View::first_of(membership.epoch));
+        let left = self.take_on(&membership);
+        self.epochs.number = membership.epoch;
+        self.epochs.base = vote;
+        self.epochs.statements = EpochVotes::default();
+        self.epochs.waits_since = self.boundary().map(|_| now);
+        self.epochs.keep(certificate);
+        self.fence();
+        self.forget(left);
+        self.raise_low(vote);
+        self.slots.begin(vote.slot);
+        if self.checkpoints.stable.slot < vote.slot && self.checkpoints.own(vote.slot) == Some(vote.digest) {
+            self.stabilize(vote, out);
+        }
+        self.slots.collect(self.executed);
+        self.slots.drop_far(self.executed);
+        self.note(Note::View { view: self.view, active: true, proof: Default::default() }, out);
+        self.active = true;
+        self.changing.begin_epoch(now);
+        self.falls_behind = false;
+        self.pace.begin(now, self.members.len());
+        (self.begun, self.assigned, self.assigned_timestamp) = (vote.slot, vote.slot, self.stamp);
+        if self.is_member() {
+            self.order_pending();
+            self.say_status(now, out);
+        }
+    }
+
+    /// Takes on the members, quorums and keys of a membership. Gives back whose earlier key is believed no more.
+    pub(super) fn take_on(&mut self, membership: &Membership) -> NodeSet {
+        let before = set(&self.members);
+        let keys = self.keys.renewed(self.me, membership.signing_keys());
+        let has_changed = |node| keys.listed(node) != self.keys.listed(node);
+        let left = before.iter().filter(|node| has_changed(*node)).collect();
+        self.requests.forget_nodes(|node| node == OPERATOR || has_changed(node));
+        self.members = membership.nodes().iter().collect();
+        self.epochs.membership = Some(membership.clone());
+        if !canary::on(Canary::EpochKeepsQuorum) {
+            let quorum = Quorum::new(self.members.len(), membership.faulty.into());
+            self.quorum = quorum.expect("a membership bears its liars");
+        }
+        if !canary::on(Canary::EpochKeepsKeys) {
+            self.keys = keys;
+        }
+        left
+    }
+
+    /// What these have said counts no longer.
+    fn forget(&mut self, left: NodeSet) {
+        let members = set(&self.members);
+        self.peers.retain(members);
+        self.checkpoints.retain(members);
+        if !canary::on(Canary::EpochKeepsVoices) {
+            self.slots.clear_votes();
+        }
+        self.evidence.forgive(left);
+    }
+
+    /// A replica that speaks of an earlier epoch is shown how the later ones came about.
+    pub(super) fn serve_epoch_certificates(
+        &mut self,
+        now: Instant,
+        to: NodeId,
+        epoch: u64,
+        out: &mut Outbox,
+    ) {
+        if self.peers.may_answer(now, to) {
+            self.send_epoch_certificates(now, to, epoch, out);
+        }
+    }
+    /// Who has followed them asks for the next at once, so the same ones are not shown again before the next status.
+    pub(super) fn send_epoch_certificates(&mut self, now: Instant, to: NodeId, epoch: u64, out: &mut Outbox) {
+        if !self.peers.epoch_certificates.may_tell(now, to, epoch + 1, self.options.status_every) {
+            return;
+        }
+        for certificate in self.epochs.certificates.after(epoch) {
+            self.peers.epoch_certificates.record_sent(now, to, certificate.membership.epoch);
+            self.say(Target::One(to), Message::EpochCertificate(certificate.clone()), out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Options, Setup};
+    use super::*;
+    use crate::{Input, Protocol};
+    use quorate_core::base::{Digest, GROUP_ONE};
+    use quorate_core::crypto::{ClusterId, Keyring, PublicKey};
+    use quorate_core::wire::Message as Any;
+    use quorate_core::wire::pbft::Status;
+
+    use quorate_core::wire::members::Member;
+
+    fn key(node: u8) -> SigningKey {
+        SigningKey::from_entropy([node; 32])
+    }
+    /// Four members, as they are in this epoch.
+    fn membership(epoch: u64) -> Membership {
+        let member = |node| Member {
+            id: NodeId(node),
+            key: PublicKey([node; 32]),
+            signing_key: key(node).public(),
+            peer: format!("10.0.0.{node}:7300"),
+            client: String::new(),
+            admin: String::new(),
+        };
+        Membership { epoch, faulty: 1, members: (1..=4).map(member).collect(), ..Membership::default() }
+    }
+
+    /// Of the others too few may have executed the epoch's last slots to make a quorum's words by themselves.
+    #[test]
+    fn who_comes_out_of_an_epoch_by_a_state_gives_its_word_to_those_who_wait_there() {
+        let keys = Keyring::new(key(2), (1..=4).map(|node| (NodeId(node), key(node).public())));
+        let (cluster, start_epoch, state, options) = Default::default();
+        let (group, me, members) = (GROUP_ONE, NodeId(2), (1..=4).map(NodeId).collect());
+        let setup = Setup { cluster, group, me, members, boot: 1, options, keys, start_epoch, state };
+        let (mut replica, mut out) = (Pbft::new(setup, Instant::ZERO), Outbox::default());
+        out.enter(GROUP_ONE);
+        let Options { window, checkpoint_every, .. } = Options::default();
+        let reconfig = ReconfigRequest {
+            cluster: ClusterId::default(),
+            window,
+            checkpoint_every,
+            membership: membership(1),
+        };
+        let mut members = Members::default();
+        assert!(members.reconfigure(Slot(1), &reconfig.encode()));
+        let boundary = members.next().expect("it is to come").0;
+        assert!(members.reach(boundary));
+        let vote = Vote { slot: boundary, digest: Digest([7; 32]) };
+        replica.learn_members(Instant::ZERO, vote, &Body::new(members.bytes().into()), &mut out);
+        assert_eq!(replica.epochs.number, 1);
+        out.sends.clear();
+        let message = Message::Status(Status::at(View(0), boundary));
+        replica.step(Instant::ZERO, Input::Receive { from: NodeId(3), message }, &mut out);
+        let statement = out.sends.iter().find_map(|send| match &send.message {
+            Any::Pbft(Message::EpochVote(statement)) => Some(*statement),
+            _ => None,
+        });
+        let statement = statement.expect("it is told");
+        assert_eq!((statement.epoch, statement.vote, statement.members), (1, vote, membership(1).digest()));
+        assert!(replica.keys.verify(NodeId(2), &statement.signed(GROUP_ONE), &statement.signature));
+    }
+}

@@ -1,0 +1,501 @@
+//! Replicas of a group of which some lie, told by hand what they hear.
+
+use super::super::checkpoint::EMPTY;
+use super::*;
+use crate::pbft::{Options, Setup};
+use crate::{Input, Protocol};
+use quorate_core::base::{Digest, GROUP_ONE, Instant, Stamp};
+use quorate_core::crypto::{Keyring, SigningKey};
+use quorate_core::wire::pbft::{NewView, Proposal, Status, digest};
+use quorate_core::wire::{Entry, Message as Any};
+use std::time::Duration;
+
+fn key(node: u8) -> SigningKey {
+    SigningKey::from_entropy([node; 32])
+}
+fn ring(me: u8, nodes: u8) -> Keyring {
+    Keyring::new(key(me), (1..=nodes).map(|node| (NodeId(node), key(node).public())))
+}
+fn replica(me: u8, nodes: u8) -> Pbft {
+    replica_with(me, nodes, Options::default())
+}
+fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
+    let members = (1..=nodes).map(NodeId).collect();
+    let (cluster, start_epoch, state) = Default::default();
+    let (me, keys) = (NodeId(me), ring(me, nodes));
+    let setup = Setup { cluster, group: GROUP_ONE, me, members, start_epoch, state, boot: 1, options, keys };
+    Pbft::new(setup, Instant::ZERO)
+}
+
+/// Tells a replica something and ends the burst.
+pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
+    let mut out = Outbox::default();
+    out.enter(GROUP_ONE);
+    replica.step(Instant::ZERO, Input::Receive { from: NodeId(from), message }, &mut out);
+    replica.settle(Instant::ZERO, &mut out);
+    replica.check();
+    out
+}
+/// What it says to others, of the kind that `of` picks.
+pub(super) fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
+    let message = |send: &crate::Send| match &send.message {
+        Any::Pbft(message) => of(message),
+        _ => None,
+    };
+    out.sends.iter().filter_map(message).collect()
+}
+pub(super) fn accusation(out: &Outbox) -> Option<Message> {
+    said(out, |message| matches!(message, Message::Accuse { .. }).then(|| message.clone())).pop()
+}
+
+/// The first primary's assignment of slot 1, where the stamp stands for what it is.
+fn pre_prepare(stamp: u64) -> Message {
+    let entry = Entry { slot: Slot(1), stamp: Stamp(stamp), ..Entry::default() };
+    let votes = [Vote { slot: Slot(1), digest: digest(&entry) }];
+    let signature = key(1).sign(&signed_proposals(GROUP_ONE, View(0), &votes));
+    let proposals = vec![Proposal { entry, ..Proposal::default() }];
+    Message::PrePrepare { view: View(0), proposals, signature }
+}
+fn checkpoint(node: u8, value: u8) -> Message {
+    let slot = Slot(Options::default().checkpoint_every);
+    let vote = Vote { slot, digest: Digest([value; 32]) };
+    let signature = key(node).sign(&signed_checkpoint(GROUP_ONE, &vote));
+    Message::Checkpoint { vote, signature, kept: false }
+}
+fn kinds(replica: &Pbft) -> Vec<(u8, &'static str)> {
+    replica.proofs().map(|(node, kind, _)| (node.0, kind)).collect()
+}
+
+#[test]
+fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
+    let mut two = replica(2, 4);
+    assert_eq!(accusation(&tell(&mut two, 1, pre_prepare(5))), None);
+    let out = tell(&mut two, 1, pre_prepare(6));
+    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    assert_eq!(out.fault_proofs.len(), 1, "the keeper gets it");
+    assert_eq!((two.view(), two.is_active()), (View(1), false));
+    let accuse = accusation(&out).expect("the others are told");
+    let mut three = replica(3, 4);
+    let out = tell(&mut three, 2, accuse.clone());
+    assert_eq!((kinds(&three), three.view()), (kinds(&two), View(1)), "it has seen neither assignment");
+    assert!(accusation(&out).is_some() && out.faults.is_empty());
+    let out = tell(&mut three, 4, accuse);
+    assert!(out.fault_proofs.is_empty() && accusation(&out).is_none(), "once is enough");
+}
+
+/// Who stood still while the others were told.
+#[test]
+fn a_peer_whose_link_was_lost_is_told_again_of_what_convicts() {
+    let mut two = replica(2, 4);
+    let lost = |two: &mut Pbft| {
+        let mut out = Outbox::default();
+        out.enter(GROUP_ONE);
+        two.step(Instant::ZERO, Input::Lost { peer: NodeId(3) }, &mut out);
+        accusation(&out)
+    };
+    assert_eq!(lost(&mut two), None);
+    tell(&mut two, 1, pre_prepare(5));
+    tell(&mut two, 1, pre_prepare(6));
+    let mut three = replica(3, 4);
+    tell(&mut three, 2, lost(&mut two).expect("it is told"));
+    assert_eq!(kinds(&three), [(1, "two-proposals")]);
+    assert_eq!(lost(&mut two), None, "not at every loss of a link that comes and goes");
+}
+
+fn signed(stamp: u64, signature: Signature) -> Message {
+    match pre_prepare(stamp) {
+        Message::PrePrepare { view, proposals, .. } => Message::PrePrepare { view, proposals, signature },
+        _ => unreachable!("it is one"),
+    }
+}
+fn faults(out: Outbox) -> Vec<FaultKind> {
+    out.faults.into_iter().map(|fault| fault.kind).collect()
+}
+
+/// One alone complains and works on; with another that does it leaves the view.
+#[test]
+fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
+    for (signature, is_byzantine) in [(None, false), (Some(Signature([7; 64])), true)] {
+        let mut two = replica(2, 4);
+        tell(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
+        let (now, mut out) = (two.deadline().expect("it says where it stands"), Outbox::default());
+        out.enter(GROUP_ONE);
+        two.step(now, Input::Timeout, &mut out);
+        let complains = said(&out, |message| match message {
+            Message::Status(Status { complains, .. }) => Some(*complains),
+            _ => None,
+        });
+        assert_eq!((complains, two.view()), (vec![is_byzantine; 3], View(0)));
+        assert_eq!(faults(out), if is_byzantine { vec![FaultKind::BadSignature] } else { Vec::new() });
+        let status = Message::Status(Status { complains: true, ..Status::at(View(0), Slot::ZERO) });
+        tell(&mut two, 3, status);
+        assert_eq!(two.view(), View(u64::from(is_byzantine)));
+        assert_eq!(kinds(&two), [], "nobody else could be convinced");
+    }
+}
+
+#[test]
+fn a_primary_that_signs_badly_is_found_out_when_it_contradicts_itself_and_convicted_of_nothing() {
+    let mut two = replica(2, 4);
+    assert_eq!(faults(tell(&mut two, 1, signed(5, Signature::NONE))), [FaultKind::BadSignature]);
+    let out = tell(&mut two, 1, signed(5, Signature([7; 64])));
+    assert_eq!(said(&out, |m| matches!(m, Message::Prepare { .. }).then_some(())).len(), 1, "it is followed");
+    assert_eq!(faults(out), []);
+    let (view, slot) = (View(0), Slot(1));
+    let second = faults(tell(&mut two, 1, pre_prepare(6)));
+    assert_eq!(second, [FaultKind::Equivocates { view, slot }, FaultKind::BadSignature]);
+    assert_eq!(kinds(&two), []);
+}
+
+#[test]
+fn equivocating_primary_that_tells_each_half_another_story_is_convicted_by_its_own_words() {
+    let (mut two, mut three) = (replica(2, 4), replica(3, 4));
+    let prepare = |out: &Outbox| {
+        let of = |message: &Message| matches!(message, Message::Prepare { .. }).then(|| message.clone());
+        said(out, of).pop().expect("it prepares")
+    };
+    let said_by_two = prepare(&tell(&mut two, 1, pre_prepare(5)));
+    tell(&mut three, 1, pre_prepare(6));
+    let out = tell(&mut three, 2, said_by_two.clone());
+    let shown = said(&out, |m| matches!(m, Message::Shown { .. }).then(|| m.clone()));
+    assert_eq!((shown.len(), kinds(&three).len()), (1, 0), "a prepare is not signed: it convicts nobody");
+    let again = tell(&mut three, 2, said_by_two);
+    assert!(said(&again, |m| matches!(m, Message::Shown { .. }).then_some(())).is_empty());
+    tell(&mut two, 3, shown[0].clone());
+    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    assert_eq!(two.view(), View(1));
+}
+
+#[test]
+fn slander_convicts_nobody_and_is_heard_once() {
+    let mut two = replica(2, 4);
+    let proposals = |stamp| match pre_prepare(stamp) {
+        Message::PrePrepare { view, proposals, signature } => {
+            let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) });
+            SignedProposals { view, votes: votes.collect(), signature, cosignature: Default::default() }
+        }
+        _ => unreachable!("it is one"),
+    };
+    let accuse = |accused, one, other| {
+        let proof = Proof::Proposals(one, other);
+        let accusation =
+            Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
+        Message::Accuse { proof: Body::new(accusation.encode()) }
+    };
+    let forged = SignedProposals { signature: proposals(5).signature, ..proposals(6) };
+    for slander in [
+        accuse(1, proposals(5), forged),
+        accuse(3, proposals(5), proposals(6)),
+        accuse(1, proposals(5), proposals(5)),
+    ] {
+        let mut one = replica(2, 4);
+        let out = tell(&mut one, 4, slander.clone());
+        assert_eq!((out.faults[0].peer, &out.faults[0].kind), (NodeId(4), &FaultKind::Slanders));
+        assert_eq!((kinds(&one).len(), one.view()), (0, View(0)));
+        tell(&mut two, 4, slander);
+    }
+    let true_one = accuse(1, proposals(5), proposals(6));
+    tell(&mut two, 4, true_one.clone());
+    assert_eq!(kinds(&two), [], "who slandered once is not heard again");
+    tell(&mut two, 3, true_one);
+    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+}
+
+/// Keyrings hold the keys of native clients and of the operator too.
+#[test]
+fn what_clients_sign_convicts_neither_them_nor_a_member() {
+    let clients = [64, 65, u8::MAX];
+    let known = (1..=4).chain(clients).map(|node| (NodeId(node), key(node).public()));
+    let signed_vote = |node, value| match checkpoint(node, value) {
+        Message::Checkpoint { vote, signature, .. } => (vote, signature),
+        _ => unreachable!("it is one"),
+    };
+    let others = clients.map(|client| (NodeId(client), signed_vote(client, 1).1)).into();
+    let of_a_member = Proof::Checkpoint { signed_vote: signed_vote(3, 2), digest: Digest([1; 32]), others };
+    for (accused, proof) in
+        [(64, Proof::Checkpoints(signed_vote(64, 1), signed_vote(64, 2))), (3, of_a_member)]
+    {
+        let mut one = replica(1, 4);
+        one.keys = Keyring::new(key(1), known.clone());
+        let accusation =
+            Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
+        let out = tell(&mut one, 4, Message::Accuse { proof: Body::new(accusation.encode()) });
+        assert_eq!((kinds(&one), faults(out)), (vec![], vec![FaultKind::Slanders]));
+    }
+}
+
+#[test]
+fn lying_checkpoint_is_convicted_by_a_quorum_of_others_in_whatever_order_they_come() {
+    for order in [[7, 2, 3, 4, 5, 6], [2, 3, 4, 5, 6, 7]] {
+        let mut one = replica(1, 7);
+        for node in order {
+            assert_eq!(kinds(&one).len(), 0);
+            tell(&mut one, node, checkpoint(node, if node == 7 { 9 } else { 1 }));
+        }
+        assert_eq!(kinds(&one), [(7, "wrong-checkpoint")]);
+    }
+    let mut one = replica(1, 7);
+    tell(&mut one, 7, checkpoint(7, 1));
+    tell(&mut one, 7, checkpoint(7, 2));
+    assert_eq!(kinds(&one), [(7, "two-checkpoints")]);
+    let Message::Checkpoint { vote, .. } = checkpoint(6, 1) else { unreachable!("it is one") };
+    tell(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
+    assert!(!one.has_checkpoint_of(NodeId(6), vote.slot) && one.has_checkpoint_of(NodeId(7), vote.slot));
+}
+
+#[test]
+fn a_new_view_that_its_view_changes_do_not_allow_convicts_its_primary() {
+    let mut one = replica(1, 4);
+    let mut new_view = NewView {
+        view: View(1),
+        changes: Vec::new(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
+    new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
+    tell(&mut one, 3, Message::NewView(new_view.into()));
+    assert_eq!(kinds(&one), [(2, "bad-new-view")]);
+    assert_eq!(one.view(), View(0), "one liar's word moves nobody");
+    one.leave(Instant::ZERO, View(1), &mut Outbox::default());
+    assert_eq!(one.view(), View(2), "the view of a convict is no view to wait for");
+}
+
+/// A beginning of view 1 that these have asked for.
+fn begun_by(nodes: [u8; 3]) -> NewView {
+    let change = |node| {
+        let (view, stable, checkpoints) = (View(1), Slot::ZERO, vec![EMPTY]);
+        let (prepared, accepted, signature) = Default::default();
+        let change = Change {
+            view,
+            node: NodeId(node),
+            stable,
+            checkpoints,
+            prepared,
+            accepted,
+            signature,
+            cosignature: Default::default(),
+        };
+        Change { signature: key(node).sign(&change.signed(GROUP_ONE)), ..change }
+    };
+    let new_view = NewView {
+        view: View(1),
+        changes: nodes.map(change).into(),
+        signature: Signature::NONE,
+        cosignature: Default::default(),
+    };
+    NewView { signature: key(2).sign(&new_view.signed(GROUP_ONE)), ..new_view }
+}
+
+#[test]
+fn a_primary_that_begins_its_view_in_two_ways_is_convicted_by_both() {
+    let mut one = replica(1, 4);
+    tell(&mut one, 2, Message::NewView(begun_by([1, 2, 3]).into()));
+    assert_eq!((one.view(), kinds(&one).len()), (View(1), 0));
+    let out = tell(&mut one, 3, Message::NewView(begun_by([1, 2, 4]).into()));
+    assert_eq!((kinds(&one), one.view()), (vec![(2, "two-new-views")], View(2)));
+    let mut three = replica(3, 4);
+    tell(&mut three, 1, accusation(&out).expect("the others are told"));
+    assert_eq!(kinds(&three), kinds(&one));
+}
+
+#[test]
+fn who_says_two_things_of_who_follows_is_convicted() {
+    let mut one = replica(1, 4);
+    for value in [1, 2] {
+        let (vote, members) = (Vote { slot: Slot(8), digest: Digest([1; 32]) }, Digest([value; 32]));
+        let statement = EpochVote { epoch: 1, vote, members, signature: Signature::NONE };
+        let signature = key(4).sign(&statement.signed(GROUP_ONE));
+        tell(&mut one, 4, Message::EpochVote(EpochVote { signature, ..statement }));
+    }
+    assert_eq!(kinds(&one), [(4, "two-successions")]);
+}
+
+/// By the members and keys of this epoch an honest beginning may look false, and an honest accuser's words as well.
+#[test]
+fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_once() {
+    let mut one = replica(1, 4);
+    let accuse = |one: &mut Pbft, proof| {
+        let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
+        tell(one, 3, Message::Accuse { proof: Body::new(accusation.encode()) }).faults.len()
+    };
+    let view = View::first_of(1);
+    let mut new_view =
+        NewView { view, changes: Vec::new(), signature: Signature::NONE, cosignature: Default::default() };
+    new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
+    let proposals = |value, signer: u8| {
+        let votes = vec![Vote { slot: Slot(1), digest: Digest([value; 32]) }];
+        let signature = key(signer).sign(&signed_proposals(GROUP_ONE, view, &votes));
+        SignedProposals { view, votes, signature, cosignature: Default::default() }
+    };
+    assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
+    assert!(kinds(&one).is_empty() && one.evidence.untimely.is_empty(), "nobody has looked");
+    let mut other = replica(1, 4);
+    assert_eq!(accuse(&mut other, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
+    assert_eq!(kinds(&other), [(2, "two-proposals")]);
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 7), proposals(2, 7))), 0, "an earlier key's");
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
+    assert_eq!(kinds(&one), [], "not again in this epoch");
+    one.evidence.forgive(NodeSet::default());
+    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
+    assert_eq!(kinds(&one), kinds(&other));
+}
+
+#[test]
+fn views_of_the_convicted_are_skipped_and_that_survives_a_restart() {
+    let mut one = replica(1, 7);
+    for value in [1, 2] {
+        tell(&mut one, 2, checkpoint(2, value));
+    }
+    assert_eq!((kinds(&one), one.view()), (vec![(2, "two-checkpoints")], View(0)), "it is not primary now");
+    let proofs: Vec<Body> = one.proofs().map(|(.., body)| body.clone()).collect();
+    let mut again = replica(1, 7);
+    proofs.iter().for_each(|proof| again.recall(proof));
+    again.recall(&Body::new(bytes::Bytes::from_static(b"rotten")));
+    assert_eq!(kinds(&again), kinds(&one));
+    for mut replica in [one, again] {
+        let mut out = Outbox::default();
+        replica.leave(Instant::ZERO, View(1), &mut out);
+        assert_eq!(replica.view(), View(2));
+    }
+}
+
+#[test]
+fn more_convicts_than_the_group_can_bear_are_not_shunned() {
+    let mut one = replica(1, 4);
+    for node in [2, 3] {
+        for value in [1, 2] {
+            tell(&mut one, node, checkpoint(node, value));
+        }
+    }
+    assert_eq!(kinds(&one).len(), 2);
+    let mut out = Outbox::default();
+    one.leave(Instant::ZERO, View(1), &mut out);
+    assert_eq!(one.view(), View(1));
+}
+
+const SIGN_PAUSE: Duration = Duration::from_millis(10);
+
+/// One of four in a group whose primary signs later.
+fn later(me: u8) -> Pbft {
+    replica_with(me, 4, Options { sign_pause: SIGN_PAUSE, ..Options::default() })
+}
+/// Lets a replica do what is due at a time.
+fn at(replica: &mut Pbft, now: Instant) -> Outbox {
+    let mut out = Outbox::default();
+    out.enter(GROUP_ONE);
+    replica.step(now, Input::Timeout, &mut out);
+    replica.settle(now, &mut out);
+    replica.check();
+    out
+}
+/// It says where it stands.
+fn look(replica: &mut Pbft) -> Outbox {
+    let now = replica.peers.status_at();
+    at(replica, now)
+}
+fn unsigned(stamp: u64) -> Message {
+    signed(stamp, Signature::NONE)
+}
+fn shown(out: &Outbox) -> Vec<Message> {
+    said(out, |message| matches!(message, Message::Shown { .. }).then(|| message.clone()))
+}
+/// What the first primary signs after it has assigned slot 1.
+fn signed_later(stamp: u64) -> Message {
+    let Message::PrePrepare { view, proposals, signature } = pre_prepare(stamp) else { unreachable!() };
+    let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) }).collect();
+    Message::Shown {
+        proposals: Body::new(
+            SignedProposals { view, votes, signature, cosignature: Default::default() }.encode(),
+        ),
+    }
+}
+
+#[test]
+fn a_primary_signs_many_assignments_at_once_and_again_for_whoever_asks() {
+    let (mut one, mut two) = (later(1), later(2));
+    let assign = |one: &mut Pbft, now| {
+        let mut out = Outbox::default();
+        out.enter(GROUP_ONE);
+        one.assign(Default::default()).expect("it leads");
+        one.settle(now, &mut out);
+        out
+    };
+    let mut pre_prepares = Vec::new();
+    for ms in [0, 3, 9] {
+        let out = assign(&mut one, Instant(ms * 1_000_000));
+        pre_prepares.extend(said(&out, |m| matches!(m, Message::PrePrepare { .. }).then(|| m.clone())));
+        assert!(shown(&out).is_empty());
+    }
+    assert_eq!(pre_prepares.len(), 3);
+    pre_prepares.into_iter().for_each(|message| assert!(tell(&mut two, 1, message).faults.is_empty()));
+    let at_once = shown(&at(&mut one, Instant::ZERO.after(SIGN_PAUSE)));
+    assert_eq!(at_once.len(), 1);
+    // They are lost on their way.
+    let asks = (0..3).find_map(|_| shown(&look(&mut two)).pop()).expect("it asks");
+    let again = shown(&tell(&mut one, 2, asks.clone()));
+    assert_eq!(again, at_once);
+    assert!(shown(&tell(&mut one, 2, asks)).is_empty(), "each answer costs a signature");
+    tell(&mut two, 1, again[0].clone());
+    assert!(two.slots.iter().all(|(_, place)| !place.said.is_empty()) && two.slots.count() == 3);
+    assert!(shown(&look(&mut two)).is_empty() && !two.complains());
+}
+
+#[test]
+fn a_primary_that_keeps_its_signatures_back_is_complained_of_in_this_view() {
+    let mut two = later(2);
+    tell(&mut two, 1, unsigned(5));
+    let mut asked = 0;
+    while !two.complains() {
+        asked += shown(&look(&mut two)).len();
+        assert!(
+            two.peers.status_at() < Instant::ZERO.after(Duration::from_secs(10)),
+            "it is patient for ever"
+        );
+    }
+    assert!(2 <= asked, "{asked}");
+    tell(&mut two, 1, signed_later(5));
+    look(&mut two);
+    assert!(!two.complains(), "it was slow");
+}
+
+#[test]
+fn who_assigns_twice_before_it_signs_is_distrusted_or_convicted() {
+    let mut two = later(2);
+    tell(&mut two, 1, unsigned(5));
+    let (view, slot) = (View(0), Slot(1));
+    let second = faults(tell(&mut two, 1, unsigned(6)));
+    assert_eq!(second, [FaultKind::Equivocates { view, slot }, FaultKind::BadSignature]);
+    assert!(two.complains() && kinds(&two).is_empty());
+    // It signs both: to one backup, or to two that compare what they were told.
+    tell(&mut two, 1, signed_later(5));
+    tell(&mut two, 1, signed_later(6));
+    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    let (mut two, mut three) = (later(2), later(3));
+    let of_prepare = |m: &Message| matches!(m, Message::Prepare { .. }).then(|| m.clone());
+    let said_by_two = said(&tell(&mut two, 1, unsigned(5)), of_prepare).remove(0);
+    tell(&mut three, 1, unsigned(6));
+    assert!(shown(&tell(&mut three, 2, said_by_two)).is_empty(), "there is nothing to show yet");
+    tell(&mut two, 1, signed_later(5));
+    let shown = shown(&tell(&mut three, 1, signed_later(6))).remove(0);
+    tell(&mut two, 3, shown);
+    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+}
+
+#[test]
+fn who_was_assigned_something_else_than_others_needs_no_signature_to_distrust_its_primary() {
+    let mut four = later(4);
+    tell(&mut four, 1, unsigned(6));
+    let Message::PrePrepare { view, proposals, .. } = unsigned(5) else { unreachable!() };
+    let slot = Slot(1);
+    let prepare = Message::Prepare { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };
+    assert_eq!(faults(tell(&mut four, 2, prepare.clone())), []);
+    assert!(!four.complains(), "one may lie");
+    assert_eq!(faults(tell(&mut four, 3, prepare)), [FaultKind::Equivocates { view, slot }]);
+    assert!(four.complains());
+    // Or it hears of it only when that is decided.
+    let mut four = later(4);
+    tell(&mut four, 1, unsigned(6));
+    let commit = Message::Commit { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };
+    let heard = [1, 2, 3].map(|node| faults(tell(&mut four, node, commit.clone())).len());
+    assert_eq!((heard, four.complains()), ([0, 0, 1], true));
+}

@@ -1,0 +1,874 @@
+//! What waits to be ordered, as far as this replica has heard of it, and what is on its way: the watch over the primary.
+//!
+//! Each request has a time of its own, from when it was first heard of here to when it must be executed. So a primary that orders
+//! others, or orders slowly, resets nobody's time (the delay attack: Clement and others, "Making Byzantine Fault Tolerant Systems
+//! Tolerate Byzantine Faults", NSDI 2009; Amir and others, Prime). Every node has a queue of its own, with a limit of its own, and only the
+//! first few of it are watched: who asks for more than a group can do could else have every primary suspected.
+//!
+//! The limits on an origin, with their reasons:
+//!
+//! - Backups time only an origin's first eight batches, or only its first if more than 64 are waiting. Executing one starts the next timer.
+//!   An origin cannot discredit the primary by overloading the cluster.
+//! - The primary stops verifying signatures of an origin that has 512 batches waiting. A flooding client cannot use up the primary's CPU.
+//! - Each origin may have 512 batches and `1 / (f + 1)` of the byte budget in flight. `f` Byzantine origins still leave a full share for
+//!   the others.
+//! - A batch beyond that share waits at the primary, and is ordered ahead of new arrivals when capacity frees up. Otherwise an origin could
+//!   fill its share, show the backups more batches, and force endless view changes.
+//! - While slots take a quarter of the timeout or more, at most 16 MiB are in flight. A slow disk does not get correct primaries replaced.
+//!
+//! A replayed request is not ordered again and starts no timer. The core receives the store's session table at startup and after a state
+//! transfer, so it knows which requests have been executed.
+//!
+//! Replays are dropped before any signature check. This covers requests that are executed or already have a slot, and view-changes for past
+//! views. Old read markers are the exception, because a restarted replica may be waiting for one. The primary orders them again, but at
+//! most one per origin and relaying member in a quarter of the timeout.
+//!
+//! Forged signatures cost far more to check than to send, so a replica first checks whether it would keep the batch at all. After a peer
+//! relays a batch with an invalid signature, the replica ignores that peer's relayed batches for 50 ms. The pause doubles on each repeat,
+//! up to 2 s, unless the key in question changed at the start of the epoch.
+
+use super::fairness::Turns;
+use super::{Admitted, Pbft, READ_LANE};
+use crate::bft::report_bad_request;
+use crate::{LogSpace, Outbox, RefusalKind, Refused, Target};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Instant, NodeId, Origin, Slot, SortedMap, SortedSet};
+use quorate_core::crypto::Signature;
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::wire::pbft::{Message, signed_batch};
+use quorate_core::wire::sequence::{Verdict, classify};
+use quorate_core::wire::{Batch, Entry};
+use std::collections::VecDeque;
+use std::hash::{Hash, Hasher};
+use std::ops::Bound;
+use std::time::Duration;
+
+/// Most batches of one node that are kept.
+const PENDING_MAX: usize = 512;
+/// The limit on the total size of those batches, in bytes.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+/// So many of them are watched. The time of another begins when one of those before it is gone.
+const WATCHED_MAX: usize = 8;
+
+/// No correct client or node has more batches open at the primary: their windows are smaller.
+const MODEST_MAX: usize = 64;
+
+/// So many waiting batches of a node at most are shown to the others at a time,
+const SHARED_MAX: usize = 16;
+/// and so many bytes, but at least one batch: what follows them on the same links would come late.
+const SHARED_BYTES_MAX: usize = 256 << 10;
+
+/// Whoever passes on a batch that nobody has signed is not listened to for so long: a look at a signature costs more than to send a false
+/// one.
+const FORGER_PAUSE: Duration = Duration::from_millis(50);
+/// The pause doubles, up to this, for whoever does it again no longer than this after the last has ended.
+const FORGER_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Stands for no slot that was ever executed: what was kept just now is looked at in any case.
+pub(super) const KEPT_NOW: Option<Slot> = Some(Slot(u64::MAX));
+
+/// Most questions for reads that are open.
+const READS_MAX: usize = 256;
+
+/// A batch that somebody is waiting for.
+#[derive(Clone, Debug)]
+struct Pending {
+    batch: Batch,
+    /// Since when it is watched, if it is.
+    at: Option<Instant>,
+    /// When this view's primary was told of it from here.
+    relayed_at: Option<Instant>,
+    /// When the other replicas were told of it last.
+    shared: Option<Instant>,
+}
+
+impl Pending {
+    /// Whether it is watched for so long.
+    fn waits(&self, now: Instant, after: Duration) -> bool {
+        self.at.is_some_and(|at| after <= now.since(at))
+    }
+    /// Whether others get slots instead, although the primary knows of it: for certain, or if its origin has told it.
+    fn is_passed_over(&self, turns: &Turns, hears_within: Duration) -> bool {
+        let relayed_at = self.relayed_at.or(self.at);
+        relayed_at.is_some_and(|relayed_at| turns.pass_over(self.batch.origin.node, relayed_at, hears_within))
+    }
+}
+
+/// Those of them that others have not been told of for four times as long as they wait before: they may have missed it. Counts as told.
+/// `relayed`: what goes with them.
+fn tell<'q>(
+    waiting: impl Iterator<Item = &'q mut Pending>,
+    now: Instant,
+    after: Duration,
+    relayed: &mut Vec<Batch>,
+) {
+    let is_new = |pending: &&mut Pending| pending.shared.is_none_or(|at| 4 * after <= now.since(at));
+    let mut bytes: usize = relayed.iter().map(|batch| batch.body.len()).sum();
+    for pending in waiting.filter(is_new).take(SHARED_MAX) {
+        if SHARED_BYTES_MAX <= bytes {
+            return;
+        }
+        bytes += pending.batch.body.len();
+        pending.shared = Some(now);
+        pending.relayed_at.get_or_insert(now);
+        relayed.push(pending.batch.clone());
+    }
+}
+
+/// A batch of one node at a slot: lane, boot, sequence, floor, slot.
+type Assigned = (u8, u64, u64, u64, Slot);
+
+/// Stands for the slot of what a primary has admitted, and which waits for one (`schedule`).
+const NO_SLOT: Slot = Slot(u64::MAX);
+
+/// The batches of one node.
+#[derive(Clone, Debug, Default)]
+struct Queue {
+    /// In the order in which they were heard of.
+    pending: VecDeque<Pending>,
+    bytes: usize,
+    /// Assigned in this view, or about to be, and not executed, with their bytes, and the sum of these.
+    assigned: SortedMap<Assigned, usize>,
+    assigned_bytes: usize,
+    /// The newest boot of each lane, and its newest executed sequence.
+    executed: SortedMap<u8, (u64, u64)>,
+    /// The lanes whose entry in `executed` is from a later slot than this replica had executed, with that slot.
+    recalled_at: SortedMap<u8, Slot>,
+    /// When each has last had a marker ordered again.
+    repeated: SortedMap<NodeId, Instant>,
+}
+
+/// The pending requests of all origins, with one queue per node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requests {
+    queues: SortedMap<NodeId, Queue>,
+    /// Reads of this node that wait for their marker, by its number.
+    reads: SortedSet<u64>,
+    /// Who was served in this view.
+    pub turns: Turns,
+    /// When others were last told of what waits.
+    pub shown_at: Instant,
+    /// At a primary: something that waits here found no room when this was executed last, or came since (`KEPT_NOW`).
+    pub refused_at: Option<Slot>,
+    /// Who has passed on what nobody has signed, when, and for how long it is not listened to.
+    forgers: SortedMap<NodeId, (Instant, Duration)>,
+    /// Whose keys changed when this epoch began. A correct replica that is behind passes on what they signed before.
+    rekeyed: SortedSet<NodeId>,
+}
+
+fn key(entry: &Entry) -> Assigned {
+    (entry.origin.lane, entry.origin.boot, entry.sequence, entry.min_pending, entry.slot)
+}
+
+/// Under the batch's floor or a later one, which counts in more cases.
+fn is_assigned(assigned: &SortedMap<Assigned, usize>, batch: &Batch) -> bool {
+    let at = |min_pending, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, min_pending, slot);
+    assigned.range(at(batch.min_pending, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
+}
+
+impl Queue {
+    fn is_settled(&self, batch: &Batch) -> bool {
+        let Origin { lane, boot, .. } = batch.origin;
+        self.executed.get(&lane).is_some_and(|newest| (boot, batch.sequence) <= *newest)
+    }
+    /// Whether it was executed and must not be ordered again. What was read before a start is in no state: a marker that somebody shows
+    /// again is ordered again, which settles it everywhere.
+    fn is_done(&self, batch: &Batch) -> bool {
+        let may_repeat = batch.origin.lane == READ_LANE || canary::on(Canary::ReplayedRequest);
+        self.is_settled(batch) && !may_repeat
+    }
+    fn admit(&mut self, key: Assigned, bytes: usize) {
+        let before = self.assigned.insert(key, bytes).unwrap_or(0);
+        self.assigned_bytes = self.assigned_bytes + bytes - before;
+    }
+    fn assign(&mut self, entry: &Entry) {
+        let (lane, boot, sequence, min_pending, _) = key(entry);
+        let waited = self.assigned.remove(&(lane, boot, sequence, min_pending, NO_SLOT));
+        self.assigned_bytes -= waited.unwrap_or(0);
+        self.admit(key(entry), entry.body.len());
+    }
+    /// Keeps those assignments of which this is so.
+    fn retain_assigned(&mut self, stays: impl Fn(&Assigned) -> bool) {
+        self.assigned.retain(|assigned, _| stays(assigned));
+        self.assigned_bytes = self.assigned.values().sum();
+    }
+    /// Watches as many as are to be, from now on those that were not. Whoever asks for more than any correct origin does gets one slot at a
+    /// time (`schedule`), so its second waits for the first.
+    fn watch(&mut self, now: Instant) {
+        let most = if MODEST_MAX < self.pending.len() { 1 } else { WATCHED_MAX };
+        self.pending.iter_mut().take(most).for_each(|pending| _ = pending.at.get_or_insert(now));
+    }
+    /// What an executed batch settles: itself, what its origin had given up before it, and what an earlier life had wanted. How many of the
+    /// watched were waited for, and for how long together.
+    fn forget(&mut self, now: Instant, entry: &Entry) -> (u64, Duration) {
+        let (origin, bytes) = (entry.origin, &mut self.bytes);
+        let (mut waits, mut waited) = (0, Duration::ZERO);
+        self.pending.retain(|Pending { batch, at, .. }| {
+            let given_up = batch.sequence < entry.min_pending || batch.sequence == entry.sequence;
+            let older = batch.origin.lane == origin.lane && batch.origin.boot < origin.boot;
+            let settled = older || (batch.origin == origin && given_up);
+            if settled {
+                *bytes -= batch.body.len();
+            }
+            if let Some(at) = at.filter(|_| settled) {
+                (waits, waited) = (waits + 1, waited + now.since(at));
+            }
+            !settled
+        });
+        (waits, waited)
+    }
+}
+
+impl Requests {
+    /// Frees unused capacity. An emptied map keeps its last node.
+    pub fn shrink(&mut self) {
+        for queue in self.queues.values_mut() {
+            queue.pending.shrink_to_fit();
+            queue.assigned = std::mem::take(&mut queue.assigned).into_iter().collect();
+        }
+    }
+    /// Whether this batch would have no effect any more.
+    pub fn is_settled(&self, batch: &Batch) -> bool {
+        self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))
+    }
+    /// Whether just this waits here, signed. Under a lower floor than its client has said since, it takes effect in fewer cases.
+    pub fn is_pending(&self, batch: &Batch) -> bool {
+        let is_same = |Pending { batch: known, .. }: &Pending| {
+            (known.origin, known.sequence) == (batch.origin, batch.sequence)
+                && batch.min_pending <= known.min_pending
+                && known.body.digest() == batch.body.digest()
+        };
+        self.queues.get(&batch.origin.node).is_some_and(|queue| queue.pending.iter().any(is_same))
+    }
+    /// Whether as much of this origin waits here as may.
+    pub fn is_full(&self, origin: Origin) -> bool {
+        let is_full = |queue: &Queue| PENDING_MAX <= queue.pending.len();
+        origin.lane != READ_LANE && self.queues.get(&origin.node).is_some_and(is_full)
+    }
+    /// Whether the batch would be kept here. Asked before anybody looks at its signature, which costs more.
+    pub fn is_news(&self, batch: &Batch) -> bool {
+        let is_done = self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_done(batch));
+        !is_done && !self.is_full(batch.origin) && !self.is_pending(batch)
+    }
+    /// Whether a primary has to look at a batch that is news, and that `from` passes on. Not if it has a slot. A marker that was executed gets
+    /// another, but one in a `pause`: whoever replays them all would fill the share of their origin.
+    fn needs_slot(&mut self, now: Instant, from: NodeId, batch: &Batch, pause: Duration) -> bool {
+        let Some(queue) = self.queues.get_mut(&batch.origin.node) else { return true };
+        if is_assigned(&queue.assigned, batch) {
+            return false;
+        }
+        if queue.is_settled(batch) {
+            if queue.repeated.get(&from).is_some_and(|at| now.since(*at) < pause) {
+                return false;
+            }
+            queue.repeated.insert(from, now);
+        }
+        true
+    }
+    /// What this one passes on is not worth a look now.
+    pub fn is_forger(&self, now: Instant, node: NodeId) -> bool {
+        self.forgers.get(&node).is_some_and(|(at, pause)| now.since(*at) < *pause)
+    }
+    /// It has passed on what `origin` has not signed.
+    pub fn forged(&mut self, now: Instant, node: NodeId, origin: NodeId) {
+        let lately = self.forgers.get(&node).filter(|(at, pause)| now.since(*at) < *pause + FORGER_PAUSE_MAX);
+        let again = lately.filter(|_| !self.rekeyed.contains(&origin));
+        let pause = again.map_or(FORGER_PAUSE, |(_, pause)| FORGER_PAUSE_MAX.min(2 * *pause));
+        self.forgers.insert(node, (now, pause));
+    }
+    /// What a state says that has taken effect, which was not executed here.
+    pub fn recall(&mut self, origin: Origin, last: u64) {
+        if origin.node != OPERATOR {
+            let queue = self.queues.entry(origin.node).or_default();
+            queue.executed.insert(origin.lane, (origin.boot, last));
+            queue.recalled_at.remove(&origin.lane);
+        }
+    }
+    /// Like `recall`, from the state at `slot`, which this replica has yet to reach. The entries up to there must not be judged again:
+    ///
+    /// 1. The log holds batches 3, 1 and 2 of a lane. Batch 3 is a gap, so the state says 2.
+    /// 2. Judged against 2, batch 3 seems to have taken effect. Its origin sends it again, and this replica drops it as a replay.
+    /// 3. Each later batch then follows a gap in the store, and is dropped in the same way.
+    pub fn recall_ahead(&mut self, origin: Origin, last: u64, slot: Slot) {
+        self.recall(origin, last);
+        self.queues.entry(origin.node).and_modify(|queue| _ = queue.recalled_at.insert(origin.lane, slot));
+    }
+    /// Whether the primary may assign a slot to the batch: each node has a share of so many batches and bytes, or one that is longer.
+    pub fn admit(&mut self, batch: &Batch, (batches_max, bytes_max): (usize, usize)) -> Admitted {
+        if *batch == Batch::default() {
+            return Ok(());
+        }
+        let queue = self.queues.entry(batch.origin.node).or_default();
+        if is_assigned(&queue.assigned, batch) {
+            return Err(RefusalKind::Void);
+        }
+        // As far as can be known here; the store would say so as well (B15).
+        if queue.is_done(batch) {
+            return Err(RefusalKind::Void);
+        }
+        let bytes = queue.assigned_bytes + batch.body.len();
+        let is_long = !batch.body.is_empty() && batch.origin.node != OPERATOR;
+        let is_too_much = bytes_max < bytes && queue.assigned_bytes != 0 && is_long;
+        if batches_max <= queue.assigned.len() || is_too_much {
+            return Err(RefusalKind::Overloaded);
+        }
+        Ok(())
+    }
+    /// Whether nobody has more batches open at this primary than a correct origin does.
+    pub fn are_modest(&self) -> bool {
+        self.queues.values().all(|queue| queue.assigned.len() <= MODEST_MAX)
+    }
+    /// It will get a slot when its turn comes.
+    pub fn admitted(&mut self, batch: &Batch) {
+        let Origin { node, lane, boot } = batch.origin;
+        if batch.origin != Origin::default() {
+            let key = (lane, boot, batch.sequence, batch.min_pending, NO_SLOT);
+            self.queues.entry(node).or_default().admit(key, batch.body.len());
+        }
+    }
+    /// A slot was assigned to it, here or by the primary.
+    pub fn assigned(&mut self, entry: &Entry) {
+        if entry.origin != Origin::default() {
+            let queue = self.queues.entry(entry.origin.node).or_default();
+            queue.assign(entry);
+        }
+    }
+    /// Another view: assignments of the last one count no longer.
+    pub fn leave_view(&mut self) {
+        for queue in self.queues.values_mut() {
+            queue.retain_assigned(|_| false);
+            queue.pending.iter_mut().for_each(|pending| pending.relayed_at = None);
+        }
+        self.turns = Turns::default();
+    }
+    /// A value was executed. How many batches were waited for that it settles, and for how long together.
+    pub fn executed(&mut self, now: Instant, entry: &Entry) -> (u64, Duration) {
+        let Origin { node, lane, boot } = entry.origin;
+        if entry.origin == Origin::default() {
+            return (0, Duration::ZERO);
+        }
+        let queue = self.queues.entry(node).or_default();
+        queue.assigned_bytes -= queue.assigned.remove(&key(entry)).unwrap_or(0);
+        let newest = queue.executed.entry(lane).or_default();
+        let last = if newest.0 == boot { newest.1 } else { 0 };
+        // A gap took no effect, and its origin sends it again: only what certainly did is not assigned again.
+        // What an operator says is the store's alone to judge: of two amendments for one epoch the later may be the one that takes effect.
+        if node != OPERATOR
+            && newest.0 <= boot
+            && queue.recalled_at.get(&lane).is_none_or(|slot| *slot < entry.slot)
+            && classify(last, entry.sequence, entry.min_pending) == Verdict::Applied
+        {
+            *newest = (boot, entry.sequence);
+        }
+        let settled = queue.forget(now, entry);
+        queue.watch(now);
+        settled
+    }
+    /// Up to this slot something is executed. It need not be what the primary had assigned here: a liar may tell one replica of other
+    /// values than all others, for ever.
+    pub fn pass(&mut self, executed: Slot) {
+        self.queues.values_mut().for_each(|queue| queue.retain_assigned(|(.., slot)| executed < *slot));
+    }
+    /// The state came whole from others: what was waited for may be in it. Whoever still waits asks again.
+    pub fn clear_pending(&mut self) {
+        self.queues.values_mut().for_each(|queue| {
+            queue.pending.clear();
+            queue.bytes = 0;
+        });
+    }
+    /// The keys of these nodes have changed: what they signed before is believed no more, and those who still are there sign it again.
+    pub fn forget_nodes(&mut self, is_stale: impl Fn(NodeId) -> bool) {
+        // What seemed forged may have been signed with the new ones.
+        self.forgers.clear();
+        self.rekeyed = (0..=u8::MAX).map(NodeId).filter(|node| is_stale(*node)).collect();
+        for (_, queue) in self.queues.iter_mut().filter(|(node, _)| self.rekeyed.contains(node)) {
+            queue.pending.clear();
+            queue.bytes = 0;
+        }
+    }
+    /// Forgets which batches of a position were executed, because it has a new holder.
+    pub fn forget_executed(&mut self, position: NodeId) {
+        self.queues.entry(position).and_modify(|queue| queue.executed.clear());
+    }
+    /// Whether a batch of this node waits, or stands in a slot that is not executed.
+    pub fn hears(&self, node: NodeId) -> bool {
+        let is_under_way = |queue: &Queue| !queue.pending.is_empty() || !queue.assigned.is_empty();
+        self.queues.get(&node).is_some_and(is_under_way)
+    }
+    /// Somebody waits for this batch. Whether that is news.
+    fn hear(&mut self, now: Instant, batch: Batch) -> bool {
+        let queue = self.queues.entry(batch.origin.node).or_default();
+        if queue.is_settled(&batch) {
+            return false;
+        }
+        let same = |pending: &&mut Pending| {
+            pending.batch.origin == batch.origin && pending.batch.sequence == batch.sequence
+        };
+        if let Some(known) = queue.pending.iter_mut().find(same) {
+            // Its origin has given up an earlier one: it goes again with a higher floor, and its time goes on. A liar's other commands
+            // under the same number are not listened to.
+            if known.batch.min_pending < batch.min_pending && known.batch.body.len() == batch.body.len() {
+                known.batch = batch;
+            }
+            return false;
+        }
+        // A marker of reads stands for those before it too. The first stays beside it: reads overlap, and each has a time of its own.
+        if batch.origin.lane == READ_LANE {
+            let mut first = true;
+            queue
+                .pending
+                .retain(|pending| pending.batch.origin != batch.origin || std::mem::take(&mut first));
+            // Those of a liar are not empty.
+            queue.bytes = queue.pending.iter().map(|pending| pending.batch.body.len()).sum();
+        }
+        let bytes = queue.bytes + batch.body.len();
+        if PENDING_MAX <= queue.pending.len() || PENDING_BYTES_MAX < bytes {
+            return false;
+        }
+        queue.bytes = bytes;
+        queue.pending.push_back(Pending { batch, at: None, relayed_at: None, shared: None });
+        queue.watch(now);
+        true
+    }
+    /// The primary is told of what was heard last of this node.
+    fn mark_newest_relayed(&mut self, now: Instant, node: NodeId) {
+        let newest = self.queues.get_mut(&node).and_then(|queue| queue.pending.back_mut());
+        newest.expect("it was heard").relayed_at = Some(now);
+    }
+    /// The link to the primary came up anew: it may have heard of nothing.
+    pub fn untell(&mut self) {
+        let all = self.queues.values_mut().flat_map(|queue| &mut queue.pending);
+        all.for_each(|pending| (pending.relayed_at, pending.shared) = (None, None));
+    }
+    /// Whether the primary passes somebody over of whose batch it was told from here, and which is no longer than it always has `bytes_max` for.
+    pub fn is_passed_over(&self, hears_within: Duration, bytes_max: usize) -> bool {
+        let over = |queue: &Queue| {
+            let is_relayed =
+                |pending: &&Pending| pending.relayed_at.is_some() && pending.batch.origin.lane != READ_LANE;
+            let mut relayed = queue.pending.iter().take(WATCHED_MAX).filter(is_relayed);
+            let fits = |pending: &&Pending| {
+                pending.batch.body.len() <= bytes_max && pending.batch.origin.node != OPERATOR
+            };
+            relayed
+                .next()
+                .filter(fits)
+                .is_some_and(|pending| pending.is_passed_over(&self.turns, hears_within))
+        };
+        self.queues.values().any(over)
+    }
+    /// Batches of node `me` that have waited for so long, or seem to be passed over, so that others should hear of them.
+    pub fn share(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
+        let Some(Queue { pending, assigned, .. }) = self.queues.get_mut(&me) else { return Vec::new() };
+        let is_passed_over = |pending: &Pending| {
+            !is_assigned(assigned, &pending.batch) && pending.is_passed_over(&self.turns, hears_within)
+        };
+        let waits = |pending: &&mut Pending| pending.waits(now, after) || is_passed_over(pending);
+        let ordered = pending.iter_mut().filter(|pending| pending.batch.origin.lane != READ_LANE);
+        let mut relayed = Vec::new();
+        tell(ordered.filter(waits), now, after, &mut relayed);
+        relayed
+    }
+    /// The read markers of node `me` that have waited for so long.
+    pub fn share_markers(&mut self, me: NodeId, now: Instant, after: Duration) -> Vec<Batch> {
+        let (pending, mut relayed) = (self.queues.get_mut(&me).map(|queue| &mut queue.pending), Vec::new());
+        let is_due =
+            |pending: &&mut Pending| pending.batch.origin.lane == READ_LANE && pending.waits(now, after);
+        tell(pending.into_iter().flatten().filter(is_due), now, after, &mut relayed);
+        relayed
+    }
+    /// Batches of others that have waited for so long without a slot, or seem to be passed over: their origin told everybody, and perhaps
+    /// could not tell the primary. Not at once: most often it did, and what is long would come to the primary from each backup.
+    pub fn relay(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
+        let (turns, mut relayed) = (&self.turns, Vec::new());
+        let waits =
+            |pending: &Pending| pending.waits(now, after) || pending.is_passed_over(turns, hears_within);
+        for (_, queue) in self.queues.iter_mut().filter(|(node, _)| **node != me && **node != OPERATOR) {
+            let Queue { pending, assigned, .. } = queue;
+            let open = pending.iter_mut().filter(|pending| !is_assigned(assigned, &pending.batch));
+            tell(open.filter(|pending| waits(pending)), now, after, &mut relayed);
+        }
+        relayed
+    }
+    /// Whether something of the batch's origin waits here without a slot.
+    fn has_unassigned(&self, origin: Origin) -> bool {
+        let queue = self.queues.get(&origin.node);
+        queue.is_some_and(|queue| {
+            let mut waiting = queue.pending.iter().map(|pending| &pending.batch);
+            let is_open = |batch: &Batch| !is_assigned(&queue.assigned, batch) && !queue.is_settled(batch);
+            waiting.any(|batch| batch.origin == origin && is_open(batch))
+        })
+    }
+    /// Since when the oldest of them waits.
+    pub fn oldest(&self) -> Option<Instant> {
+        let of = |queue: &Queue| match canary::on(Canary::AnyProgressResetsTheWatch) {
+            true => queue.pending.iter().rev().find_map(|pending| pending.at),
+            false => queue.pending.front().and_then(|pending| pending.at),
+        };
+        self.queues.values().filter_map(of).min()
+    }
+    /// What waits here without a slot, one of each node in turn, as far as there is room where each may have so many batches under way. Whose
+    /// turn was `last` comes last, or there might never be room for others.
+    pub fn unassigned(&self, batches_max: usize, last: NodeId) -> Vec<Batch> {
+        let of_node = |queue: &Queue| {
+            let pending = queue.pending.iter().map(|pending| &pending.batch);
+            let open = pending.filter(|batch| !is_assigned(&queue.assigned, batch));
+            open.take(batches_max.saturating_sub(queue.assigned.len())).cloned().collect::<Vec<Batch>>()
+        };
+        let next = self.queues.range((Bound::Excluded(last), Bound::Unbounded));
+        let in_turn = next.chain(self.queues.range(..=last));
+        let open: Vec<Vec<Batch>> = in_turn.map(|(_, queue)| of_node(queue)).collect();
+        let longest = open.iter().map(Vec::len).max().unwrap_or(0);
+        (0..longest).flat_map(|at| open.iter().filter_map(move |of_node| of_node.get(at))).cloned().collect()
+    }
+    /// Whether there may be more than that.
+    pub fn is_short(&self, batches_max: usize) -> bool {
+        self.queues.values().any(|queue| batches_max <= queue.assigned.len() && !queue.pending.is_empty())
+    }
+    /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        for (node, queue) in &self.queues {
+            (node, queue.assigned.len(), queue.pending.len()).hash(to);
+            queue.assigned.keys().for_each(|assigned| assigned.hash(to));
+            queue.executed.hash(to);
+            let pending =
+                |pending: &Pending| (pending.batch.origin, pending.batch.sequence, pending.batch.min_pending);
+            queue.pending.iter().map(pending).for_each(|batch| batch.hash(to));
+        }
+        self.reads.hash(to);
+    }
+    /// Returns the number of waiting batches.
+    pub fn len(&self) -> usize {
+        self.queues.values().map(|queue| queue.pending.len()).sum()
+    }
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        for queue in self.queues.values() {
+            assert_eq!(
+                queue.bytes,
+                queue.pending.iter().map(|pending| pending.batch.body.len()).sum::<usize>()
+            );
+            assert!(queue.pending.len() <= PENDING_MAX && queue.bytes <= PENDING_BYTES_MAX);
+            assert_eq!(queue.assigned_bytes, queue.assigned.values().sum::<usize>());
+        }
+    }
+}
+
+impl Pbft {
+    /// The own route has sent a batch to the primary, or somebody tells of one that waits: "if the client does not receive replies soon
+    /// enough, it broadcasts the request to all replicas ... the replica relays the request to the primary" (TOCS 2002, 4.2).
+    pub(super) fn on_request(&mut self, now: Instant, from: NodeId, batch: Batch, out: &mut Outbox) {
+        let is_void = batch.origin.node == OPERATOR && !self.is_valid_reconfig(&batch);
+        if !self.is_member() || is_void {
+            return;
+        }
+        if from == batch.origin.node && self.is_mac_only(&batch) {
+            // Nobody watches the primary because of that: what it does not get, the client sends again, to all and signed.
+            if self.is_primary() && !self.must_sign(batch.origin.node) {
+                let _: Admitted = self.assign(batch);
+            }
+            return;
+        }
+        if from != self.me && !self.is_worth_a_look(now, from, &batch) {
+            return;
+        }
+        // A peer's word for an own batch is no better than for another's.
+        let is_authentic = if from == self.me { self.is_authentic(&batch) } else { self.is_signed(&batch) };
+        if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
+            // Whoever passes it on should have looked; its origin may never have heard of it.
+            self.requests.forged(now, from, batch.origin.node);
+            report_bad_request(self.group, from, out);
+            return;
+        }
+        self.watch(now, batch, out);
+        self.reconsider_all(out);
+    }
+
+    /// Whether anything would come of the batch: asked before its signature is looked at.
+    fn is_worth_a_look(&mut self, now: Instant, from: NodeId, batch: &Batch) -> bool {
+        if !self.requests.is_news(batch) || self.requests.is_forger(now, from) {
+            return false;
+        }
+        match self.is_primary() {
+            true => self.requests.needs_slot(now, from, batch, self.shown_after()),
+            false => !self.requests.is_settled(batch),
+        }
+    }
+
+    fn watch(&mut self, now: Instant, batch: Batch, out: &mut Outbox) {
+        if self.is_primary() {
+            // Refused or not, its origin asks again.
+            let _: Admitted = self.order(now, batch);
+            return;
+        }
+        let is_others = self.members.contains(&batch.origin.node) && batch.origin.node != self.me;
+        // A member tells others of what has waited for a while. What a client tells everybody the primary has most often heard (`relay`).
+        if self.requests.hear(now, batch.clone()) && is_others && self.active {
+            self.requests.mark_newest_relayed(now, batch.origin.node);
+            out.send(Target::One(self.primary()), Message::Request { batch });
+        }
+    }
+
+    /// Lines up a batch that is authentic for a slot, or keeps it until there is room (`order_kept`): whoever tells of it suspects this
+    /// replica until it is executed, and if its origin sent it again at once, a slow group would be slower for that. What nobody has signed
+    /// is not kept, nor what a full disk has no room for. Nothing overtakes what waits: it would take no effect.
+    pub(super) fn order(&mut self, now: Instant, batch: Batch) -> Admitted {
+        let may_wait = batch.signature != Signature::NONE && self.log_space != LogSpace::None;
+        if !(may_wait && self.requests.has_unassigned(batch.origin)) {
+            let ordered = self.assign(batch.clone());
+            if ordered != Err(RefusalKind::Overloaded) || !may_wait {
+                return ordered;
+            }
+        }
+        if self.requests.hear(now, batch.clone()) {
+            self.requests.refused_at = KEPT_NOW;
+        }
+        Err(if self.requests.is_pending(&batch) { RefusalKind::Void } else { RefusalKind::Overloaded })
+    }
+
+    /// Orders what was kept when there is room for it. Before anything new is heard: a node that always uses all of its share would else
+    /// keep a few of its batches back, and have the view left for them.
+    pub(super) fn order_kept(&mut self, now: Instant, out: &mut Outbox) {
+        if self.requests.refused_at.is_some_and(|at| at != self.executed) {
+            self.order_pending();
+            self.pump(now, out);
+        }
+    }
+
+    /// Reads are ordered: a batch without commands, of this node's own, marks the slot that they must see.
+    pub(super) fn read(&mut self, now: Instant, id: u64, out: &mut Outbox) {
+        if self.leader().is_none() {
+            out.refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: None });
+            return;
+        }
+        let again = !self.requests.reads.is_empty();
+        self.requests.reads.insert(id);
+        if READS_MAX < self.requests.reads.len() {
+            // Whoever asked so long ago has asked again since.
+            self.requests.reads.pop_first();
+        }
+        let origin = Origin { node: self.me, lane: READ_LANE, boot: self.boot };
+        let mut batch = Batch { origin, sequence: id, min_pending: id, ..Batch::default() };
+        batch.signature = self.keys.sign(&signed_batch(self.group, &batch));
+        if self.is_primary() {
+            // What is kept is on its way.
+            if let Err(why) = self.propose(now, batch, out)
+                && why != RefusalKind::Void
+            {
+                out.refuse(Refused::Reads { id }, why);
+            }
+            return;
+        }
+        self.requests.hear(now, batch.clone());
+        // The first of several unanswered has waited: perhaps the primary does not want to hear.
+        let late =
+            again && self.requests.oldest().is_some_and(|at| self.peers.stall_after() <= now.since(at));
+        let to = match self.leader().filter(|_| !late) {
+            Some(primary) if primary != self.me => Target::One(primary),
+            _ => Target::Others,
+        };
+        out.send(to, Message::Request { batch });
+    }
+
+    /// A marker was executed: the reads that wait for it, and for those before it, see everything acknowledged before they were asked.
+    pub(super) fn answer_reads(&mut self, entry: &Entry, out: &mut Outbox) {
+        let own = Origin { node: self.me, lane: READ_LANE, boot: self.boot };
+        if entry.origin == own {
+            let later = self.requests.reads.split_off(&(entry.sequence + 1));
+            let served = std::mem::replace(&mut self.requests.reads, later);
+            if let Some(newest) = served.last() {
+                out.read_at(*newest, entry.slot);
+            }
+        }
+    }
+
+    /// When the primary will be suspected: a request, or an assignment of its own, has waited for too long.
+    pub(super) fn suspicion_at(&self) -> Option<Instant> {
+        if !self.active || !self.is_member() || !self.may_execute() {
+            return None;
+        }
+        // Slots are assigned in order, so the first that is not executed has waited longest.
+        let mut unexecuted =
+            self.slots.above(self.executed).filter(|(_, place)| place.accepted || place.doubted);
+        let assigned = unexecuted.next().map(|(_, place)| place.since);
+        // A primary whose own assignments come to no end has no quorum in this view, and makes room for one who may.
+        let pending = if self.is_primary() { None } else { self.requests.oldest() };
+        let oldest = [pending, assigned].into_iter().flatten().min();
+        let oldest = oldest.map(|at| at.max(self.delivery.lagged_at));
+        let late = oldest.map(|at| self.changing.timeout.ends(at, self.changing.entered));
+        [late, self.boundary_suspicion_at()].into_iter().flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::Body;
+
+    fn batch(node: u8, sequence: u64) -> Batch {
+        let origin = Origin { node: NodeId(node), lane: 0, boot: 1 };
+        Batch { origin, sequence, min_pending: 1, body: Body::new(vec![node].into()), ..Batch::default() }
+    }
+    fn entry(slot: u64, batch: &Batch) -> Entry {
+        let Batch { origin, sequence, min_pending, ref body, .. } = *batch;
+        Entry { slot: Slot(slot), origin, sequence, min_pending, body: body.clone(), ..Entry::default() }
+    }
+
+    fn marker(sequence: u64) -> Batch {
+        let origin = Origin { node: NodeId(1), lane: READ_LANE, boot: 1 };
+        Batch { origin, sequence, min_pending: sequence, ..Batch::default() }
+    }
+
+    #[test]
+    fn reads_that_overlap_wait_each_for_as_long_as_its_own_marker() {
+        let mut requests = Requests::default();
+        (1..=5).for_each(|at| assert!(requests.hear(Instant(at), marker(at))));
+        assert_eq!(
+            (requests.len(), requests.oldest()),
+            (2, Some(Instant(1))),
+            "the first, and one for the others"
+        );
+        requests.executed(Instant(6), &entry(1, &marker(1)));
+        assert_eq!(requests.oldest(), Some(Instant(5)), "the first is answered");
+        requests.executed(Instant(7), &entry(2, &marker(5)));
+        assert_eq!(requests.len(), 0);
+    }
+
+    #[test]
+    fn commands_of_a_liar_that_call_themselves_markers_of_reads_are_counted_as_others_are() {
+        let mut requests = Requests::default();
+        for sequence in 1..=5 {
+            assert!(requests.hear(Instant(0), Batch { body: batch(1, 1).body, ..marker(sequence) }));
+            requests.check();
+        }
+        assert_eq!(requests.queues[&NodeId(1)].bytes, 2);
+    }
+
+    #[test]
+    fn a_node_has_a_share_of_bytes_and_what_is_passed_counts_no_longer() {
+        let (mut requests, long) = (Requests::default(), Body::new(vec![1; 6].into()));
+        let long = |sequence| Batch { body: long.clone(), ..batch(1, sequence) };
+        let admit = |requests: &mut Requests, batch| requests.admit(&batch, (9, 5));
+        assert_eq!(admit(&mut requests, long(1)), Ok(()), "one always has room");
+        requests.assigned(&entry(1, &long(1)));
+        assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
+        assert_eq!(admit(&mut requests, batch(2, 1)), Ok(()), "another has a share of its own");
+        // What all others have executed there was something else.
+        requests.executed(Instant(1), &entry(1, &batch(2, 1)));
+        assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
+        requests.pass(Slot(1));
+        requests.check();
+        assert_eq!(admit(&mut requests, long(2)), Ok(()));
+    }
+
+    /// To look at a signature costs a primary more than it costs whoever sends requests without end.
+    #[test]
+    fn a_primary_looks_at_no_signature_of_what_it_could_not_keep() {
+        let (mut replica, now) = (super::super::checked::tests::replica(), Instant::ZERO);
+        let mut out = Outbox::default();
+        out.enter(quorate_core::base::GROUP_ONE);
+        let kept =
+            (1..=PENDING_MAX as u64).filter(|sequence| replica.requests.hear(now, batch(2, *sequence)));
+        assert_eq!(kept.count(), PENDING_MAX);
+        let unsigned = Batch { signature: Signature([7; 64]), ..batch(2, 1000) };
+        assert_eq!(replica.propose(now, unsigned.clone(), &mut out), Err(RefusalKind::Overloaded));
+        assert!(!replica.requests.is_forger(now, NodeId(2)));
+        replica.requests.executed(now, &entry(1, &batch(2, 1)));
+        assert_eq!(replica.propose(now, unsigned, &mut out), Err(RefusalKind::Void));
+        assert!(replica.requests.is_forger(now, NodeId(2)), "there is room for one");
+    }
+
+    /// Who asks for more than a group can do could have every primary suspected.
+    #[test]
+    fn only_the_first_few_of_a_node_are_watched_and_the_next_once_one_of_them_is_executed() {
+        let (mut requests, most) = (Requests::default(), WATCHED_MAX as u64);
+        (1..=2 * most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
+        for sequence in 1..=most {
+            assert_eq!(requests.oldest(), Some(Instant(0)));
+            let waited = requests.executed(Instant(4 + sequence), &entry(sequence, &batch(1, sequence)));
+            assert_eq!(waited, (1, Duration::from_nanos(4 + sequence)));
+        }
+        assert_eq!(requests.oldest(), Some(Instant(5)), "since the first was executed");
+        let last = 2 * most;
+        let given_up = Entry { min_pending: last, ..entry(last, &batch(1, last)) };
+        assert_eq!(requests.executed(Instant(20), &given_up).0, most, "those that were watched");
+        assert_eq!((requests.len(), requests.oldest()), (0, None));
+    }
+
+    /// Such a one gets one slot at a time.
+    #[test]
+    fn of_who_asks_for_more_than_any_correct_node_only_the_first_is_watched() {
+        let (mut requests, most) = (Requests::default(), MODEST_MAX as u64 + 10);
+        (1..=most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
+        (1..=9).for_each(|at| _ = requests.executed(Instant(at), &entry(at, &batch(1, at))));
+        assert_eq!(
+            requests.oldest(),
+            Some(Instant(9)),
+            "the time of the next begins when the one before is executed"
+        );
+    }
+
+    #[test]
+    fn what_the_state_knows_to_have_taken_effect_nobody_waits_for() {
+        let mut requests = Requests::default();
+        requests.recall(batch(1, 7).origin, 7);
+        assert!(!requests.is_news(&batch(1, 7)) && !requests.hear(Instant(0), batch(1, 7)));
+        assert!(requests.is_news(&batch(1, 8)) && requests.hear(Instant(0), batch(1, 8)));
+        assert!(!requests.is_news(&batch(1, 8)), "it waits here");
+    }
+
+    #[test]
+    fn who_is_passed_over_is_noticed_and_shown_to_others_once() {
+        const WITHIN: Duration = Duration::from_millis(8);
+        let later = |ms| Instant::ZERO.after(Duration::from_millis(ms));
+        let (mut requests, victim) = (Requests::default(), batch(1, 1));
+        let serve = |requests: &mut Requests, times: std::ops::Range<u64>| {
+            times.for_each(|ms| requests.turns.serve(later(ms), NodeId(2), Some(later(ms)), WITHIN));
+        };
+        assert!(requests.hear(Instant::ZERO, victim.clone()));
+        serve(&mut requests, 0..20);
+        assert!(!requests.is_passed_over(WITHIN, 9), "the primary may not know of it");
+        let share = |requests: &mut Requests, within| {
+            requests.share(NodeId(1), later(20), Duration::from_secs(1), within)
+        };
+        assert_eq!(share(&mut requests, 2 * WITHIN), []);
+        assert_eq!(share(&mut requests, WITHIN), std::slice::from_ref(&victim));
+        assert_eq!(share(&mut requests, WITHIN), [], "once");
+        serve(&mut requests, 20..28);
+        assert!(!requests.is_passed_over(WITHIN, 9), "it has not had the time to hear of it");
+        serve(&mut requests, 28..40);
+        assert!(requests.is_passed_over(WITHIN, 9));
+        assert!(!requests.is_passed_over(WITHIN, 0), "there is no room for it");
+        let relayed = requests.clone();
+        requests.untell();
+        assert!(!requests.is_passed_over(WITHIN, 9), "the link was lost, and perhaps what was told");
+        requests = relayed;
+        requests.leave_view();
+        assert!(!requests.is_passed_over(WITHIN, 9), "another view, another primary");
+        let (waits, waited) = requests.executed(Instant(7), &entry(50, &victim));
+        assert_eq!((waits, waited, requests.len()), (1, Duration::from_nanos(7), 0));
+    }
+
+    #[test]
+    fn whose_turn_was_last_is_last_where_there_is_little_room() {
+        let mut requests = Requests::default();
+        for (node, sequence) in [(1, 1), (1, 2), (2, 1), (3, 1)] {
+            assert!(requests.hear(Instant(0), batch(node, sequence)));
+        }
+        let order =
+            |last| requests.unassigned(9, NodeId(last)).iter().map(|b| b.origin.node.0).collect::<Vec<_>>();
+        assert_eq!((order(0), order(1), order(3)), (vec![1, 2, 3, 1], vec![2, 3, 1, 1], vec![1, 2, 3, 1]));
+    }
+
+    #[test]
+    fn who_passes_on_what_a_former_key_has_signed_is_soon_listened_to_again() {
+        let (relay, rekeyed, other) = (NodeId(2), NodeId(3), NodeId(4));
+        let is_shut_out = [rekeyed, other].map(|origin| {
+            let (mut requests, at) =
+                (Requests::default(), |pauses| Instant::ZERO.after(FORGER_PAUSE * pauses));
+            requests.forget_nodes(|node| node == rekeyed);
+            (0..2).for_each(|pauses| requests.forged(at(pauses), relay, origin));
+            requests.is_forger(at(2), relay)
+        });
+        assert_eq!(is_shut_out, [false, true]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Whose batch the primary orders next.
+//!
+//! A member, or a client, may ask for more than all others together: its batches are signed and sound, tiny, and without end. Each costs every
+//! replica a look at a signature. Ordered as they come, thousands of them would stand before the next batch of anybody else, and the view
+//! would be left for being slow. So whoever waits is served in turn, one batch each. And while somebody wants more than any correct origin
+//! does (`requests`), nobody gets another slot before its last one is executed: so few are under way that whoever asks for little hardly
+//! waits.
+
+use super::rounds::Rounds;
+use quorate_core::base::{Instant, NodeId, Slot, SortedMap};
+use quorate_core::wire::Batch;
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+/// Whose batches carry no commands: they lead to the boundary of an epoch, which waits for that.
+pub(super) const NOBODY: NodeId = NodeId(0);
+
+/// The batches of one origin that wait, in the order in which they came.
+#[derive(Clone, Debug, Default)]
+struct Line {
+    batches: VecDeque<Batch>,
+    /// The last slot that it got.
+    newest: Slot,
+}
+
+/// Who waits for a slot.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Schedule {
+    lines: SortedMap<NodeId, Line>,
+    /// The node that was served last.
+    last: NodeId,
+    /// How many wait, and the bytes of their bodies.
+    len: usize,
+    bytes: usize,
+    pub rounds: Rounds,
+}
+
+impl Schedule {
+    /// Another primary leads. Who waited here asks again.
+    pub fn leave_view(&mut self) {
+        *self = Schedule::default();
+    }
+    /// Returns the node that was served last.
+    pub fn last(&self) -> NodeId {
+        self.last
+    }
+    /// Returns the number of waiting batches.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+    /// How many of them are nobody's.
+    pub fn empty_values(&self) -> u64 {
+        self.lines.get(&NOBODY).map_or(0, |line| line.batches.len() as u64)
+    }
+    /// Bytes of their bodies.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+    /// Iterates over the waiting batches.
+    pub fn iter(&self) -> impl Iterator<Item = &Batch> {
+        self.lines.values().flat_map(|line| &line.batches)
+    }
+    /// Frees unused capacity.
+    pub fn shrink(&mut self) {
+        self.lines.values_mut().for_each(|line| line.batches.shrink_to_fit());
+    }
+    /// Goes to the end of its origin's line.
+    pub fn push(&mut self, batch: Batch) {
+        self.len += 1;
+        self.bytes += batch.body.len();
+        self.lines.entry(batch.origin.node).or_default().batches.push_back(batch);
+    }
+    /// Whether no round starts now, because nothing waits or all can wait for a later one.
+    pub fn is_held(&mut self, now: Instant) -> bool {
+        self.rounds.hold(now, self.lines.values().flat_map(|line| &line.batches)) || self.len == 0
+    }
+
+    /// Who gets `slot`, the next one: somebody whose last one is at most `newest_max`. `None` there: nobody's commands.
+    pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
+        if self.len == 0 {
+            return None;
+        }
+        let is_next = |(node, line): &(&NodeId, &Line)| {
+            !line.batches.is_empty() && (**node == NOBODY || Some(line.newest) <= newest_max)
+        };
+        let after = self.lines.range((Bound::Excluded(self.last), Bound::Unbounded));
+        let node = *after.chain(self.lines.range(..=self.last)).find(is_next)?.0;
+        let line = self.lines.get_mut(&node).expect("it was found");
+        let batch = line.batches.pop_front().expect("somebody waits there");
+        line.newest = slot;
+        (self.last, self.len, self.bytes) = (node, self.len - 1, self.bytes - batch.body.len());
+        Some(batch)
+    }
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        assert_eq!((self.len, self.bytes), (self.iter().count(), self.iter().map(|b| b.body.len()).sum()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::base::{Body, Origin};
+
+    const GREEDY: u8 = 7;
+
+    /// So many batches of a node wait.
+    fn push(schedule: &mut Schedule, node: u8, count: u64) {
+        for sequence in 1..=count {
+            let origin = Origin { node: NodeId(node), lane: 0, boot: 1 };
+            let body = Body::new(vec![node].into());
+            schedule.push(Batch { origin, sequence, body, ..Batch::default() });
+        }
+        schedule.check();
+    }
+    /// Whose batches get the slots that follow `assigned`, if the last slot of each must be at most `newest_max`.
+    fn order(schedule: &mut Schedule, newest_max: u64, mut assigned: u64) -> Vec<u8> {
+        let next = || {
+            assigned += 1;
+            schedule.next(Slot(assigned), Some(Slot(newest_max))).map(|batch| batch.origin.node.0)
+        };
+        let order = std::iter::from_fn(next).collect();
+        schedule.check();
+        order
+    }
+
+    #[test]
+    fn who_wants_most_waits_longest() {
+        let mut schedule = Schedule::default();
+        [(GREEDY, 5), (2, 1), (9, 2)].into_iter().for_each(|(node, count)| push(&mut schedule, node, count));
+        assert_eq!(order(&mut schedule, u64::MAX, 0), [2, 7, 9, 7, 9, 7, 7, 7]);
+    }
+
+    #[test]
+    fn each_can_be_held_to_one_slot_at_a_time() {
+        let mut schedule = Schedule::default();
+        push(&mut schedule, GREEDY, 3);
+        assert_eq!(order(&mut schedule, 0, 0), [7]);
+        push(&mut schedule, 9, 2);
+        assert_eq!(order(&mut schedule, 0, 1), [9], "who has none gets one at once");
+        assert_eq!(order(&mut schedule, 1, 2), [7], "the other's is not executed");
+        assert!(order(&mut schedule, 1, 3).is_empty());
+        assert_eq!(order(&mut schedule, 3, 3), [9, 7]);
+    }
+
+    #[test]
+    fn where_the_log_is_full_only_an_epoch_goes_on() {
+        let mut schedule = Schedule::default();
+        push(&mut schedule, GREEDY, 1);
+        schedule.push(Batch::default());
+        let mut next = |slot| schedule.next(Slot(slot), None);
+        assert_eq!((next(1), next(2)), (Some(Batch::default()), None));
+    }
+}

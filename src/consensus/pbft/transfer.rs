@@ -1,0 +1,154 @@
+//! A replica that is too far behind for single values gets a state from any other, and believes it by its digest, which `f + 1` have
+//! signed: the source may lie, and another is asked then (TOCS 2002, 6.2).
+//!
+//! `bft::Download` runs the transfer. This module says which states are certified, and takes on the one that was installed.
+
+use super::{Pbft, Spoken};
+use crate::bft::pipeline::REQUESTS_MAX;
+use crate::bft::{Chunk, ChunkRequest, Download, Offer, TransferMessages, Uploads, sort_offers};
+use crate::{Fetched, Outbox, Target};
+use quorate_core::base::{Instant, JobId, NodeId, Slot, Stamp, Term};
+use quorate_core::wire::hop::SnapshotMeta;
+use quorate_core::wire::pbft::{Message, Vote};
+
+/// Transfers under way.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Transfer {
+    pub download: Download<Message>,
+    pub uploads: Uploads,
+}
+
+impl Transfer {
+    /// Whether a state is on its way here.
+    pub fn is_coming(&self) -> bool {
+        self.download.target().is_some()
+    }
+}
+
+impl TransferMessages for Message {
+    fn request(ChunkRequest { slot, offset, round, ranges }: ChunkRequest) -> quorate_core::wire::Message {
+        Message::ChunkRequest { slot, offset, round, ranges }.into()
+    }
+    fn chunk(Chunk { round, slot, stamp, offset, total, body }: Chunk) -> quorate_core::wire::Message {
+        Message::Chunk { round, slot, stamp, offset, total, body }.into()
+    }
+}
+
+impl Pbft {
+    /// States above the executed slot that `f + 1` have signed, a correct one among them, and who can be asked for them: the newest first.
+    fn certified(&self) -> Vec<Offer> {
+        let said: Vec<(Vote, NodeId)> = self.checkpoints.said_above(self.executed).collect();
+        let votes_for = |vote: &Vote| said.iter().filter(|(other, _)| other == vote).count();
+        let offer = |(state, source)| Offer { state, term: Term::ZERO, source };
+        let mut certified: Vec<Offer> = said
+            .iter()
+            .filter(|(vote, _)| self.quorum.weak() <= votes_for(vote))
+            .copied()
+            .map(offer)
+            .collect();
+        // The charter of the epoch certifies the state that it begins above, whoever has it.
+        let base = self.epochs.base;
+        if self.executed < base.slot {
+            certified.extend(self.others().map(|node| offer((base, node))));
+        }
+        sort_offers(&mut certified, self.me);
+        certified
+    }
+
+    /// Begins a transfer when values alone do not help, and goes on with one that stands still.
+    pub(super) fn consider_transfer(&mut self, now: Instant, out: &mut Outbox) {
+        let timeout = 4 * self.options.status_every;
+        match self.transfer.download.target() {
+            Some(target) if target.slot <= self.executed => {
+                self.floods.asks(now, REQUESTS_MAX);
+                self.transfer.download.cancel();
+            }
+            Some(_) => {
+                let offers = self.certified();
+                self.transfer.download.retry(now, (timeout, self.quorum.weak()), &offers, out);
+            }
+            None if timeout <= now.since(self.peers.executed_at) => {
+                let offers = self.certified();
+                self.transfer.download.choose_source(now, None, &offers, out);
+            }
+            None => (),
+        }
+    }
+
+    /// The source lies, or its disk does: another is asked.
+    pub(super) fn poisoned(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
+        let offers = self.certified();
+        self.transfer.download.poisoned(now, slot, &offers, out);
+    }
+
+    pub(super) fn on_chunk_request(&mut self, from: NodeId, request: ChunkRequest, out: &mut Outbox) {
+        if let Some(request) = self.transfer.uploads.admit(from, request) {
+            let job = self.job();
+            self.transfer.uploads.read(job, from, request, self.options.chunk_bytes_max, out);
+        }
+    }
+
+    pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
+        let newest = self.shippable().unwrap_or_default();
+        if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, newest, out) {
+            self.on_chunk_request(from, next, out);
+        }
+    }
+
+    pub(super) fn on_chunk(&mut self, now: Instant, from: NodeId, chunk: Chunk, out: &mut Outbox) {
+        if self.transfer.download.expects(from, &chunk) {
+            let offers = if chunk.body.is_empty() { self.certified() } else { Vec::new() };
+            self.transfer.download.receive(now, chunk, &offers, out);
+        }
+    }
+
+    /// The certified state is this replica's. Stable it is only if a quorum has been there, as a correct replica says or a charter: were a
+    /// state stable here that `f + 1` have come to, the next view-changes of these would perhaps not do to begin above it, and this
+    /// replica's would no more allow an earlier start. Else its own word is one more towards a quorum.
+    pub(super) fn installed(
+        &mut self,
+        now: Instant,
+        (slot, stamp): (Slot, Stamp),
+        meta: &SnapshotMeta,
+        out: &mut Outbox,
+    ) {
+        self.delivery.applied(slot);
+        // Another one may have been asked for since.
+        let coming = self.transfer.download.target();
+        let certified = self.certified().into_iter().map(|offer| offer.state);
+        let vote = coming.into_iter().chain(certified).find(|vote| vote.slot == slot);
+        let Some(vote) = vote.filter(|_| self.executed < slot) else { return };
+        self.transfer.download.finish();
+        self.delivery.clear();
+        (self.executed, self.stamp) = (slot, self.stamp.max(stamp));
+        self.peers.progressed(now, None);
+        self.past.clear();
+        self.slots.pass_all(slot);
+        self.requests.clear_pending();
+        self.requests.pass(slot);
+        // This replica may have missed the slot at which a position changed its holder.
+        let members = quorate_core::wire::members::Members::decode(meta.members.bytes()).unwrap_or_default();
+        for id in members.now().iter().flat_map(|(_, now)| &now.wide_ids) {
+            self.requests.forget_executed(id.position());
+        }
+        meta.settled.iter().for_each(|(origin, last)| self.requests.recall(*origin, *last));
+        self.checkpoints.know(vote, stamp);
+        self.checkpoints.keep(slot, self.options.snapshot_every);
+        self.learn_members(now, vote, &meta.members, out);
+        (self.checkpoints.snapshot, self.checkpoints.asked_snapshot) = (slot, slot);
+        let attested = self.peers.attested_stable(self.quorum.weak());
+        let stable = slot <= attested.max(self.epochs.base.slot).max(self.checkpoints.stable.slot);
+        let ticket = self.note_checkpoint(vote, stable, out);
+        if stable {
+            self.advance_compaction(slot, stamp, out);
+            if self.checkpoints.stable.slot < slot {
+                self.stabilize(vote, out);
+            }
+        } else {
+            self.unspoken.push_back((ticket, Spoken::Checkpoint { vote }));
+            self.say_checkpoint(Target::Others, vote, out);
+        }
+        self.slots.collect(self.executed);
+        self.say_status(now, out);
+    }
+}

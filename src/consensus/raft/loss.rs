@@ -1,0 +1,41 @@
+//! A follower whose log lacks entries that it acknowledged: after a crash with `log.durability = "none"`, or from an older copy of its
+//! directory.
+//!
+//! The commit index of a heartbeat never exceeds what the follower has acknowledged, so the follower can see the loss. It reports a
+//! conflict at slot zero, where no real conflict can be and which release 0.1.0 ignores. The leader then forgets what it knew of that
+//! log. Until the follower has the lost entries again, it does not stand for election, and votes only for a candidate that must hold
+//! them. It may also have lost a vote, which nothing here repairs, so a node with a durable log stops instead.
+
+use super::Raft;
+use crate::{Outbox, Target};
+use quorate_core::base::{NodeId, Slot};
+use quorate_core::wire::raft::{AppendOutcome, Message};
+
+impl Raft {
+    /// Whether a leader has shown that this replica's log lacked entries that it had acknowledged.
+    pub(crate) fn has_lost_entries(&self) -> bool {
+        self.lacked.1 != Slot::ZERO
+    }
+
+    pub(super) fn abstains(&self) -> bool {
+        self.commit < self.lacked.1
+    }
+
+    /// The log does not hold what `leader` credits it with.
+    pub(super) fn report_loss(&mut self, leader: NodeId, out: &mut Outbox) {
+        self.lacked = (self.term, self.lacked.1.max(std::mem::take(&mut self.credited)));
+        let last = self.log.last_mark();
+        let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: last.slot, term: last.term };
+        self.reply(Target::One(leader), Message::AppendReply { term: self.term, outcome, round: 0 }, out);
+    }
+
+    /// A follower has lost entries, and its log ends at `last`. A late report is harmless: it costs one probe.
+    pub(super) fn on_loss(&mut self, peer: usize, last: Slot) {
+        let p = &mut self.peers[peer];
+        if p.matched != Slot::ZERO {
+            let next = last.min(p.matched).next();
+            (p.matched, p.fetch) = (Slot::ZERO, None);
+            p.probe(next);
+        }
+    }
+}

@@ -1,0 +1,606 @@
+//! Raft, as in Diego Ongaro's thesis "Consensus: Bridging Theory and Practice" (sections are cited where they are obeyed).
+//!
+//! [`Raft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
+//! never reads a clock. One file a concern:
+//!
+//! - `log_cache`, `writes`: the log in memory, and how far it is durable.
+//! - `election`, `transfer`: who leads (3.4, 4.2.3, 6.2, 9.6, 3.10).
+//! - `append`: what a follower does with a leader's entries (3.5).
+//! - `replication`, `progress`: how a leader brings entries to followers (3.5, 10.2.1).
+//! - `commit`: what is decided (3.6.2).
+//! - `snapshot`: for whom the log no longer has what it needs (5).
+//! - `configuration`, `membership`: who votes, and how that changes (4). `witness`: a voter without a state machine.
+//! - `read`: reads without log entries (6.4). `lease`: reads without a round of heartbeats (6.4.1).
+//! - `loss`: a follower whose log lacks entries that it acknowledged.
+//! - `quiescence`: an idle group stops its timers. `pacing`: election timeouts when a node hosts many groups.
+//! - `placement`: leadership returns to the preferred member.
+//! - `recover`: a start from what was stored (3.8).
+//! - `registered`: the entry in the registry.
+//! - `state_hash`: what a model checker compares.
+//!
+//! # What waits for durability
+//! Requests and answers of votes, and acknowledgements of entries, leave after the write they speak of; a leader counts its own copy
+//! of an entry only when it is durable. `Append` leaves at once, in parallel to the leader's own write (10.2.1).
+
+mod append;
+mod commit;
+mod configuration;
+mod deferral;
+mod election;
+mod lease;
+pub(crate) mod log_cache;
+mod loss;
+mod membership;
+pub(crate) mod options;
+mod pacing;
+mod placement;
+mod progress;
+mod quiescence;
+mod read;
+pub mod recover;
+mod registered;
+mod replication;
+mod shipping;
+mod snapshot;
+mod state_hash;
+pub(crate) mod status;
+mod transfer;
+mod witness;
+mod writes;
+
+#[cfg(test)]
+mod tests;
+
+pub use log_cache::Mark;
+pub use options::Options;
+pub use recover::{Base, Replay, Setup};
+pub use status::Status;
+
+use crate::leadership::{Pacing, Placement, Renewal};
+use crate::{Cause, FaultKind, Fetched, Input, Outbox, Protocol, RefusalKind, Refused};
+use append::Acknowledgement;
+use commit::CatchUp;
+use configuration::Configurations;
+use log_cache::LogCache;
+use progress::Progress;
+use quiescence::Quiescence;
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{Instant, JobId, NodeId, NodeSet, Prng, Slot, Stamp, Term};
+use quorate_core::crypto::ClusterId;
+use quorate_core::crypto::sign::OPERATOR;
+use quorate_core::wire::raft::Message;
+use quorate_core::wire::{Batch, Entry, EntryKind, Record};
+use read::Reads;
+use shipping::Staging;
+use std::time::Duration;
+use transfer::Transfer;
+use witness::{Holdings, Witnessing};
+use writes::Writes;
+
+/// What a replica is at the moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// It takes entries from a leader, or waits for one.
+    Follower,
+    /// It asks whether it could win an election (9.6). Its term is unchanged.
+    PreCandidate,
+    /// It stands for election in its term.
+    Candidate,
+    /// It leads its term.
+    Leader,
+}
+
+/// No peer may speak of a term, slot or offset beyond this: so numbers can be added to without overflow.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// One replica of one group.
+#[derive(Clone)]
+pub struct Raft {
+    options: Options,
+    me: NodeId,
+    /// The generation of this replica's member id.
+    generation: u32,
+    /// See `Entry::memory_mib_max`.
+    memory_mib_max: u32,
+    /// See `ProtocolExt::trim_log`.
+    trimmed: Slot,
+    /// The next snapshot logs the floor even if it stays. After a start, the log on disk may still hold entries below it.
+    owes_compaction: bool,
+    cluster: ClusterId,
+    configurations: Configurations,
+    prng: Prng,
+    /// The time of the last call.
+    now: Instant,
+
+    /// Rises. Persistent, as is `vote`: a record is written in the step that changes it.
+    term: Term,
+    /// Whom this replica voted for in `term`.
+    vote: Option<NodeId>,
+    role: Role,
+    /// Who leads `term`. Invariant: this replica exactly while `role` is `Leader`.
+    leader: Option<NodeId>,
+    /// Who granted the vote or trial vote that `role` asks for.
+    votes: NodeSet,
+    /// Elections stood in since the start.
+    elections: u64,
+    /// Why there was no leader last, or an election. For operators: nothing is decided by it.
+    cause: Cause,
+
+    log: LogCache,
+    writes: Writes,
+    /// Invariant: at most `log_cache.last()`. Rises.
+    commit: Slot,
+    /// What the store was handed. Behind `commit` only while what is between has to be fetched from disk.
+    delivered: Slot,
+    catch_up: CatchUp,
+    /// What the store has applied, as far as this core decided it. Invariant: `applied <= delivered <= commit`.
+    applied: Slot,
+    /// The own log agrees with the log of `term`'s leader up to here. Invariant: `commit <= verified <= last`.
+    verified: Slot,
+    /// The log on disk does not fit the snapshot that this life began with: a reset must be written before anything else.
+    owes_reset: bool,
+    /// The leader's last heartbeat said that this replica has acknowledged the log up to here.
+    credited: Slot,
+    /// In this term the own log lacked acknowledged entries up to this slot; zero if that never happened.
+    lacked: (Term, Slot),
+
+    /// Running while not leader: the leader has been silent for too long.
+    election_at: Instant,
+    /// The time-out drawn last.
+    election_timeout: Duration,
+    /// The configured `Options::election_min`. No promise is longer, because a restart knows no other duration.
+    promise_max: Duration,
+    /// When the present leader was heard last.
+    heard: Option<Instant>,
+    /// Running while leader.
+    heartbeat_at: Instant,
+    deferred: Option<deferral::Deferred>,
+
+    /// Followers, while leader; empty otherwise. In rising order of their ids.
+    peers: Vec<Progress>,
+    /// At the leader: a change of the voters that is not in the log yet.
+    request: Option<Box<membership::Request>>,
+    /// Running while `peers` includes removed members.
+    departure_ends: Option<Instant>,
+    witnessing: Witnessing,
+    /// Present exactly at a witness.
+    holdings: Option<Box<Holdings>>,
+    /// A heartbeat is due at the end of the burst.
+    beat: bool,
+    /// Matched or durable slots moved in this burst.
+    recount: bool,
+    next_job: JobId,
+    reads: Reads,
+    transfer: Transfer,
+    /// The newest round of confirmation of the present leader that was answered.
+    round_echoed: u64,
+    /// What the present leader is to be told at the end of the burst.
+    acknowledgement: Option<Acknowledgement>,
+    /// A leader's snapshot on its way in.
+    staging: Option<Staging>,
+
+    /// The other nodes with a live link. `None` until the host allows quiescence.
+    linked: Option<NodeSet>,
+    quiescence: Quiescence,
+    pacing: Pacing,
+    placement: Placement,
+    /// At the leader: the highest term that another member has shown, until the leader has decided how to answer it.
+    renewal: Option<(Term, Renewal)>,
+}
+
+impl Protocol for Raft {
+    type Message = Message;
+
+    fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
+        self.now = now;
+        self.pay_reset(out);
+        match input {
+            Input::Request { batch, .. } if batch.origin.node == OPERATOR => {
+                self.reconfigure(batch, out);
+                self.note_request(now);
+            }
+            Input::Receive { from, message } => self.receive(now, from, message, out),
+            Input::Propose { batch, clock } => {
+                self.note_request(now);
+                self.propose(batch, clock, out);
+            }
+            Input::Read { id } => {
+                self.note_request(now);
+                if self.is_witness() {
+                    return out
+                        .refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: self.leader() });
+                }
+                self.read(id, out);
+            }
+            Input::Durable { ticket } => {
+                self.writes.durable(ticket);
+                self.recount = true;
+                self.count_own_vote(now, out);
+            }
+            Input::Applied { slot } => self.note_applied(slot),
+            Input::Fetched { job, found } => self.fetched(now, job, found, out),
+            Input::Snapshotted { slot, bytes } => self.snapshotted(now, slot, bytes, out),
+            Input::Installed { slot, term, stamp, meta, .. } => {
+                self.installed(Mark { slot, term, stamp }, &meta.members, out);
+                // Its configuration may give a replica without a leader a reason to campaign.
+                self.wake(now);
+            }
+            Input::Rewound { slot, next } => self.rewound(slot, next, out),
+            // A leader is trusted, and sends whole snapshots.
+            Input::Wanted { .. } | Input::Poisoned { .. } => (),
+            // A leader is trusted here, and its stamps are.
+            Input::Request { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
+            Input::Lost { peer } => {
+                self.note_reconnection(now, peer);
+                self.lost(peer, out);
+            }
+            Input::Links { linked } => self.set_links(now, linked, out),
+            Input::Wake => self.note_request(now),
+            Input::Drain => {
+                self.wake(now);
+                self.transfer.drain();
+            }
+            Input::Transfer { to } => {
+                self.note_request(now);
+                self.transfer_for_operator(now, to);
+            }
+            Input::Timeout => self.timeout(now, out),
+        }
+    }
+
+    fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        self.now = now;
+        self.pay_reset(out);
+        self.acknowledge(out);
+        if self.role == Role::Leader {
+            self.count(out);
+            self.advance_configuration(now, out);
+            self.watch_data_voters(now);
+            self.yield_leadership(now);
+            self.confirm_rounds(out);
+            self.begin_round();
+            self.review_idleness(now);
+            self.replicate(now, out);
+            // Of a group of one, nobody has to confirm the round that has just begun.
+            self.confirm_rounds(out);
+            self.hand_over(now, out);
+        } else {
+            self.ask(out);
+        }
+        self.deliver(out);
+        self.evict();
+        self.settle_quiescence(now, out);
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let claim_at = self.placement.claim_at();
+        if self.quiescence.is_stopped() {
+            return claim_at;
+        }
+        let at = match self.role {
+            Role::Leader => self.deferred.map_or(self.heartbeat_at, |d| d.until.min(self.heartbeat_at)),
+            Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
+        };
+        Some(claim_at.map_or(at, |claim_at| claim_at.min(at)))
+    }
+
+    fn check(&self) {
+        self.log.check();
+        self.writes.check(self.log.last());
+        assert!(self.log.compacted().slot <= self.applied && self.applied <= self.delivered);
+        assert!(self.delivered <= self.commit);
+        assert!(self.commit <= self.verified && self.verified <= self.log.last());
+        assert!(self.log.last_mark().term <= self.term);
+        assert_eq!(self.role == Role::Leader, self.leader == Some(self.me));
+        assert!(self.role == Role::Leader || self.peers.is_empty());
+        assert!(self.configurations.pending().is_none_or(|pending| pending.slot <= self.log.last()));
+        assert!(self.role == Role::Follower || self.role == Role::PreCandidate || self.vote == Some(self.me));
+        assert!(self.role != Role::Leader || self.staging.is_none());
+        self.peers.iter().for_each(|peer| peer.check(self.log.last()));
+        self.reads.check(self.role);
+        self.check_quiescence();
+    }
+}
+
+impl Raft {
+    /// Takes a peer's message: terms first (3.3), then by kind.
+    fn receive(&mut self, now: Instant, from: NodeId, mut message: Message, out: &mut Outbox) {
+        if self.awaits_welcome(&message) {
+            return;
+        }
+        if from == self.me || !(self.members().contains(from) || self.hears_non_member(from, &message)) {
+            // A removed member may not know that it is, and this replica may not know a new one yet.
+            if from == self.me || !(1..=quorate_core::limits::NODES_MAX).contains(&usize::from(from.0)) {
+                out.fault(from, FaultKind::NotMember);
+            }
+            return;
+        }
+        if !is_sane(&message) {
+            out.fault(from, FaultKind::Disordered { slot: Slot::ZERO });
+            return;
+        }
+        let term = term_of(&message);
+        if let Message::Vote { pre: false, transfer, .. } = &mut message {
+            // A leader that campaigns has given up its term and its lease, as in a transfer.
+            *transfer |= self.term < term && self.leader == Some(from);
+        }
+        if self.linked.is_some() {
+            self.note_message(now, from, &message, out);
+        }
+        if self.term < term && self.postpones_term(now, from, term, &message) {
+            return;
+        }
+        if self.term < term && self.believes_term(now, &message) {
+            let is_handed_over = matches!(message, Message::Vote { transfer: true, .. });
+            self.cause = if is_handed_over { Cause::HandedOver } else { Cause::LaterTerm };
+            self.back_off(now);
+            self.enter_term(now, term, None, out);
+        }
+        self.request.iter_mut().for_each(|request| request.heard.extend([from]));
+        self.dispatch(now, from, message, out);
+    }
+
+    fn dispatch(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
+        match message {
+            Message::Vote { pre: true, term, last_slot, last_term, .. } => {
+                self.on_pre_vote(now, from, term, (last_term, last_slot), out);
+            }
+            Message::Vote { term, last_slot, last_term, transfer, .. } => {
+                self.on_vote(now, from, term, (last_term, last_slot), transfer, out);
+            }
+            Message::VoteReply { term, granted, pre } => {
+                self.on_vote_reply(now, from, term, granted, pre, out)
+            }
+            Message::Append { term, prev_slot, prev_term, commit, entries, round } => {
+                let prev = (prev_slot, prev_term);
+                self.on_append(now, from, term, prev, commit, entries, round, out);
+            }
+            Message::AppendReply { term, outcome, round } => {
+                let is_ours = term == self.term || canary::on(Canary::AppendReplyAnyTerm);
+                if self.role == Role::Leader && is_ours {
+                    self.on_append_reply(now, from, outcome, round, out);
+                }
+            }
+            Message::Heartbeat { term, commit, round } => {
+                self.on_heartbeat(now, from, term, commit, round, out)
+            }
+            Message::HeartbeatReply { term, round, lags } => {
+                if self.role == Role::Leader && term == self.term {
+                    self.on_heartbeat_reply(now, from, round, lags);
+                }
+            }
+            Message::Chunk { term, slot, slot_term, stamp, offset, total, body } => {
+                let mark = Mark { slot, term: slot_term, stamp };
+                self.on_chunk(now, from, term, mark, offset, total, body, out);
+            }
+            Message::ChunkReply { term, slot, next, installed } => {
+                if self.role == Role::Leader && term == self.term {
+                    self.on_chunk_reply(now, from, slot, next, installed, out);
+                }
+            }
+            Message::Marker { term, slot, slot_term, stamp, members } => {
+                self.on_marker(now, from, term, Mark { slot, term: slot_term, stamp }, &members, out);
+            }
+            Message::ReadIndex { id, .. } => self.on_read_index(from, id, out),
+            Message::ReadIndexReply { term, id, slot } => self.on_read_index_reply(from, term, id, slot, out),
+            Message::TimeoutNow { term } => self.on_timeout_now(now, from, term, out),
+            Message::Signal { term, signal } => self.on_signal(now, from, term, signal, out),
+        }
+    }
+
+    /// "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower" (3.3); but a trial
+    /// vote speaks of a term that nobody has entered (9.6), and a disruptive candidate is not believed (4.2.3).
+    fn believes_term(&self, now: Instant, message: &Message) -> bool {
+        match message {
+            Message::Vote { pre: true, .. } | Message::VoteReply { pre: true, granted: true, .. } => false,
+            Message::Vote { transfer: false, .. } => !self.is_loyal(now),
+            _ => true,
+        }
+    }
+
+    /// A later term has begun, somewhere or here.
+    fn enter_term(&mut self, now: Instant, term: Term, vote: Option<NodeId>, out: &mut Outbox) {
+        assert!(self.term < term);
+        self.term = term;
+        self.vote = vote;
+        self.save_vote(out);
+        self.verified = self.commit;
+        self.follow(now, None, out);
+    }
+
+    /// Ceases to lead or to stand, if it does; `leader` leads as far as is known.
+    fn follow(&mut self, now: Instant, leader: Option<NodeId>, out: &mut Outbox) {
+        assert_ne!(leader, Some(self.me));
+        if self.role == Role::Leader {
+            self.arm_election(now);
+            self.refuse_rounds(out);
+            self.peers.clear();
+            (self.request, self.departure_ends, self.renewal) = (None, None, None);
+            self.transfer.cease();
+            self.beat = false;
+        }
+        self.role = Role::Follower;
+        self.quiescence.reset();
+        self.set_leader(leader, out);
+    }
+
+    fn set_leader(&mut self, leader: Option<NodeId>, out: &mut Outbox) {
+        if self.leader == leader {
+            return;
+        }
+        self.leader = leader;
+        self.heard = None;
+        self.placement.restart_wait();
+        self.credited = Slot::ZERO;
+        self.staging = None;
+        self.acknowledgement = None;
+        // What was asked of another leader will not be answered, or would be answered by one that does not lead.
+        self.refuse_asked(out);
+    }
+
+    /// Term and vote are written before anything that speaks of them leaves (3.8).
+    fn save_vote(&mut self, out: &mut Outbox) {
+        let ticket = out.append(Record::Vote { group: out.group(), term: self.term, vote: self.vote });
+        self.writes.vote(ticket);
+    }
+
+    /// Appends to the own log.
+    fn append(&mut self, entry: Entry, out: &mut Outbox) {
+        let slot = entry.slot;
+        let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
+        let is_configuration = self.configurations.append(&entry);
+        self.holdings.iter_mut().for_each(|holdings| holdings.add(&entry));
+        self.log.push(entry);
+        self.writes.entry(ticket, slot);
+        if is_configuration {
+            self.configuration_changed();
+        }
+    }
+
+    /// "The leader appends the command to its log as a new entry" (3.5).
+    fn propose(&mut self, batch: Batch, clock: Stamp, out: &mut Outbox) {
+        let last = self.log.last_mark();
+        let refusal = if self.role != Role::Leader {
+            Some(RefusalKind::NotLeader { leader: self.leader })
+        } else if self.transfer.is_under_way() {
+            Some(RefusalKind::Draining)
+        } else if self.options.uncommitted_entries_max <= last.slot.0 - self.commit.0
+            || self.is_witness_full()
+        {
+            Some(RefusalKind::Overloaded)
+        } else if batch.origin.node == OPERATOR {
+            // A configuration must pass `validate_reconfig`.
+            Some(RefusalKind::Void)
+        } else {
+            None
+        };
+        if let Some(why) = refusal {
+            out.refuse(Refused::Batch(batch), why);
+            return;
+        }
+        // A batch without commands and without an origin carries the stamp alone.
+        let is_empty = batch == Batch::default();
+        let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
+        let Batch { origin, sequence, min_pending, body, .. } = batch;
+        let (slot, stamp) = (last.slot.next(), last.stamp.max(clock));
+        let (term, memory_mib_max) = (self.term, self.memory_mib_max);
+        let entry = Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
+        self.append(entry, out);
+        self.verified = slot;
+    }
+
+    fn timeout(&mut self, now: Instant, out: &mut Outbox) {
+        if self.quiescence.is_stopped() {
+            return;
+        }
+        match self.role {
+            Role::Leader if self.heartbeat_at <= now => {
+                self.heartbeat_at = now.after(self.heartbeat_interval(now));
+                self.beat = true;
+                self.check_quorum(now, out);
+                self.renew(now, out);
+            }
+            Role::Follower | Role::PreCandidate | Role::Candidate if self.election_at <= now => {
+                if self.leader.is_some() && now < self.pacing.excused_until {
+                    self.election_at = self.pacing.excused_until.after(self.election_timeout);
+                } else if !self.defer_election(now) && !self.park(now, out) {
+                    self.stand(now, out);
+                }
+            }
+            Role::Leader | Role::Follower | Role::PreCandidate | Role::Candidate => (),
+        }
+    }
+
+    /// The link to `peer` came up anew: asks what has arrived, and repeats the questions that are still open.
+    fn lost(&mut self, peer: NodeId, out: &mut Outbox) {
+        match self.role {
+            Role::Leader => self.ask_anew(peer),
+            Role::Follower if self.leader == Some(peer) => self.repeat_question(out),
+            Role::Candidate if self.members().contains(peer) => self.request_vote(peer, out),
+            Role::Follower | Role::PreCandidate | Role::Candidate => (),
+        }
+    }
+
+    fn fetched(&mut self, now: Instant, job: JobId, found: Fetched, out: &mut Outbox) {
+        if self.catch_up.job == Some(job) {
+            self.catch_up.job = None;
+            // What is gone was overtaken by a leader's snapshot; else it is asked for again when the burst ends.
+            if let Fetched::Entries(entries) = found {
+                self.deliver_fetched(entries, out);
+            }
+            return;
+        }
+        // Whoever it was for may be forgotten: this replica no longer leads, or the errand was taken back.
+        let Some(peer) = self.peers.iter().position(|p| p.fetch == Some(job)) else { return };
+        self.peers[peer].fetch = None;
+        match found {
+            Fetched::Entries(entries) => self.send_fetched(peer, entries, out),
+            Fetched::Chunk { slot, term, stamp, offset, total, body } => {
+                self.send_chunk(peer, Mark { slot, term, stamp }, offset, total, body, out);
+            }
+            Fetched::Gone => self.peers[peer].ship(now),
+        }
+    }
+
+    /// Entries that are applied and durable may leave memory, beyond what is kept for followers a little behind; those that are durable
+    /// only, beyond a larger bound: they come back from disk.
+    fn evict(&mut self) {
+        let Options { cache_entries_max, cache_bytes_max, .. } = self.options;
+        let Options { unapplied_entries_max, unapplied_bytes_max, .. } = self.options;
+        let durable = self.writes.slot();
+        self.log.evict(self.applied.min(durable), cache_entries_max, cache_bytes_max);
+        self.log.evict(durable, unapplied_entries_max, unapplied_bytes_max);
+        // Only a leader has followers to serve. Memory that is freed early is also reused while it is still in the processor's cache.
+        const UNNEEDED_BYTES_MAX: usize = 512 << 10;
+        if UNNEEDED_BYTES_MAX < self.log.bytes() {
+            let followers = self.peers.iter().filter(|_| self.is_leader());
+            let unneeded = followers.map(|peer| peer.matched).fold(self.applied.min(durable), Slot::min);
+            self.log.evict(unneeded, cache_entries_max, UNNEEDED_BYTES_MAX);
+        }
+    }
+
+    fn note_applied(&mut self, slot: Slot) {
+        // The store may have loaded a leader's snapshot of which this core has not been told.
+        self.applied = self.applied.max(slot.min(self.commit));
+        self.delivered = self.delivered.max(self.applied);
+    }
+
+    fn peer(&self, id: NodeId) -> Option<usize> {
+        self.peers.iter().position(|p| p.id == id)
+    }
+
+    fn job(&mut self) -> JobId {
+        self.next_job.0 += 1;
+        self.next_job
+    }
+}
+
+/// The term that a message speaks of.
+fn term_of(message: &Message) -> Term {
+    match message {
+        Message::Vote { term, .. }
+        | Message::VoteReply { term, .. }
+        | Message::Append { term, .. }
+        | Message::AppendReply { term, .. }
+        | Message::Heartbeat { term, .. }
+        | Message::HeartbeatReply { term, .. }
+        | Message::Chunk { term, .. }
+        | Message::ChunkReply { term, .. }
+        | Message::Marker { term, .. }
+        | Message::ReadIndex { term, .. }
+        | Message::ReadIndexReply { term, .. }
+        | Message::Signal { term, .. }
+        | Message::TimeoutNow { term } => *term,
+    }
+}
+
+/// Whether every number that is added to is small enough for it.
+fn is_sane(message: &Message) -> bool {
+    let numbers = match message {
+        Message::Append { prev_slot, entries, .. } => [prev_slot.0, entries.len() as u64, 0],
+        Message::Chunk { slot, offset, total, .. } => [slot.0, *offset, *total],
+        Message::Marker { slot, .. } => [slot.0, 0, 0],
+        _ => [0; 3],
+    };
+    term_of(message).0 < NUMBER_MAX && numbers.into_iter().all(|n| n < NUMBER_MAX)
+}

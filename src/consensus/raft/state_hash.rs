@@ -1,0 +1,34 @@
+//! A replica without times, drawn numbers and absolute tickets: what decides what it will do once any time-out may come at any moment.
+//! A model checker takes replicas with equal outlines for one.
+
+use super::Raft;
+use super::log_cache::LogCache;
+use super::shipping::Staging;
+use std::hash::{Hash, Hasher};
+
+impl Raft {
+    /// Feeds everything that the outline consists of. Settled replicas only: what a burst gathers is not part of it.
+    pub fn hash_state(&self, to: &mut impl Hasher) {
+        assert!(self.acknowledgement.is_none() && !self.beat, "between bursts");
+        (self.term, self.vote, self.role as u8, self.leader, self.votes.0).hash(to);
+        (self.commit, self.delivered, self.applied, self.verified, self.owes_reset).hash(to);
+        (self.staging.as_ref().map(Staging::abstract_state), self.round_echoed).hash(to);
+        (self.transfer.is_under_way(), self.catch_up.job.is_some()).hash(to);
+        self.renewal.iter().for_each(|(term, renewal)| (term, renewal.ahead.0).hash(to));
+        hash_log(&self.log, to);
+        self.writes.hash_state(to);
+        self.peers.iter().for_each(|peer| peer.hash_state(to));
+        self.reads.hash_state(to);
+    }
+}
+
+fn hash_log(log: &LogCache, to: &mut impl Hasher) {
+    let compacted = log.compacted();
+    (compacted.slot, compacted.term, log.base(), log.last()).hash(to);
+    let above = compacted.slot.0 + 1..=log.last().0;
+    above.map(|slot| log.term_at(quorate_core::base::Slot(slot))).for_each(|term| term.hash(to));
+    for slot in log.base().0 + 1..=log.last().0 {
+        let entry = log.get(quorate_core::base::Slot(slot)).expect("above the base");
+        (entry.kind as u8, entry.origin, entry.sequence, entry.min_pending, entry.body.digest()).hash(to);
+    }
+}

@@ -1,0 +1,116 @@
+//! [`DestinationClient`]: one worker's access to the destination.
+
+use super::objects::{Recipients, Row};
+use super::shipping::{Job, Shipping, Worker};
+use super::{Destination, Failure, Kind, Plan, failure};
+use quorate_core::base::lock;
+use quorate_replica::status::audit::now_ms;
+use quorate_replica::sync::env;
+use std::sync::Arc;
+
+struct Connection {
+    plan: Plan,
+    destination: Destination,
+    recipients: Recipients,
+}
+
+pub(super) struct DestinationClient {
+    pub shipping: Arc<Shipping>,
+    job: Job,
+    connection: Option<Connection>,
+    /// False after a failure, until the marker has been read again.
+    is_claimed: bool,
+    /// The bytes of the last object. Fresh memory for each would cost as much in page faults as the encryption does.
+    sealed: Vec<u8>,
+}
+
+impl DestinationClient {
+    pub fn new(shipping: Arc<Shipping>, job: Job) -> DestinationClient {
+        DestinationClient { shipping, job, connection: None, is_claimed: false, sealed: Vec::new() }
+    }
+
+    fn worker(&self) -> &Worker {
+        self.shipping.worker(self.job)
+    }
+
+    /// Whether requests cost money. Unknown before the first.
+    pub fn is_metered(&self) -> bool {
+        self.connection.as_ref().is_none_or(|it| !it.destination.is_directory())
+    }
+
+    /// Has the next request check the marker first.
+    pub fn distrust(&mut self) {
+        self.is_claimed = false;
+    }
+
+    /// Gives back the memory that only a busy cluster needs.
+    pub fn shrink(&mut self) {
+        self.sealed = Vec::new();
+    }
+
+    fn connect(&mut self) -> Result<Connection, Failure> {
+        let plan = &lock(&self.shipping.ledger).plan.clone();
+        if let Some(connection) = self.connection.take().filter(|it| it.plan == *plan) {
+            return Ok(connection);
+        }
+        self.is_claimed = false;
+        let destination = Destination::parse(&plan.to, plan.credentials_file.as_deref())?;
+        Ok(Connection { plan: plan.clone(), destination, recipients: Recipients::parse(&plan.recipients)? })
+    }
+
+    async fn with<T>(
+        &mut self,
+        request: impl FnOnce(&Connection) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if self.shipping.is_stopped() {
+            return Err(failure(Kind::Unhealthy, "the backup has stopped"));
+        }
+        let (connection, shipping) = (self.connect()?, &self.shipping);
+        let (destination, is_claimed) = (&connection.destination, self.is_claimed);
+        self.worker().busy_ms.set(now_ms());
+        let claim_and_request = || {
+            if !is_claimed && destination.reclaim(&shipping.cluster())? {
+                shipping.doubt();
+            }
+            request(&connection)
+        };
+        let outcome = env::block(destination.simulated_latency(), claim_and_request).await;
+        self.worker().busy_ms.set(0);
+        if outcome.as_ref().is_err_and(|why| why.kind == Kind::Usage) {
+            shipping.doubt();
+        }
+        (self.connection, self.is_claimed) = (Some(connection), outcome.is_ok());
+        outcome
+    }
+
+    /// Makes one call of the destination.
+    pub async fn request<T>(
+        &mut self,
+        call: impl FnOnce(&Destination) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.with(|connection| call(&connection.destination)).await
+    }
+
+    pub async fn put(&mut self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Result<(), Failure> {
+        let mut sealed = std::mem::take(&mut self.sealed);
+        let put = self.with(|Connection { destination, recipients, .. }| {
+            recipients.seal(name, rows, payload, &mut sealed);
+            destination.put(name, &sealed)
+        });
+        put.await?;
+        self.worker().sent_bytes.add(sealed.len() as u64);
+        self.sealed = sealed;
+        Ok(())
+    }
+
+    pub async fn delete(&mut self, name: &str) -> Result<(), Failure> {
+        self.request(|destination| destination.delete(name)).await
+    }
+
+    /// Shows the outcome in the status.
+    pub fn note<T>(&self, outcome: Result<T, Failure>) -> Option<T> {
+        self.shipping.failures.add(outcome.is_err().into());
+        *lock(&self.worker().error) = outcome.as_ref().err().map(ToString::to_string);
+        outcome.ok()
+    }
+}

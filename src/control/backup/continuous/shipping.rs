@@ -1,0 +1,181 @@
+//! [`Shipping`]: what the agent shares with the two workers while a backup runs, and the status that follows from it.
+
+use super::ledger::{Ledger, TAKEOVER_MS};
+use super::{Plan, Status};
+use quorate_core::base::{GroupId, SharedCounter, SortedMap, lock};
+use quorate_replica::groups::Directory;
+use quorate_replica::groups::backup_plan::{EventualClass, NamedGroup};
+use quorate_replica::groups::captures::Capture;
+use quorate_replica::probe::GroupAccess;
+use quorate_replica::status::audit::now_ms;
+use quorate_replica::sync::bell::Bell;
+use std::sync::{Arc, Mutex};
+
+/// A request that takes longer counts as a failure, and a checkpoint that waits so long gives up the memory that it holds.
+const STALL_MS: u64 = 120_000;
+
+#[derive(Clone, Copy)]
+pub(super) enum Job {
+    Log,
+    /// Checkpoints, comparisons and retention.
+    State,
+}
+
+#[derive(Default)]
+pub(super) struct Worker {
+    pub error: Mutex<Option<String>>,
+    /// When its request began; 0 between requests.
+    pub busy_ms: SharedCounter,
+    pub sent_bytes: SharedCounter,
+}
+
+/// Work that one task asks of another, which may take several requests at once.
+#[derive(Default)]
+pub(super) struct Requests {
+    wanted: SharedCounter,
+    served: SharedCounter,
+}
+
+impl Requests {
+    pub fn add(&self) {
+        self.wanted.add(1);
+    }
+    pub fn is_pending(&self) -> bool {
+        self.served.get() < self.wanted.get()
+    }
+    /// Returns the value for `finish`.
+    pub fn begin(&self) -> u64 {
+        self.wanted.get()
+    }
+    pub fn finish(&self, begun: u64) {
+        self.served.set(begun);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Signals {
+    /// Wakes the agent, which sends reports.
+    pub news: Bell,
+    /// A round of the log, whether or not one is due.
+    pub rounds: Requests,
+    /// A round that also writes this node's description.
+    pub descriptions: Requests,
+    pub comparisons: Requests,
+    /// Comparisons without which nothing is known about the destination.
+    pub doubts: Requests,
+    /// The node stops. The agent serves it by shipping the end of the log.
+    pub stops: Requests,
+}
+
+pub(super) struct Shipping {
+    pub access: GroupAccess,
+    pub ledger: Mutex<Ledger>,
+    workers: [Worker; 2],
+    pub capture: Mutex<Option<Capture>>,
+    pub signals: Signals,
+    /// When the next comparison with the destination is due.
+    pub comparison_due_ms: SharedCounter,
+    pub retention_error: Mutex<Option<String>>,
+    pub failures: SharedCounter,
+    is_stopped: SharedCounter,
+}
+
+impl Shipping {
+    pub fn new(access: GroupAccess, ledger: Ledger) -> Shipping {
+        let (workers, capture, signals, retention_error, failures, is_stopped) = Default::default();
+        let (ledger, comparison_due_ms) = (Mutex::new(ledger), SharedCounter::new(now_ms()));
+        Shipping {
+            access,
+            ledger,
+            workers,
+            capture,
+            signals,
+            comparison_due_ms,
+            retention_error,
+            failures,
+            is_stopped,
+        }
+    }
+
+    /// That of the running backup.
+    pub fn of(directory: &Directory) -> Option<Arc<Shipping>> {
+        let shipping: Arc<Shipping> =
+            lock(&directory.storage().shipping).as_ref()?.upgrade()?.downcast().ok()?;
+        (!shipping.is_stopped()).then_some(shipping)
+    }
+
+    pub fn worker(&self, job: Job) -> &Worker {
+        &self.workers[job as usize]
+    }
+
+    pub fn cluster(&self) -> String {
+        self.access.directory.config().cluster.id.to_string()
+    }
+
+    /// Ends the workers before their next request.
+    pub fn stop(&self) {
+        self.is_stopped.set(1);
+        *lock(&self.capture) = None;
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.get() != 0
+    }
+
+    /// The marker was gone, so anything else may be too.
+    pub fn doubt(&self) {
+        self.signals.doubts.add();
+    }
+
+    pub fn is_comparison_wanted(&self) -> bool {
+        self.signals.comparisons.is_pending() || self.signals.doubts.is_pending()
+    }
+
+    pub fn is_stalled(&self, job: Job, now: u64) -> bool {
+        (1..now.saturating_sub(STALL_MS)).contains(&self.worker(job).busy_ms.get())
+    }
+
+    pub fn error(&self, job: Job, now: u64) -> Option<String> {
+        let stalled = self.is_stalled(job, now).then(|| "the destination does not answer".into());
+        lock(&self.worker(job).error).clone().or(stalled)
+    }
+
+    pub fn status(&self) -> Status {
+        let (ledger, now, directory) = (lock(&self.ledger), now_ms(), &self.access.directory);
+        let (groups, restorable_ms, damaged) =
+            (directory.latest(), ledger.restorable_ms(), ledger.damaged_group());
+        let class_of = |id| groups.all.get(&GroupId(id)).map_or_default(|group| group.whole.name.to_string());
+        let Plan { since_ms, alert_ms, .. } = ledger.plan;
+        let age_ms = now.saturating_sub(restorable_ms.unwrap_or(since_ms));
+        let slowest = ledger.slowest_group().filter(|_| alert_ms.min(2 * TAKEOVER_MS) < age_ms);
+        let mut eventual = SortedMap::new();
+        for (id, time) in ledger.state_times() {
+            let oldest = eventual.entry(class_of(id)).or_insert(time);
+            *oldest = time.min(*oldest);
+        }
+        let state_error = self.error(Job::State, now);
+        let is_overdue = state_error.is_some() && self.comparison_due_ms.get() + alert_ms < now;
+        Status {
+            plan: Some(ledger.plan.clone()),
+            restorable_ms,
+            age_ms,
+            gaps: ledger.gaps.clone(),
+            error: self.error(Job::Log, now).or(state_error).or(lock(&self.retention_error).clone()),
+            unshipped_bytes: directory.storage().unshipped_bytes.get(),
+            checkpoints_due: ledger.checkpoints_due(now).count(),
+            is_comparing: self.is_comparison_wanted(),
+            sent_log_bytes: self.worker(Job::Log).sent_bytes.get(),
+            sent_checkpoint_bytes: self.worker(Job::State).sent_bytes.get(),
+            failures: self.failures.get(),
+            held_back_by: damaged.or(slowest).map(|group| NamedGroup { group, class: class_of(group) }),
+            has_lost_objects: damaged.is_some(),
+            is_unverified: self.signals.doubts.is_pending() || is_overdue,
+            class_times: eventual
+                .into_iter()
+                .map(|(class, restorable_ms)| EventualClass { class, restorable_ms })
+                .collect(),
+            now_ms: now,
+            ..Status::default()
+        }
+    }
+}

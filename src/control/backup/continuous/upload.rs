@@ -1,0 +1,154 @@
+//! The worker that ships the log, and this node's description.
+
+use super::super::deployment::Deployment;
+use super::Failure;
+use super::agent::GENESIS;
+use super::client::DestinationClient;
+use super::ledger::Stretch;
+use super::objects::{Description, LOG, NODES, Row};
+use super::shipping::{Job, Shipping};
+use quorate_core::base::lock;
+use quorate_replica::groups::unshipped::Run;
+use quorate_replica::status::audit::now_ms;
+use quorate_replica::sync::env;
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const LOG_PERIOD: Duration = Duration::from_secs(2);
+/// Without entries, an object only says how far the backup reaches.
+const IDLE_PERIOD: Duration = Duration::from_secs(4);
+const DESCRIPTION_PERIOD: Duration = Duration::from_secs(3600);
+const PAUSE: Duration = Duration::from_millis(100);
+/// After a loss, the headers of a whole stretch are read.
+const STRETCH_MS_MAX: u64 = 20 * 60_000;
+const STRETCH_OBJECTS_MAX: u64 = 4096;
+
+/// The payload of an object. Its memory is kept from one object to the next.
+#[derive(Default)]
+struct Packer {
+    /// The entries of one row.
+    plain: Vec<u8>,
+    /// Only its beginning is in use. The rest stays initialised, because the compressor needs that.
+    blocks: Vec<u8>,
+}
+
+impl Packer {
+    fn pack(&mut self, content: Vec<(Row, Vec<Arc<Run>>)>) -> (Vec<Row>, &[u8]) {
+        let (mut rows, mut end) = (Vec::with_capacity(content.len()), 0);
+        for (mut row, runs) in content {
+            if !runs.is_empty() {
+                self.plain.clear();
+                runs.iter().flat_map(|run| &run.chunks).for_each(|chunk| self.plain.extend_from_slice(chunk));
+                let end_max = end + lz4_flex::block::get_maximum_output_size(self.plain.len());
+                self.blocks.resize(end_max.max(self.blocks.len()), 0);
+                let stored = lz4_flex::block::compress_into(&self.plain, &mut self.blocks[end..]);
+                row.stored_bytes = stored.expect("the worst case fits") as u32;
+                end += row.stored_bytes as usize;
+            }
+            rows.push(row);
+        }
+        (rows, &self.blocks[..end])
+    }
+}
+
+struct LogWorker {
+    client: DestinationClient,
+    packer: Packer,
+    /// The time in the last name, and when that object was sent.
+    named_ms: u64,
+    sent: Instant,
+    /// The objects since the last failure, after which it is unknown whether an object exists.
+    stretch: Option<Stretch>,
+    described: Option<Instant>,
+}
+
+pub(super) async fn run(shipping: Arc<Shipping>) {
+    let (client, signals) = (DestinationClient::new(shipping.clone(), Job::Log), &shipping.signals);
+    let mut worker = LogWorker {
+        client,
+        packer: Packer::default(),
+        named_ms: 0,
+        sent: env::now(),
+        stretch: None,
+        described: None,
+    };
+    while !shipping.is_stopped() {
+        let (began, requested) = (env::now(), signals.rounds.begin());
+        let outcome = worker.round().await;
+        let has_more = worker.client.note(outcome);
+        if has_more == Some(true) {
+            continue;
+        }
+        // Writing it again shows whether the destination works, while other nodes ship all groups.
+        worker.described = worker.described.filter(|_| has_more.is_some());
+        signals.rounds.finish(requested);
+        // A fraction of the buffer is left to the time that a report takes to reach the other members.
+        let full_bytes = lock(&shipping.ledger).plan.buffer_bytes / 16;
+        let used = &shipping.access.directory.storage().unshipped_bytes;
+        while env::since(began) < LOG_PERIOD && !shipping.is_stopped() {
+            env::sleep(PAUSE).await;
+            let is_pressing = full_bytes < used.get() || signals.descriptions.is_pending();
+            if signals.rounds.is_pending() || has_more.is_some() && is_pressing {
+                break;
+            }
+        }
+    }
+}
+
+impl LogWorker {
+    /// Returns whether more is waiting.
+    async fn round(&mut self) -> Result<bool, Failure> {
+        let shipping = self.client.shipping.clone();
+        let (descriptions, retention_ms) =
+            (&shipping.signals.descriptions, lock(&shipping.ledger).plan.retention_ms);
+        let period = DESCRIPTION_PERIOD.min(Duration::from_millis(retention_ms / 2));
+        if descriptions.is_pending() || self.described.is_none_or(|at| period <= env::since(at)) {
+            let requested = descriptions.begin();
+            self.describe_node().await?;
+            descriptions.finish(requested);
+            self.described = Some(env::now());
+        }
+        self.ship_entries(&shipping, retention_ms).await
+    }
+
+    async fn describe_node(&mut self) -> Result<(), Failure> {
+        let directory = &self.client.shipping.access.directory;
+        let deployment = Deployment::of(directory.config(), &directory.membership().latest().membership);
+        let genesis = lock(&GENESIS).clone().unwrap_or_default();
+        let text = serde_json::to_vec(&Description { written_ms: now_ms(), genesis, deployment })
+            .expect("plain data");
+        self.client.put(&format!("{NODES}/{}", directory.config().node.id), Vec::new(), &text).await
+    }
+
+    async fn ship_entries(&mut self, shipping: &Shipping, retention_ms: u64) -> Result<bool, Failure> {
+        let content = lock(&shipping.ledger).next_rows(now_ms());
+        let is_idle = content.rows.iter().all(|(_, runs)| runs.is_empty());
+        if is_idle {
+            self.packer = Packer::default();
+            self.client.shrink();
+        }
+        let waited = env::since(self.sent);
+        if content.rows.is_empty() || !content.is_urgent && is_idle && waited < IDLE_PERIOD {
+            return Ok(false);
+        }
+        (self.named_ms, self.sent) = (now_ms().max(self.named_ms + 1), env::now());
+        let (node, time) = (shipping.access.directory.config().node.id, self.named_ms);
+        let has_space = |it: &Stretch| {
+            it.count < STRETCH_OBJECTS_MAX && time - it.first_ms < STRETCH_MS_MAX.min(retention_ms / 8)
+        };
+        let stretch = self.stretch.take().filter(has_space);
+        let (rows, payload) = self.packer.pack(content.rows);
+        self.client.put(&format!("{LOG}/{time:013}-{node}"), rows.clone(), payload).await?;
+        let (first_ms, count) = stretch.map_or((time, 1), |it| (it.first_ms, it.count + 1));
+        let stretch = *self.stretch.insert(Stretch { node: node.0, first_ms, last_ms: time, count });
+        // The next plan's ledger may need the entries that this one would drop.
+        if !shipping.is_stopped() {
+            let mut ledger = lock(&shipping.ledger);
+            ledger.stretches.merge(stretch);
+            ledger.shipped(now_ms(), &rows);
+        }
+        shipping.signals.news.ring();
+        Ok(content.is_full)
+    }
+}

@@ -1,0 +1,211 @@
+//! [`verify`]: reads all objects of a continuous backup, and says which moments it can restore.
+
+pub(crate) mod search;
+
+use super::super::Progress;
+use super::objects::{self, Checkpoint, MARKER_MISSING, NODES, PARTS};
+use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel, show_time};
+use search::Search;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a continuous backup holds.
+#[derive(Debug, Default, Serialize)]
+pub struct Verified {
+    /// The cluster's id.
+    pub cluster: String,
+    /// The spans that can be restored, in milliseconds since the Unix epoch.
+    pub spans: Vec<[u64; 2]>,
+    /// The number of checkpoints.
+    pub checkpoints: usize,
+    /// The size of all objects.
+    pub bytes: u64,
+    /// Whether any is encrypted.
+    pub is_encrypted: bool,
+    /// A sentence for each object that is damaged. They do not count toward the spans.
+    pub damaged: Vec<String>,
+    /// A sentence for each object or stretch of the log that a restore would need, and that is not there.
+    pub missing: Vec<String>,
+    /// The times between the spans. The nodes could not ship their log, or its objects were lost, and a checkpoint has followed.
+    pub gaps: Vec<[u64; 2]>,
+    /// What else limits the spans or the search.
+    pub warnings: Vec<String>,
+    /// The commands that were searched for, oldest first.
+    pub found: Vec<Found>,
+    /// The search, which has yet to see what scripts have called.
+    #[serde(skip)]
+    pub(crate) search: Option<Search>,
+}
+
+/// A command in the log.
+#[derive(Clone, Debug, Serialize)]
+pub struct Found {
+    /// When its group's leader took it.
+    pub time_ms: u64,
+    /// That group.
+    pub group: u32,
+    /// Its first key, escaped.
+    pub key: Option<String>,
+}
+
+/// The objects that the destination lists, or that its checkpoints name.
+struct Listing {
+    nodes: Vec<String>,
+    log: Vec<(u64, String)>,
+    checkpoints: Vec<Checkpoint>,
+}
+
+impl Listing {
+    fn read(destination: &Destination) -> Result<Listing, Failure> {
+        let nodes = destination.list(NODES)?.into_iter().filter(|name| objects::numbers::<1>(name).is_some());
+        let nodes = nodes.map(|name| format!("{NODES}/{name}")).collect();
+        Ok(Listing {
+            nodes,
+            log: objects::list_log(destination)?,
+            checkpoints: Checkpoint::list(destination)?,
+        })
+    }
+
+    fn names(&self) -> Vec<String> {
+        let parts = self.checkpoints.iter().flat_map(parts);
+        self.nodes.iter().chain(self.log.iter().map(|(_, name)| name)).cloned().chain(parts).collect()
+    }
+}
+
+fn parts(checkpoint: &Checkpoint) -> impl Iterator<Item = String> {
+    (0..checkpoint.parts.min(1 << 20)).map(|part| checkpoint.part(part))
+}
+
+impl Verified {
+    /// The checkpoints whose whole chain is intact.
+    fn usable(&mut self, checkpoints: &[Checkpoint], bad: &BTreeMap<String, Failure>) -> Vec<Checkpoint> {
+        let broken =
+            Vec::from_iter(checkpoints.iter().filter(|it| parts(it).any(|name| bad.contains_key(&name))));
+        let mut is_usable = |it: &&Checkpoint| {
+            let has_root = checkpoints.iter().any(|link| it.needs(link) && link.taken_ms == it.root_ms);
+            if !has_root {
+                self.missing.push(format!("the full checkpoint that {} builds on is missing", it.name()));
+            }
+            has_root && !broken.iter().any(|link| it.needs(link))
+        };
+        checkpoints.iter().filter(&mut is_usable).copied().collect()
+    }
+
+    /// Only a delta's encrypted content names its base. But the parts of a base remain if the object that completes it is lost.
+    fn check_chains(&mut self, checkpoints: &[Checkpoint], parts: &[String]) {
+        for [group, taken_ms, node, _] in
+            parts.iter().filter_map(|name| objects::numbers(name)).filter(|it| it[3] == 0)
+        {
+            let mut later = checkpoints.iter().filter(|it| {
+                [u64::from(it.group), it.node.into()] == [group, node] && taken_ms <= it.taken_ms
+            });
+            if let Some(next) = later.next().filter(|it| it.root_ms < taken_ms && taken_ms < it.taken_ms) {
+                self.warnings.push(format!(
+                    "the checkpoint of group {group} from {} is incomplete, and {} may build on it",
+                    show_time(taken_ms),
+                    next.name()
+                ));
+            }
+        }
+    }
+
+    fn add_times(&mut self, timeline: &Timeline, Listing { nodes, log, checkpoints }: &Listing) {
+        // A state that has not changed for long is valid for times at which the backup did not run yet.
+        let begun =
+            log.iter().map(|it| it.0).chain(checkpoints.iter().map(|it| it.taken_ms)).min().unwrap_or(0);
+        let spans = timeline.spans().into_iter().filter(|[_, to]| begun <= *to);
+        self.spans = spans.map(|[from, to]| [from.max(begun), to]).collect();
+        // Retention keeps the bases of deltas without their log.
+        let logged_ms = log.first().map_or(u64::MAX, |(time, _)| *time);
+        let between = self.spans.array_windows().map(|[[_, end], [begin, _]]| [*end, *begin]);
+        self.gaps = between.filter(|[end, _]| logged_ms <= *end).collect();
+        for shortfall in timeline.shortfalls() {
+            if shortfall.is_loss { &mut self.missing } else { &mut self.warnings }.push(shortfall.text);
+        }
+        let lacks =
+            |id| format!("a checkpoint of the eventual group {id} is missing, or is not complete yet");
+        self.missing.extend(timeline.empty_eventual().map(lacks));
+        if log.is_empty() {
+            self.warnings.push("the backup has no log, so it ends with its checkpoints".into());
+        } else if nodes.is_empty() {
+            self.missing
+                .push(format!("the backup's objects in {NODES}/ are missing, and every restore needs one"));
+        }
+        if self.spans.is_empty() && self.missing.is_empty() && self.damaged.is_empty() {
+            self.missing.push("the backup has no moment that all groups cover".into());
+        }
+    }
+}
+
+/// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for, which
+/// `control::offline::continuous::search_scripts` completes. It fails if the destination cannot be read.
+pub fn verify(
+    (destination, identities): (&Destination, &Identities),
+    command: Option<&str>,
+    progress: &mut dyn Progress,
+) -> Result<Verified, Failure> {
+    let mut search = command.map(Search::new).transpose()?;
+    let (cluster, mut listing) = (objects::cluster(destination)?, Listing::read(destination)?);
+    let (mut verified, mut rows, mut bad) = (Verified::default(), Vec::new(), BTreeMap::new());
+    let read = |name: &String| {
+        let (header, payload, bytes) = identities.check(destination, name)?;
+        if command.is_some() && payload.is_none() {
+            return Err(failure(
+                Kind::Usage,
+                "the backup is encrypted, so --find needs its private key; pass --identity FILE",
+            ));
+        }
+        let blocks = payload.as_ref().map(|it| objects::blocks(name, &header.rows, it)).transpose()?;
+        let decode = |(row, block)| Ok((row, objects::entries(name, &row, block)?));
+        let entries = blocks.into_iter().flatten().map(decode).collect::<Result<Vec<_>, Failure>>()?;
+        Ok((header, bytes, entries))
+    };
+    let names = listing.names();
+    progress.begin(names.len());
+    in_parallel(
+        &names,
+        |name| Ok(read(name)),
+        |name, outcome| {
+            match outcome {
+                Err(why) if objects::is_unusable(&why) => _ = bad.insert(name.clone(), why),
+                Err(why) => return Err(why),
+                Ok((header, bytes, entries)) => {
+                    progress.add_bytes(bytes);
+                    verified.bytes += bytes as u64;
+                    verified.is_encrypted |= header.is_encrypted;
+                    search.iter_mut().for_each(|search| search.add(&header.rows, &entries));
+                    rows.push(header.rows);
+                }
+            }
+            progress.step();
+            Ok(())
+        },
+    )?;
+    // Retention may have deleted objects meanwhile.
+    let (parts, now) = (destination.list(PARTS)?, Listing::read(destination)?);
+    let names = BTreeSet::from_iter(now.names());
+    bad.retain(|name, _| names.contains(name));
+    listing.checkpoints.retain(|it| now.checkpoints.binary_search(it).is_ok());
+    if destination.cluster()? != cluster {
+        return Err(failure(
+            Kind::Io,
+            "the backup has vanished or was replaced while it was read; check its mount",
+        ));
+    }
+    verified.missing.extend(cluster.is_none().then(|| MARKER_MISSING.into()));
+    let usable = verified.usable(&listing.checkpoints, &bad);
+    for why in bad.into_values() {
+        if why.kind == Kind::Missing { &mut verified.missing } else { &mut verified.damaged }
+            .push(why.message);
+    }
+    let mut timeline = Timeline::new(&usable, &objects::list_dropped(destination)?);
+    rows.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
+    verified.check_chains(&now.checkpoints, &parts);
+    verified.add_times(&timeline, &listing);
+    Ok(Verified {
+        cluster: cluster.unwrap_or_else(|| "unknown".into()),
+        checkpoints: usable.len(),
+        search,
+        ..verified
+    })
+}

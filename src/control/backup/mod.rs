@@ -1,0 +1,50 @@
+//! Takes and restores backups. `docs/operating/backup.md` and `restore.md` describe the commands.
+//!
+//! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
+//! - [`restore`] turns old states into those of a new cluster, and [`class`] reads one class for a running cluster.
+//! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, its [`deployment`] and its [`Gaps`].
+//! - [`continuous`] ships checkpoints and the log all the time, and makes such a file from them.
+//! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
+
+pub mod class;
+pub mod continuous;
+pub mod deployment;
+pub mod file;
+pub(crate) mod gaps;
+pub mod manifest;
+pub mod merge;
+pub mod protocol;
+pub mod restore;
+mod round;
+mod spread;
+mod survey;
+pub mod take;
+
+pub use gaps::Gaps;
+pub use manifest::{ClassShape, Locations, Manifest};
+
+use super::members::{Failure, Kind};
+
+/// Receives the progress of long work. `()` ignores it.
+pub trait Progress {
+    /// The work has this many steps.
+    fn begin(&mut self, _steps: usize) {}
+    /// One step is done.
+    fn step(&mut self) {}
+    /// This many more bytes are processed.
+    fn add_bytes(&mut self, _bytes: usize) {}
+}
+
+impl Progress for () {}
+
+pub(crate) fn failure(kind: Kind, message: impl Into<String>) -> Failure {
+    Failure { kind, message: message.into() }
+}
+
+/// Formats a time in milliseconds since the Unix epoch like the node's log lines.
+pub fn show_time(ms: u64) -> String {
+    const YEAR_9999_MS: u64 = 253_402_300_799_999;
+    quorate_replica::events::log_lines::rfc3339(
+        std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms.min(YEAR_9999_MS)),
+    )
+}

@@ -1,0 +1,44 @@
+//! How healing asks a member. The admin token does not say who asks, and a removed node keeps it. So a zero-trust cluster uses the
+//! peer links. Any other uses the admin endpoint, which releases before feature level 4 serve too.
+//!
+//! In a Byzantine-tolerant cluster, a node accepts a restriction only if it has seen within the last minute that `f + 1` members suspect
+//! it. Posted scores do not count. With zero trust, a member can report only its own drain.
+
+use quorate_core::base::NodeId;
+use quorate_core::wire::members::Member;
+use quorate_replica::observations::Topic;
+use quorate_replica::probe::Probe;
+use quorate_replica::replica::agent::Question;
+use quorate_replica::sync::env::{self, Client};
+use quorate_runtime::http::client::{ClientError, Reply, accept};
+use quorate_runtime::http::token::Token;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+pub async fn post(
+    probe: &dyn Probe,
+    token: &Option<Token>,
+    to: &Member,
+    path: &str,
+    body: &[u8],
+    wait: Duration,
+) -> Result<Reply, ClientError> {
+    let Some(access) = probe.groups().filter(|access| access.directory.token_key().is_some()) else {
+        return Client::new(&to.admin, wait, token.clone()).post_body(path, body).await;
+    };
+    let call =
+        access.directory.detection().calls.post(to.id, path, body, |message| send(probe, to.id, message));
+    let lost = || ClientError::Unknown { address: to.peer.clone(), error: ErrorKind::TimedOut.into() };
+    accept(&to.peer, env::timeout(wait, call).await.flatten().ok_or_else(lost)?)
+}
+
+/// `to` may be this node.
+pub fn send(probe: &dyn Probe, to: NodeId, message: &[u8]) {
+    match probe.groups().filter(|access| access.directory.config().node.id == to) {
+        Some(own) => own.directory.detection().mail.deliver(to, Topic::Healing, message),
+        None => probe.question(
+            0,
+            Question::Send { to: [to].into_iter().collect(), body: Topic::Healing.wrap(message) },
+        ),
+    }
+}

@@ -1,0 +1,91 @@
+//! [`Follower`]: a spare of a Byzantine-tolerant cluster verifies each new epoch, until one includes it.
+//!
+//! It stores the newest verified membership, because the members keep only their recent certificates, and the initial members may be
+//! gone when the spare restarts.
+
+use crate::members::nodes::admins;
+use quorate_consensus::bft::{CertificateChain, EpochCertificate, Vote};
+use quorate_core::base::hex::from_hex;
+use quorate_core::wire::members::Membership;
+use quorate_replica::identity::members::{self, plan};
+use quorate_replica::sync::env::{self, Client};
+use quorate_runtime::config::Resolved;
+use quorate_runtime::fs;
+use serde_json::Value;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// What a waiting spare has verified.
+pub struct Follower<'a> {
+    config: &'a Resolved,
+    chain: CertificateChain,
+}
+
+/// The file with the newest verified membership of the spare that has this charter file.
+pub fn membership_path(charter: &Path) -> PathBuf {
+    let mut name = charter.as_os_str().to_owned();
+    name.push(".standby");
+    name.into()
+}
+
+/// Stores a membership that the caller has verified.
+pub fn write_membership(charter: &Path, membership: &Membership) -> io::Result<()> {
+    let certificate = EpochCertificate::unsigned(Vote::default(), membership.clone());
+    fs::replace(&membership_path(charter), members::lines(&[certificate]), 0o666)
+}
+
+impl<'a> Follower<'a> {
+    /// Begins with the initial members.
+    pub fn new(config: &'a Resolved) -> Follower<'a> {
+        Follower { config, chain: members::initial_chain(config) }
+    }
+
+    /// The newest verified epoch.
+    pub fn epoch(&self) -> u64 {
+        self.chain.latest().epoch
+    }
+
+    /// Asks the members once. Returns true when the node has its charter file, and can start.
+    pub async fn step(&mut self) -> io::Result<bool> {
+        let charter = &self.config.node.charter_file;
+        if fs::exists(charter) {
+            return Ok(true);
+        }
+        let saved = members::beginning_of(self.config, &membership_path(charter)).ok();
+        let stored = saved.as_ref().map_or(0, |saved| saved.latest().epoch);
+        let newest = saved.as_ref().filter(|_| self.epoch() < stored).unwrap_or(&self.chain);
+        let shown = env::join_all(admins(newest.latest()).map(ask)).await;
+        let certificates = shown.iter().flatten().flatten();
+        // A chain from the initial members is better, because the node can later show it to others.
+        self.chain.follow_all(certificates.clone());
+        if let Some(saved) = saved.filter(|_| self.epoch() < stored) {
+            self.chain = saved;
+            self.chain.follow_all(certificates);
+        }
+        let Some(last) = self.chain.charters().last() else { return Ok(false) };
+        if !plan::is_member(self.config.member_id(), &last.membership) {
+            if stored < self.epoch() {
+                write_membership(charter, &last.membership)?;
+            }
+            return Ok(false);
+        }
+        let text = match self.chain.members_of(0) {
+            Some(_) => members::lines(self.chain.charters()),
+            None => members::lines(&[EpochCertificate::unsigned(last.vote, last.membership.clone())]),
+        };
+        fs::replace(charter, text, 0o666).map(|()| true)
+    }
+}
+
+async fn ask(address: String) -> Option<Vec<EpochCertificate>> {
+    let reply = Client::new(&address, ANSWER_WITHIN, None).get("/charters").await.ok()?;
+    let answer: Value = serde_json::from_str(&reply.body).ok()?;
+    answer["charters"]
+        .as_array()?
+        .iter()
+        .map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?))
+        .collect()
+}

@@ -1,0 +1,333 @@
+//! [`Driver`]: publishes versions of the catalog, for moves and for `quorate ctl groups create` and `drop`.
+//!
+//! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report the same catalog and the same
+//! result of each scan, and a signed catalog must verify with the operator's own key.
+
+use super::dealer::{deal_catalog, deal_with};
+use super::operator::{Operator, missing_key, sign_catalog};
+use super::poll::{Answers, get, object, poll};
+use super::survey::{Survey, catalog_in, require_all};
+use super::{Failure, Kind, Progress};
+use quorate_catalog::Catalog;
+use quorate_catalog::change::{Change, ChangeError, Finding, Preparation};
+use quorate_core::base::hex::from_hex;
+use quorate_core::base::{Arrange, NodeId, NodeSet, Stamp, lock};
+use quorate_core::crypto::SigningKey;
+use quorate_replica::sync::env::{self, Client};
+use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::token::Token;
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Correct nodes differ while another change commits or a client writes, so a step is tried this often.
+const ATTEMPTS_MAX: usize = 3;
+/// Once enough nodes serve the result, the others get this long.
+const GRACE: Duration = Duration::from_secs(10);
+const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
+/// A faulty node could report any horizon, and so refuse `ONCE` on a prefix for ever. A true one is at most a minute ahead of the cluster.
+const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
+const LINKS_WITHIN: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Reads and publishes versions of the catalog through the nodes.
+pub struct Driver {
+    pub(super) addresses: Vec<String>,
+    pub(super) nodes: NodeSet,
+    /// See [`Survey::needed`].
+    pub needed: usize,
+    pub(super) token: Token,
+    pub(super) operator: Option<Arc<dyn Operator>>,
+    /// Whether the catalog needed signatures when the command began.
+    pub(super) was_signed: bool,
+    pub(super) wait: Duration,
+    pub(super) progress: Progress,
+    /// The addresses that answered the last step. They are asked first, so that a silent node delays only one step.
+    pub(super) answered: Mutex<Vec<String>>,
+}
+
+impl Driver {
+    /// `operator` signs the versions that need it.
+    pub fn new(
+        survey: &Survey,
+        token: Token,
+        operator: Option<SigningKey>,
+        wait: Duration,
+        progress: Progress,
+    ) -> Driver {
+        let (addresses, nodes, needed) = (survey.addresses.clone(), survey.cluster.nodes, survey.needed);
+        let operator = operator.map(|key| Arc::new(key) as Arc<dyn Operator>);
+        let was_signed = survey.is_signed;
+        Driver {
+            addresses,
+            nodes,
+            needed,
+            token,
+            operator,
+            was_signed,
+            wait,
+            progress,
+            answered: Mutex::default(),
+        }
+    }
+
+    /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
+    /// whether that is `next`.
+    pub async fn commit(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
+        // The command has neither the key nor the checks that such a cluster needs.
+        if !self.was_signed && self.operator.is_none() && current.needs_signature(current) {
+            let message = "another command has added a Byzantine-tolerant class meanwhile; repeat this one";
+            return Err(Failure::new(Kind::ServerError, message));
+        }
+        if current.needs_signature(&next) {
+            // That command signs nothing, and after this version nobody could continue from the members that it commits.
+            if let Some(operation) =
+                current.sections().operations.first().filter(|_| !current.needs_signature(current))
+            {
+                let message = format!(
+                    "{} is unfinished; wait for it, or run `quorate ctl members resume`, and repeat this command",
+                    operation.change
+                );
+                return Err(Failure::new(Kind::ServerError, message));
+            }
+            let operator = self.operator.as_deref().ok_or_else(missing_key)?;
+            // Every version while a restore is frozen, so that the nodes can finish it after any of them.
+            if let Some(mut switch) = next.switch_of_restore() {
+                sign_catalog(operator, &mut switch)?;
+                next.set_switch_signature(switch.signature);
+            }
+            sign_catalog(operator, &mut next)?;
+        }
+        let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"]).await?)?;
+        let has_won = committed == next;
+        Ok((committed, has_won))
+    }
+
+    /// Commits a signed version without a change, unless another has followed `current`. Returns the committed catalog.
+    pub(super) async fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        let mut next = Catalog { version: current.version + 1, ..current.clone() };
+        sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
+        Ok(self.commit(current, next).await?.0)
+    }
+
+    /// The committed catalog, which is `current` or a later one.
+    pub(crate) async fn refresh(&self, current: &Catalog) -> Result<Catalog, Failure> {
+        // This compare-and-set loses, and its answer has the catalog.
+        self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"]).await?)?)
+    }
+
+    /// Publishes versions until the change is complete, and returns the last.
+    pub async fn apply(&self, change: &mut Change, mut current: Catalog) -> Result<Catalog, Failure> {
+        let before = current.clone();
+        while let Some(preparation) = change.prepare(&current)? {
+            if change.needs_members() {
+                change.check_reached(&before, self.reached(&current, preparation.fence).await)?;
+            }
+            let (newest, finding) = self.prepare(change, &current, &preparation).await?;
+            let Some(finding) = finding else {
+                current = newest;
+                continue;
+            };
+            let next = deal_catalog(change.next_version(&current, finding)?)?;
+            if next.has_byzantine_group() && !current.has_byzantine_group() {
+                self.store_everywhere(&current).await?;
+            }
+            let name = change.request().name();
+            let state = next.named(name).map_or("removed", |class| class.state.name());
+            self.progress(&format!("publishing version {} of the catalog: {name} is {state}", next.version));
+            current = self.commit(&current, next).await?.0;
+        }
+        Ok(current)
+    }
+
+    /// The nodes that will hear of a drop. Once it `is_published`, they are told before the prefix returns to the parent.
+    async fn reached(&self, current: &Catalog, is_published: bool) -> NodeSet {
+        let position =
+            |value: &Value| value["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
+        let answers = match is_published {
+            true => self.distribute(current, "?durable", self.needed).await.values,
+            false => Vec::new(),
+        };
+        // This command need not reach every admin endpoint, because a linked node learns the catalog from its peers.
+        let ask = |address| get(address, "/statusz", LINKS_WITHIN);
+        let statuses = poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await.values;
+        let side = |(_, status): &(String, Value)| -> NodeSet {
+            let peers = status["peers"].as_array().into_iter().flatten().filter(|peer| peer["up"] == true);
+            peers.chain([status]).filter_map(position).collect()
+        };
+        let largest = statuses.iter().map(side).max_by_key(|side| side.len()).unwrap_or_default();
+        largest.or(answers.iter().filter_map(|(_, answer)| position(answer)).collect())
+    }
+
+    /// Makes every node store a signed version before the first Byzantine-tolerant class serves. A node that had only unsigned
+    /// versions would accept a forged one from a faulty leader of group 1, and route the keys of that class elsewhere.
+    pub(super) async fn store_everywhere(&self, signed: &Catalog) -> Result<(), Failure> {
+        self.progress(&format!("waiting until every node has stored the signed version {}", signed.version));
+        let answers = self.distribute(signed, "?durable", self.addresses.len()).await;
+        require_all(self.nodes, &self.addresses, &answers)
+    }
+
+    /// The newest catalog, and the finding if that is still `current`.
+    async fn prepare(
+        &self,
+        change: &mut Change,
+        current: &Catalog,
+        preparation: &Preparation,
+    ) -> Result<(Catalog, Option<Finding>), Failure> {
+        let Preparation { prefix, fence, scan } = preparation;
+        let parent = &current.parent(prefix).name;
+        match (fence, scan) {
+            (false, false) if change.needs_horizon() => {}
+            (false, false) => return Ok((current.clone(), Some(Finding::Clear))),
+            (false, true) => {
+                self.progress(&format!("looking for keys with the prefix {prefix:?} in {parent}"))
+            }
+            (true, true) => {
+                self.progress(&format!("fencing the prefix {prefix:?} in {parent}, and looking again"))
+            }
+            (true, false) => self.progress(&format!("returning the prefix {prefix:?} to {parent}")),
+        }
+        let body = json!({ "version": current.version, "prefix": prefix, "fence": fence, "scan": scan });
+        let (answer, all) =
+            self.poll_step("/catalog/prepare", body.to_string().into(), &["catalog", "finding"]).await?;
+        let finding = match answer["finding"].as_str() {
+            Some("clear") => Finding::Clear,
+            Some("key") => Finding::Key(answer["key"].as_str().and_then(from_hex).unwrap_or_default()),
+            Some("other_fences") => Finding::OtherFences,
+            _ => return Ok((self.newer(current, &answer)?, None)),
+        };
+        // Correct nodes report different horizons, and any of theirs will do.
+        let horizon = all.values.iter().filter_map(|(_, it)| it["horizon"].as_u64()).max().unwrap_or(0);
+        let limit = if self.needed == 1 {
+            u64::MAX
+        } else {
+            (env::unix_time() + HORIZON_AHEAD_MAX).as_millis() as u64
+        };
+        change.note_horizon(Stamp(horizon.min(limit)));
+        Ok((current.clone(), Some(finding)))
+    }
+
+    /// Posts to as many nodes as it takes to get `needed` answers with equal `fields`.
+    pub(super) async fn step(&self, path: &str, body: Vec<u8>, fields: &[&str]) -> Result<Value, Failure> {
+        Ok(self.poll_step(path, body, fields).await?.0)
+    }
+
+    /// Like `step`, and also returns all answers.
+    async fn poll_step(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        fields: &[&str],
+    ) -> Result<(Value, Answers), Failure> {
+        let mut attempts = 0;
+        loop {
+            let (mut addresses, answered) = (self.addresses.clone(), lock(&self.answered).clone());
+            addresses.arrange_by_key(|address| !answered.contains(address));
+            let ask = |address| self.post(address, path, &body, self.wait);
+            let is_enough = |answers: &Answers| answers.agreed(self.needed, fields).is_some();
+            let answers = poll(&addresses, self.needed, Duration::ZERO, ask, is_enough).await;
+            *lock(&self.answered) = answers.values.iter().map(|(address, _)| address.clone()).collect();
+            attempts += 1;
+            match answers.agreed(self.needed, fields).cloned() {
+                Some(answer) => return Ok((answer, answers)),
+                None if attempts < ATTEMPTS_MAX && self.needed <= answers.values.len() => {}
+                None => return Err(answers.failure(self.needed)),
+            }
+        }
+    }
+
+    /// The catalog in an agreed answer, which must follow `current`.
+    fn newer(&self, current: &Catalog, answer: &Value) -> Result<Catalog, Failure> {
+        let catalog = self.believe(catalog_in(answer)?)?;
+        if current.version < catalog.version {
+            return Ok(catalog);
+        }
+        let message = format!(
+            "the nodes report version {} of the catalog after version {}; check that all endpoints belong to one cluster",
+            catalog.version, current.version
+        );
+        Err(Failure::new(Kind::ServerError, message))
+    }
+
+    /// Checks a catalog that enough nodes have reported. That suffices for version 0, and for one without a Byzantine-tolerant class.
+    pub fn believe(&self, catalog: Catalog) -> Result<Catalog, Failure> {
+        // The operator's key can change only while the default class is the only one. Such a catalog may carry an earlier key's signature.
+        let must_verify =
+            0 < catalog.version && 1 < catalog.classes.len() && catalog.needs_signature(&catalog);
+        match &self.operator {
+            Some(operator) if must_verify && !catalog.is_signed_by(operator.public()) => {
+                let message = format!(
+                    "version {} of the catalog lacks the operator's signature, so it was forged; find the faulty nodes before you change classes",
+                    catalog.version
+                );
+                Err(Failure::new(Kind::CheckFailed, message))
+            }
+            _ => Ok(catalog),
+        }
+    }
+
+    /// Makes every node adopt a committed catalog, and waits until `needed` have.
+    pub async fn distribute(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
+        let (path, body, begun) = (&format!("/catalog/adopt{query}"), &catalog.encode(), env::now());
+        let ask = |address| async move {
+            loop {
+                match self.post(address, path, body, self.wait).await {
+                    Err(ClientError::Refused { status: 503, .. }) if env::since(begun) < self.wait => {
+                        env::sleep(PAUSE).await
+                    }
+                    answer => return answer,
+                }
+            }
+        };
+        poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.confirmations()).await
+    }
+
+    /// Offers a committed catalog to every node once. Those that miss it get it from their peers.
+    pub(super) async fn announce(&self, catalog: &Catalog) {
+        let body = catalog.encode();
+        env::join_all(
+            self.addresses.iter().map(|address| self.post(address, "/catalog/adopt", &body, ANNOUNCE_WITHIN)),
+        )
+        .await;
+    }
+
+    /// Adds the threshold keys that a version lacks.
+    pub(super) fn deal(&self, next: Catalog) -> Result<Catalog, Failure> {
+        match &self.operator {
+            Some(operator) => deal_with(next, |recipients| operator.deal(recipients)),
+            None => deal_catalog(next),
+        }
+    }
+
+    pub(super) async fn post(
+        &self,
+        address: &str,
+        path: &str,
+        body: &[u8],
+        wait: Duration,
+    ) -> Result<Value, ClientError> {
+        object(address, &Client::new(address, wait, Some(self.token.clone())).post_body(path, body).await?)
+    }
+
+    pub(super) fn progress(&self, line: &str) {
+        (self.progress)(line);
+    }
+}
+
+impl From<ChangeError> for Failure {
+    fn from(error: ChangeError) -> Failure {
+        use ChangeError::*;
+        let kind = match error {
+            KeysExist { .. }
+            | Level { .. }
+            | Overlaps { .. }
+            | DroppedMeanwhile(_)
+            | Contended
+            | Leaving(_)
+            | NodesChanged => Kind::ServerError,
+            MayServe { .. } => Kind::Unhealthy,
+            _ => Kind::Usage,
+        };
+        Failure::new(kind, error.to_string())
+    }
+}

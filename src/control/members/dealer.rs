@@ -1,0 +1,34 @@
+//! The operator's commands as the trusted dealer of threshold keys. Each dealing has a fresh seed, which is never stored.
+
+use super::{Failure, Kind};
+use quorate_catalog::{CATALOG_BYTES_MAX, Catalog};
+use quorate_core::crypto::threshold::{Dealing, Recipients};
+use quorate_replica::sync::env::random_bytes;
+
+/// Gives the new classes and the new targets of a catalog the threshold keys that they need.
+pub fn deal_catalog(next: Catalog) -> Result<Catalog, Failure> {
+    deal_with(next, |recipients| Dealing::deal(recipients, &random_bytes()))
+}
+
+/// The same with the dealings that `deal` makes.
+pub(super) fn deal_with(
+    mut next: Catalog,
+    deal: impl Fn(Recipients) -> Option<Dealing>,
+) -> Result<Catalog, Failure> {
+    next.deal_with(deal).map_err(|class| invalid_key(&format!("the class {class:?}")))?;
+    let bytes = next.signed_len();
+    if CATALOG_BYTES_MAX < bytes {
+        let message = format!(
+            "the catalog would have {bytes} bytes, above the limit of {CATALOG_BYTES_MAX}; drop a class first"
+        );
+        return Err(Failure::new(Kind::ServerError, message));
+    }
+    Ok(next)
+}
+
+pub(super) fn invalid_key(whose: &str) -> Failure {
+    let message = format!(
+        "threshold keys cannot be dealt, because a member of {whose} has an invalid signing key; replace that node"
+    );
+    Failure::new(Kind::CheckFailed, message)
+}

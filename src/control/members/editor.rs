@@ -1,0 +1,156 @@
+//! [`Editor`]: submits one [`Edit`] to group 1 until it is committed. A [`Group`] is the way there: the admin endpoints, or the replica
+//! of an embedded engine.
+
+use super::edit::{Edit, Rules};
+use super::{Failure, Kind, Operator, PAUSE, Progress};
+use quorate_consensus::bft::EpochCertificate;
+use quorate_core::base::NodeSet;
+use quorate_core::wire::members::{MemberId, Membership};
+use quorate_replica::sync::env;
+use std::time::{Duration, Instant};
+
+/// A new leader has not heard from every member yet, so a refusal counts only when it has lasted this long.
+const REFUSAL_AFTER: Duration = Duration::from_secs(1);
+/// The least time between two lines about one wait.
+const REPORT_PERIOD: Duration = Duration::from_secs(2);
+/// A signed request is submitted again after this time, in case it was lost in a view change.
+pub(super) const RESUBMIT_AFTER: Duration = Duration::from_secs(2);
+
+/// Group 1 at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// The committed members.
+    pub membership: Membership,
+    pub certificates: Vec<EpochCertificate>,
+    /// Whether another membership is on its way.
+    pub is_changing: bool,
+    /// The nodes that run. Needed only without learners, where no leader checks the next quorum.
+    pub up: NodeSet,
+    /// Changes as long as a new node catches up, which extends the wait.
+    pub progress: Option<u64>,
+    /// How far that node is.
+    pub note: Option<String>,
+}
+
+/// Why an attempt has not completed an edit.
+pub enum Pending {
+    Waiting(String),
+    /// It counts if it lasts.
+    Refused(Failure),
+    Failed(Failure),
+}
+
+/// A way to group 1.
+#[expect(async_fn_in_trait, reason = "its futures stay on one thread")]
+pub trait Group {
+    /// `joiner` is the node whose progress matters.
+    async fn view(&self, joiner: Option<MemberId>) -> Result<View, Pending>;
+    /// Hands in an encoded `Signed` request that follows the last view.
+    async fn submit(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending>;
+}
+
+pub struct Editor<'a, G> {
+    pub group: &'a G,
+    pub rules: Rules,
+    pub operator: Option<&'a dyn Operator>,
+    /// How long to wait without progress.
+    pub wait: Duration,
+    pub progress: Progress,
+}
+
+/// What is remembered between attempts.
+#[derive(Default)]
+struct Attempts {
+    /// The request, and the epoch that it follows. It is made once, so that every member gets the same one.
+    request: Option<(u64, Vec<u8>)>,
+    accepted: Option<Instant>,
+    progress: Option<(u64, Option<u64>)>,
+    note: Option<String>,
+}
+
+impl<G: Group> Editor<'_, G> {
+    /// Waits until no change is under way.
+    pub async fn settled(&self) -> Result<View, Failure> {
+        self.reach(None, true).await
+    }
+    /// Waits until the leader would accept the edit. Only for a group with learners.
+    pub async fn check(&self, edit: &Edit) -> Result<View, Failure> {
+        self.reach(Some(edit), true).await
+    }
+    /// Makes the edit, unless it has been made.
+    pub async fn commit(&self, edit: &Edit) -> Result<View, Failure> {
+        self.reach(Some(edit), false).await
+    }
+
+    async fn reach(&self, edit: Option<&Edit>, is_dry_run: bool) -> Result<View, Failure> {
+        let (mut run, mut progressed, mut reported) = (Attempts::default(), env::now(), env::now());
+        let mut refused: Option<Instant> = None;
+        loop {
+            let (before, since) = (run.progress, refused.take());
+            let why = match self.attempt(edit, is_dry_run, &mut run).await {
+                Ok(view) => return Ok(view),
+                Err(Pending::Waiting(why)) => run.note.take().unwrap_or(why),
+                Err(Pending::Refused(failure)) if since.is_none_or(|at| env::since(at) < REFUSAL_AFTER) => {
+                    refused = since.or(Some(env::now()));
+                    failure.message
+                }
+                Err(Pending::Refused(failure) | Pending::Failed(failure)) => return Err(failure),
+            };
+            if before != run.progress {
+                progressed = env::now();
+            }
+            if self.wait < env::since(progressed) && refused.is_none() {
+                return Err(Failure::new(
+                    Kind::Unknown,
+                    format!("no progress for {} s: {why}", self.wait.as_secs()),
+                ));
+            }
+            if REPORT_PERIOD <= env::since(reported) {
+                reported = env::now();
+                (self.progress)(&format!("waiting: {why}"));
+            }
+            env::sleep(PAUSE).await;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        edit: Option<&Edit>,
+        is_dry_run: bool,
+        run: &mut Attempts,
+    ) -> Result<View, Pending> {
+        let under_way =
+            || Pending::Waiting("a change of group 1 is not committed yet, and may still take effect".into());
+        let view = self.group.view(edit.and_then(Edit::joiner)).await?;
+        let (now, is_signed) = (&view.membership, !self.rules.protocol.has_learners());
+        (run.progress, run.note) = (Some((now.epoch, view.progress)), view.note.clone());
+        if view.is_changing || now.is_joint() {
+            return Err(under_way());
+        }
+        let next = edit.map_or(Ok(None), |edit| edit.apply(now, &self.rules));
+        let Some(next) = next.map_err(Pending::Failed)? else { return Ok(view) };
+        if run.request.as_ref().is_none_or(|(epoch, _)| *epoch != now.epoch) {
+            if is_signed && run.request.is_some() {
+                let message = format!(
+                    "another reconfiguration took effect first, and the cluster is now in epoch {}",
+                    now.epoch
+                );
+                return Err(Pending::Failed(Failure::new(Kind::CheckFailed, message)));
+            } else if is_signed {
+                self.rules.check_quorum(&next, view.up).map_err(Pending::Refused)?;
+            }
+            run.request =
+                Some((now.epoch, self.rules.request(next, self.operator).map_err(Pending::Failed)?.bytes()));
+        }
+        let (_, request) = run.request.as_ref().expect("it was just made");
+        match run.accepted.filter(|_| is_signed) {
+            Some(at) if env::since(at) < RESUBMIT_AFTER => return Err(under_way()),
+            // A refusal proves nothing now, because another replica may hold the request.
+            Some(_) => drop(self.group.submit(request, false).await),
+            // A leader drops a change that a voter does not confirm, so it is submitted until it is committed or refused.
+            None => self.group.submit(request, is_dry_run).await?,
+        }
+        run.accepted = Some(env::now());
+        if is_dry_run { Ok(view) } else { Err(under_way()) }
+    }
+}

@@ -1,0 +1,158 @@
+//! Changes the members, keys and protocols of a cluster. `quorate ctl`, healing and the simulator give a [`Request`] to [`Control::submit`]:
+//!
+//! 1. `observe` asks the nodes.
+//! 2. `planner` plays the whole change through without I/O, and returns its steps or a refusal.
+//! 3. `executor` records the change in the catalog, and takes the steps. Each can be repeated, so anyone can continue it.
+//!
+//! | what changes | decided by | carried out by |
+//! |---|---|---|
+//! | group 1 | `edit` | `editor`, through `remote` or an embedded engine's replica |
+//! | the other groups | `stages`, `rules` | `mover`, `rounds` |
+//! | a protocol | `switch`, [`permit`] | the nodes |
+//! | partitions | `planner` | [`resize`] |
+//! | all keys of a class | `planner` | `restore`, [`resize`] |
+//! | a quota, the operator key | [`settings`] | the nodes |
+//! | the policy of zero trust | [`Trust`] | the nodes |
+//!
+//! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
+
+pub(crate) mod balance;
+pub mod blocking;
+pub mod catalog;
+pub(crate) mod dealer;
+mod drain;
+pub mod edit;
+pub mod editor;
+mod executor;
+mod fit;
+mod mover;
+pub mod nodes;
+mod observe;
+mod operator;
+pub mod permit;
+pub mod planner;
+pub mod poll;
+mod readdress;
+pub mod rekey;
+mod remote;
+mod request;
+pub mod resize;
+mod restore;
+mod rounds;
+pub mod rules;
+pub mod settings;
+pub mod signed;
+mod stages;
+mod submit;
+pub mod survey;
+pub(crate) mod switch;
+mod trust;
+
+pub use edit::Edit;
+pub use operator::{Operator, Signer, Signing};
+pub(crate) use planner::rehearse;
+pub use planner::{Plan, Step};
+pub use quorate_catalog::operation::Joiner;
+pub use readdress::Location;
+pub use request::{ClassChange, Options, Outcome, Request, Stopped};
+pub use submit::{Admitted, Control};
+pub use trust::Trust;
+
+use quorate_replica::sync::env;
+use quorate_runtime::http::client::ClientError;
+use std::pin::Pin;
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long nodes may refuse a step because they have not seen the previous one.
+const LAG_MAX: Duration = Duration::from_secs(3);
+
+/// A running command. With the box, this crate compiles it once, instead of each crate that awaits it.
+pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// Receives the lines that report a change's progress.
+pub type Progress = fn(&str);
+
+/// Why a change has stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// The request is invalid.
+    Usage,
+    /// No node answers.
+    NoConnection,
+    /// A node answered with an error.
+    ServerError,
+    /// A group lacks a quorum, or would lose it.
+    Unhealthy,
+    /// A file could not be written.
+    Io,
+    /// A signature or a key is wrong.
+    CheckFailed,
+    /// A backup's destination answers, and lacks an object.
+    Missing,
+    /// A step may or may not have taken effect.
+    Unknown,
+}
+
+/// A change that has stopped before its end.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    /// The kind of cause.
+    pub kind: Kind,
+    /// The cause and the cure.
+    pub message: String,
+}
+
+impl Failure {
+    pub fn new(kind: Kind, message: impl Into<String>) -> Failure {
+        Failure { kind, message: message.into() }
+    }
+    fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(Kind::Usage, message)
+    }
+}
+
+/// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
+async fn with_retries<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let begun = env::now();
+    loop {
+        let result = step().await;
+        let limit = match result.as_ref().map_err(|why| why.kind) {
+            Err(Kind::Unhealthy | Kind::Unknown) => wait,
+            Err(Kind::ServerError | Kind::NoConnection) => wait.min(LAG_MAX),
+            _ => Duration::ZERO,
+        };
+        if limit <= env::since(begun) {
+            return result;
+        }
+        env::sleep(4 * PAUSE).await;
+    }
+}
+
+fn contended() -> Failure {
+    Failure::new(
+        Kind::ServerError,
+        "other commands keep changing the catalog; repeat this one when they have ended",
+    )
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        let kind = match error {
+            ClientError::Connect { .. } | ClientError::Broken { .. } => Kind::NoConnection,
+            ClientError::Unknown { .. } => Kind::Unknown,
+            ClientError::Foreign { .. } | ClientError::Refused { .. } => Kind::ServerError,
+        };
+        if let ClientError::Refused { address, status, body } = &error
+            && let Some(why) =
+                serde_json::from_str::<serde_json::Value>(body).unwrap_or_default()["error"].as_str()
+        {
+            return Failure::new(kind, format!("{address} answered {status}: {why}"));
+        }
+        Failure::new(kind, error.to_string())
+    }
+}

@@ -1,0 +1,137 @@
+//! [`Operator`]: signs the steps of a change, and deals their threshold keys.
+
+use super::Failure;
+use quorate_catalog::{Catalog, Class};
+use quorate_consensus::bft::signed_batch;
+use quorate_core::base::GroupId;
+use quorate_core::crypto::threshold::{Dealing, Recipients};
+use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
+use quorate_replica::groups::reconfig;
+use quorate_replica::sync::env;
+use quorate_runtime::config::Resolved;
+use std::sync::Arc;
+
+/// The operator's key, or signatures that it has made in advance.
+pub trait Operator: Send + Sync {
+    /// The key that verifies its signatures.
+    fn public(&self) -> VerifyingKey;
+    /// Signs a message. A failure stops the change.
+    fn sign(&self, what: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure>;
+    /// Deals threshold keys. `None` if a recipient's key is invalid.
+    fn deal(&self, recipients: Recipients) -> Option<Dealing> {
+        Dealing::deal(recipients, &env::random_bytes())
+    }
+    /// The number of a reconfiguration request for group 1. Of two for one epoch, the later has the higher one.
+    fn number(&self) -> u64 {
+        env::unix_time().as_millis() as u64
+    }
+    /// The key itself, which permits need.
+    fn key(&self) -> Option<&SigningKey> {
+        None
+    }
+    /// The key that is replacing it.
+    fn successor(&self) -> Option<&SigningKey> {
+        None
+    }
+}
+
+/// The operator while its key is being replaced.
+pub(super) struct Rotating {
+    pub old: Arc<dyn Operator>,
+    pub new: SigningKey,
+}
+
+impl Operator for Rotating {
+    fn public(&self) -> VerifyingKey {
+        self.old.public()
+    }
+    fn sign(&self, what: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure> {
+        match what {
+            Signing::Catalog(next) if next.operator_after(self.old.public()) == self.new.public() => {
+                Ok(self.new.sign_hybrid(message))
+            }
+            _ => self.old.sign(what, message),
+        }
+    }
+    fn successor(&self) -> Option<&SigningKey> {
+        Some(&self.new)
+    }
+}
+
+/// What a signature is for.
+#[derive(Clone, Copy, Debug)]
+pub enum Signing<'a> {
+    /// This next version of the catalog.
+    Catalog(&'a Catalog),
+    /// The members of a group.
+    Other,
+}
+
+/// Where a change gets its [`Operator`], if it needs one.
+#[derive(Clone)]
+pub enum Signer<'a> {
+    /// A change that needs signatures is refused.
+    None,
+    /// It is at hand.
+    Key(Arc<dyn Operator>),
+    /// Called once the change has passed its checks.
+    Load(&'a dyn Fn() -> Result<SigningKey, Failure>),
+}
+
+impl Operator for SigningKey {
+    fn public(&self) -> VerifyingKey {
+        SigningKey::public(self)
+    }
+    fn sign(&self, _: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure> {
+        Ok(self.sign_hybrid(message))
+    }
+    fn key(&self) -> Option<&SigningKey> {
+        Some(self)
+    }
+}
+
+impl Signer<'_> {
+    /// The operator, if it has the key `expected`. `whose` names that key in the error.
+    pub(super) fn load(
+        &self,
+        expected: Option<VerifyingKey>,
+        whose: &str,
+    ) -> Result<Arc<dyn Operator>, Failure> {
+        let expected = expected.filter(|key| *key != VerifyingKey::default()).ok_or_else(|| {
+            Failure::usage("this change needs the operator's signature, but `cluster.operator` is not set; only a cluster with an operator key can make it")
+        })?;
+        let operator: Arc<dyn Operator> = match self {
+            Signer::None => return Err(missing_key()),
+            Signer::Key(operator) => operator.clone(),
+            Signer::Load(load) => Arc::new(load()?),
+        };
+        match operator.public() {
+            given if given == expected => Ok(operator),
+            given => Err(Failure::usage(format!(
+                "the given operator key has the public key {given}, but {whose} is {expected}; pass the right file with --operator-key"
+            ))),
+        }
+    }
+}
+
+pub(super) fn missing_key() -> Failure {
+    Failure::usage(
+        "this change needs the operator's signature, because the cluster has or had a Byzantine-tolerant class; pass --operator-key FILE",
+    )
+}
+
+pub(super) fn sign_catalog(operator: &dyn Operator, next: &mut Catalog) -> Result<(), Failure> {
+    next.signature = Some(operator.sign(Signing::Catalog(next), &next.digest().0)?);
+    Ok(())
+}
+
+/// Signs the request that takes one group of a moving class to its target.
+pub(super) fn sign_target(
+    operator: &dyn Operator,
+    config: &Resolved,
+    (catalog, class): (&Catalog, &Class),
+    group: GroupId,
+) -> Result<HybridSignature, Failure> {
+    let request = reconfig(config, &env::sizes(), class, catalog.placement(class).goal());
+    operator.sign(Signing::Other, &signed_batch(group, &request.batch(catalog.version)))
+}

@@ -1,0 +1,84 @@
+//! The plan that replaces a class with a backup.
+
+use super::Builder;
+use crate::backup::class::ClassBackup;
+use crate::members::resize::check_not_resizing;
+use crate::members::restore::checked_class;
+use crate::members::{Failure, Kind, Step};
+use quorate_catalog::Class;
+use quorate_catalog::resize::Phase;
+use quorate_catalog::restore::Restore;
+use quorate_core::base::NodeId;
+use quorate_core::machine::quota::Eviction;
+use quorate_replica::groups::capacity::Share;
+
+impl Builder<'_> {
+    pub fn restore(&mut self, backup: &ClassBackup) -> Result<(), Failure> {
+        let name = backup.name();
+        if self.catalog.restore().is_some() && self.catalog.resizing().is_some_and(|class| class.name == name)
+        {
+            self.end_resize(true)?;
+        }
+        check_not_resizing(&self.catalog)?;
+        let class = &checked_class(&self.catalog, backup)?.clone();
+        self.check_may_leave_groups(class)?;
+        self.check_queues(class)?;
+        let restore =
+            Restore { sources: backup.partitions(), key: Default::default(), switch_signature: None };
+        let next = self.catalog.begin_restore(class, restore, (&self.nodes, self.up()), self.observed.level);
+        self.publish(next.map_err(Failure::usage)?)?;
+        self.check_quorum(name)?;
+        self.warn_of_learners(class);
+        self.publish(self.catalog.with_phase(Some(Phase::Switched)))?;
+        self.publish(self.catalog.with_phase(None))?;
+        self.check_quota(name)?;
+        self.check_restore_capacity(backup)?;
+        self.steps.push(Step::Restore(name.into()));
+        Ok(())
+    }
+
+    fn check_quota(&mut self, name: &str) -> Result<(), Failure> {
+        let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes)
+        else {
+            return Ok(());
+        };
+        let what = format!(
+            "the backup has {} MiB for a partition of {name}, whose share of the quota is {} MiB",
+            bytes.div_ceil(1 << 20),
+            share >> 20
+        );
+        // A full cache has a little more in some partitions than in others.
+        let evicts = self.catalog.named(name).is_some_and(|it| self.catalog.eviction(it) != Eviction::Never);
+        if !evicts || share + share / 8 < bytes {
+            return Err(Failure::usage(format!("{what}; raise it with `quorate ctl groups set-quota`")));
+        }
+        self.warnings.push(format!("{what}, so the class evicts some keys"));
+        Ok(())
+    }
+
+    /// The old groups stay until the new ones serve.
+    fn check_restore_capacity(&self, backup: &ClassBackup) -> Result<(), Failure> {
+        let (contents, name) = (backup.summary().contents, backup.name());
+        let holds = |set: &Class, node: NodeId| {
+            let members = &self.catalog.placement(set).current;
+            set.name == name
+                && self.catalog.is_owner(set)
+                && members.members.without(members.witnesses).contains(node)
+        };
+        for (node, capacity) in &self.observed.capacity {
+            let held: u32 =
+                self.catalog.active().filter(|set| holds(set, *node)).map(|set| set.partitions).sum();
+            let part = |bytes: u64| bytes / u64::from(backup.class.partitions) * u64::from(held);
+            if let Some(lack) =
+                capacity.lack_for(Share { bytes: part(contents.bytes), ram_bytes: part(contents.ram_bytes) })
+            {
+                let id = self.nodes.id_at(*node);
+                let message = format!(
+                    "{name} is stored twice until the switch; for that, node {id} {lack}; add more, or delete keys"
+                );
+                return Err(Failure::new(Kind::Usage, message));
+            }
+        }
+        Ok(())
+    }
+}

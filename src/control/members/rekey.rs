@@ -1,0 +1,109 @@
+//! Gives a running node new identity keys. The node creates them itself, so the private halves never leave it.
+//!
+//! Every Byzantine-tolerant class lists the new signing key first. Then group 1 lists the keys in its next epoch, and the node reconnects.
+//! It shows its previous key to a peer that refuses the current one, so that a peer that was down can catch up.
+
+use super::nodes::{self, ask_all};
+use super::{Failure, Kind, PAUSE};
+use quorate_core::crypto::{PublicKey, VerifyingKey};
+use quorate_core::wire::current_membership::Notice;
+use quorate_core::wire::members::{Member, MemberId, Membership};
+use quorate_replica::identity::members::has_learners;
+use quorate_replica::identity::members::plan;
+use quorate_replica::sync::env::{self, Client};
+use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::token::Token;
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long a node may lag behind its previous rotation.
+const LAG_MAX: Duration = Duration::from_secs(5);
+/// How long the links of a node get to come up again.
+const RELINK_WITHIN: Duration = Duration::from_secs(5);
+
+/// The member with this id, if it can be asked for new keys.
+pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
+    let position = plan::position_of(id, now).map_err(|why| Failure::new(Kind::Usage, why))?;
+    let member = now.members.iter().find(|member| member.id == position && !member.admin.is_empty());
+    member
+        .ok_or_else(|| Failure::new(Kind::Usage, format!("node {id} has no admin address in the membership")))
+}
+
+/// Asks a node for its next keys, and returns the member with them. It gives the same keys until they are in force.
+pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
+    let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone())), env::now());
+    loop {
+        let body = client.post("/keys/next").await?.body;
+        let answer: Value = serde_json::from_str(&body).unwrap_or_default();
+        let text = |name: &str| answer[name].as_str().unwrap_or_default();
+        let signing_key = VerifyingKey::parse(text("signing_key")).ok().filter(VerifyingKey::is_valid);
+        let Some((key, signing_key)) = PublicKey::parse(text("key")).ok().zip(signing_key) else {
+            let message = format!("{} did not return valid keys: {body}", member.admin);
+            return Err(Failure::new(Kind::ServerError, message));
+        };
+        if key != member.key {
+            return Ok(Member { key, signing_key, ..member.clone() });
+        }
+        if LAG_MAX <= env::since(begun) {
+            let message =
+                format!("node {id} has not yet applied its previous key rotation; try again in a moment");
+            return Err(Failure::new(Kind::Unhealthy, message));
+        }
+        env::sleep(PAUSE).await;
+    }
+}
+
+/// Hands a committed membership to a node that may have no link, because it knows only revoked keys of its peers.
+pub(super) async fn hand_over(
+    address: &str,
+    membership: &Membership,
+    token: &Token,
+) -> Result<(), ClientError> {
+    let client = Client::new(address, nodes::ANSWER_WITHIN, Some(token.clone()));
+    client.post_body("/members?notice", &Notice::encode(membership)).await.map(drop)
+}
+
+/// Waits until every member that answers would refuse the revoked keys, also after a restart. Returns the members that may not.
+pub async fn await_members(
+    now: &Membership,
+    config: &Resolved,
+    token: &Token,
+    wait: Duration,
+) -> Vec<MemberId> {
+    let (mut asked, mut current, begun): (Vec<String>, Vec<String>, _) =
+        (nodes::admins(now).collect(), Vec::new(), env::now());
+    let mut is_late = false;
+    while !asked.is_empty() {
+        let answers = ask_all(&std::mem::take(&mut asked), "/members?stored", config).await;
+        for (address, answer) in answers {
+            let epoch = answer["stored_epoch"].as_u64().or(answer["epoch"].as_u64());
+            if Some(now.epoch) <= epoch {
+                current.push(address);
+            } else if env::since(begun) < wait {
+                if is_late && has_learners(config) && answer["epoch"].as_u64() < Some(now.epoch) {
+                    // The next round shows whether it has helped.
+                    let _ = hand_over(&address, now, token).await;
+                }
+                asked.push(address);
+            }
+        }
+        is_late = true;
+        env::sleep(if asked.is_empty() { Duration::ZERO } else { 4 * PAUSE }).await;
+    }
+    let behind = now.members.iter().filter(|member| !current.contains(&member.admin));
+    behind.map(|member| now.id_at(member.id)).collect()
+}
+
+/// Gives a node a moment to link with its new keys, so that two nodes are not without links at once.
+pub async fn await_links(member: &Member, config: &Resolved) {
+    let is_down = |peer: &Value| peer["up"] == false;
+    let has_link_down =
+        |status: Value| status["peers"].as_array().is_some_and(|peers| peers.iter().any(is_down));
+    let begun = env::now();
+    while nodes::ask(&member.admin, "/statusz", config).await.is_some_and(has_link_down)
+        && env::since(begun) < RELINK_WITHIN
+    {
+        env::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,274 @@
+//! `Resizer`: takes a resize through its phases. Each follows from the catalog and the nodes' reports, so anyone can continue it.
+
+use super::catalog::Driver;
+use super::nodes::ANSWER_WITHIN;
+use super::settings::active_class;
+use super::{Failure, Kind, PAUSE, with_retries};
+use quorate_catalog::Catalog;
+use quorate_catalog::change::ChangeError;
+use quorate_catalog::resize::{Phase, Resize, Size};
+use quorate_core::base::canary::{self, Canary};
+use quorate_core::base::{GroupId, NodeId, SortedMap};
+use quorate_core::wire::members::Membership;
+use quorate_replica::groups::copies::{Copying, Report};
+use quorate_replica::sync::env;
+use std::time::Duration;
+
+/// A copy that has failed begins again in new groups, this often in all.
+const ATTEMPTS_MAX: usize = 3;
+/// Clients pause once a round of changes takes less than this, or after this many rounds.
+const ROUND_MS_AIM: u64 = 100;
+const ROUNDS_MAX: u64 = 12;
+/// How long commands in flight get to finish. Later ones get `-TRYAGAIN`.
+const DRAIN_WITHIN: Duration = Duration::from_secs(3);
+/// How long a node that copies may be silent while clients are served.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The old groups stay this long, for clients that are being sent a large value.
+const RETIRE_AFTER: Duration = Duration::from_secs(2);
+const PAUSED_POLL: Duration = Duration::from_millis(2);
+const SHOW_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) struct Resizer<'a> {
+    pub driver: &'a Driver,
+    pub nodes: &'a Membership,
+    pub level: u64,
+    /// The newest committed version.
+    pub catalog: &'a mut Catalog,
+    /// The addresses that have answered last. A dead node must not lengthen the pause.
+    pub answering: Vec<String>,
+}
+
+/// Refuses a change that a resize would lose or disturb.
+pub fn check_not_resizing(catalog: &Catalog) -> Result<(), Failure> {
+    let Some((class, resize)) = catalog.resizing().zip(catalog.resize()) else { return Ok(()) };
+    let message = format!(
+        "the {} of {} is unfinished; wait for it, or run `quorate ctl members resume` or `cancel`",
+        resize.noun(),
+        class.name
+    );
+    Err(Failure::new(Kind::ServerError, message))
+}
+
+impl Resizer<'_> {
+    /// Gives the class this size. Without one, it only ends the resize in progress, by taking it back if it can.
+    pub async fn run(&mut self, name: &str, size: Option<Size>) -> Result<(), Failure> {
+        let (mut failures, nodes_changed, mut paused) =
+            (Vec::<String>::new(), self.catalog.nodes_changed, None);
+        let (mut longest_pause, first) = (Duration::ZERO, active_class(self.catalog, name)?.first_group);
+        for _ in 0..32 * ATTEMPTS_MAX {
+            let Some(resize) = self.catalog.resize().cloned() else {
+                longest_pause = longest_pause.max(paused.take().map(env::since).unwrap_or_default());
+                let class = active_class(self.catalog, name)?;
+                if size.is_none() && class.first_group != first {
+                    let message =
+                        format!("the new groups of {name} had taken over, so nothing was taken back");
+                    return Err(Failure::new(Kind::ServerError, message));
+                }
+                let Some(size) = size.filter(|size| !self.catalog.has_size(class, *size)) else {
+                    self.driver.announce(self.catalog).await;
+                    return Ok(());
+                };
+                if let Some(why) = failures.get(ATTEMPTS_MAX - 1) {
+                    return Err(Failure::new(
+                        Kind::Unhealthy,
+                        format!("{name} is as it was, because the resize failed {ATTEMPTS_MAX} times: {why}"),
+                    ));
+                } else if self.catalog.nodes_changed != nodes_changed {
+                    return Err(ChangeError::NodesChanged.into());
+                }
+                let next = self.catalog.begin_resize(class, size, self.nodes, self.level);
+                self.publish(self.driver.deal(next.map_err(|why| Failure::new(Kind::ServerError, why))?)?)
+                    .await?;
+                continue;
+            };
+            if self.catalog.resizing().is_some_and(|class| class.name != name) {
+                return check_not_resizing(self.catalog);
+            }
+            let back = (resize.phase == Phase::Frozen).then_some(Phase::Cancelled);
+            let next = match resize.phase {
+                Phase::Switched => {
+                    let pause = paused.take().map(|since| {
+                        format!(
+                            "; commands waited for at most {} ms",
+                            env::since(since).max(longest_pause).as_millis()
+                        )
+                    });
+                    self.driver.progress(&format!("the new groups serve{}", pause.unwrap_or_default()));
+                    self.driver.announce(self.catalog).await;
+                    env::sleep(RETIRE_AFTER).await;
+                    None
+                }
+                Phase::Cancelled => self.fence(resize.from.start).await.map(|()| None)?,
+                _ if size.is_none() => back,
+                Phase::Copying if resize.restore.is_some() => back,
+                Phase::Frozen if resize.restore.is_some() => {
+                    self.switch_restore().await?;
+                    continue;
+                }
+                _ => self.advance(&resize).await.map(Some).unwrap_or_else(|why| {
+                    self.driver.progress(&format!("taking the resize back: {why}"));
+                    failures.push(why);
+                    back
+                }),
+            };
+            paused = if next == Some(Phase::Paused) { Some(env::now()) } else { paused };
+            if !self.publish(self.catalog.with_phase(next)).await?
+                && self.catalog.resize().is_none_or(|now| now.phase == Phase::Cancelled)
+            {
+                // Another command has ended it, and may have been meant to cancel this one.
+                failures.resize(ATTEMPTS_MAX, "another command has cancelled it".into());
+            }
+        }
+        Err(super::contended())
+    }
+
+    /// Returns whether this version has won.
+    pub(super) async fn publish(&mut self, next: Catalog) -> Result<bool, Failure> {
+        let (committed, has_won) =
+            with_retries(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
+        *self.catalog = committed;
+        Ok(has_won)
+    }
+
+    /// The nodes may be doing the same, so a failure does not take the restore back.
+    async fn switch_restore(&mut self) -> Result<(), Failure> {
+        let (driver, version) = (self.driver, self.catalog.version);
+        let old = self.catalog.resize().map_or(0, |resize| resize.from.start);
+        match self.fence(old).await {
+            Ok(()) => self.publish(self.catalog.with_phase(Some(Phase::Switched))).await.map(drop),
+            Err(why) => {
+                *self.catalog = with_retries(driver.wait, || driver.refresh(self.catalog)).await?;
+                if version < self.catalog.version { Ok(()) } else { Err(why) }
+            }
+        }
+    }
+
+    /// Does the work of a phase, and returns the next.
+    async fn advance(&mut self, resize: &Resize) -> Result<Phase, String> {
+        match resize.phase {
+            Phase::Copying => {
+                self.fence(resize.to.start).await.map_err(|why| why.message)?;
+                self.begin_copies(resize).await?;
+                self.await_copies(resize, |copy| {
+                    ROUNDS_MAX <= copy.rounds || 0 < copy.rounds && copy.round_ms <= ROUND_MS_AIM
+                })
+                .await?;
+                Ok(Phase::Paused)
+            }
+            Phase::Paused => {
+                let begun = env::now();
+                while !self.ask(false).await.iter().all(|it| it.has_paused)
+                    && env::since(begun) < DRAIN_WITHIN
+                {
+                    env::sleep(PAUSED_POLL).await;
+                }
+                Ok(Phase::Frozen)
+            }
+            _ if canary::on(Canary::ResizeWithoutFreeze) => Ok(Phase::Switched),
+            _ => {
+                self.fence(resize.from.start).await.map_err(|why| why.message)?;
+                self.await_copies(resize, |copy| copy.is_done).await.map(|()| Phase::Switched)
+            }
+        }
+    }
+
+    pub(super) async fn fence(&self, class: u32) -> Result<(), Failure> {
+        let path = &format!("/catalog/resize?fence={class}");
+        with_retries(self.driver.wait, || self.driver.step(path, self.catalog.encode(), &[])).await.map(drop)
+    }
+
+    /// The reports of all nodes, or of those that answered last, in the order of `answering`.
+    pub(super) async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
+        let addresses = if asks_all { self.driver.addresses.clone() } else { self.answering.clone() };
+        let reports = env::join_all(addresses.iter().map(|address| self.post(address, String::new()))).await;
+        let (answering, mut reports): (Vec<String>, Vec<Report>) =
+            addresses.into_iter().zip(reports).filter_map(|(address, it)| Some((address, it?))).unzip();
+        for (_, report) in answering.iter().zip(&mut reports).filter(|(address, _)| !self.may_copy(address)) {
+            report.copies.clear();
+        }
+        self.answering = answering;
+        reports
+    }
+
+    /// It goes by the address, because a node could claim the id of another.
+    fn may_copy(&self, address: &str) -> bool {
+        let is_guarded =
+            self.catalog.resizing().is_some_and(|class| self.catalog.is_guarded(class.first_group));
+        self.catalog.policy().filter(|_| is_guarded).is_none_or(|policy| {
+            self.nodes.members.iter().any(|it| it.admin == address && policy.writers.copiers.contains(it.id))
+        })
+    }
+
+    async fn post(&self, address: &str, query: String) -> Option<Report> {
+        let (path, body) = (format!("/catalog/resize{query}"), self.catalog.encode());
+        serde_json::from_value(self.driver.post(address, &path, &body, ANSWER_WITHIN).await.ok()?).ok()
+    }
+
+    /// Has a member copy each old group, unless one does.
+    async fn begin_copies(&mut self, resize: &Resize) -> Result<(), String> {
+        let reports = self.ask(true).await;
+        let mut orders = vec![Vec::new(); reports.len()];
+        for id in resize
+            .from
+            .clone()
+            .filter(|id| !reports.iter().flat_map(|it| &it.copies).any(|copy| copy.group == *id))
+        {
+            let members = self
+                .catalog
+                .members_of(self.catalog.class_of(GroupId(id)).expect("the resize is valid"), self.nodes);
+            let has_data = |at: &usize| {
+                members.voters().without(members.witnesses).iter().any(|it| it == NodeId(reports[*at].node))
+            };
+            // Each attempt has other ids, and so begins with another node.
+            let rank =
+                |at: &usize| (orders[*at].len(), (*at + self.catalog.version as usize / 2) % reports.len());
+            let at = (0..reports.len())
+                .filter(|at| has_data(at) && self.may_copy(&self.answering[*at]))
+                .min_by_key(rank)
+                .ok_or(format!("no member of group {id} answers"))?;
+            orders[at].push(id.to_string());
+        }
+        env::join_all(
+            self.answering
+                .iter()
+                .zip(orders)
+                .map(|(address, ids)| self.post(address, format!("?copy={}", ids.join(",")))),
+        )
+        .await;
+        Ok(())
+    }
+
+    async fn await_copies(&mut self, resize: &Resize, is_ready: fn(&Copying) -> bool) -> Result<(), String> {
+        let (is_serving, mut heard, mut shown) = (resize.phase == Phase::Copying, env::now(), env::now());
+        loop {
+            let reports = self.ask(is_serving).await;
+            let all = reports
+                .iter()
+                .flat_map(|report| report.copies.iter().map(|copy| (copy.group, (report.node, copy))));
+            let copies: SortedMap<u32, (u8, &Copying)> = all.collect();
+            if let Some((node, copy, why)) =
+                copies.values().find_map(|(node, it)| Some((node, it, it.error.as_ref()?)))
+            {
+                return Err(format!("node {node} cannot copy group {}: {why}", copy.group));
+            }
+            match resize.from.clone().find(|id| !copies.contains_key(id)) {
+                None if copies.values().all(|(_, copy)| is_ready(copy)) => return Ok(()),
+                None => heard = env::now(),
+                Some(_) if is_serving && env::since(heard) < SILENCE_MAX => {}
+                Some(id) => return Err(format!("the node that copies group {id} has stopped")),
+            }
+            if SHOW_EVERY <= env::since(shown) {
+                let sum = |of: fn(&Copying) -> u64| {
+                    copies.values().fold(0_u64, |sum, (_, copy)| sum.saturating_add(of(copy)))
+                };
+                let percent = sum(|copy| copy.percent.into()) / resize.from.len() as u64;
+                self.driver.progress(&format!(
+                    "copied {percent} % of the keys, {} MiB with later writes",
+                    sum(|copy| copy.bytes) >> 20
+                ));
+                shown = env::now();
+            }
+            env::sleep(if is_serving { 2 * PAUSE } else { PAUSED_POLL }).await;
+        }
+    }
+}

@@ -1,5 +1,0 @@
-//! Appends queued events to the audit trail, and posts alerts.
-
-pub(crate) mod spool;
-pub(crate) mod trail;
-pub(crate) mod webhook;

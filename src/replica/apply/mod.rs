@@ -1,0 +1,252 @@
+//! The [`ApplyAgent`]: drives the appliers and state machines of a shard's groups from the rings of a node.
+//!
+//! A turn visits only groups that have work, in rotation. Each applies a bounded number of entries, answers the reads that are ready, and
+//! does one step of each background job.
+//!
+//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, `follow` starts and frees groups, and `catalog`
+//!   publishes group 1's catalog.
+//! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
+//!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
+//!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
+//!   messages and changes of keys to the front ends.
+//! - `expiry` makes a read wait for the log's time if it would return an expired key.
+//! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others. `stall` reports a wait that lasts.
+//! - `era` takes a group's state from one protocol to the next.
+//! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
+//! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
+//! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
+//!   `merging` has the metrics of eventual groups.
+
+mod cache;
+mod capture;
+mod catalog;
+mod commit;
+mod compaction;
+mod compare;
+mod digest;
+mod era;
+mod events;
+mod expiry;
+mod follow;
+#[cfg(test)]
+pub(crate) mod group_tests;
+mod hosted;
+mod idle;
+mod indexes;
+mod intake;
+mod keyspace;
+mod merging;
+mod pace;
+mod permits;
+mod prefetch;
+mod replies;
+mod restore;
+mod schedule;
+mod search;
+mod shared;
+mod snapshot;
+mod stall;
+mod status;
+#[cfg(test)]
+mod tests;
+mod work;
+mod workers;
+
+#[cfg(test)]
+use crate::groups::triggers::Triggers;
+pub use keyspace::StoreAgent;
+use quorate_core::base::ring::{Consumer, Producer};
+use quorate_core::base::{GroupId, Instant, Origin, SortedMap, incarnation, level};
+use quorate_core::machine::Applier;
+use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load};
+use quorate_runtime::io::agent::FULL_PAUSE;
+use quorate_runtime::io::driver::{Completion, Doorbell};
+use quorate_runtime::io::{Agent, Driver};
+pub use replies::ReplySender;
+pub use status::{Observable, Progress};
+
+use follow::Follower;
+use hosted::Hosted;
+use schedule::Schedule;
+use shared::Shared;
+use std::borrow::BorrowMut;
+use std::collections::VecDeque;
+
+/// The rings of an [`ApplyAgent`].
+pub struct Ports {
+    /// Committed entries and reads, from the replica.
+    pub decided: Consumer<Decided>,
+    /// Snapshots to restore, from the snapshot manager.
+    pub loads: Consumer<Load>,
+    /// Replies to this node's batches, to the front end.
+    pub answers: Producer<Answer>,
+    /// State digests and requests, to the replica.
+    pub feedback: Producer<Feedback>,
+    /// New snapshots, to the snapshot manager.
+    pub keeps: Producer<Keep>,
+    /// Wakes the snapshot manager after a push to `keeps`.
+    pub manager_bell: std::sync::Arc<dyn Doorbell>,
+    /// Sends replies to other nodes and to native clients, in groups that compare replies.
+    pub reply_sender: Option<ReplySender>,
+}
+
+/// Applies the committed entries of one or more groups to state machines `M`. `S` is the applier, or a type that wraps it.
+pub struct ApplyAgent<M: Observable, S = Applier<M>> {
+    groups: SortedMap<GroupId, Box<Hosted<M, S>>>,
+    /// Dropped groups whose memory is not yet freed.
+    dropped: VecDeque<Box<Hosted<M, S>>>,
+    shared: Shared,
+    schedule: Schedule,
+    /// Set if the groups come from a node's directory.
+    follower: Option<Follower<M, S>>,
+    /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
+    are_turns_long: bool,
+    has_yielded: bool,
+    /// It has warned that the node is out of memory.
+    was_full: bool,
+}
+
+/// Applying this much takes longer than an extra turn of the other agents.
+const LONG_TURN_BYTES: usize = 16 << 10;
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+    /// An agent for one group. `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
+    #[cfg(test)]
+    pub(crate) fn new(state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
+        let (mut agent, replies) = Self::without_groups(own, ports);
+        agent.shared.sole = Some(state.borrow().group());
+        agent.host(Hosted::new(state, status, triggers, replies));
+        agent
+    }
+
+    fn without_groups(own: Origin, ports: Ports) -> (Self, Option<replies::GroupReplies>) {
+        let (shared, replies) = Shared::new(own, ports);
+        let (groups, dropped, schedule) = (SortedMap::new(), VecDeque::new(), Schedule::default());
+        (
+            ApplyAgent {
+                groups,
+                dropped,
+                shared,
+                schedule,
+                follower: None,
+                are_turns_long: false,
+                has_yielded: false,
+                was_full: false,
+            },
+            replies,
+        )
+    }
+
+    fn host(&mut self, mut group: Hosted<M, S>) {
+        (group.last_change, group.last_entry) = (self.shared.now, self.shared.now);
+        group.restart_fingerprint();
+        group.comparing.begin_interval(group.applier().timestamp(), self.shared.compare_interval);
+        group.publish(&mut self.shared);
+        if let (Some(events), Some(forwarder)) =
+            (group.applier_mut().machine_mut().events(), &self.shared.forwarder)
+        {
+            events.listen(forwarder.hub.wanted());
+        }
+        self.shared.offer_catalog(group.id, group.applier().machine());
+        self.schedule.wake(group.id, &mut group.place);
+        self.groups.insert(group.id, Box::new(group));
+    }
+
+    /// The replicated state of the group with the lowest id. Panics if the agent has no group.
+    pub fn store(&self) -> &S {
+        &self.groups.values().next().expect("the agent has a group").state
+    }
+
+    /// The replicated state of a group, unless an entry is only partly applied.
+    pub fn state_mut(&mut self, group: GroupId) -> Option<&mut S> {
+        self.groups.get_mut(&group).filter(|group| group.working.is_none()).map(|group| &mut group.state)
+    }
+
+    /// Runs one bounded turn at `now`, and returns how much work it did.
+    #[cfg(test)]
+    pub(crate) fn turn(&mut self, now: Instant) -> usize {
+        self.turn_timed(now, &|| now)
+    }
+
+    /// When the agent needs a turn even if no input arrives.
+    pub(crate) fn next_turn(&self) -> Option<Instant> {
+        let retry = self.shared.is_blocked.then(|| self.shared.now.after(FULL_PAUSE));
+        let due = match self.shared.sole {
+            Some(id) => self.groups.get(&id).and_then(|group| group.deadline(&self.shared)),
+            None => self.schedule.deadline(),
+        };
+        retry.into_iter().chain(due).chain(self.shared.cache.as_ref().and_then(cache::Cache::deadline)).min()
+    }
+
+    /// `clock` gives the current time, to measure how long applying takes.
+    fn turn_timed(&mut self, now: Instant, clock: &dyn Fn() -> Instant) -> usize {
+        self.shared.begin_turn(now);
+        let mut done = self.follow() + self.take_loads() + self.take_decided();
+        done += self.shared.send_reports();
+        done += match self.shared.sole.and_then(|id| self.groups.get_mut(&id)) {
+            Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
+            None => self.visit_groups(clock),
+        };
+        done += self.evict() + self.shared.send_feedback();
+        done + usize::from(
+            self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
+        )
+    }
+}
+
+impl<M: Observable, S: BorrowMut<Applier<M>>> Agent for ApplyAgent<M, S>
+where
+    Self: Send,
+{
+    fn name(&self) -> &'static str {
+        "store"
+    }
+    fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
+        self.shared.cache.iter_mut().for_each(|cache| cache.slot = slot);
+        self.shared.now = driver.now();
+        Ok(())
+    }
+    fn work(&mut self, driver: &mut dyn Driver) -> usize {
+        // Messages and log writes leave first, so that the peers and the disk work while this thread applies entries.
+        if self.are_turns_long && !self.shared.ports.decided.is_empty() {
+            if !std::mem::replace(&mut self.has_yielded, true) {
+                return 1;
+            }
+            driver.start_writes();
+        }
+        self.shared.clock = driver.clock();
+        let done = self.turn_timed(driver.now(), &|| driver.fresh());
+        if 0 < self.shared.spent.decided {
+            (self.are_turns_long, self.has_yielded) =
+                (LONG_TURN_BYTES <= self.shared.spent.body_bytes, false);
+        }
+        done + self.shared.cache.as_mut().map_or(0, |cache| cache.start_reads(driver))
+    }
+    fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
+        let woken = self.shared.cache.as_mut().map(|cache| cache.complete(completion, driver.now()));
+        woken.into_iter().flatten().for_each(|group| self.wake(group));
+    }
+    fn deadline(&self) -> Option<Instant> {
+        self.next_turn()
+    }
+    fn failure(&self) -> Option<String> {
+        if level::NEWEST < self.shared.level_max {
+            return Some(format!(
+                "the cluster is at feature level {}, and this build supports levels up to {}. Cure: install a newer release on this node",
+                self.shared.level_max,
+                level::NEWEST
+            ));
+        }
+        let later = self.shared.superseded_by?;
+        let evidence = format!("the log holds writes from a later start of this node (incarnation {later})");
+        Some(incarnation::refusal(&evidence))
+    }
+    fn take_warnings(&mut self) -> Vec<String> {
+        let first = self.follower.as_ref().filter(|follower| follower.shard == 0);
+        let of_memory = first.and_then(|follower| follower.directory.storage().warning());
+        let of_memory =
+            (!std::mem::replace(&mut self.was_full, of_memory.is_some())).then_some(of_memory).flatten();
+        let of_catalogs = self.shared.catalogs.iter_mut().flat_map(|catalogs| catalogs.warnings.drain(..));
+        self.shared.warnings.drain(..).chain(of_catalogs).chain(of_memory).collect()
+    }
+}

@@ -1,0 +1,130 @@
+//! The settings and the status of the continuous backup, which `control::backup::continuous` runs.
+
+use quorate_catalog::Catalog;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// What the operator has asked for. The catalog holds it as JSON, so it has no secret, and fields may be added but never change.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Plan {
+    /// The address of the destination.
+    pub to: String,
+    /// A file on every node with the keys of the bucket.
+    pub credentials_file: Option<PathBuf>,
+    /// The public keys that everything is encrypted to.
+    pub recipients: Vec<String>,
+    /// When this destination and these keys were set. What the nodes have shipped counts from then on.
+    pub since_ms: u64,
+    /// How far back a restore can go.
+    pub retention_ms: u64,
+    /// A group that has changed gets a checkpoint at least this often.
+    pub checkpoint_ms: u64,
+    /// The age at which the alert `backup_old` is raised.
+    pub alert_ms: u64,
+    /// The memory of each node for entries that are not shipped yet.
+    pub buffer_bytes: u64,
+}
+
+impl Plan {
+    /// The plan in force, if any.
+    pub fn of(catalog: &Catalog) -> Option<Plan> {
+        serde_json::from_str(catalog.sections().backup.as_deref()?).ok()
+    }
+}
+
+/// What is left of a continuous backup that was stopped. Each node keeps it as JSON in `backup.stopped`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stopped {
+    /// When it was stopped.
+    pub at_ms: u64,
+    /// The newest moment that can be restored, if any.
+    pub restorable_ms: Option<u64>,
+    /// Its retention time. The warning lasts that long.
+    pub retention_ms: u64,
+}
+
+/// The continuous backup as one node sees it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// `None` while it is off.
+    pub plan: Option<Plan>,
+    /// The newest moment that can be restored. `None` until every group has its first checkpoint.
+    pub restorable_ms: Option<u64>,
+    /// The time since then, or since the backup was started.
+    pub age_ms: u64,
+    /// The newest spans within the retention time that cannot be restored, oldest first.
+    pub gaps: Vec<[u64; 2]>,
+    /// Why this node cannot use the destination.
+    pub error: Option<String>,
+    /// The bytes of entries that this node keeps in memory.
+    pub unshipped_bytes: u64,
+    /// The groups that wait for a checkpoint from this node.
+    pub checkpoints_due: usize,
+    /// What this node has sent since it started.
+    pub sent_log_bytes: u64,
+    /// The same of checkpoints.
+    pub sent_checkpoint_bytes: u64,
+    /// Its attempts that have failed.
+    pub failures: u64,
+    /// Set while it is off, if it has run before.
+    pub stopped: Option<Stopped>,
+    /// The plan that it had then.
+    pub stopped_plan: Option<Plan>,
+    /// The group that keeps `restorable_ms` from advancing, once that is late.
+    pub held_back_by: Option<NamedGroup>,
+    /// The destination has lost objects of that group, and its new checkpoint is not complete yet.
+    pub has_lost_objects: bool,
+    /// This node does not know what the destination holds: the marker is gone, or the comparison is overdue.
+    pub is_unverified: bool,
+    /// This node has yet to compare its records with the destination, as it was asked to.
+    pub is_comparing: bool,
+    /// Eventual classes have only checkpoints, so each has a time of its own.
+    pub class_times: Vec<EventualClass>,
+    /// This node's clock.
+    pub now_ms: u64,
+}
+
+/// A group with the name of its class.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedGroup {
+    /// Its id.
+    pub group: u32,
+    /// Empty if the group was dropped.
+    pub class: String,
+}
+
+impl std::fmt::Display for NamedGroup {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.class.as_str() {
+            "" => write!(out, "the dropped group {}", self.group),
+            class => write!(out, "group {} of the class {class}", self.group),
+        }
+    }
+}
+
+/// How far the backup of an eventual class reaches.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventualClass {
+    /// Its name.
+    pub class: String,
+    /// Its checkpoints have every write that had reached their nodes by then. `None` before the first.
+    pub restorable_ms: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_a_stopped_backup_keeps_its_format() {
+        let fixture = r#"{"at_ms":3,"restorable_ms":2,"retention_ms":1}"#;
+        let stopped = Stopped { at_ms: 3, restorable_ms: Some(2), retention_ms: 1 };
+        assert_eq!(serde_json::from_str::<Stopped>(fixture).unwrap(), stopped);
+        assert_eq!(serde_json::to_string(&stopped).unwrap(), fixture);
+    }
+}

@@ -1,0 +1,169 @@
+//! The shared state of a node's compaction, which erases deleted and overwritten data from all its files.
+//!
+//! Each shard's replica agent drives it once a period, with markers in the groups' logs (`wire::compaction`):
+//!
+//! 1. A group is purged until its store finds nothing left of what was deleted before. That store has then caught up too.
+//! 2. It takes snapshots until the oldest that is kept is newer than that, and the log's floor has passed the entries of that time.
+//! 3. The log erases its files. The snapshot manager collects every segment with garbage, and removes the files that no replica needs.
+//!
+//! The queue of writes rewrites its file meanwhile. Whatever may still hold deleted data is reported as [`Kept`].
+
+use crate::sync::bell::Bell;
+use crate::sync::env::{Receiver, Sender, channel};
+use quorate_core::base::{GroupId, SharedCounter, lock};
+use quorate_runtime::log::Erasure;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+/// A compaction is abandoned after so many periods in which nobody has asked for its progress.
+const PERIODS_MAX: u64 = 60;
+/// The most files that a node names.
+const KEPT_MAX: usize = 100;
+
+/// How far one replica has come. A step is done if its number is that of the compaction.
+#[derive(Clone, Debug, Default)]
+pub struct Steps {
+    /// The sequence number of the first marker of the compaction in progress.
+    pub first_marker: SharedCounter,
+    /// The store has applied one of them, or the replica is a witness.
+    pub begun: SharedCounter,
+    /// 1 if the store had large collections then.
+    pub has_pages: SharedCounter,
+    /// A purge waits for a damaged page, and so does every later entry. So an only replica has its values verified first, and is not
+    /// purged if one is damaged.
+    pub wants_check: SharedCounter,
+    pub checked: SharedCounter,
+    pub damaged: SharedCounter,
+    /// The number of purges that are worth sending at once.
+    pub purges_wanted: SharedCounter,
+    /// What the store waited for after the last purge.
+    pub awaited: Arc<Mutex<Option<&'static str>>>,
+    pub purged: SharedCounter,
+    /// The slot from which snapshots hold nothing old.
+    pub clean_from: SharedCounter,
+    pub saved: SharedCounter,
+    /// 1 while the store writes a snapshot.
+    pub is_saving: SharedCounter,
+}
+
+#[derive(Default)]
+pub struct Shard {
+    pub log: Arc<Erasure>,
+    /// Wakes the snapshot manager.
+    pub bell: Bell,
+    /// The number of dropped groups that the store has yet to free.
+    pub dropped: SharedCounter,
+    /// All its groups are saved.
+    pub saved: SharedCounter,
+    pub collected: SharedCounter,
+    pub done: SharedCounter,
+    /// The groups that it waits for, as of the last period.
+    pub waiting: Mutex<Vec<GroupId>>,
+    /// Why the snapshot manager's last attempt has failed.
+    pub failure: Mutex<Option<String>>,
+}
+
+/// The part of the thread that stores queued writes.
+#[derive(Default)]
+pub struct QueuedWrites {
+    /// An embedded node has no such thread.
+    requests: Mutex<Option<Sender<()>>>,
+    /// The sequence of the next write, and that of the oldest without a result.
+    pub next: SharedCounter,
+    pub oldest: SharedCounter,
+    pub erased: SharedCounter,
+}
+
+impl QueuedWrites {
+    /// Yields a value after each `Compaction::begin`.
+    pub fn subscribe(&self) -> Receiver<()> {
+        let (sender, receiver) = channel(1);
+        *lock(&self.requests) = Some(sender);
+        receiver
+    }
+}
+
+/// A file or directory that may still hold deleted data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Kept {
+    pub path: PathBuf,
+    /// The cause and the cure.
+    pub why: String,
+}
+
+impl Kept {
+    pub fn after_error(path: PathBuf, error: impl Display) -> Kept {
+        Kept { path, why: format!("it cannot be erased: {error}; check the disk and the permissions") }
+    }
+}
+
+pub struct Compaction {
+    number: SharedCounter,
+    periods_left: SharedCounter,
+    is_partial: SharedCounter,
+    pub shards: Vec<Shard>,
+    pub queue: QueuedWrites,
+    kept: Mutex<Vec<Kept>>,
+}
+
+impl Compaction {
+    pub fn new(shards: u8) -> Compaction {
+        let (number, periods_left, is_partial, queue, kept) = Default::default();
+        let shards = (0..shards).map(|_| Shard::default()).collect();
+        Compaction { number, periods_left, is_partial, shards, queue, kept }
+    }
+
+    /// Replaces the compaction in progress. With `is_partial`, some member is down.
+    pub fn begin(&self, is_partial: bool) {
+        let mut kept = lock(&self.kept);
+        kept.clear();
+        self.is_partial.set(is_partial.into());
+        self.number.set(self.number.get() + 1);
+        self.renew();
+        lock(&self.queue.requests).iter().for_each(|requests| _ = requests.try_send(()));
+    }
+    pub fn renew(&self) {
+        self.periods_left.set(if self.number.get() == 0 || self.is_done() { 0 } else { PERIODS_MAX });
+    }
+    pub fn count_period(&self) {
+        self.periods_left.set(self.periods_left.get().saturating_sub(1));
+    }
+
+    /// The number of the newest compaction since the start; 0 for none.
+    pub fn number(&self) -> u64 {
+        self.number.get()
+    }
+    /// That number, while the shard works on it.
+    pub fn running(&self, shard: u8) -> Option<u64> {
+        let is_running = 0 < self.periods_left.get() && self.shard(shard).done.get() < self.number();
+        is_running.then(|| self.number())
+    }
+    pub fn is_partial(&self) -> bool {
+        self.is_partial.get() != 0
+    }
+    /// Whether it has ended. It has succeeded only if nothing is `kept`.
+    pub fn is_done(&self) -> bool {
+        self.shards.iter().all(|shard| shard.done.get() == self.number())
+            && (self.queue.erased.get() == self.number() || lock(&self.queue.requests).is_none())
+    }
+    pub fn shard(&self, shard: u8) -> &Shard {
+        &self.shards[usize::from(shard)]
+    }
+    pub fn waiting(&self) -> Vec<GroupId> {
+        self.shards.iter().flat_map(|shard| lock(&shard.waiting).clone()).collect()
+    }
+
+    /// Call it before the step that has found them is marked as done.
+    pub fn keep(&self, number: u64, files: impl IntoIterator<Item = Kept>) {
+        let mut kept = lock(&self.kept);
+        for file in files {
+            if number == self.number() && kept.len() < KEPT_MAX && !kept.contains(&file) {
+                kept.push(file);
+            }
+        }
+    }
+    pub fn kept(&self) -> Vec<Kept> {
+        lock(&self.kept).clone()
+    }
+}

@@ -1,0 +1,28 @@
+//! [`Copying`]: how far this node has copied a group for a resize.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of one copy, as `POST /catalog/resize` reports it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Copying {
+    pub group: u32,
+    /// The first new group, which identifies the resize.
+    pub resize: u32,
+    pub bytes: u64,
+    /// Of the first pass.
+    pub percent: u8,
+    /// The completed passes, and how long the last one took.
+    pub rounds: u64,
+    pub round_ms: u64,
+    pub is_done: bool,
+    pub error: Option<String>,
+}
+
+/// The answer to `POST /catalog/resize`.
+#[derive(Serialize, Deserialize)]
+pub struct Report {
+    pub node: u8,
+    /// Whether its front ends have paused, and have no command of the class in flight.
+    pub has_paused: bool,
+    pub copies: Vec<Copying>,
+}

@@ -1,0 +1,205 @@
+//! [`Disk`]: keeps a reserve on the data directory's file system, so that a full node can still delete data and take a checkpoint.
+//!
+//! A disk is *short* while less than the reserve is free. Each log then creates at most one more file, and batches that add data are refused. The
+//! *ballast* is a file that holds a part of the reserve against other programs, and is deleted when they have taken the rest.
+//!
+//! Values that only the log has are a *debt*: the next checkpoint stores them again, and only then is the log free for deletions. So the
+//! disk is also short when further writes would leave too little for that.
+
+use quorate_core::base::SharedCounter;
+use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
+use quorate_resp::batch::Frames;
+use quorate_resp::coordination::{Message, Part, Verb};
+use quorate_runtime::io::host;
+use std::io;
+use std::path::Path;
+
+const BALLAST: &str = "ballast";
+/// The reserve is one part in so many of the file system, up to `SHARE_BYTES_MAX`.
+const SHARE: u64 = 50;
+const SHARE_BYTES_MAX: u64 = 1 << 30;
+/// Fast writes take this much between two ordinary looks at the disk.
+const NEAR_BYTES_MIN: u64 = 256 << 20;
+/// The room that the logs report on a short disk. It is too little for batches that add data.
+pub(crate) const SHORT_DISK_LOG_SPACE: u64 = (BATCH_BYTES_MAX + MIB) as u64;
+
+/// A transaction is refused only before it has begun, and a resize only while it copies.
+#[cold]
+pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
+    let may_grow =
+        |commands: &[u8]| Frames::new(commands).filter_map(|it| it.command()).any(|it| 0 < it.growth());
+    let begins_to_add = |message: Message<'_>| {
+        matches!(message.verb, Verb::Prepare | Verb::Enqueue)
+            && Part::decode(message.body)
+                .is_some_and(|part| may_grow(part.commands) || may_grow(part.program))
+    };
+    0 < growth
+        || quorate_store::is_import(body)
+        || Frames::new(body).filter_map(|frame| Message::decode(&frame)).any(begins_to_add)
+}
+
+pub struct Disk {
+    /// The most free space that the logs may report.
+    pub log_space_max: SharedCounter,
+    /// 1 while the logs may create further files although the disk is short.
+    pub log_may_grow: SharedCounter,
+    /// Rises when a group learns that other members are short than before.
+    pub news: SharedCounter,
+    free_bytes: SharedCounter,
+    reserve_bytes: SharedCounter,
+    debt_bytes: SharedCounter,
+}
+
+/// What to do with the ballast.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ballast {
+    Keep,
+    Create,
+    Delete,
+}
+
+/// Some file systems in user space report no size.
+fn space(data: &Path) -> Option<[u64; 2]> {
+    host::space(data).filter(|[_, size]| 0 < *size)
+}
+
+impl Default for Disk {
+    fn default() -> Disk {
+        let [log_space_max, free_bytes] = [(); 2].map(|()| SharedCounter::new(u64::MAX));
+        let (log_may_grow, news, reserve_bytes, debt_bytes) = Default::default();
+        Disk { log_space_max, log_may_grow, news, free_bytes, reserve_bytes, debt_bytes }
+    }
+}
+
+impl Disk {
+    pub fn is_short(&self) -> bool {
+        self.log_space_max.get() != u64::MAX
+    }
+
+    /// What is free beyond the reserve and the debt. `None` if the file system does not tell. Blocks.
+    pub fn available_bytes(&self, data: &Path) -> Option<u64> {
+        if self.is_short() {
+            return Some(0);
+        }
+        let [free, _] = space(data).filter(|_| self.free_bytes.get() != u64::MAX)?;
+        Some(free.saturating_sub(self.needed_bytes()))
+    }
+
+    pub fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes.get()
+    }
+
+    fn needed_bytes(&self) -> u64 {
+        self.reserve_bytes.get() + self.debt_bytes.get()
+    }
+
+    /// Whether writes could soon make it short.
+    pub fn is_nearly_short(&self) -> bool {
+        !self.is_short() && self.free_bytes.get() / 8 < self.needed_bytes().max(NEAR_BYTES_MIN / 8)
+    }
+
+    /// Whether to take checkpoints now. On a short disk they free the log and what was deleted. Before that, they keep the log from
+    /// taking the space that the values need.
+    pub fn wants_snapshot(&self) -> bool {
+        let (free, debt) = (self.free_bytes.get(), self.debt_bytes.get());
+        match self.is_short() {
+            true => debt < free,
+            false => {
+                self.reserve_bytes.get() / 4 <= debt
+                    && (self.needed_bytes()..2 * self.needed_bytes()).contains(&free)
+            }
+        }
+    }
+
+    /// Whether no checkpoint fits until keys are deleted, and a file of the log does. A quorum that needs this node then needs that file,
+    /// for the entries that came before writes were refused, and for the deletions.
+    pub fn is_log_the_way_out(&self, file_bytes: u64) -> bool {
+        self.is_short()
+            && !self.wants_snapshot()
+            && self.reserve_bytes.get() + file_bytes <= self.free_bytes.get()
+    }
+
+    /// Takes the free and the total bytes of the file system. A full checkpoint may take `state_bytes` beside the debt.
+    pub fn assess(
+        &self,
+        [free, size]: [u64; 2],
+        [held, ballast]: [u64; 2],
+        [state_bytes, debt]: [u64; 2],
+    ) -> Ballast {
+        let reserve = ballast.max((size / SHARE).min(SHARE_BYTES_MAX)) + state_bytes;
+        // Fast writes add to it until they are refused.
+        let expected_debt = debt + debt / 4;
+        // If another program has taken the space for the debt, refusing writes would not bring it back.
+        let margin = match self.is_short() {
+            true => reserve / 4 + expected_debt,
+            false if debt <= free + held => expected_debt,
+            false => 0,
+        };
+        let is_short = free + held < reserve + ballast + margin;
+        self.free_bytes.set(free);
+        self.reserve_bytes.set(reserve);
+        self.debt_bytes.set(debt);
+        self.log_space_max.set(if is_short { SHORT_DISK_LOG_SPACE } else { u64::MAX });
+        match held {
+            _ if !is_short && held != ballast => Ballast::Create,
+            1.. if is_short
+                && (free < reserve / 2 || (free..free + held).contains(&(debt + reserve / 2))) =>
+            {
+                Ballast::Delete
+            }
+            _ => Ballast::Keep,
+        }
+    }
+
+    /// Looks at the file system of the data directory. Blocks.
+    pub fn review(&self, data: &Path, ballast_bytes: u64, needs: [u64; 2]) -> io::Result<()> {
+        let Some(space) = space(data) else { return Ok(()) };
+        let path = data.join(BALLAST);
+        let held = std::fs::metadata(&path).map_or(0, |file| file.len());
+        match self.assess(space, [held, ballast_bytes], needs) {
+            Ballast::Keep => Ok(()),
+            Ballast::Create => host::allocate(&path, ballast_bytes),
+            Ballast::Delete => std::fs::remove_file(&path),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_disk_gives_up_its_ballast_and_recovers_only_with_room_for_it() {
+        let disk = Disk::default();
+        let steps = [
+            ((500, 0), Ballast::Create, false),
+            ((24, 10), Ballast::Keep, false),
+            ((23, 10), Ballast::Keep, true),
+            ((11, 10), Ballast::Delete, true),
+            ((39, 0), Ballast::Keep, true),
+            ((40, 0), Ballast::Create, false),
+        ];
+        for ((free, held), action, is_short) in steps {
+            assert_eq!(
+                (disk.assess([free, 1000], [held, 10], [4, 0]), disk.is_short()),
+                (action, is_short),
+                "{free}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_debt_is_paid_early_and_writes_stop_before_it_cannot_be() {
+        let disk = Disk::default();
+        let mut at = |debt| {
+            disk.assess([200, 1000], [10, 10], [0, debt]);
+            (disk.wants_snapshot(), disk.is_short())
+        };
+        assert_eq!(
+            [4, 80, 81, 144].map(&mut at),
+            [(false, false), (false, false), (true, false), (true, false)]
+        );
+        assert_eq!(at(300), (false, false), "another program has taken the space");
+        assert_eq!([145, 300, 140].map(&mut at), [(true, true), (false, true), (true, false)]);
+    }
+}

@@ -1,0 +1,250 @@
+//! [`Storage`]: divides a node's memory between what its groups cannot move to disk and the caches of its shards.
+
+use super::damage::Damage;
+use super::disk::Disk;
+use crate::value_files::ValueFiles;
+use quorate_core::base::{Arrange, NodeSet, SharedCounter, Slot, SortedMap, Stamp, lock};
+use quorate_core::machine::memory_alarm::{Alarm, Lacks};
+use quorate_front::{StorageFigures, StorageSource};
+use quorate_runtime::config::Resolved;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
+pub static LIMITS: [AtomicU64; 2] = [const { AtomicU64::new(u64::MAX) }; 2];
+
+const PADDING_MAX: u64 = 1024;
+
+/// What a group's store publishes for this.
+#[derive(Clone, Debug, Default)]
+pub struct Usage {
+    /// The bytes that cannot be cold.
+    pub resident_bytes: SharedCounter,
+    /// The bytes that the cache could hold.
+    pub long_bytes: SharedCounter,
+    /// The memory that those would take in the cache.
+    pub cacheable_bytes: SharedCounter,
+    /// `long_bytes` when the last checkpoint began.
+    pub saved_long_bytes: SharedCounter,
+    pub has_cold_values: SharedCounter,
+    pub compaction: super::compaction::Steps,
+    /// The bytes of the commands since the last checkpoint that is written.
+    pub logged_bytes: SharedCounter,
+    /// Unless it is 0, one is wanted of this slot or a later one.
+    pub wanted_snapshot: SharedCounter,
+    /// The log has been asked to drop what a snapshot covers, since the disk became short.
+    pub is_trimmed: SharedCounter,
+    /// The members whose disks have space are too few for a quorum.
+    pub is_quorum_short: SharedCounter,
+    /// The scrubber has found a saved index damaged, so all are to be saved again.
+    pub has_damaged_index: SharedCounter,
+    pub unshipped: super::unshipped::Unshipped,
+    pub stall: super::stall::SharedStall,
+    /// This node's vote: its time, followed by two bits.
+    alarm: SharedCounter,
+    short_members: SharedCounter,
+    /// The store's copy has the node's `Disk::news` here.
+    pub disk_news: SharedCounter,
+}
+
+impl Usage {
+    /// A peer may have chosen `slot`, so the group moves only so far toward it.
+    pub fn want_snapshot(&self, slot: Slot, applied: Slot) {
+        self.wanted_snapshot.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
+    }
+    pub fn set_alarms(&self, own: Alarm, short_members: NodeSet) {
+        self.alarm.set(own.at.0 << 2 | u64::from(own.lacks.disk) << 1 | u64::from(own.lacks.memory));
+        if self.short_members() != short_members {
+            self.short_members.set(short_members.0);
+            self.disk_news.add(1);
+        }
+    }
+    pub fn alarm(&self) -> Alarm {
+        let packed = self.alarm.get();
+        Alarm { at: Stamp(packed >> 2), lacks: Lacks { memory: packed & 1 != 0, disk: packed & 2 != 0 } }
+    }
+    /// The members that have reported a short disk.
+    pub fn short_members(&self) -> NodeSet {
+        NodeSet(self.short_members.get())
+    }
+}
+
+/// The long values of a node, and its memory.
+pub struct Storage {
+    pub disk: Disk,
+    pub damage: Damage,
+    /// The continuous backup while it runs, and the memory of the entries that wait for it.
+    pub shipping: Mutex<Option<std::sync::Weak<dyn std::any::Any + Send + Sync>>>,
+    pub unshipped_bytes: SharedCounter,
+    shards: Mutex<SortedMap<u8, ValueFiles>>,
+    cache_bytes: SharedCounter,
+    ram_bytes: SharedCounter,
+    /// As of the last `divide`.
+    resident_bytes: SharedCounter,
+    has_cold_values: SharedCounter,
+}
+
+impl Storage {
+    pub(super) fn new() -> Storage {
+        let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| SharedCounter::new(limit.load(Relaxed)));
+        let (disk, damage, shipping, unshipped_bytes, shards, resident_bytes, has_cold_values) =
+            Default::default();
+        Storage {
+            disk,
+            damage,
+            shipping,
+            unshipped_bytes,
+            shards,
+            cache_bytes,
+            ram_bytes,
+            resident_bytes,
+            has_cold_values,
+        }
+    }
+
+    /// Replaces the limits of the process for this node.
+    pub fn set_limits(&self, cache_bytes: u64, ram_bytes: u64) {
+        self.cache_bytes.set(cache_bytes);
+        self.ram_bytes.set(ram_bytes);
+        self.divide(std::iter::empty());
+    }
+
+    /// The long values of a shard, once it is recovered. An embedded engine has none.
+    pub fn values(&self, shard: u8) -> Option<ValueFiles> {
+        lock(&self.shards).get(&shard).cloned()
+    }
+
+    /// Reads the index of a shard's long values. Blocks.
+    pub fn open(&self, config: &Resolved, shard: u8) -> std::io::Result<ValueFiles> {
+        let share = self.cache_bytes.get() / u64::from(config.cluster.shards);
+        let files = self.values(shard).map_or_else(|| ValueFiles::open(config, shard, share), Ok)?;
+        Ok(lock(&self.shards).entry(shard).or_insert(files).clone())
+    }
+
+    /// Takes the usage of every replica with its shard, and sets the size of the caches. Returns whether the node is out of memory.
+    pub(crate) fn divide<'u>(&self, replicas: impl Iterator<Item = (u8, &'u Usage)>) -> bool {
+        let shards = lock(&self.shards);
+        let mut wanted = SortedMap::from_iter(shards.keys().map(|shard| (*shard, 0)));
+        let (mut resident_bytes, mut has_cold_values) = (0, 0);
+        for (shard, usage) in replicas {
+            resident_bytes += usage.resident_bytes.get();
+            has_cold_values |= usage.has_cold_values.get();
+            wanted.entry(shard).and_modify(|bytes| *bytes += usage.cacheable_bytes.get());
+        }
+        self.resident_bytes.set(resident_bytes);
+        self.has_cold_values.set(has_cold_values);
+        let share = fair_share(self.cache_limit(), wanted.into_values().collect());
+        for files in shards.values() {
+            files.values.cache_bytes.set(share);
+            files.values.set_disk_short(self.disk.is_short());
+        }
+        self.is_full()
+    }
+
+    /// For the simulator: the free and the total bytes of the file system.
+    pub fn assume_space(&self, space: [u64; 2]) {
+        self.disk.assess(space, [0; 2], [self.resident_bytes.get(), 0]);
+    }
+
+    /// Replaces `store.scrub_interval` for this node, before its tasks begin.
+    pub fn set_scrub_interval(&self, milliseconds: u64) {
+        self.damage.scrub_interval_ms.set(milliseconds);
+    }
+
+    /// Whether a replica waits for its repair, and whether the node wants to start again because that has arrived.
+    pub fn repair_state(&self) -> [bool; 2] {
+        [self.damage.summary().is_some(), !self.damage.restarts.1.is_empty()]
+    }
+
+    /// Keeps the disk's reserve. Blocks.
+    pub fn review_disk<'u>(
+        &self,
+        config: &Resolved,
+        replicas: impl Iterator<Item = &'u Usage>,
+    ) -> std::io::Result<()> {
+        let (mut logged, mut is_needed) = (0, false);
+        for usage in replicas {
+            // Deletions lower the debt. Until the disk is short, all of the log counts, so that it is freed early.
+            let saving = usage.saved_long_bytes.get() * usage.compaction.is_saving.get();
+            let live = if self.disk.is_short() { usage.long_bytes.get().max(saving) } else { u64::MAX };
+            logged += usage.logged_bytes.get().min(live);
+            is_needed |= usage.is_quorum_short.get() != 0;
+        }
+        let (debt, file_bytes) = (logged.min(self.figures().cache_bytes), config.log.segment_bytes);
+        let reviewed = self.disk.review(&config.node.dir, file_bytes, [self.resident_bytes.get(), debt]);
+        self.disk.log_may_grow.set((is_needed && self.disk.is_log_the_way_out(file_bytes)).into());
+        reviewed
+    }
+
+    /// The memory that data can still take which cannot be cold.
+    pub(crate) fn available_ram_bytes(&self) -> u64 {
+        self.ram_bytes.get().saturating_sub(self.resident_bytes.get())
+    }
+
+    fn cache_limit(&self) -> u64 {
+        self.cache_bytes.get().min(self.available_ram_bytes())
+    }
+
+    fn is_full(&self) -> bool {
+        self.ram_bytes.get() < self.resident_bytes.get()
+    }
+
+    /// What the operator must know while the node is out of memory.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let [resident, limit] = [&self.resident_bytes, &self.ram_bytes].map(|bytes| bytes.get() >> 20);
+        self.is_full().then(|| {
+            format!(
+                "keys, short values and indexes need {resident} MiB of memory, but store.ram_bytes allows {limit} MiB, so writes \
+                 that add data get -OOM; delete keys, or add memory or nodes"
+            )
+        })
+    }
+}
+
+/// The highest limit for each shard with which all of them together stay within `total`, if they want these amounts.
+fn fair_share(mut total: u64, mut wanted: Vec<u64>) -> u64 {
+    wanted.arrange();
+    for (bytes, left) in wanted.iter().zip((1..=wanted.len() as u64).rev()) {
+        if left == 1 || total / left < *bytes {
+            return total / left;
+        }
+        total -= bytes;
+    }
+    total
+}
+
+impl StorageSource for Storage {
+    fn has_cold_values(&self) -> bool {
+        self.has_cold_values.get() != 0
+    }
+
+    fn figures(&self) -> StorageFigures {
+        let shards = lock(&self.shards);
+        let sum =
+            |of: fn(&quorate_store::values::Values) -> u64| shards.values().map(|it| of(&it.values)).sum();
+        StorageFigures {
+            resident_bytes: self.resident_bytes.get(),
+            ram_limit_bytes: self.ram_bytes.get(),
+            cache_bytes: sum(|values| values.cached_bytes()),
+            cache_limit_bytes: self.cache_limit(),
+            disk_bytes: sum(|values| values.space().bytes),
+            cache_hits: sum(|values| values.counters.hits.get()),
+            cold_reads: sum(|it| it.counters.cold_reads.get() + it.counters.blocking_reads.get()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_that_want_little_leave_the_rest_to_the_others() {
+        for (wanted, share) in
+            [(vec![500], 100), (vec![0, 500, 0], 100), (vec![500, 10, 80], 45), (vec![5, 10], 95)]
+        {
+            assert_eq!(fair_share(100, wanted), share);
+        }
+    }
+}

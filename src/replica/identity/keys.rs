@@ -1,0 +1,324 @@
+//! A node's private keys: the pair that it was made with, and the next, which it makes itself when an operator wants to change its keys.
+//! The next one lies in a second file until it is in force; the first is then worth nothing any more, and makes room when another is made.
+//!
+//! A key file holds the key, or the PKCS#11 URI of a key in an HSM.
+//!
+//! With an HSM, the link key is derived from a signature by the token at each start, and is never on disk. A post-quantum key file has one
+//! line: the classical key, `+ml-dsa-65:`, and the 32-byte ML-DSA seed.
+
+use crate::error::{RunError, machine};
+use crate::sync::env;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_core::base::NodeId;
+use quorate_core::crypto::hybrid::split_secret;
+use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
+use quorate_core::wire::current_membership::SharedMembership;
+use quorate_runtime::config::{Resolved, text_file};
+use quorate_runtime::fs as durable;
+use quorate_runtime::io::pkcs11::{self, OnFailure, Purpose, Uri};
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use zeroize::Zeroizing;
+
+/// The keys that a node holds.
+#[derive(Clone, Debug)]
+pub struct Secrets {
+    /// The one that it was made with, or that has taken its place.
+    pub own: SecretKey,
+    /// The one that is to take its place, or has done so in the present epoch.
+    pub next: Option<SecretKey>,
+}
+
+impl Secrets {
+    /// Reads the files.
+    pub fn read(config: &Resolved) -> Result<Secrets, RunError> {
+        let (own, next) = (&config.node.key_file, next_file(&config.node.key_file));
+        let cure =
+            "check node.key_file and the file's permissions, or restore the key that `quorate init` wrote";
+        let failed = |path: &Path| {
+            let what = format!("cannot use the key file {}", path.display());
+            move |error: io::Error| {
+                let is_token = error.get_ref().is_some_and(|inner| inner.is::<pkcs11::Error>());
+                machine(what, if is_token { "check the HSM that the file names" } else { cure })(error)
+            }
+        };
+        let next = match read(&next) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found.map_err(failed(&next))?),
+        };
+        Ok(Secrets { own: read(own).map_err(failed(own))?, next })
+    }
+}
+
+impl From<SecretKey> for Secrets {
+    fn from(own: SecretKey) -> Secrets {
+        Secrets { own, next: None }
+    }
+}
+
+/// Where the next key lies: beside the own one.
+fn next_file(own: &Path) -> PathBuf {
+    beside(own, ".next")
+}
+
+/// Where an operator puts a key that the next rotation is to use.
+fn supplied_file(own: &Path) -> PathBuf {
+    beside(own, ".new")
+}
+
+fn beside(own: &Path, suffix: &str) -> PathBuf {
+    let mut name = own.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Reads a private key. A file that holds none is [`ErrorKind::InvalidData`].
+pub fn read(path: &Path) -> io::Result<SecretKey> {
+    parse(text_file::read(path, text_file::SECRET_BYTES_MAX)?.trim())
+}
+
+fn parse(text: &str) -> io::Result<SecretKey> {
+    if !Uri::is_uri(text) {
+        return SecretKey::parse(text).map_err(invalid);
+    }
+    let (uri, seed) = split_secret(text).map_err(invalid)?;
+    let key = SecretKey::external(open(uri, Purpose::Node, OnFailure::Wait)?);
+    Ok(seed.iter().fold(key, |key, seed| key.with_identity_seed(seed)))
+}
+
+/// Reads an operator's key. If that is in an HSM which later stops signing, the key calls `give_up` with the error.
+pub fn read_operator(path: &Path, give_up: fn(&str) -> !) -> io::Result<SigningKey> {
+    let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
+    if !Uri::is_uri(text.trim()) {
+        return SigningKey::parse(text.trim()).map_err(invalid);
+    }
+    let (uri, seed) = split_secret(text.trim()).map_err(invalid)?;
+    let key = open(uri, Purpose::Operator, OnFailure::GiveUp(give_up))?;
+    Ok(seed.iter().fold(key, |key, seed| key.with_operator_seed(seed)))
+}
+
+fn open(text: &str, purpose: Purpose, on_failure: OnFailure) -> io::Result<SigningKey> {
+    pkcs11::open(&Uri::parse(text).map_err(invalid)?, purpose, on_failure).map_err(io::Error::other)
+}
+
+fn invalid(error: impl Display) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error.to_string())
+}
+
+fn entropy() -> Zeroizing<[u8; 32]> {
+    Zeroizing::new(env::random_bytes())
+}
+
+/// Creates a key, in `token` if there is one, and returns the text of its key file. An ML-DSA seed is always in that text.
+pub fn generate(token: Option<&Uri>, purpose: Purpose, post_quantum: bool) -> io::Result<Zeroizing<String>> {
+    // The key files of nodes and operators have the same form.
+    let Some(token) = token else { return Ok(SecretKey::generate(*entropy(), post_quantum).to_hex()) };
+    let label = if purpose == Purpose::Node { "quorate-node" } else { "quorate-operator" };
+    let uri = pkcs11::generate(token, label, purpose).map_err(io::Error::other)?;
+    let key = SecretKey::external(open(&uri.to_string(), purpose, OnFailure::Wait)?);
+    Ok(if post_quantum { key.with_identity_seed(&entropy()) } else { key }.to_hex())
+}
+
+/// Creates a key of the same kind and in the same place as the one whose key file has this text.
+pub fn successor(text: &str, purpose: Purpose) -> io::Result<Zeroizing<String>> {
+    let (classical, seed) = split_secret(text).map_err(invalid)?;
+    let token = Uri::is_uri(classical).then(|| Uri::parse(classical)).transpose().map_err(invalid)?;
+    generate(token.as_ref(), purpose, seed.is_some())
+}
+
+/// Fails unless the key in `path` is of the cluster's kind. A membership cannot mix post-quantum and classical keys.
+pub fn check_kind(path: &Path, is_post_quantum: bool, is_needed: bool) -> Result<(), String> {
+    let (kind, flag) = if is_needed { ("post-quantum", "with") } else { ("classical", "without") };
+    match is_post_quantum == is_needed {
+        true => Ok(()),
+        false => Err(format!(
+            "the cluster needs a {kind} key in {}; create one with `quorate keygen`, {flag} --post-quantum",
+            path.display()
+        )),
+    }
+}
+
+/// Makes a private key, and writes its file.
+pub fn make(path: &Path) -> io::Result<SecretKey> {
+    let key = SecretKey::from_entropy(*entropy());
+    write(path, &key.to_hex()).map(|()| key)
+}
+
+/// Writes a key file. It is whole or not there, for one without a key would be in everybody's way, and durable before anybody hears of the key.
+pub fn write(path: &Path, text: &str) -> io::Result<()> {
+    durable::replace(path, Zeroizing::new([text, "\n"].concat()), 0o600)
+}
+
+fn read_if_present(path: &Path) -> io::Result<Option<SecretKey>> {
+    match read(path) {
+        Ok(key) => Ok(Some(key)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+    }
+}
+
+/// Makes the next key of a running node.
+pub struct Maker {
+    me: NodeId,
+    key_file: PathBuf,
+    membership: SharedMembership,
+    shards: Vec<Holder>,
+    /// One key is made at a time.
+    making: Mutex<()>,
+}
+
+/// The agents of one shard that use the key.
+struct Holder {
+    give: Box<dyn Fn(SecretKey) + Send + Sync>,
+    /// The newest, until the links look for it; and the other end, to take out one that they have not looked at.
+    to_links: (Sender<SecretKey>, Receiver<SecretKey>),
+}
+
+impl Maker {
+    /// For that node; `give` hands a key to its replica, the other end is the links'.
+    pub fn new(
+        config: &Resolved,
+        membership: SharedMembership,
+        give: Box<dyn Fn(SecretKey) + Send + Sync>,
+    ) -> (Maker, Receiver<SecretKey>) {
+        let to_links = bounded(1);
+        let (keys, me, key_file) = (to_links.1.clone(), config.node.id, config.node.key_file.clone());
+        let shards = vec![Holder { give, to_links }];
+        (Maker { me, key_file, membership, shards, making: Mutex::default() }, keys)
+    }
+
+    /// One maker for the shards of both.
+    pub fn merge(mut self, other: Maker) -> Maker {
+        self.shards.extend(other.shards);
+        self
+    }
+
+    fn make(&self) -> io::Result<SecretKey> {
+        let next = next_file(&self.key_file);
+        let listed =
+            self.membership.latest().membership.members.iter().find(|m| m.id == self.me).map(|m| m.key);
+        let (own, held) = (read(&self.key_file)?, read_if_present(&next)?);
+        let is_listed = |key: &SecretKey| listed == Some(key.public());
+        let current = match held {
+            Some(ref key) if is_listed(key) => key,
+            // It was made and never came into force: it still may.
+            Some(key) if is_listed(&own) => return Ok(key),
+            None if is_listed(&own) => &own,
+            // Either key may be a revoked one.
+            _ => {
+                return Err(io::Error::other(
+                    "the members that this node knows list none of its keys; let it catch up",
+                ));
+            }
+        };
+        let supplied = read_if_present(&supplied_file(&self.key_file))?;
+        if supplied.as_ref().is_some_and(|key| is_listed(key) || key.public() == own.public()) {
+            let file = supplied_file(&self.key_file);
+            return Err(invalid(format!(
+                "{} has a key that this node has used before; remove it",
+                file.display()
+            )));
+        }
+        let key = match &supplied {
+            Some(key) => {
+                check_kind(&supplied_file(&self.key_file), key.is_post_quantum(), own.is_post_quantum())
+                    .map_err(invalid)?;
+                key.clone()
+            }
+            None => parse(&successor(&current.to_hex(), Purpose::Node)?)?,
+        };
+        if !is_listed(&own) {
+            // The next key is in force, so the first is worth nothing any more.
+            durable::rename(&next, &self.key_file)?;
+        }
+        match supplied {
+            Some(_) => durable::rename(&supplied_file(&self.key_file), &next)?,
+            None => write(&next, &key.to_hex())?,
+        }
+        Ok(key)
+    }
+}
+
+impl KeyMaker for Maker {
+    fn next(&self) -> Result<(PublicKey, VerifyingKey), String> {
+        let _alone =
+            self.making.lock().map_err(|_| "an earlier attempt to create a key failed".to_string())?;
+        let key = self.make().map_err(|error| {
+            let cure = error.raw_os_error().map_or("", |_| "; check the directory's owner and permissions");
+            format!("cannot create the next key beside {}: {error}{cure}", self.key_file.display())
+        })?;
+        for Holder { give, to_links: (to_links, earlier) } in &self.shards {
+            give(key.clone());
+            earlier.try_iter().for_each(drop);
+            to_links.try_send(key.clone()).expect("it was emptied, by the only one who fills it");
+        }
+        Ok((key.public(), key.signing().public()))
+    }
+}
+
+/// Makes this node's next pair of keys.
+pub trait KeyMaker: Send + Sync {
+    /// The public halves of a pair that is on this node's disk and held by its data plane; the same one until it is in force. Writes a
+    /// file.
+    fn next(&self) -> Result<(PublicKey, VerifyingKey), String>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_core::wire::current_membership::CurrentMembership;
+    use quorate_core::wire::members::{Member, Membership};
+    use quorate_runtime::io::scratch::Scratch;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn current_membership(key: PublicKey) -> CurrentMembership {
+        let member = Member { key, ..Member::bare(NodeId(3)) };
+        let membership = Membership { epoch: 1, members: vec![member], ..Membership::default() };
+        CurrentMembership::new(membership, Default::default(), 1, 1)
+    }
+
+    #[test]
+    fn a_key_is_made_once_until_it_is_in_force_and_takes_the_place_of_the_first_when_another_is_made() {
+        let scratch = Scratch::new("keys");
+        let (key_file, first) = (scratch.path().join("node-3.key"), SecretKey::from_entropy([1; 32]));
+        fs::write(&key_file, format!("{}\n", *first.to_hex())).unwrap();
+        let (membership, to_links) = (SharedMembership::new(current_membership(first.public())), bounded(1));
+        let keys = to_links.1.clone();
+        let give = Box::new(|_| ());
+        let maker = Maker {
+            me: NodeId(3),
+            key_file: key_file.clone(),
+            membership: membership.clone(),
+            shards: vec![Holder { give, to_links }],
+            making: Mutex::default(),
+        };
+        let (made, signing) = maker.next().unwrap();
+        let held = read(&next_file(&key_file)).unwrap();
+        assert_eq!((held.public(), held.signing().public()), (made, signing));
+        let mode = fs::metadata(next_file(&key_file)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        for _ in 0..9 {
+            assert_eq!(maker.next().unwrap().0, made, "it still may come into force");
+        }
+        assert_eq!(keys.try_iter().last().unwrap().public(), made);
+        membership.put(current_membership(made));
+        let (another, _) = maker.next().unwrap();
+        assert_ne!(another, made);
+        assert_eq!(read(&key_file).unwrap().public(), made);
+        assert_eq!(read(&next_file(&key_file)).unwrap().public(), another);
+
+        membership.put(current_membership(first.public()));
+        assert!(maker.next().unwrap_err().contains("list none of its keys"));
+        membership.put(current_membership(another));
+        fs::copy(&key_file, supplied_file(&key_file)).unwrap();
+        assert!(maker.next().unwrap_err().contains("has used before"));
+        write(&supplied_file(&key_file), &generate(None, Purpose::Node, true).unwrap()).unwrap();
+        assert!(maker.next().unwrap_err().contains("needs a classical key"));
+        let supplied = make(&supplied_file(&key_file)).unwrap();
+        assert_eq!(maker.next().unwrap().0, supplied.public());
+        assert!(!supplied_file(&key_file).exists() && read(&key_file).unwrap().public() == another);
+    }
+}

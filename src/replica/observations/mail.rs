@@ -1,0 +1,148 @@
+//! [`Mail`]: messages between the admin threads of members. Delivery is authenticated and unreliable, and needs feature level 3.
+//!
+//! A message travels as `forward::Message::Admin`, whose body is one byte for the [`Topic`] and then the payload.
+
+use crate::sync::bell::Bell;
+use quorate_core::base::{Body, NodeId, lock};
+use quorate_runtime::io::driver::Doorbell;
+use std::sync::Mutex;
+
+/// These messages share the priority queue with votes, so they must be small.
+pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
+/// The limit is per sender and topic, so that one peer cannot displace the others' messages.
+const WAITING_MAX: usize = 32;
+
+/// Who a message is for. The numbers are on the wire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topic {
+    /// Probes and their replies. The replica agent consumes them.
+    Probe = 0,
+    /// Scores and model updates.
+    Detection = 1,
+    /// The requests of healing in a zero-trust cluster, and their replies.
+    Healing = 2,
+    /// The console.
+    Console = 3,
+    /// Heartbeats that say who reaches whom.
+    Split = 4,
+    /// Measurements for adaptation, and shares of permitted switches.
+    Adapt = 5,
+}
+
+/// The number of the continuous backup's reports. `Topic` is released, so it cannot get another variant.
+const BACKUP: u8 = 6;
+
+/// The body of a message with a report of the continuous backup.
+pub fn wrap_backup_report(payload: &[u8]) -> Body {
+    Body::new([&[BACKUP], payload].concat().into())
+}
+
+/// The number of the messages about subscribers, which the replica agent consumes.
+const SUBSCRIPTIONS: u8 = 7;
+
+pub fn wrap_subscriptions(payload: &[u8]) -> Body {
+    Body::new([&[SUBSCRIPTIONS], payload].concat().into())
+}
+
+pub fn unwrap_subscriptions(body: &Body) -> Option<&[u8]> {
+    body.bytes().strip_prefix(&[SUBSCRIPTIONS]).filter(|payload| payload.len() <= PAYLOAD_BYTES_MAX)
+}
+
+impl Topic {
+    const ALL: [Topic; 6] =
+        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Split, Topic::Adapt];
+
+    /// The body of a message with this payload.
+    pub fn wrap(self, payload: &[u8]) -> Body {
+        debug_assert!(payload.len() <= PAYLOAD_BYTES_MAX);
+        Body::new([&[self as u8], payload].concat().into())
+    }
+
+    /// The topic and the payload. `None` for an unknown topic, or a payload that is too long.
+    pub(crate) fn unwrap(body: &Body) -> Option<(Topic, &[u8])> {
+        let (topic, payload) = body.bytes().split_first()?;
+        (payload.len() <= PAYLOAD_BYTES_MAX).then_some((*Topic::ALL.get(usize::from(*topic))?, payload))
+    }
+}
+
+/// The received messages of each topic.
+#[derive(Default)]
+pub struct Mail {
+    inboxes: [Inbox; BACKUP as usize + 1],
+}
+
+#[derive(Default)]
+struct Inbox {
+    waiting: Mutex<Vec<(NodeId, Vec<u8>)>>,
+    bell: Bell,
+}
+
+impl Mail {
+    /// Removes the waiting messages of a topic, and returns them with their senders, oldest first.
+    pub fn take(&self, topic: Topic) -> Vec<(NodeId, Vec<u8>)> {
+        let inbox = &self.inboxes[topic as usize];
+        std::mem::take(&mut *lock(&inbox.waiting))
+    }
+
+    /// Rings when a message of this topic arrives. Only one task may wait for it.
+    pub fn bell(&self, topic: Topic) -> &Bell {
+        &self.inboxes[topic as usize].bell
+    }
+
+    /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
+    pub fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
+        self.queue(from, topic as u8, payload);
+    }
+
+    /// Queues a message without a `Topic`, if it is a report of the continuous backup.
+    pub(crate) fn deliver_other(&self, from: NodeId, body: &Body) {
+        if let Some(payload) = body.bytes().strip_prefix(&[BACKUP]).filter(|it| it.len() <= PAYLOAD_BYTES_MAX)
+        {
+            self.queue(from, BACKUP, payload);
+        }
+    }
+
+    pub fn take_backup_reports(&self) -> Vec<(NodeId, Vec<u8>)> {
+        std::mem::take(&mut *lock(&self.inboxes[usize::from(BACKUP)].waiting))
+    }
+
+    fn queue(&self, from: NodeId, number: u8, payload: &[u8]) {
+        let inbox = &self.inboxes[usize::from(number)];
+        let mut waiting = lock(&inbox.waiting);
+        let mut own = waiting.iter().enumerate().filter(|(_, (sender, _))| *sender == from);
+        if let Some((oldest, _)) = own.next()
+            && WAITING_MAX <= 1 + own.count()
+        {
+            waiting.remove(oldest);
+        }
+        waiting.push((from, payload.to_vec()));
+        drop(waiting);
+        inbox.bell.ring();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flooding_peer_displaces_only_its_own_messages() {
+        let mail = Mail::default();
+        mail.deliver(NodeId(2), Topic::Healing, b"kept");
+        (0..100).for_each(|number| mail.deliver(NodeId(3), Topic::Healing, &[number]));
+        assert_eq!(mail.take(Topic::Console), []);
+        let taken = mail.take(Topic::Healing);
+        assert_eq!((taken.len(), &taken[0]), (1 + WAITING_MAX, &(NodeId(2), b"kept".to_vec())));
+        assert_eq!(taken[WAITING_MAX], (NodeId(3), vec![99]));
+    }
+
+    #[test]
+    fn unknown_topics_and_long_payloads_are_ignored() {
+        let body = Topic::Healing.wrap(b"x");
+        assert_eq!(body.bytes()[..], [2, b'x']);
+        assert_eq!(Topic::unwrap(&body), Some((Topic::Healing, &b"x"[..])));
+        for bytes in [vec![], vec![255, 0], vec![1; PAYLOAD_BYTES_MAX + 2]] {
+            assert_eq!(Topic::unwrap(&Body::new(bytes.into())), None);
+        }
+    }
+}

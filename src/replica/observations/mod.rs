@@ -1,0 +1,69 @@
+//! What the data plane and the admin thread share for fault detection. The algorithms are in `quorate_learn::detect`.
+
+pub mod calls;
+pub(crate) mod history;
+mod mail;
+mod monitors;
+mod sides;
+mod subscriptions;
+
+pub use mail::{Mail, Topic};
+pub use mail::{unwrap_subscriptions, wrap_backup_report, wrap_subscriptions};
+pub(crate) use monitors::Reports;
+pub use sides::{Connectivity, CutLink, Observation, Side};
+pub use subscriptions::Subscriptions;
+
+use crate::sync::bell::Bell;
+use history::History;
+use quorate_core::base::{Latest, NodeId, lock};
+use quorate_learn::detect::{Activity, Queue, Report, Window};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// One per node, in its `Directory`.
+pub struct Detection {
+    /// Messages from the admin threads of other nodes.
+    pub mail: Mail,
+    pub calls: calls::Calls,
+    /// From the replica agent of shard 0, which rings `measured`. It probes only if the queue has a consumer.
+    pub windows: Queue<Window>,
+    /// The same for adaptation.
+    pub adapt_windows: Queue<Window>,
+    pub measured: Bell,
+    pub activity: Activity,
+    /// A user's scores, and for how long each counts.
+    pub posted: Queue<(NodeId, f32, Duration)>,
+    pub report: Latest<Report>,
+    history: Mutex<History>,
+}
+
+impl Detection {
+    pub(crate) fn new(activity: Activity) -> Detection {
+        let (mail, windows, measured, posted, history) = Default::default();
+        Detection {
+            mail,
+            windows,
+            adapt_windows: Queue::default(),
+            calls: calls::Calls::default(),
+            measured,
+            activity,
+            posted,
+            report: Latest::new(Report::default()),
+            history,
+        }
+    }
+
+    pub(crate) fn wants_windows(&self) -> bool {
+        self.windows.is_consumed() || self.adapt_windows.is_consumed()
+    }
+
+    /// This node's current suspicions.
+    pub fn report(&self) -> Arc<Report> {
+        self.report.latest()
+    }
+
+    /// Only the admin thread takes this lock.
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
+    }
+}

@@ -1,0 +1,112 @@
+//! The replica agent's part in fault detection: it drives the [`Sensor`], and carries the messages of the admin thread.
+
+use super::ReplicaAgent;
+use crate::observations::{Topic, unwrap_subscriptions};
+use quorate_consensus::{FaultKind, ProtocolExt};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
+use quorate_core::wire::forward;
+use quorate_core::wire::hop::Outgoing;
+use quorate_learn::detect::{Now, Sensor};
+use quorate_runtime::io::driver::Doorbell;
+
+#[derive(Default)]
+pub(super) struct Probing {
+    pub sensor: Sensor,
+    is_on: bool,
+}
+
+impl Probing {
+    pub fn deadline(&self) -> Option<Instant> {
+        self.is_on.then(|| Instant(self.sensor.deadline() * 1000))
+    }
+
+    pub fn count_fault(&mut self, peer: NodeId, kind: &FaultKind) {
+        use FaultKind::{NotMember, OtherProtocol, StampAhead, StateDiverges};
+        // A correct peer causes these while members change, or when the fault is this node's own clock or state.
+        if !matches!(kind, NotMember | OtherProtocol | StampAhead { .. } | StateDiverges { .. }) {
+            self.sensor.count_violation(peer.0);
+        }
+    }
+}
+
+fn clocks(now: Instant, wall: Stamp) -> Now {
+    Now { us: now.0 / 1000, clock_ms: wall.0 }
+}
+
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+    fn has_admin_messages(&self) -> bool {
+        self.monitor.as_ref().is_some_and(|monitor| level::GROUPS <= monitor.level())
+    }
+
+    /// Once in each period of the monitor.
+    pub(super) fn review_probing(&mut self) {
+        let first = self.hosting.as_ref().filter(|hosting| hosting.shard == 0);
+        let is_wanted = first.is_some_and(|hosting| hosting.directory.detection().wants_windows());
+        self.probing.is_on = is_wanted && self.has_admin_messages();
+    }
+
+    /// Ends the sensor's period if that is due. Returns how much was done.
+    #[inline]
+    pub(super) fn probe(&mut self, now: Instant, wall: Stamp) -> usize {
+        let is_due = self.probing.deadline().is_some_and(|at| at <= now);
+        if is_due {
+            self.end_period(clocks(now, wall));
+        }
+        usize::from(is_due)
+    }
+
+    #[cold]
+    fn end_period(&mut self, now: Now) {
+        let mut peers = self.ports.membership.latest().membership.nodes();
+        peers.remove(self.shard.origin().node);
+        let (window, probe) = self.probing.sensor.tick(now, peers.0, self.linked.0);
+        self.send_admin(peers, &Topic::Probe.wrap(&probe));
+        if let Some(detection) = self.hosting.as_ref().map(|hosting| hosting.directory.detection()) {
+            if detection.adapt_windows.is_consumed() {
+                detection.adapt_windows.push(window.clone());
+            }
+            detection.windows.push(window);
+            detection.measured.ring();
+        }
+    }
+
+    /// Times the log's writes. Without durability nobody waits for them.
+    #[inline]
+    pub(super) fn time_log(&mut self, now: Instant) {
+        if !self.observed.is_volatile {
+            self.probing.sensor.follow_log(now.0 / 1000, self.shard.handed().0, self.durable_seen);
+        }
+    }
+
+    /// Sends a message of the admin thread to those of `to` that are linked.
+    pub(super) fn send_admin(&mut self, to: NodeSet, body: &Body) {
+        // A witness does not see the level rise. Healing sends only under zero trust, which needs a higher one, as does a continuous backup.
+        if self.has_admin_messages() || matches!(Topic::unwrap(body), Some((Topic::Healing, _)) | None) {
+            self.effects.outgoing.extend(to.and(self.linked).iter().map(|to| outgoing(to, body.clone())));
+        }
+    }
+
+    pub(super) fn receive_admin(&mut self, now: Instant, wall: Stamp, from: NodeId, body: &Body) {
+        if let Some(payload) = unwrap_subscriptions(body) {
+            return self.receive_subscriptions(now, from, payload);
+        }
+        match (Topic::unwrap(body).filter(|_| self.linked.contains(from)), &self.hosting) {
+            // The probe proves that its sender can decode the answer, even if this node has not yet seen the level rise.
+            (Some((Topic::Probe, payload)), _) => {
+                let answer = self.probing.sensor.receive(clocks(now, wall), from.0, payload);
+                self.effects.outgoing.extend(answer.map(|answer| outgoing(from, Topic::Probe.wrap(&answer))));
+            }
+            (Some((topic, payload)), Some(hosting)) => {
+                hosting.directory.detection().mail.deliver(from, topic, payload)
+            }
+            (None, Some(hosting)) if self.linked.contains(from) => {
+                hosting.directory.detection().mail.deliver_other(from, body)
+            }
+            _ => {}
+        }
+    }
+}
+
+pub(super) fn outgoing(to: NodeId, body: Body) -> Outgoing {
+    Outgoing { to, group: GROUP_ONE, message: forward::Message::Admin { body }.into() }
+}

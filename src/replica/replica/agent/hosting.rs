@@ -1,0 +1,367 @@
+//! Keeps the shard's groups equal to the directory's: starts and drops replicas, logs each catalog, and exchanges catalogs with peers.
+
+use super::moving::Transitions;
+use super::native_clients::Versions;
+use super::{Progress, ReplicaAgent};
+use crate::groups::{Directory, Group, Groups, Replicas};
+use crate::replica::remotes::Remotes;
+use quorate_catalog::Catalog;
+use quorate_catalog::clients::client_id;
+use quorate_consensus::{Engine, ProtocolExt};
+use quorate_core::base::{
+    Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, SortedMap, SortedSet, Ticket, level,
+};
+use quorate_core::limits::is_client;
+use quorate_core::machine::era::EraState;
+use quorate_core::wire::hop::{Keep, Opened, Outgoing};
+use quorate_core::wire::{Message, Record, forward};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most replicas that one turn starts ahead of need.
+const STARTS_PER_TURN: usize = 64;
+/// The most catalogs of one peer that are checked in a period of the monitor. A check can cost a signature verification.
+const CATALOGS_PER_PERIOD: u8 = 4;
+/// After the last deletion, the other agents get this long to finish their work for the deleted replicas before new ones may start.
+const RELEASE_AFTER: Duration = Duration::from_secs(1);
+
+/// What a shard's log says about its groups at startup.
+#[derive(Debug, Default)]
+pub struct Logged {
+    /// The version of the newest catalog in the log.
+    pub version: u64,
+    /// Groups that were dropped or have moved away, and still have records or snapshots.
+    pub leftovers: Vec<GroupId>,
+    /// The era of each core and of its state, unless both are the first and that is not sealed.
+    pub eras: Vec<(GroupId, u32, EraState)>,
+    /// What an interrupted switch has left to log: the first records of new eras, then the drops of old ones.
+    pub owed: Vec<Record>,
+}
+
+/// The part of the replica agent that follows the directory.
+pub(super) struct Hosting<E> {
+    pub directory: Directory,
+    seen: u64,
+    pub groups: Arc<Groups>,
+    pub shard: u8,
+    logged: Logged,
+    /// The record of the version in `logged`, until it is durable.
+    unsynced: Option<Ticket>,
+    pub replicas: Replicas,
+    pub into_core: fn(Engine) -> E,
+    /// Groups of this shard whose replicas have not started yet.
+    starting: SortedSet<GroupId>,
+    /// Dropped groups whose snapshots are deleted once the ticket is durable.
+    dropping: VecDeque<(Ticket, GroupId)>,
+    /// The groups in `Groups::retiring` whose drop is logged, and when the last deletion was requested.
+    retired: (SortedSet<GroupId>, Instant),
+    pub transitions: Transitions,
+    pub remotes: Remotes,
+    /// The encoded catalog, unless it is version 0.
+    pub encoded: Option<Body>,
+    /// What each native client was told, and when it asked last.
+    pub native_clients: SortedMap<NodeId, (Versions, Instant)>,
+    /// The peers that get the catalog again in the next period, because delivery is unreliable.
+    resend: NodeSet,
+    received: SortedMap<NodeId, u8>,
+    /// The node has had more than one group since it started.
+    pub is_shared: bool,
+    /// The next votes for a feature level go to the groups after this one.
+    pub last_voted: GroupId,
+    /// The same for quotas, and for memory alarms.
+    pub last_quota_vote: GroupId,
+    pub last_alarm_vote: GroupId,
+    /// The same for the markers of a compaction, and the number of that.
+    pub last_marked: GroupId,
+    pub compaction: u64,
+}
+
+impl<E> Hosting<E> {
+    /// Whether `host` has work, given the durable ticket.
+    pub fn has_backlog(&self, durable: u64) -> bool {
+        !self.starting.is_empty()
+            || self.has_deletions(durable)
+            || self.unsynced.is_some_and(|ticket| ticket.0 <= durable)
+    }
+    /// Whether this node's batches for a hosted group may go, or have gone, through a client.
+    #[inline]
+    pub fn is_in_transition(&self, group: GroupId) -> bool {
+        self.transitions.groups.contains(&group) || self.remotes.is_busy(group)
+    }
+    /// Whether this shard's log durably holds the catalog that it follows.
+    pub fn is_catalog_durable(&self) -> bool {
+        self.unsynced.is_none()
+    }
+    fn has_deletions(&self, durable: u64) -> bool {
+        self.dropping.front().is_some_and(|(ticket, _)| ticket.0 <= durable)
+    }
+}
+
+impl ReplicaAgent<Engine> {
+    /// Hosts the directory's groups of shard `shard`. The agent's `Shard` holds those that were recovered.
+    pub fn hosting(
+        mut self,
+        directory: Directory,
+        shard: u8,
+        mut logged: Logged,
+        replicas: Replicas,
+    ) -> Self {
+        for (group, number, state) in std::mem::take(&mut logged.eras) {
+            self.shard.set_era(group, number, state);
+        }
+        let groups = directory.latest();
+        directory.set_durable(logged.version);
+        self.hosting = Some(Hosting {
+            remotes: Remotes::new(self.shard.origin()),
+            directory,
+            seen: 0,
+            groups,
+            shard,
+            logged,
+            unsynced: None,
+            replicas,
+            into_core: |engine| engine,
+            starting: SortedSet::new(),
+            dropping: VecDeque::new(),
+            retired: (SortedSet::new(), Instant::ZERO),
+            transitions: Transitions::default(),
+            encoded: None,
+            native_clients: SortedMap::new(),
+            resend: NodeSet::default(),
+            received: SortedMap::new(),
+            is_shared: false,
+            last_voted: GROUP_ONE,
+            last_quota_vote: GroupId(0),
+            last_alarm_vote: GroupId(0),
+            last_marked: GroupId(0),
+            compaction: 0,
+        });
+        self
+    }
+}
+
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+    /// Whether groups share this shard, so that none may hold up its rings or links.
+    pub(super) fn is_shared(&self) -> bool {
+        self.hosting.as_ref().is_some_and(|hosting| hosting.is_shared)
+    }
+
+    /// Follows the directory, and does a bounded part of the work that this causes. Returns how much was done.
+    pub(super) fn host(&mut self, now: Instant) -> usize {
+        let mut count = usize::from(self.follow_directory(now));
+        let Some(hosting) = &mut self.hosting else { return count };
+        if hosting.unsynced.take_if(|ticket| ticket.0 <= self.durable_seen).is_some() {
+            hosting.directory.set_durable(hosting.logged.version);
+        }
+        // Deletions leave half of the ring to the work of live groups.
+        while hosting.has_deletions(self.durable_seen)
+            && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.space()
+        {
+            self.effects.keeps.extend(hosting.dropping.pop_front().map(|(_, group)| Keep::Drop(group)));
+            hosting.retired.1 = now;
+            count += 1;
+        }
+        // The monitor's period brings a turn for this.
+        let (retired, deleted_at) = &mut hosting.retired;
+        if !retired.is_empty() && hosting.dropping.is_empty() && RELEASE_AFTER <= now.since(*deleted_at) {
+            hosting.directory.release(&std::mem::take(retired));
+        }
+        for _ in 0..STARTS_PER_TURN {
+            let Some(group) = self.hosting.as_ref().and_then(|hosting| hosting.starting.first().copied())
+            else {
+                break;
+            };
+            self.start_replica(now, group);
+            count += 1;
+        }
+        count
+    }
+
+    pub(super) fn follow_directory(&mut self, now: Instant) -> bool {
+        let Some(hosting) = &mut self.hosting else { return false };
+        let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
+        let catalog = &groups.catalog;
+        self.classes.follow(catalog);
+        hosting.is_shared |= 1 < groups.all.len();
+        hosting.encoded = (0 < catalog.version).then(|| Body::new(catalog.encode().into()));
+        if let Some(encoded) = hosting.encoded.clone().filter(|_| hosting.logged.version < catalog.version) {
+            hosting.logged.version = catalog.version;
+            hosting.unsynced = Some(self.shard.log_catalog(encoded));
+        }
+        self.shard.log(std::mem::take(&mut hosting.logged.owed));
+        self.switches.follow(&groups);
+        let exists = |group: GroupId| groups.all.contains_key(&group);
+        let mut gone: SortedSet<GroupId> = hosting.logged.leftovers.drain(..).collect();
+        gone.extend(self.shard.replicas().map(|(group, _)| group).filter(|id| !exists(*id)));
+        let is_here = |id: &GroupId| groups.all[id].shard == hosting.shard;
+        let retiring = groups.retiring.iter().copied().filter(is_here);
+        gone.extend(retiring.filter(|id| hosting.retired.0.insert(*id)));
+        for group in gone {
+            hosting.dropping.push_back((self.shard.drop_group(group), group));
+            self.progress.remove(&group);
+            self.applying.remove(&group);
+        }
+        hosting.remotes.follow(now, &groups, hosting.replicas.keys(), &mut self.effects);
+        hosting.transitions.follow(&groups, hosting.shard);
+        self.blocked_peers.retain(|(group, _), _| exists(*group));
+        hosting.starting.clear();
+        for group in groups.all.values().filter(|group| group.shard == hosting.shard) {
+            group.forwarded.is_ready.set(1);
+            self.shard.set_hosts(group.id, &group.placement);
+            self.shard.set_memory_max(group.id, group.admitted_memory_max());
+            match self.shard.replica(group.id) {
+                _ if !group.is_member => group.status.loaded.set(1),
+                Some(_) if self.progress.contains_key(&group.id) => {
+                    self.progress.entry(group.id).and_modify(|it| it.tuning.clone_from(&group.tuning));
+                }
+                Some(replica) => {
+                    self.progress
+                        .insert(group.id, Progress::of(group, &hosting.directory, replica.engine.last()));
+                    self.applying.insert(group.id);
+                }
+                None => drop(hosting.starting.insert(group.id)),
+            }
+        }
+        let is_new = hosting.groups.catalog.version != groups.catalog.version;
+        if hosting.groups.catalog.sections().rotations != groups.catalog.sections().rotations {
+            // Members that the new operator key has signed may be committed already.
+            self.epoch = None;
+        }
+        hosting.groups = groups;
+        self.follow_departures(now);
+        if is_new {
+            self.inform_clients();
+            self.send_catalog(self.linked);
+        }
+        true
+    }
+
+    pub(super) fn start_replica(&mut self, now: Instant, id: GroupId) {
+        let Some(hosting) = self.hosting.as_mut() else { return };
+        if hosting.starting.remove(&id) {
+            let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
+            let core = (hosting.into_core)(hosting.replicas.start(group, now));
+            self.progress.insert(id, Progress::of(group, &hosting.directory, core.last()));
+            self.shard.add_with(id, core, group.class.members, group.admitted_memory_max());
+            self.shard.set_hosts(id, &group.placement);
+            self.shard.set_era(id, group.class.era.number, EraState::default());
+            group.handover.set_core_era(group.class.era.number);
+            if newest.class.is_switching() {
+                self.switches.queue(id);
+                self.shard.wake(now, id);
+            }
+        }
+    }
+
+    /// A group of this shard other than group 1. If this node is a member, its replica has started afterwards.
+    pub(super) fn find(&mut self, now: Instant, id: GroupId) -> Option<Arc<Group>> {
+        // A front end may have seen a newer catalog during this turn.
+        if !self.hosting.as_ref()?.groups.all.contains_key(&id) {
+            self.follow_directory(now);
+        }
+        self.start_replica(now, id);
+        let hosting = self.hosting.as_ref()?;
+        hosting.groups.all.get(&id).filter(|group| group.shard == hosting.shard).cloned()
+    }
+
+    /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
+    pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
+        let (id, from) = (opened.group, opened.from);
+        if is_client(from) && !self.admits_native_clients() {
+            return None;
+        }
+        if self.shard.replica(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
+            // The sender may have a newer catalog. After silence it could not know that its batch was not appended.
+            if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
+                && batch.origin.node == client_id(from)
+            {
+                let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
+                let (attempt, why) = (*attempt, forward::Refusal::NotLeader);
+                let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
+                self.effects.outgoing.push(Outgoing { to: from, group: id, message });
+            }
+            self.show_client(now, &opened);
+            return None;
+        }
+        if is_client(from) {
+            // Only Byzantine-tolerant cores expect messages from clients.
+            let is_expected = matches!(opened.message, Message::Forward(_))
+                || self.shard.replica(id)?.capabilities.is_byzantine();
+            opened.from = client_id(from);
+            return is_expected.then_some(opened);
+        }
+        if self.hosting.as_ref().is_some_and(|hosting| hosting.is_in_transition(id)) {
+            self.request_certificates(&opened);
+            if self.show_client(now, &opened) {
+                return None;
+            }
+        }
+        let is_member = self.shard.members(id).contains(from);
+        let is_from_client = match &opened.message {
+            // A member sends as a client while it joins or leaves.
+            Message::Forward(forward::Message::Batch { batch, .. }) => {
+                !is_member || batch.origin.node == client_id(from)
+            }
+            Message::Forward(_) => !is_member,
+            // A crash-tolerant replica that is behind must hear a leader that it does not know yet.
+            _ => !is_member && self.shard.replica(id)?.capabilities.is_byzantine(),
+        };
+        if is_from_client {
+            opened.from = client_id(from);
+        }
+        Some(opened)
+    }
+
+    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does. Only witnesses get an unsigned one.
+    pub(super) fn send_catalog(&mut self, peers: NodeSet) {
+        let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
+        let Some(body) = &hosting.encoded else { return };
+        let peers = match hosting.groups.catalog.signature {
+            Some(_) => peers,
+            None => peers.and(hosting.directory.membership().latest().membership.witnesses),
+        };
+        hosting.resend.extend(peers.iter());
+        let can_decode = self
+            .observed
+            .peers
+            .iter()
+            .filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
+        let message = || forward::Message::Catalog { body: body.clone() }.into();
+        self.effects.outgoing.extend(can_decode.map(|(to, _)| Outgoing {
+            to: *to,
+            group: GROUP_ONE,
+            message: message(),
+        }));
+    }
+
+    /// Begins a period of the monitor.
+    pub(super) fn resend_catalog(&mut self) {
+        let Some(hosting) = &mut self.hosting else { return };
+        hosting.received.clear();
+        hosting.transitions.asked.clear();
+        let peers = hosting.resend;
+        self.send_catalog(peers);
+        self.hosting.iter_mut().for_each(|hosting| hosting.resend = NodeSet::default());
+    }
+
+    /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
+    /// because any peer could make up another, except at a witness, which has no other source.
+    pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
+        let Some(hosting) = self.hosting.as_mut() else { return };
+        let received = hosting.received.entry(from).or_default();
+        if *received < CATALOGS_PER_PERIOD {
+            *received += 1;
+            if is_client(from) {
+                return Versions::decode(body.bytes())
+                    .into_iter()
+                    .for_each(|known| self.inform_client(from, known, self.now));
+            }
+            let is_valid = Catalog::decode(body.bytes()).is_some_and(|catalog| {
+                (catalog.signature.is_some() || hosting.directory.is_witness())
+                    && hosting.directory.offer(catalog).is_ok()
+            });
+            self.counts.catalogs_rejected += u64::from(!is_valid);
+        }
+    }
+}

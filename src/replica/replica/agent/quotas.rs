@@ -1,0 +1,65 @@
+//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and on whether the node is out of memory or disk space
+//! (`machine::memory_alarm`).
+
+use super::ReplicaAgent;
+use super::levels::VOTES_PER_PERIOD;
+use crate::groups::Group;
+use quorate_catalog::Catalog;
+use quorate_consensus::ProtocolExt;
+use quorate_core::base::{GroupId, Instant, Stamp, level};
+use quorate_core::machine::memory_alarm::Lacks;
+
+/// Groups go on growing until they have the vote.
+const ALARMS_PER_PERIOD: usize = 4 * VOTES_PER_PERIOD;
+
+impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+    /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
+    pub(super) fn vote_for_quotas(&mut self, now: Instant) {
+        let has_quotas = |catalog: &Catalog| {
+            !catalog.sections().quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set))
+        };
+        let Some(hosting) = self.hosting.as_mut().filter(|it| has_quotas(&it.groups.catalog)) else {
+            return;
+        };
+        let after = std::mem::replace(&mut hosting.last_quota_vote, GroupId(0));
+        let is_due = |group: &Group| {
+            // A witness has no state that would show the result.
+            let has_state =
+                || self.shard.replica(group.id).is_some_and(|replica| !replica.engine.is_witness());
+            !group.has_applied_quota()
+                && has_state()
+                && group.status.loaded.get() != 0
+                && level::METERING <= group.store.level.get()
+        };
+        let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id && is_due(group));
+        let due: Vec<_> =
+            groups.filter_map(|group| Some((group.id, group.quota?))).take(VOTES_PER_PERIOD).collect();
+        if let Some((last, _)) = due.get(VOTES_PER_PERIOD - 1) {
+            hosting.last_quota_vote = *last;
+        }
+        due.into_iter().for_each(|(group, quota)| self.shard.vote_for_quota(now, group, quota));
+    }
+
+    /// Resizes the caches, and raises or clears this node's alarm in the next groups that need it.
+    pub(super) fn review_memory(&mut self, now: Instant, clock: Stamp) {
+        let Some(hosting) = &mut self.hosting else { return };
+        let replicas = hosting.groups.all.values().filter(|group| group.is_member);
+        let is_full = hosting.directory.storage().divide(replicas.map(|group| (group.shard, &group.usage)));
+        let lacks = Lacks { memory: is_full, disk: hosting.directory.storage().disk.is_short() };
+        let after = std::mem::replace(&mut hosting.last_alarm_vote, GroupId(0));
+        let vote = |group: &Group| {
+            let alarm =
+                Some(group.usage.alarm()).filter(|alarm| [lacks, alarm.lacks] != [Lacks::default(); 2])?;
+            let replica = self.shard.replica(group.id).filter(|replica| !replica.engine.is_witness())?;
+            let may_vote = group.status.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
+            alarm.next(lacks, replica.time.timestamp(now, clock)).filter(|_| may_vote)
+        };
+        let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id);
+        let due =
+            Vec::from_iter(groups.filter_map(|group| Some((group.id, vote(group)?))).take(ALARMS_PER_PERIOD));
+        if let Some((last, _)) = due.get(ALARMS_PER_PERIOD - 1) {
+            hosting.last_alarm_vote = *last;
+        }
+        due.into_iter().for_each(|(group, alarm)| self.shard.vote_for_alarm(now, group, alarm));
+    }
+}

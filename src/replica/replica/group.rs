@@ -1,0 +1,489 @@
+//! One group's place in a shard: its core, the route of its front, its reads, and the leader's guards.
+
+use super::log_time::LogTime;
+use super::read_modes::ReadModes;
+use super::reads::{self, Reads};
+use super::round_trips::Trips;
+use super::route::{self, Route};
+use super::shard::ReplicaEra;
+use super::shard::markers::Markers;
+use super::timings::{self, Timings};
+use super::window::Window;
+use crate::groups::disk;
+use hdrhistogram::Histogram;
+use quorate_consensus::{
+    Capabilities, Commit, DigestAt, Input, Outbox, ProtocolExt, ReadAt, ReadOrdering, Submission,
+};
+use quorate_core::base::{Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
+use quorate_core::machine::memory_alarm::Alarm;
+use quorate_core::machine::quota::Quota;
+use quorate_core::wire::forward::Refusal;
+use quorate_core::wire::level::Vote;
+use quorate_core::wire::{Batch, Message};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// What the log keeps for itself when its disk is full: votes, floors and what says that things are durable must still fit, and the end
+/// of a segment may be left over.
+pub(crate) const LOG_RESERVE: u64 = 1 << 20;
+
+/// Most bytes that an entry takes in the log beside its body, in the worst case a batch of its own.
+const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
+
+/// With less room than this, a batch that adds data is refused.
+pub const LOG_SPACE_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
+const _: () = assert!(disk::SHORT_DISK_LOG_SPACE < LOG_SPACE_MIN);
+
+/// The queueing delay where backups time the primary. They complain from twice that.
+const MONITORED_DELAY: Duration = Duration::from_millis(25);
+/// Such a primary throttles an origin that has more than 64 batches open. Each round of reads is one too, and some are repeated.
+const MONITORED_BATCHES_MAX: usize = 44;
+const MONITORED_ROUNDS_MAX: u64 = 8;
+
+fn is_monitored(protocol: Capabilities) -> bool {
+    protocol.is_byzantine() && !protocol.is_asynchronous()
+}
+
+/// What the leader of a group keeps within bounds.
+#[derive(Clone, Copy, Debug)]
+pub struct Guards {
+    /// The store's memory bound in logical bytes; 0 for none.
+    pub memory_max: u64,
+    /// Most bytes of bodies that are appended and not yet applied.
+    pub unapplied_bytes_max: usize,
+    /// At most one empty entry for expiry in this time.
+    pub expiry_pause: Duration,
+}
+
+impl Default for Guards {
+    fn default() -> Guards {
+        Guards { memory_max: 0, unapplied_bytes_max: 256 << 20, expiry_pause: Duration::from_millis(100) }
+    }
+}
+
+/// An entry that this leader appended and the store has not yet applied.
+struct Proposed {
+    slot: Slot,
+    growth: u64,
+    bytes: usize,
+    at: Instant,
+}
+
+/// The output of a core that its own seat processes. The outbox is shared by all groups, so it is moved here after each step.
+#[derive(Default)]
+pub(super) struct Output {
+    pub commits: Vec<Commit>,
+    pub digests: Vec<DigestAt>,
+    pub reads: Vec<ReadAt>,
+    pub refusals: Vec<quorate_consensus::Refusal>,
+}
+
+impl Output {
+    #[inline]
+    fn take(&mut self, out: &mut Outbox) {
+        self.commits.append(&mut out.commits);
+        self.digests.append(&mut out.digests);
+        self.reads.append(&mut out.reads);
+        self.refusals.append(&mut out.refuse);
+    }
+}
+
+/// A group in a shard.
+pub struct GroupReplica<E> {
+    /// The protocol core.
+    pub engine: E,
+    /// What the core's protocol declares about itself.
+    pub(super) capabilities: Capabilities,
+    /// The members, unless the core tracks them.
+    pub(super) initial_members: NodeSet,
+    /// The core has received `Input::Links`.
+    pub(super) knows_links: bool,
+    pub(super) output: Output,
+    /// The ticket of the core's newest record.
+    pub(super) last_ticket: Ticket,
+    pub(super) route: Route,
+    pub(super) reads: Reads,
+    pub(super) modes: ReadModes,
+    pub(super) guards: Guards,
+    leader: Option<NodeId>,
+    /// The view in which `leader` is one, under `Submission::LeaderThenAll`: a view may end and the next begin within one burst.
+    view: u64,
+    /// Invariant: slots rise.
+    proposed: VecDeque<Proposed>,
+    /// How many of `proposed` are committed.
+    committed: usize,
+    growth: u64,
+    bytes: usize,
+    /// Up to where the store has come.
+    pub(super) applied: Slot,
+    /// The store's logical bytes, and its next expiry, as last heard.
+    pub(super) memory: u64,
+    due: Option<Stamp>,
+    last_append: Instant,
+    /// No request expires before this instant (`shard::pauses`).
+    pub(super) excused_until: Instant,
+    /// Since when a store on another thread has had entries and applied none. Only Byzantine-tolerant groups keep it.
+    pub(super) store_busy_since: Option<Instant>,
+    pub(super) contention: super::shard::contention::Contention,
+    /// Nanoseconds from the proposal of an entry to its commit, at the leader.
+    pub quorum: Histogram<u64>,
+    trips: Trips,
+    pub(super) time: LogTime,
+    /// `time` follows the entries from this slot on. An eventual log may have taken back the timestamps that it replays.
+    pub(super) timed_from: Slot,
+    /// This node's vote for a feature level, while it waits to be sent.
+    pub(super) vote: Option<Vote>,
+    /// Its last vote that was committed.
+    pub(super) voted: Option<Vote>,
+    /// This node's vote for a quota, while it waits to be sent.
+    pub(super) quota_vote: Option<Quota>,
+    pub(super) alarm_vote: Option<Alarm>,
+    /// Its files are damaged, and its core gets no input (`groups::damage`).
+    pub(super) is_suspended: bool,
+    /// The members whose disks are short.
+    pub(super) short_members: NodeSet,
+    pub(super) markers: Markers,
+    /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
+    pub(super) is_forked: bool,
+    pub(super) era: ReplicaEra,
+    pub(super) routed: super::routed_reads::RoutedReads,
+    /// The timeout that adaptation has given the core; zero for none.
+    pub(super) timeout: Duration,
+}
+
+impl<E: ProtocolExt> GroupReplica<E> {
+    /// A seat for `engine`, whose front is `route`.
+    pub(crate) fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> GroupReplica<E> {
+        let mut linearizable = Reads::new(reads);
+        if is_monitored(engine.capabilities()) {
+            linearizable.rounds_max = MONITORED_ROUNDS_MAX;
+        }
+        GroupReplica {
+            capabilities: engine.capabilities(),
+            modes: ReadModes::new(reads, engine.last()),
+            timed_from: if engine.capabilities().is_eventual() { engine.last() } else { Slot::ZERO },
+            engine,
+            route,
+            reads: linearizable,
+            guards,
+            leader: None,
+            view: 0,
+            proposed: VecDeque::new(),
+            committed: 0,
+            growth: 0,
+            bytes: 0,
+            applied: Slot::ZERO,
+            memory: 0,
+            due: None,
+            last_append: Instant::ZERO,
+            excused_until: Instant::ZERO,
+            store_busy_since: None,
+            contention: Default::default(),
+            quorum: timings::unallocated(),
+            initial_members: NodeSet::default(),
+            knows_links: false,
+            output: Output::default(),
+            last_ticket: Ticket::ZERO,
+            trips: Trips::new(),
+            time: LogTime::default(),
+            vote: None,
+            voted: None,
+            quota_vote: None,
+            alarm_vote: None,
+            short_members: NodeSet::default(),
+            is_suspended: false,
+            markers: Markers::default(),
+            is_forked: false,
+            era: ReplicaEra::new(0),
+            routed: Default::default(),
+            timeout: Duration::ZERO,
+        }
+    }
+
+    /// Takes over this node's requests from the seat of the previous era. Whatever its core has not answered is asked again.
+    pub(super) fn take_requests_of(&mut self, earlier: GroupReplica<E>) {
+        self.route.take_over(earlier.route);
+        self.reads.take_over(earlier.reads);
+        self.modes.take_over(earlier.modes);
+        self.reads.follow();
+        self.modes.follow();
+        // A vote behind the seal had no effect, so `voted` starts anew.
+        self.time = earlier.time;
+    }
+
+    /// Gives the core one input. `out` has entered this group.
+    #[inline]
+    pub(super) fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
+        let before = out.last_ticket();
+        if !self.is_suspended {
+            self.engine.step(now, input, out);
+        }
+        self.take_output(before, out);
+    }
+    /// Ends the core's burst.
+    pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
+        let before = out.last_ticket();
+        if !self.is_suspended {
+            self.engine.settle(now, out);
+        }
+        self.take_output(before, out);
+    }
+    #[inline]
+    fn take_output(&mut self, before: Ticket, out: &mut Outbox) {
+        if before < out.last_ticket() {
+            self.last_ticket = out.last_ticket();
+        }
+        self.output.take(out);
+    }
+    /// The clock for this group's timestamps. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
+    pub(super) fn clock(&self, own: Stamp, corrected: Option<Stamp>) -> Stamp {
+        corrected.filter(|_| !self.capabilities.is_byzantine()).unwrap_or(own)
+    }
+    /// Whether a request must restart the core's timers. An idle group without a leader delays its election until then.
+    pub(super) fn needs_wake(&self) -> bool {
+        self.engine.is_quiescent() || self.engine.leader().is_none()
+    }
+    /// The group's current members.
+    pub(super) fn members(&self) -> NodeSet {
+        self.engine.members().unwrap_or(self.initial_members)
+    }
+    /// Moves the latencies to `sum`, and frees the buffers that an idle group does not need.
+    pub(super) fn fold_timings(&mut self, sum: &mut Timings) {
+        sum.add(&self.quorum, &self.trips.nanos);
+        (self.quorum, self.trips, self.output) = (timings::unallocated(), Trips::new(), Output::default());
+        self.proposed.shrink_to_fit();
+        self.modes.stale.shrink();
+    }
+
+    /// How many batches of this node's clients are outstanding, and how many of their reads wait here.
+    pub fn waiting(&self) -> (usize, usize) {
+        (self.route.len(), self.reads.len())
+    }
+
+    /// Whether a retry goes to all replicas, any of which may then have the batch ordered.
+    pub(super) fn rebroadcasts(&self) -> bool {
+        self.capabilities.submission == Submission::LeaderThenAll
+    }
+    fn submits_locally(&self) -> bool {
+        self.capabilities.submission == Submission::Local
+    }
+    /// The node that gets this node's batches, if there is one now.
+    pub(super) fn proposer(&self) -> Option<NodeId> {
+        match () {
+            _ if self.era.is_stopped || self.era.is_empty => None,
+            _ if self.submits_locally() => Some(self.route.origin().node),
+            _ => self.leader,
+        }
+    }
+    /// Whether the own core takes batches now.
+    fn may_propose(&self) -> bool {
+        (self.submits_locally() || self.engine.is_leader()) && !self.era.is_empty && !self.is_suspended
+    }
+    /// Whether the core can be asked for a read index now.
+    pub(super) fn may_read(&self) -> bool {
+        (self.capabilities.reads == ReadOrdering::Local || self.leader.is_some()) && !self.era.is_empty
+    }
+
+    /// Looks who leads. After a change the route and the reads begin anew.
+    pub(super) fn follow(&mut self) {
+        let leader = self.engine.leader();
+        let view = if self.rebroadcasts() { self.engine.standing().term } else { 0 };
+        if self.view != view {
+            // What was proposed in the last one may have come to nothing.
+            (self.view, self.leader) = (view, None);
+            self.route.follow(None);
+            self.trips.clear();
+            self.proposed.clear();
+            (self.committed, self.growth, self.bytes) = (0, 0, 0);
+        }
+        if self.leader != leader {
+            self.leader = leader;
+            self.reads.follow();
+            self.modes.follow();
+        }
+        self.route.follow(self.proposer());
+        if self.engine.is_leader() {
+            return;
+        }
+        self.trips.clear();
+        if !self.proposed.is_empty() {
+            self.proposed.clear();
+            (self.committed, self.growth, self.bytes) = (0, 0, 0);
+        }
+    }
+
+    /// Whether this replica may propose the batch, to a log that has `log_space` for so many bytes.
+    pub(super) fn admit(&self, batch: &Batch, log_space: u64) -> Result<(), Refusal> {
+        if !self.may_propose() {
+            return Err(Refusal::NotLeader);
+        }
+        let memory = self.memory.saturating_add(self.growth).saturating_add(batch.growth);
+        // Without one trusted leader, each store enforces the limit itself (`Entry::memory_mib_max`).
+        let is_guarded = 0 < self.guards.memory_max && self.capabilities.submission == Submission::Leader;
+        if is_guarded && 0 < batch.growth && self.guards.memory_max < memory {
+            return Err(Refusal::OutOfMemory);
+        }
+        let (bytes, batches) = match self.submits_locally() {
+            true => (self.route.bytes(), self.route.len()),
+            false => (self.bytes, self.proposed.len()),
+        };
+        let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
+        if log_space < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
+            || self.lacks_space_for(log_space, batch.growth, batch.body.bytes())
+        {
+            return Err(Refusal::DiskFull);
+        }
+        if 0 < self.bytes && self.guards.unapplied_bytes_max < self.bytes + batch.body.len() {
+            return Err(Refusal::Overloaded);
+        }
+        Ok(())
+    }
+
+    /// The core has accepted a proposal.
+    pub(super) fn appended(&mut self, now: Instant, growth: u64, bytes: usize) {
+        self.last_append = now;
+        // A local proposal has no slot until it is decided. The route limits how many are outstanding.
+        if self.submits_locally() {
+            return;
+        }
+        let slot = self.engine.last();
+        // A leader that lost its reign and has another begins below what came to nothing.
+        while self.proposed.back().is_some_and(|p| slot <= p.slot)
+            && let Some(void) = self.proposed.pop_back()
+        {
+            self.trips.clear();
+            self.growth = self.growth.saturating_sub(void.growth);
+            self.bytes -= void.bytes;
+            self.committed = self.committed.min(self.proposed.len());
+        }
+        self.proposed.push_back(Proposed { slot, growth, bytes, at: now });
+        self.growth = self.growth.saturating_add(growth);
+        self.bytes += bytes;
+        // Byzantine-tolerant backups report their progress only periodically, which says nothing about a round trip.
+        if !self.capabilities.is_byzantine() {
+            self.trips.leaves(slot, now);
+        }
+    }
+
+    /// Nanoseconds from an append's leaving to a follower's acknowledgement, at the leader.
+    pub(crate) fn trips(&self) -> &Histogram<u64> {
+        &self.trips.nanos
+    }
+    /// After a settle: times what followers have acknowledged.
+    pub(super) fn time_trips(&mut self, now: Instant) {
+        if !self.trips.is_empty() {
+            let followers = self.engine.followers();
+            self.trips.observe(now, followers.into_iter().map(|f| (f.id, f.matched)));
+        }
+    }
+
+    /// `slot` is decided.
+    pub(super) fn committed(&mut self, now: Instant, slot: Slot) {
+        while let Some(p) = self.proposed.get(self.committed).filter(|p| p.slot <= slot) {
+            timings::record(&mut self.quorum, now.since(p.at));
+            self.committed += 1;
+        }
+    }
+
+    /// A batch of this node is decided. Without a leader it had no slot before, so `committed` could not time it.
+    pub(super) fn time_own_batch(&mut self, now: Instant, sequence: u64) {
+        if self.submits_locally()
+            && let Some(submitted) = self.route.submitted_at(sequence)
+        {
+            timings::record(&mut self.quorum, now.since(submitted));
+        }
+    }
+
+    /// The store has come to `slot`.
+    pub(super) fn applied(&mut self, slot: Slot) {
+        self.applied = slot;
+        while self.proposed.front().is_some_and(|p| p.slot <= slot) {
+            if let Some(p) = self.proposed.pop_front() {
+                self.growth = self.growth.saturating_sub(p.growth);
+                self.bytes -= p.bytes;
+                self.committed = self.committed.saturating_sub(1);
+            }
+        }
+    }
+
+    /// What the store says of itself.
+    pub(super) fn store_says(&mut self, memory: u64, due: Option<Stamp>) {
+        self.memory = memory;
+        self.due = due;
+    }
+
+    /// Whether an empty entry must carry the log's stamp past a deadline that is due while nothing is written.
+    pub(super) fn wants_timestamp(&self, now: Instant, clock: Stamp) -> bool {
+        self.may_propose()
+            && self.due.is_some_and(|due| due <= self.time.timestamp(now, clock))
+            && self.guards.expiry_pause <= now.since(self.last_append)
+    }
+
+    /// Without a leader, `wants_timestamp` would stay true after a refusal, and the shard would spin for as long as it lacks a quorum.
+    pub(super) fn note_timestamp_attempt(&mut self, now: Instant) {
+        if self.submits_locally() {
+            self.last_append = now;
+        }
+    }
+
+    /// When `wants_timestamp` may become true.
+    fn timestamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
+        let due = self.due.filter(|_| self.may_propose())?;
+        let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.timestamp(now, clock).0)));
+        Some(at.max(self.last_append.after(self.guards.expiry_pause)))
+    }
+
+    /// When something of this group is due.
+    pub(super) fn deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
+        if self.is_suspended {
+            return None;
+        }
+        if self.markers.is_due() {
+            return Some(now);
+        }
+        let of_core = self.engine.deadline();
+        let of_reads = self.reads.deadline(self.may_read());
+        let of_timestamp = self.timestamp_deadline(now, clock);
+        let of_modes = self.modes.deadline(self.may_read());
+        let of_requests = [self.route.deadline(), of_reads, of_modes].into_iter().flatten().min();
+        [of_core, of_requests.map(|at| at.max(self.excused_until)), of_timestamp].into_iter().flatten().min()
+    }
+
+    /// Panics when an invariant does not hold.
+    pub fn check(&self) {
+        self.engine.check();
+        assert!(self.committed <= self.proposed.len());
+        assert_eq!(self.bytes, self.proposed.iter().map(|p| p.bytes).sum::<usize>());
+    }
+}
+
+/// Builds the options of routes and reads from the two times that clients know.
+pub fn waits(write_wait: Duration, answer_within: Duration) -> (route::Options, reads::Options) {
+    let route = route::Options {
+        write_wait,
+        answer_within,
+        retry_after: answer_within / 2,
+        ..route::Options::default()
+    };
+    (route, reads::Options { wait: write_wait, ..reads::Options::default() })
+}
+
+/// The route for a protocol. `may_omit_retries` is false if the caller has chosen `options.retry_after`.
+pub(super) fn route(
+    origin: Origin,
+    options: route::Options,
+    protocol: Capabilities,
+    may_omit_retries: bool,
+) -> Route {
+    // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it
+    // also shares the batch again.
+    let omits_retries = may_omit_retries && protocol.is_leaderless() && !protocol.is_byzantine();
+    let retry_after = if omits_retries { options.answer_within } else { options.retry_after };
+    let window = match is_monitored(protocol) {
+        true => Window::new(MONITORED_DELAY, MONITORED_BATCHES_MAX),
+        false => Window::new(options.answer_within / 8, usize::MAX),
+    };
+    Route::new(origin, route::Options { retry_after, ..options })
+        .with_window(window)
+        .trusting_leader(!protocol.is_byzantine())
+}

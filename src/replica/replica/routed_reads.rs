@@ -1,0 +1,142 @@
+//! [`RoutedReads`]: a replica's side of the bounded and local reads that non-members send it (`read_router`).
+//!
+//! A read waits until the store has applied a batch of its sender, so the sender's clients see their own writes. Nothing is refused: the
+//! sender goes through the log if no reply comes.
+
+use super::group::GroupReplica;
+use super::read_modes::{FreshClock, ReadPolicy};
+use quorate_consensus::{ProtocolExt, ReadClock};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot, SortedMap};
+use quorate_core::limits::is_client;
+use quorate_core::wire::Entry;
+use quorate_core::wire::forward::STALE_READ_LANE;
+use quorate_core::wire::hop::Decided;
+use quorate_core::wire::sequence::{Verdict, classify};
+use quorate_front::native::WINDOW;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// By the non-member's id as a client.
+#[derive(Default)]
+pub(super) struct RoutedReads {
+    senders: SortedMap<NodeId, Sender>,
+    is_waiting: bool,
+}
+
+#[derive(Default)]
+struct Sender {
+    /// The incarnation, and the newest of its batches that has certainly taken effect.
+    boot: u64,
+    sequence: u64,
+    /// The slots of the batches up to that one, until they are applied.
+    unapplied: VecDeque<(u64, Slot)>,
+    /// At most [`WINDOW`], as at the sender.
+    reads: VecDeque<Waiting>,
+}
+
+struct Waiting {
+    origin: Origin,
+    id: u64,
+    after: u64,
+    bound: Option<Duration>,
+    /// The earliest read-index request that keeps the bound. It needs a clock that was read after the arrival.
+    since: Option<Instant>,
+    body: Body,
+}
+
+impl Sender {
+    fn has_applied(&self, read: &Waiting, applied: Slot) -> bool {
+        let is_pending = |(sequence, slot): &(u64, Slot)| *sequence <= read.after && applied < *slot;
+        (read.origin.boot == self.boot && read.after <= self.sequence)
+            && !self.unapplied.iter().any(is_pending)
+    }
+}
+
+impl<E: ProtocolExt> GroupReplica<E> {
+    /// Follows the committed batches of non-members. After a snapshot it knows less than the store, which only makes reads wait.
+    #[inline]
+    pub(super) fn note_client_entry(&mut self, entry: &Entry) {
+        if !is_client(entry.origin.node) || !self.era.is_open() {
+            return;
+        }
+        let sender = self.routed.senders.entry(entry.origin.node).or_default();
+        if sender.boot < entry.origin.boot {
+            (sender.boot, sender.sequence) = (entry.origin.boot, 0);
+        }
+        sender.unapplied.retain(|(_, slot)| self.applied < *slot);
+        if sender.boot == entry.origin.boot
+            && classify(sender.sequence, entry.sequence, entry.min_pending) == Verdict::Applied
+        {
+            // A reader may wait for a batch that was skipped, so this one stands for all after the previous.
+            let first = std::mem::replace(&mut sender.sequence, entry.sequence).saturating_add(1);
+            match sender.unapplied.get_mut(WINDOW) {
+                Some((_, newest)) => *newest = entry.slot,
+                None => sender.unapplied.push_back((first, entry.slot)),
+            }
+        }
+    }
+
+    pub(super) fn take_routed_read(
+        &mut self,
+        now: Instant,
+        (node, boot): (NodeId, u64),
+        (id, after, bound_ms): (u64, u64, u32),
+        body: Body,
+    ) {
+        if !is_client(node) || self.capabilities.is_byzantine() {
+            return;
+        }
+        let bound = (0 < bound_ms).then(|| Duration::from_millis(bound_ms.into()));
+        if let Some(bound) = bound {
+            self.modes.stale.refresh(now, bound / 2);
+        }
+        let reads = &mut self.routed.senders.entry(node).or_default().reads;
+        // The sender has given up the reads that wait for another incarnation.
+        reads.retain(|read| read.origin.boot == boot);
+        if reads.len() == WINDOW {
+            reads.pop_front();
+        }
+        let origin = Origin { node, lane: STALE_READ_LANE, boot };
+        reads.push_back(Waiting { origin, id, after, bound, since: None, body });
+        self.routed.is_waiting = true;
+    }
+
+    /// Passes the reads that may be answered on to the store, each sender's in order.
+    #[inline]
+    pub(super) fn serve_routed_reads(
+        &mut self,
+        group: GroupId,
+        policy: &ReadPolicy,
+        fresh: FreshClock,
+        decided: &mut Vec<Decided>,
+    ) {
+        if !self.routed.is_waiting {
+            return;
+        }
+        let (now, trusted_since) = fresh();
+        let (clock, stale) =
+            (ReadClock { now, trusted_since, drift_percent: policy.drift_percent }, &mut self.modes.stale);
+        for sender in self.routed.senders.values_mut() {
+            for read in &mut sender.reads {
+                read.since = read.since.or(read.bound.map(|bound| clock.earliest_within(bound)));
+            }
+            while let Some(read) = sender.reads.front() {
+                let slot = stale.slot_since(read.since);
+                if slot.is_none() && read.since.is_some() {
+                    stale.refresh(now, Duration::ZERO);
+                }
+                if slot.is_none_or(|slot| self.applied < slot) || !sender.has_applied(read, self.applied) {
+                    break;
+                }
+                decided.push(Decided::Ask {
+                    group,
+                    origin: read.origin,
+                    id: read.id,
+                    body: read.body.bytes().clone(),
+                });
+                sender.reads.pop_front();
+            }
+        }
+        self.routed.is_waiting = self.routed.senders.values().any(|sender| !sender.reads.is_empty());
+    }
+}

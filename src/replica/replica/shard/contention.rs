@@ -1,0 +1,38 @@
+//! Tells followers of a commit at once while the transactions of several nodes use a partition.
+//!
+//! A coordinator learns from its node's replica that its locks are free. Only the origin of an entry usually hears of its commit at once,
+//! so a waiting coordinator would stand still until the next heartbeat.
+
+use crate::replica::group::GroupReplica;
+use quorate_consensus::{Outbox, ProtocolExt};
+use quorate_core::base::{Instant, NodeId};
+use quorate_resp::coordination::OPCODE;
+use std::time::Duration;
+
+/// A waiting coordinator renews its request within this time, unless rounds take so long that a heartbeat comes first.
+const CONTENDED_FOR: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(in crate::replica) struct Contention {
+    /// The origin of the last message of a transaction.
+    last: Option<NodeId>,
+    until: Instant,
+}
+
+impl<E: ProtocolExt> GroupReplica<E> {
+    #[inline]
+    pub(super) fn announce_to_coordinators(&mut self, now: Instant, out: &mut Outbox) {
+        let mut is_due = false;
+        for commit in self.output.commits.iter().filter(|it| it.entry.body.bytes().first() == Some(&OPCODE)) {
+            let node = commit.entry.origin.node;
+            if self.contention.last.replace(node).is_some_and(|last| last != node) {
+                self.contention.until = now.after(CONTENDED_FOR);
+            }
+            is_due = now < self.contention.until;
+        }
+        if is_due && self.engine.is_leader() {
+            self.engine.announce_commit();
+            self.settle(now, out);
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! What adaptation shares with its routes.
+
+use serde_json::Value;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+
+/// What the thread and the admin endpoint share.
+#[derive(Default)]
+pub struct Shared {
+    /// The next permitted step, for `GET /adapt`.
+    pub permit: Mutex<Value>,
+    pub has_new_permit: AtomicBool,
+}
