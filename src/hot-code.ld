@@ -330,7 +330,7 @@ SECTIONS { .text.hot : {
 *(.text._ZN13quorate_front7session4desk4Desk7refresh17h*)
 *(.text._ZN13quorate_front7session5local4wait7Written4note17h*)
 *(.text._ZN13quorate_front7session5local9read_mode49_$LT$impl$u20$quorate_front..session..Session$GT$10choose_way17h*)
-*(.text._ZN13quorate_front7session6groups5Group13level_refusal17h*)
+
 *(.text._ZN13quorate_front7session6groups5Group7refresh17h*)
 *(.text._ZN13quorate_front7session6groups6Groups10make_space17h*)
 *(.text._ZN13quorate_front7session6groups6Groups13follow_routes17h*)

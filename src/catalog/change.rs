@@ -128,12 +128,6 @@ pub enum ChangeError {
     )]
     NoOperator(&'static str),
     #[error(
-        "changing classes needs feature level {}, but the cluster is at level {level}; upgrade every member \
-         (`quorate ctl feature-level` shows which are missing)",
-        level::GROUPS
-    )]
-    Level { level: u64 },
-    #[error(
         "keys with the prefix {prefix:?} exist, for example {}; delete them first, or choose another prefix",
         super::database::describe(.example)
     )]
@@ -466,9 +460,6 @@ impl Request {
 impl Change {
     /// Begins a change. The keys of `cluster` matter only for a new Byzantine-tolerant class.
     pub fn new(request: Request, cluster: Cluster) -> Result<Change, ChangeError> {
-        if cluster.level < level::GROUPS {
-            return Err(ChangeError::Level { level: cluster.level });
-        }
         match &request {
             Request::Create(definition) => {
                 check_prefix(&definition.prefix)?;
@@ -505,13 +496,6 @@ impl Change {
     pub fn with_replicas(self, replicas: Option<u8>) -> Result<Change, String> {
         if let (Request::Create(definition), Some(replicas)) = (&self.request, replicas) {
             check_replicas(definition, definition.nodes.unwrap_or(self.cluster.nodes), replicas)?;
-            if self.cluster.level < level::METERING {
-                return Err(format!(
-                    "replicas need feature level {}, but the cluster is at level {}; upgrade every node",
-                    level::METERING,
-                    self.cluster.level
-                ));
-            }
         }
         Ok(Change { replicas, ..self })
     }

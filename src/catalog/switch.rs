@@ -9,14 +9,14 @@ use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
 use super::{CATALOG_BYTES_MAX, Catalog, Class};
 use quorate_consensus::ProtocolKind;
-use quorate_core::base::{GroupId, NodeSet, level};
+use quorate_core::base::{GroupId, NodeSet};
 use quorate_core::wire::members::MemberId;
 use std::sync::Arc;
 
 /// Group ids are below this. The bits above hold the tag of an era.
 pub const GROUP_IDS_END: u32 = 1 << 24;
 
-/// The protocols that can continue from each other's state. From feature level 4 on, so can those that count regions.
+/// The protocols that can continue from each other's state. So can those that count regions.
 pub const SWITCHABLE: [ProtocolKind; 5] = [
     ProtocolKind::Raft,
     ProtocolKind::Paxos,
@@ -199,8 +199,6 @@ impl Catalog {
             return Ok(None);
         } else if class.prefix.is_empty() {
             return Err(SwitchError::DefaultClass);
-        } else if cluster.level < level::GROUPS {
-            return Err(ChangeError::Level { level: cluster.level }.into());
         }
         if self.resizing().is_some_and(|other| other.name == name) {
             self.check_beside_resize(&class.prefix)?;

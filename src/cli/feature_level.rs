@@ -80,7 +80,6 @@ impl Survey {
         failed.filter(|_| nodes.is_empty()).map_or(Ok(Survey { nodes }), Err)
     }
 
-    /// Release 0.1.0 reports no level, which reads as 0.
     fn level(&self) -> u64 {
         self.nodes.iter().map(|(_, facts)| facts.feature_level).fold(1, u64::max)
     }
@@ -99,7 +98,7 @@ impl Survey {
         let mut supported = BTreeMap::new();
         for (_, facts) in &self.nodes {
             let peers = facts.peers.iter().map(|peer| (peer.node, peer.feature_level_supported));
-            for (node, level) in peers.chain([(facts.node, Some(facts.feature_level_supported.max(1)))]) {
+            for (node, level) in peers.chain([(facts.node, Some(facts.feature_level_supported))]) {
                 let known: &mut Option<u64> = supported.entry(node).or_default();
                 *known = level.max(*known);
             }

@@ -49,8 +49,8 @@ pub(super) fn run(args: &SuspectsArgs, addresses: &[String], output: Output) -> 
     };
     let (views, errors) = ask_all(addresses, ask)?;
     let Some(mut view) = merge(&views) else {
-        let why = "detection is not running: it needs feature level 3 (`quorate ctl feature-level`) and a \
-                   detection.detector other than `off`, and it begins a few seconds after a node starts";
+        let why = "detection is not running: it needs a detection.detector other than `off`, and it \
+                   begins a few seconds after a node starts";
         return Err(Failure::new(Exit::Unhealthy, why));
     };
     view["errors"] = errors.iter().map(ClientError::to_string).collect();

@@ -45,7 +45,7 @@ pub(crate) type Command = (&'static str, Vec<Vec<u8>>);
 /// What else a check may get than the reply that it expects.
 pub(crate) enum Tolerance {
     None,
-    /// An error, because the cluster's feature level or the user's rules may not allow the command.
+    /// An error, because the user's rules may not allow the command.
     Refusal,
     /// Any reply for `CLOCK_SKEW` after the first wrong one, because the source may have expired something earlier. It is repeated.
     Lag(OnceCell<Instant>),
@@ -158,7 +158,7 @@ impl Target {
         pattern: &[u8],
         visit: &mut impl FnMut(&mut Target, u64, &[Reply]) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Below feature level 4, or for a user without SELECT, there is one database.
+        // For a user without SELECT, there is one database.
         let count = if self.ask(1, &[b"PING"]).is_ok() { quorate_resp::database::COUNT as u64 } else { 1 };
         for database in 0..count {
             let mut cursor = (self.ask(database, &[b"DBSIZE"])?.number() != Some(0)).then(|| b"0".to_vec());

@@ -59,8 +59,7 @@ fn redis_py() {
 
 fn try_redis_py(cluster: &Cluster) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/redis_py.py");
-    for (node, host, port) in leader_and_follower(cluster) {
-        transactions::await_level(&cluster.clients[node - 1]);
+    for (_, host, port) in leader_and_follower(cluster) {
         let said = Command::new("python3").args([script, &host, &port]).succeed();
         assert!(said.contains("all asserted"), "{said}");
         // What could not be asserted is said where whoever runs the tests sees it.

@@ -227,10 +227,6 @@ fn a_cluster_of_the_first_release_gets_an_operator_key_and_more_groups() {
         cluster.start_node(node);
         cluster.await_all();
     }
-    for node in 1..=4 {
-        let is_ready = || status(&cluster, node, "")["feature_level"].as_u64() >= Some(3);
-        await_true(is_ready, || format!("node {node} reaches the feature level of groups"));
-    }
     let create = |name: &str, protocol: &str| {
         let prefix = format!("{name}:");
         cluster.ctl(["groups", "create", "--name", name, "--protocol", protocol, "--prefix", &prefix])

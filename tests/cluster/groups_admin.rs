@@ -123,12 +123,12 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
         });
     }
     (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_all();
+    cluster.await_leader();
     let (chat, rules) = (
         "groups create --name chat --protocol raft --prefix chat:",
         "groups create --name rules --protocol pbft --prefix rules:",
     );
-    refused(&cluster, chat, "needs feature level 3, but the cluster is at level 1");
+    refused(&cluster, chat, "the data is at feature level 1");
     cluster.start_node(4);
     await_true(|| ctl(&cluster, chat).0 == 0, || "the level rises".into());
     refused(&cluster, rules, "quorate keygen");

@@ -108,34 +108,6 @@ fn cold_values_survive_kills_a_transfer_a_resize_and_a_restore() {
 }
 
 #[test]
-fn classes_of_the_previous_level_move_to_disk_although_all_nodes_are_killed() {
-    let flags = ["--tls", "--partitions", "2", "--group", "rules:pbft:rules:"];
-    let cluster = Cluster::init_flags("storage-level", 4, &flags).with("cluster", "initial_level", 4);
-    let mut cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
-    // The level waits for node 4.
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_all();
-    let (mut cluster, prefixes) = (cluster.with_user("~*"), ["", "rules:"]);
-    prefixes.iter().for_each(|prefix| fill(&cluster, 1, prefix, 0));
-    assert_eq!(info(&cluster, 1, "values_disk_bytes"), 0);
-    cluster.ctl_ok("feature-level --excuse 4");
-    cluster.kill_all();
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_all();
-    for node in 1..=3 {
-        prefixes.iter().for_each(|prefix| check(&cluster, node, prefix, 0));
-        // Each class has about 3.6 MB of distinct values.
-        let stored = || info(&cluster, node, "values_disk_bytes");
-        await_true(|| 6_000_000 < stored(), || format!("both classes are on disk, not {} bytes", stored()));
-        await_true(|| info(&cluster, node, "cache_bytes") <= CACHE_BYTES, || "the cache shrinks".into());
-    }
-    // It shortens the logs, so that node 4 needs snapshots.
-    assert_eq!(cluster.ctl("compact --wait 90").0, Some(5));
-    cluster.start_node(4);
-    prefixes.iter().for_each(|prefix| check(&cluster, 4, prefix, 0));
-}
-
-#[test]
 fn a_replica_fetches_values_from_members_that_joined_while_it_was_down() {
     let mut cluster = start(Cluster::init("storage-strangers", 3));
     cluster.kill(3);

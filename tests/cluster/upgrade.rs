@@ -3,7 +3,7 @@
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
-use quorate_core::base::level::{CAPACITY, NEWEST};
+use quorate_core::base::level::{MINIMUM, NEWEST};
 use std::path::PathBuf;
 
 /// Writes after a restart that show that the cluster has recovered.
@@ -17,7 +17,7 @@ fn level_at(cluster: &Cluster, node: usize, path: &str) -> Option<u64> {
     cluster.poll(node, path)["feature_level"].as_u64()
 }
 
-/// Waits until every running node is at the newest level and runs a command that level 1 lacks.
+/// Waits until every running node is at the newest level and takes a write.
 fn await_newest_level(cluster: &Cluster) {
     for node in cluster.running() {
         await_some(
@@ -28,9 +28,12 @@ fn await_newest_level(cluster: &Cluster) {
     }
 }
 
-fn refuses_new_commands(cluster: &Cluster, node: usize) {
-    let reply = cluster.client(node).call(["SETEX", "new", "100", "v"]);
-    assert!(reply.is_error_with("feature level"), "{reply:?}");
+fn await_loading(cluster: &Cluster, node: usize) {
+    for command in ["GET k", "SET k v"] {
+        cluster.ask_until(node, command, |reply| {
+            reply.is_error_with("LOADING the data is below feature level 5")
+        });
+    }
 }
 
 fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
@@ -42,8 +45,7 @@ fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
     cluster.set_all("cluster", "initial_level", 1);
     (1..dead).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
-    cluster.await_all();
-    refuses_new_commands(&cluster, 1);
+    await_loading(&cluster, 1);
     let (code, said) = ctl(&cluster, &[]);
     assert!(
         code == Some(0) && said.contains("feature level 1") && said.contains(&format!("node {dead}")),
@@ -162,7 +164,7 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
         restart(&mut cluster, node, None);
         // Long enough for PBFT checkpoints, which compare the digests of both releases.
         load.await_more(30 * ENOUGH);
-        assert_eq!(level(&cluster, node), Some(CAPACITY));
+        assert_eq!(level(&cluster, node), Some(MINIMUM));
         assert!(prefixes.iter().all(|prefix| keeps_half_a_transaction(&cluster, prefix)));
     }
     restart(&mut cluster, 4, None);

@@ -4,6 +4,7 @@
 mod documents;
 mod hazards;
 mod layers;
+mod levels;
 mod mechanisms;
 mod names;
 mod properties;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Definition;
 use crate::moves::{Move, MoveError};
-use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
+use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::SigningKey;
 
 fn catalog() -> Catalog {

@@ -197,12 +197,6 @@ fn check_access(
 
 fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) -> Result<(), Failure> {
     let survey = target.survey(false, &args.access)?;
-    if survey.cluster.level < level::CAPACITY {
-        let (now, needed) = (survey.cluster.level, level::CAPACITY);
-        return Err(Failure::usage(format!(
-            "a continuous backup needs feature level {needed}, but the cluster has {now}; upgrade all nodes first"
-        )));
-    }
     let running = Plan::of(&survey.catalog);
     let stopped = if running.is_none() { stopped_plan(&survey.addresses)? } else { None };
     let plan = args.plan(running.as_ref(), stopped)?;

@@ -1,6 +1,6 @@
 //! [`Trail`]: sends the requests of `quorate_store::audit` to group 1.
 
-use quorate_core::base::{GROUP_ONE, ReadMode, level};
+use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Replies;
 use quorate_replica::probe::GroupAccess;
@@ -19,18 +19,10 @@ pub struct Trail<'a>(pub &'a GroupAccess);
 impl Trail<'_> {
     /// Fails where no request can succeed yet. Replicas of older releases would not know the commands.
     pub fn check(self) -> Result<(), String> {
-        match self.0.directory.latest().first().store.level.get() {
-            _ if self.0.directory.is_witness() => {
-                Err("a witness holds no audit trail; ask another node".into())
-            }
-            0 => Err("this node is recovering its log; try again in a moment".into()),
-            level if level < level::GROUPS => Err(format!(
-                "the audit trail and healing need feature level {}, but the cluster is at level {level}; upgrade every node, and see \
-                 `quorate ctl feature-level`",
-                level::GROUPS
-            )),
-            _ => Ok(()),
+        if self.0.directory.is_witness() {
+            return Err("a witness holds no audit trail; ask another node".into());
         }
+        self.0.directory.check_served()
     }
 
     /// Returns the payload of the reply. The data plane bounds the wait. `mode` applies to reads.

@@ -85,7 +85,7 @@ impl Seeder {
         let group = &self.groups.all[&group];
         let import = Import::new(group.store_options(), &self.router);
         let may_be_cold =
-            level::CAPACITY <= group.class.level && !group.class.protocol.capabilities().is_eventual();
+            level::is_served(group.class.level) && !group.class.protocol.capabilities().is_eventual();
         match self.values.as_ref().filter(|_| may_be_cold) {
             Some(values_of) => import.with_values(values_of()),
             None => import,

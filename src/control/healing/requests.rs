@@ -1,5 +1,5 @@
 //! How healing asks a member. The admin token does not say who asks, and a removed node keeps it. So a zero-trust cluster uses the
-//! peer links. Any other uses the admin endpoint, which releases before feature level 4 serve too.
+//! peer links. Any other uses the admin endpoint.
 //!
 //! In a Byzantine-tolerant cluster, a node accepts a restriction only if it has seen within the last minute that `f + 1` members suspect
 //! it. Posted scores do not count. With zero trust, a member can report only its own drain.

@@ -8,7 +8,7 @@ use crate::members::survey::{Survey, Target};
 use crate::members::{Control, Edit, Failure, Joiner, Kind, Pending, rehearse, rules};
 use quorate_catalog::Catalog;
 use quorate_consensus::bft::Quorum;
-use quorate_core::base::{NodeId, NodeSet, SortedMap, level};
+use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_replica::identity::members::{has_learners, plan};
@@ -220,12 +220,6 @@ impl Approver<'_> {
     }
 
     fn obstacle(&self) -> Option<String> {
-        if !self.is_one_request() && self.level < level::METERING {
-            let (needed, level) = (level::METERING, self.level);
-            return Some(format!(
-                "with several groups that needs feature level {needed}, but the cluster is at level {level}; upgrade every node"
-            ));
-        }
         self.catalog
             .unfinished()
             .first()

@@ -319,7 +319,6 @@ impl From<ChangeError> for Failure {
         use ChangeError::*;
         let kind = match error {
             KeysExist { .. }
-            | Level { .. }
             | Overlaps { .. }
             | DroppedMeanwhile(_)
             | Contended

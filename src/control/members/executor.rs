@@ -155,7 +155,6 @@ impl<'a> Executor<'a> {
                     config: self.remote.config,
                     nodes: &self.view.membership,
                     up: plan.up,
-                    level: self.observed.level,
                 };
                 mover.run(moves, &mut self.catalog).await?;
             }

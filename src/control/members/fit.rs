@@ -5,7 +5,6 @@ use super::planner::Observed;
 use crate::backup::class::ClassBackup;
 use quorate_catalog::Class;
 use quorate_catalog::resize::Size;
-use quorate_core::base::level;
 use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::Resolved;
 
@@ -39,8 +38,7 @@ pub(super) async fn fullest_partition(
     replicas: Option<u8>,
 ) -> Option<[u64; 2]> {
     let catalog = &observed.catalog;
-    let class =
-        catalog.named(name).filter(|_| level::CAPACITY <= observed.level && catalog.resize().is_none())?;
+    let class = catalog.named(name).filter(|_| observed.has_catalog() && catalog.resize().is_none())?;
     let before = catalog.size_of(class);
     let partitions = partitions.unwrap_or(before.partitions).max(1);
     let replicas = replicas.or(before.replicas).filter(|it| 0 < *it);

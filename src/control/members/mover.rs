@@ -22,8 +22,6 @@ pub(super) struct Mover<'a> {
     pub nodes: &'a Membership,
     /// The nodes that the plan has counted on.
     pub up: NodeSet,
-    /// The feature level.
-    pub level: u64,
 }
 
 impl Mover<'_> {
@@ -49,7 +47,6 @@ impl Mover<'_> {
                         };
                         rules::check(catalog, &stage, rounds.answering(joiner.filter(hosts)).await?)?;
                     }
-                    rules::check_level(catalog, next, self.level)?;
                     Some(driver.deal(Catalog::clone(next))?)
                 }
                 Stage::Reach(classes) => {

@@ -106,7 +106,7 @@ impl Nodes {
         admins(&self.membership).collect()
     }
 
-    /// Fails unless a node has answered, and all that have can change members.
+    /// Fails unless a node has answered.
     pub fn check_answered(&self) -> Result<(), Failure> {
         if self.answers.is_empty() {
             let message = format!(
@@ -115,14 +115,7 @@ impl Nodes {
             );
             return Err(Failure::new(Kind::NoConnection, message));
         }
-        let Some((address, _)) = self.answers.iter().find(|(_, answer)| answer["joint"].is_null()) else {
-            return Ok(());
-        };
-        let message = format!(
-            "members can change from feature level 3, but the node at {address} runs an older release; upgrade every node, and see \
-             `quorate ctl feature-level`"
-        );
-        Err(Failure::new(Kind::ServerError, message))
+        Ok(())
     }
 
     /// The newest catalog that the operator has signed, if any.

@@ -9,7 +9,7 @@ use super::remote::Remote;
 use super::survey::{Survey, Target};
 use super::{Control, Edit, Failure, Kind, PAUSE, Request, with_retries};
 use quorate_catalog::Class;
-use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap};
 use quorate_core::wire::members::{Member, Membership};
 use quorate_replica::groups::capacity::Capacity;
 use quorate_replica::sync::env::{self, Client};
@@ -134,16 +134,8 @@ impl Control<'_> {
                 return Err(Failure::new(Kind::Unhealthy, why));
             }
         }
-        let survey = || async {
-            let survey = Survey::among(&target, Some(nodes.members.len()), false, self.wait).await?;
-            // A witness, and a node that replays its log, report an old level and version 0. A change with learners proves a newer one.
-            if has_learners && 0 < nodes.epoch && survey.cluster.level < level::GROUPS {
-                let why =
-                    "no node with data could read the catalog of classes; start a majority of the voters";
-                return Err(Failure::new(Kind::Unhealthy, why));
-            }
-            Ok(Some(survey))
-        };
+        let survey =
+            || async { Survey::among(&target, Some(nodes.members.len()), false, self.wait).await.map(Some) };
         with_retries(self.wait, survey).await
     }
 }

@@ -3,7 +3,7 @@
 use super::stages::Stage;
 use super::{Failure, Kind};
 use quorate_catalog::{Catalog, Class, Configuration, Placement};
-use quorate_core::base::{NodeSet, level};
+use quorate_core::base::NodeSet;
 use quorate_core::wire::members::{MemberId, Membership};
 
 /// The classes to which `next` gives other members, keys or a new era.
@@ -29,21 +29,6 @@ pub(crate) fn check_position(id: MemberId, nodes: &Membership, catalog: &Catalog
         )),
         _ => Ok(()),
     }
-}
-
-/// Refuses a version that the nodes of an older release could not follow.
-pub(super) fn check_level(before: &Catalog, next: &Catalog, level: u64) -> Result<(), Failure> {
-    let is_new = |class: &&Class| {
-        class.protocol.capabilities().is_eventual() || (class.is_switching() && level < next.level_needed())
-    };
-    let Some(class) = changed(before, next).find(is_new).filter(|_| level < level::METERING) else {
-        return Ok(());
-    };
-    Err(Failure::usage(format!(
-        "the members of the class {:?} can change from feature level {}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`",
-        class.name,
-        level::METERING
-    )))
 }
 
 /// Refuses a stage that some class could not complete with the nodes in `up`.

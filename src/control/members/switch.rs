@@ -12,7 +12,7 @@ use quorate_catalog::change::ChangeError;
 use quorate_catalog::switch::SwitchError;
 use quorate_catalog::{Catalog, Class};
 use quorate_consensus::ProtocolKind;
-use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_replica::sync::env;
@@ -90,13 +90,7 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
     if let Some(next) = catalog.begin_switch(name, to, &survey.cluster)? {
         let switched = next.named(name).expect("a switch keeps its class");
         next.sets_of(switched).iter().try_for_each(|set| rules::check_switch(set, up.and(set.members)))?;
-        if switched.counts_regions() && survey.cluster.level < level::METERING {
-            return Err(Failure::usage(format!(
-                "this switch needs feature level {}, but the cluster is at level {}; upgrade every node, and see `quorate ctl feature-level`",
-                level::METERING,
-                survey.cluster.level
-            )));
-        } else if let Some(why) = next.era_shortage(switched, up) {
+        if let Some(why) = next.era_shortage(switched, up) {
             return Err(Failure::new(Kind::Unhealthy, why));
         }
         steps.push(Step::Switch(name.clone(), class.protocol, to));

@@ -98,13 +98,12 @@ impl Gossip {
     }
 
     /// Takes the members, and those whose connection is up. Unless `expects_heartbeats`, such a connection counts as working.
-    pub fn follow(&mut self, now: Instant, members: NodeSet, connected: NodeSet, expects_heartbeats: bool) {
+    pub fn follow(&mut self, now: Instant, members: NodeSet, connected: NodeSet) {
         self.members = members;
         self.peers.retain(|node, _| members.contains(*node));
         for node in members.iter().filter(|node| *node != self.own.node) {
             let peer = self.peers.entry(node).or_default();
-            peer.beat =
-                connected.contains(node).then(|| peer.beat.filter(|_| expects_heartbeats).unwrap_or(now));
+            peer.beat = connected.contains(node).then(|| peer.beat.unwrap_or(now));
             peer.report = peer.report.filter(|_| connected.contains(node));
         }
     }
@@ -198,7 +197,7 @@ mod tests {
     fn run(nodes: &mut [Gossip; 3], now: &mut Instant, cut: &[(u8, u8)]) {
         for _ in 0..10 {
             *now += Duration::from_millis(500);
-            nodes.iter_mut().for_each(|node| node.follow(*now, ALL, ALL, true));
+            nodes.iter_mut().for_each(|node| node.follow(*now, ALL, ALL));
             for (from, to) in ALL.iter().flat_map(|from| ALL.iter().map(move |to| (from, to))) {
                 let sender = &mut nodes[usize::from(from.0) - 1];
                 let rows = sender.rows(*now);
@@ -256,14 +255,14 @@ mod tests {
         one.receive_datagram(now, &two.datagram(NodeId(1)));
         let rows = two.rows(now);
         one.receive_heartbeat(now, NodeId(2), &two.heartbeat(&rows));
-        one.follow(now, ALL, NodeSet(0b1000), true);
+        one.follow(now, ALL, NodeSet(0b1000));
         assert_eq!(one.rows(now)[0].hears, NodeSet(0));
     }
 
     #[test]
     fn a_heartbeat_has_a_fixed_format() {
         let mut gossip = Gossip::new(NodeId(2), 7, [9; 32]);
-        gossip.follow(Instant::now(), ALL, NodeSet(0b10), false);
+        gossip.follow(Instant::now(), ALL, NodeSet(0b10));
         let rows = gossip.rows(Instant::now());
         let numbers = [7u64, 1, 0b10, 0].map(u64::to_le_bytes).concat();
         assert_eq!(gossip.heartbeat(&rows), [&[0][..], &[9; 32], &[2], &numbers].concat());

@@ -10,7 +10,6 @@ use super::former_nodes::{self, NEVER};
 use super::queue::{decode_write, write_record};
 use bytes::{Buf, BufMut};
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::level;
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_front::shared::caller::Replies;
@@ -140,8 +139,8 @@ fn decode(mut body: &[u8]) -> Option<Batch> {
 pub async fn submit(context: &Context, request: &Request) -> Result<Response, Response> {
     let refuse = |status, why: &str| Response::text(status, format!("{why}\n"));
     let batch = decode(&request.body).ok_or_else(|| refuse(400, "the body is no list of writes"))?;
-    let access = context.probe.groups().filter(|_| level::CAPACITY <= context.status.facts().feature_level);
-    let access = access.ok_or_else(|| refuse(409, "this needs feature level 5"))?;
+    let access = context.probe.groups().ok_or_else(|| refuse(503, "the node is starting; try again"))?;
+    access.directory.check_served().map_err(|why| refuse(503, &why))?;
     former_nodes::admit(context, &access.directory, request).await?;
     if !delivery::confirm_users(access).await {
         return Err(refuse(503, "this node does not know the users yet"));

@@ -4,7 +4,7 @@
 use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
 use super::removal;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use quorate_core::base::{GroupId, NodeId, NodeSet, level};
+use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::wire::members::Membership;
 use quorate_front::Member;
 use quorate_front::shared::discovery::{self, Health, MasterWatch, Nodes};
@@ -123,9 +123,8 @@ impl Monitor {
         let (membership, me) = (&current.membership, self.directory.config().node.id);
         let connected: NodeSet =
             facts.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).collect();
-        let has_heartbeats = level::GROUPS <= facts.feature_level;
         let members = membership.nodes().or(NodeSet::from_iter([me]));
-        self.gossip.follow(now, members, connected, has_heartbeats);
+        self.gossip.follow(now, members, connected);
         for (from, heartbeat) in self.directory.detection().mail.take(Topic::Split) {
             self.gossip.receive_heartbeat(now, from, &heartbeat);
         }
@@ -143,7 +142,7 @@ impl Monitor {
         let report = self.follow_masters(membership, connected, has_disk_error);
         // Clients may be waiting for what a new report says.
         let is_news = std::mem::replace(&mut self.report, report) != report;
-        if (sends || is_news) && has_heartbeats && 1 < members.len() {
+        if (sends || is_news) && 1 < members.len() {
             let mut heartbeat = self.gossip.heartbeat(&rows);
             report.encode(&mut heartbeat);
             self.probe.question(0, Question::Send { to: connected, body: Topic::Split.wrap(&heartbeat) });

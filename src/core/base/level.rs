@@ -14,6 +14,27 @@ pub const CAPACITY: u64 = 5;
 pub const ATOMICITY: u64 = 6;
 /// The highest level that this build supports.
 pub const NEWEST: u64 = ATOMICITY;
+/// The level of release 0.3.0, which every peer and native client must support. A group below it replays its log, elects a leader and votes
+/// for a higher level, but takes no requests. So only decoding and replay need to know the older levels.
+pub const MINIMUM: u64 = CAPACITY;
+
+/// Whether a group at `level` takes requests. A store that has not published its level yet shows 0.
+#[inline]
+pub fn is_served(level: u64) -> bool {
+    MINIMUM <= level
+}
+
+/// Fails with a message for the operator unless a group at `level` takes requests.
+pub fn check_served(level: u64) -> Result<(), String> {
+    match level {
+        0 => Err("this node is recovering its log; try again in a moment".into()),
+        MINIMUM.. => Ok(()),
+        _ => Err(format!(
+            "the data is at feature level {level}, and is served from level {MINIMUM} on; start all members, or excuse a dead one with \
+             `quorate ctl feature-level --excuse`"
+        )),
+    }
+}
 
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]

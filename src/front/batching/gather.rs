@@ -208,7 +208,7 @@ impl BatchQueue {
     fn balanced_bytes(&self) -> usize {
         if self.load_bytes < 2 * LARGE_BYTES { usize::MAX } else { self.load_bytes / 32 * 17 }
     }
-    /// Makes the last command the end of its batch: a group at feature level 1 would drop whatever follows it (`client::level`).
+    /// Makes the last command the end of its batch.
     pub fn close_batch(&mut self) {
         self.is_closed = true;
     }

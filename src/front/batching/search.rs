@@ -5,7 +5,7 @@ use quorate_resp::Op;
 use quorate_resp::coordination::search::has_hash_tag;
 
 pub(crate) const CROSS_INDEX: &str = "CROSSSLOT An index and all keys that it covers must belong to one class; begin its name and each \
-    PREFIX with the prefix of that class. Give them all one {hash tag} if the name has one, or with partitions below feature level 4 or above 256";
+    PREFIX with the prefix of that class. Give them all one {hash tag} if the name has one, or with more than 256 partitions";
 /// `RETURN` and the filter usually keep a reply far below what `LIMIT` allows, so more than this is not reserved.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
 const ROW_BYTES: u64 = 256;

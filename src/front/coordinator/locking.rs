@@ -1,15 +1,14 @@
 //! Gets the locks of a transaction in all its groups.
 //!
-//! From feature level 5 on, it asks once and then waits in the groups' queues. Whatever takes longer than its patience, it waits for
+//! It asks once and then waits in the groups' queues. Whatever takes longer than its patience, it waits for
 //! without any locks, so that it holds up nobody else.
 
 use super::Job;
 use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
-use super::transaction::{TAKEOVER_TIMEOUT, Transaction, Verdict, is_uncertain, items, status};
+use super::transaction::{TAKEOVER_TIMEOUT, Transaction, is_uncertain, items, status};
 use crate::replies::order::failure_text;
 use bytes::Bytes;
 use quorate_catalog::Class;
-use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
@@ -115,43 +114,17 @@ impl<'j> Tries<'j> {
                 silent
             });
         }
-        let routes = runtime.routes();
-        let has_queue = |group| routes.groups.get(group).is_some_and(|it| level::CAPACITY <= it.level.get());
-        let (has_queues, transaction) =
-            (groups.iter().all(has_queue), Transaction::new(runtime, runtime.new_id(), groups.clone()));
+        let transaction = Transaction::new(runtime, runtime.new_id(), groups.clone());
         let least =
             3 * runtime.round_time() + if request.is_barrier { BARRIER_TIMEOUT } else { TAKEOVER_TIMEOUT };
         let timeout = TIMEOUT_MAX.min(least * (1 << self.timeouts.min(5)));
-        let first = self.first_round(&transaction, request, has_queues, timeout);
-        let answers = match has_queues {
-            true => self.wait_in_queues(&transaction, first, timeout).await,
-            false => self.repeat_attempts(&transaction, first).await,
-        };
+        let first = self.first_round(&transaction, request, timeout);
+        let answers = self.wait_in_queues(&transaction, first, timeout).await;
         let is_granted = |answer: &Answer| status(answer) == Ok(Status::Ok);
         if answers.iter().all(is_granted) {
-            if !has_queues {
-                transaction.set_committed();
-            }
             return Ok(transaction);
         }
-        let abort = transaction.to_all(Verb::Abort);
-        if has_queues
-            || !answers.iter().all(|it| is_granted(it) || is_uncertain(it))
-            || canary::on(Canary::AbortOnTimeout)
-        {
-            runtime.post(abort);
-        } else {
-            match transaction.inquire().await {
-                Verdict::Committed(_) => return Ok(transaction),
-                Verdict::Aborted if runtime.ask(abort).await.iter().any(is_granted) => {}
-                _ => {
-                    return Err(groups
-                        .iter()
-                        .map(|it| all(it, Some(failure_text(Failure::Indeterminate))))
-                        .collect());
-                }
-            }
-        }
+        runtime.post(transaction.to_all(Verb::Abort));
         self.timeouts +=
             u32::from(answers.iter().any(|it| is_uncertain(it) || status(it) == Ok(Status::Gone)));
         Err(groups.iter().zip(&answers).flat_map(|(group, answer)| obstacles(*group, answer)).collect())
@@ -195,17 +168,10 @@ impl<'j> Tries<'j> {
         }
     }
 
-    fn first_round(
-        &self,
-        transaction: &Transaction<'_>,
-        request: &Request<'_>,
-        has_queues: bool,
-        timeout: Duration,
-    ) -> Round {
+    fn first_round(&self, transaction: &Transaction<'_>, request: &Request<'_>, timeout: Duration) -> Round {
         let groups = &Vec::from_iter(transaction.groups.iter().flat_map(|group| group.0.to_le_bytes()));
-        let verb = if has_queues { Verb::Enqueue } else { Verb::Prepare };
         let (message, mut program) =
-            (Message { number: 1, ..Message::new(verb, transaction.id) }, request.program);
+            (Message { number: 1, ..Message::new(Verb::Enqueue, transaction.id) }, request.program);
         let (priority, timeout_ms, is_barrier) =
             (self.priority, timeout.as_millis() as u32, request.is_barrier);
         let (routes, count) = (transaction.runtime.routes(), request.shares.len());
@@ -214,9 +180,7 @@ impl<'j> Tries<'j> {
         let is_counted = request.may_write() && transaction.groups.iter().all(has_balance);
         let amounts = if is_counted { balance::amounts(&transaction.id, count) } else { vec![0; count] };
         let encode = |((group, Share { commands, locks, .. }), amount): ((&GroupId, &Share), u64)| {
-            let known = |lock: &u64| if *lock == UNDECLARED && !has_queues { WHOLE } else { *lock };
-            let (locks, program) =
-                (&Locks::new(locks.iter().map(known).collect()).encode(), std::mem::take(&mut program));
+            let (locks, program) = (&Locks::new(locks.clone()).encode(), std::mem::take(&mut program));
             let part = Part { priority, timeout_ms, is_barrier, groups, locks, commands, program, amount };
             (*group, Message { body: &part.encode(), ..message }.encode().into())
         };
@@ -230,21 +194,6 @@ impl<'j> Tries<'j> {
             && !self.is_over()
     }
 
-    /// Below feature level 5, a group grants locks only in an attempt. Returns the last answers.
-    async fn repeat_attempts(&self, transaction: &Transaction<'_>, mut round: Round) -> Vec<Answer> {
-        let (runtime, mut message) =
-            (transaction.runtime, Message { number: 1, ..Message::new(Verb::Prepare, transaction.id) });
-        loop {
-            let answers = timed(runtime, round, None).await;
-            if !self.must_wait(&answers) {
-                return answers;
-            }
-            runtime.sleep(pause_after(self.waited())).await;
-            message.number += 1;
-            round = to_all(&transaction.groups, message);
-        }
-    }
-
     /// Returns the last answers. While it waits in one group, it makes a new attempt only where an older transaction wants its locks,
     /// and in all groups before they would think it dead.
     async fn wait_in_queues(
@@ -255,7 +204,7 @@ impl<'j> Tries<'j> {
     ) -> Vec<Answer> {
         let Transaction { runtime, id, groups, .. } = transaction;
         let (mut renew_at, mut attempts) = (runtime.now().after(timeout / 2), vec![1; groups.len()]);
-        let mut answers = timed(runtime, first, Some(timeout)).await;
+        let mut answers = timed(runtime, first, timeout).await;
         let round = |verb, attempts: &[u32], positions: &[usize]| -> Round {
             let message = |at: usize| Message { number: attempts[at], ..Message::new(verb, *id) }.encode();
             positions.iter().map(|at| (groups[*at], message(*at).into())).collect()
@@ -305,9 +254,9 @@ impl<'j> Tries<'j> {
 }
 
 /// Asks for locks, and notes what the answers show of the groups' time and speed.
-async fn timed(runtime: &Runtime, round: Round, limit: Option<Duration>) -> Vec<Answer> {
+async fn timed(runtime: &Runtime, round: Round, limit: Duration) -> Vec<Answer> {
     let sent = runtime.now();
-    let answers = runtime.ask_within(round, limit).await;
+    let answers = runtime.ask_within(round, Some(limit)).await;
     if answers.iter().all(|answer| matches!(status(answer), Ok(Status::Ok | Status::Wait))) {
         let times = answers.iter().flatten().filter_map(|(_, items)| integer(&mut &items[..]));
         let mut state = runtime.state();

@@ -51,7 +51,7 @@ pub(super) async fn watch(runtime: Arc<Runtime>) {
         runtime.sleep(LOOK_EVERY).await;
         let (routes, mut groups) = (runtime.routes(), front_ends.transactions().announced());
         groups.retain(|group| {
-            routes.groups.get(group).is_some_and(|view| view.is_member && view.loaded.get() != 0)
+            routes.groups.get(group).is_some_and(|view| view.is_member && !view.is_loading())
         });
         let lists = runtime
             .call(to_all(&groups, Message::new(Verb::List, Id::default())), Some(ReadMode::Local))
@@ -105,7 +105,7 @@ async fn recover(runtime: Arc<Runtime>, id: Id, groups: Vec<GroupId>, is_old: bo
         Verdict::Aborted => _ = runtime.ask(transaction.to_all(Verb::Abort)).await,
         Verdict::Committed(program) => {
             if program.is_empty() || program::run(&transaction, class, &program).await.is_some() {
-                // An enqueued part that was taken over runs only after `Confirm`. Below feature level 5, that has no effect.
+                // An enqueued part that was taken over runs only after `Confirm`. A prepared part, which only older logs hold, ignores it.
                 let [confirm, commit] =
                     [Verb::Confirm, Verb::Commit].map(|verb| Message { number: 1, ..Message::new(verb, id) });
                 let batch = Bytes::from([confirm.encode(), commit.encode()].concat());

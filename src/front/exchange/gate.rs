@@ -250,7 +250,7 @@ impl Gate {
         body
     }
 
-    /// The owners that must wait, by the items of an answer. Below feature level 5 there are none.
+    /// The owners that must wait, by the items of an answer.
     fn blocked(&self, items: &[u8]) -> SortedSet<Owner> {
         let verdicts = read::bulk(items).unwrap_or_default();
         let listed = self.asked.iter().zip(verdicts).filter(|(_, verdict)| **verdict != 0);

@@ -43,26 +43,13 @@ pub struct ClientAgent {
     dropped: u64,
     /// Answers found no room then.
     blocked_at: Option<Instant>,
-    /// Published: the feature level up to which the front may batch commands freely.
-    level: SharedCounter,
 }
 
 impl ClientAgent {
     /// Around a core that has begun nothing.
     pub fn new(core: Core, ports: Ports) -> ClientAgent {
         ports.replicas.set(core.lineage().latest().members.len() as u64);
-        ClientAgent {
-            core,
-            ports,
-            answers_waiting: VecDeque::new(),
-            dropped: 0,
-            blocked_at: None,
-            level: SharedCounter::default(),
-        }
-    }
-    /// Publishes the feature level in `level`, once the group has shown that it is above 1. From then on replicas check the level.
-    pub fn publishing_level(self, level: SharedCounter) -> ClientAgent {
-        ClientAgent { level, ..self }
+        ClientAgent { core, ports, answers_waiting: VecDeque::new(), dropped: 0, blocked_at: None }
     }
 
     /// Does one bounded turn of work and returns how much was done.
@@ -97,9 +84,6 @@ impl ClientAgent {
             count += 1;
         }
         self.tell_members();
-        if self.core.is_above_level_one {
-            self.level.set(quorate_core::base::level::NEWEST);
-        }
         let is_drained = self.ports.drain.get() != 0 && self.core.is_empty() && self.ports.demands.is_empty();
         self.ports.drained.set(is_drained.into());
         count + self.hand_over()

@@ -257,8 +257,6 @@ pub struct Core {
     show_at: Instant,
     dice: Prng,
     counters: Counters,
-    /// The group has answered a command that feature level 1 lacks.
-    pub(super) is_above_level_one: bool,
     /// To be sent, in order.
     pub outgoing: Vec<Outgoing>,
     /// Answers that are ready for the caller.
@@ -299,7 +297,6 @@ impl Core {
             show_at: Instant::ZERO.after(SHOW_EVERY),
             dice,
             counters: Counters::default(),
-            is_above_level_one: false,
             outgoing: Vec::new(),
             answers: Vec::new(),
         }
@@ -575,11 +572,6 @@ impl Core {
     }
 
     fn answer(&mut self, now: Instant, pending: &Pending, bytes: Bytes) {
-        let (bytes, is_above) = match self.is_above_level_one {
-            true => (bytes, true),
-            false => super::level::complete(pending.body.bytes(), bytes),
-        };
-        self.is_above_level_one = is_above;
         let ends = split::reply_ends(pending.body.bytes(), &bytes);
         self.counters.answered += 1;
         self.answers.push(match (pending.asked, ends) {

@@ -11,7 +11,6 @@
 
 mod agent;
 mod core;
-mod level;
 pub(crate) mod split;
 
 pub use self::core::{Auth, Core, Settings, WINDOW};

@@ -8,7 +8,7 @@
 //! A node without a replica, or a native client, learns from the group which keys are awaited. It asks within the batches of its own pushes
 //! and pops, at most every 100 ms per shard, so commands on other keys take no extra round trip. Until it has learnt of a blocked client,
 //! its commands can overtake that client, except for a blocking pop behind other commands of a pipeline. From then on, a command that takes
-//! from the key costs at least one more read. This needs feature level 4 and a key of at most 4 KiB. A group lists 128 KiB of blocked
+//! from the key costs at least one more read. This needs a key of at most 4 KiB. A group lists 128 KiB of blocked
 //! clients, which is about 1,300 with one key each; such a node does not give way to those that came while the list was full.
 
 use super::fairness::{Effect, pause_after};
@@ -20,7 +20,7 @@ use crate::replies::plan::{Dropped, Purpose, Settled};
 use crate::shared::hub::{GRACE, QueueId};
 use crate::shared::users::UserSource;
 use bytes::Buf;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, SortedMap, SortedSet, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, SortedMap, SortedSet};
 use quorate_resp::Op;
 use quorate_resp::events::{PEEK_AWAITED, PEEK_CONTENTION};
 use quorate_resp::read::bulk;
@@ -137,13 +137,13 @@ impl SessionContext {
         self.groups.routes().map_or(GROUP_ONE, |routes| routes.router.group_of(key))
     }
 
-    /// The key's group, if it lists its blocked clients and this node has no replica of it.
+    /// The key's group, if this node has no replica of it.
     fn remote_group(&self, key: &[u8]) -> Option<GroupId> {
         let group = self.remote_waiters.has_groups.then(|| self.group_of(key))?;
         let view =
             self.groups.routes().map_or(self.groups.views().next(), |routes| routes.groups.get(&group))?;
         let is_remote = !view.is_member || self.access.source == UserSource::Remote;
-        (is_remote && level::METERING <= view.level.get()).then_some(group)
+        is_remote.then_some(group)
     }
 
     /// Whether the key was awaited when its group was last asked, and asks again if that is due. `None` if the key is not remote.

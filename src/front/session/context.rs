@@ -161,15 +161,23 @@ impl SessionContext {
     #[inline(always)]
     pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
         let group = &self.groups[handle];
-        match op {
-            _ if self.is_removed => Some(REMOVED.into()),
-            _ if group.is_loading && !command.flags.has(Flags::LOADING) => Some(LOADING.into()),
-            _ if self.draining => Some(DRAINING.into()),
-            _ if group.is_repairing && op.is_read() => Some(REPAIRING.into()),
-            // `exec` first reports a missing or failed MULTI.
-            Op::Exec => None,
-            _ => group.level_refusal(command.name, op.level()).map(Cow::Owned),
+        if self.is_removed {
+            Some(REMOVED.into())
+        } else if group.is_loading && !command.flags.has(Flags::LOADING) {
+            Some(self.loading_error(handle).into())
+        } else if self.draining {
+            Some(DRAINING.into())
+        } else if group.is_repairing && op.is_read() {
+            Some(REPAIRING.into())
+        } else {
+            None
         }
+    }
+    /// The error of a group that is loading.
+    pub fn loading_error(&self, handle: Handle) -> &'static str {
+        let group = &self.groups[handle];
+        // While a log is replayed, its level may still rise by itself.
+        if group.is_below_level && group.view.loaded.get() != 0 { super::BELOW_LEVEL } else { LOADING }
     }
     /// Describes a command for the store. `args` follow its name.
     #[inline(always)]
@@ -287,7 +295,7 @@ impl SessionContext {
         self.unsent = settled.unsent.get();
         settled.statistics.get_or_init(|| self.front_ends.statistics().clone());
         settled.cut_off.set(self.front_ends.split_state().is_node_cut_off().into());
-        self.loading = self.view.facts.loaded.get() == 0;
+        self.loading = self.view.facts.loaded.get() == 0 || self.groups[FIRST].is_below_level;
         self.is_removed = self.front_ends.is_removed();
         if let Some(outages) = self.front_ends.outages().news(&mut self.outages.1) {
             self.follow_outages(outages);

@@ -1,11 +1,9 @@
 //! `SELECT`, and how the commands of a connection get its database (`resp::database`).
 
 use super::acl::guard::named;
-use super::groups::FIRST;
 use super::local::{NOT_AN_INTEGER, client, integer};
 use super::{Session, SessionContext};
 use crate::arguments::Args;
-use quorate_core::base::level;
 use quorate_resp::command::Kind;
 use quorate_resp::parse::Parser;
 use quorate_resp::{database, table};
@@ -33,11 +31,6 @@ impl Session {
             None => self.error(context, NOT_AN_INTEGER),
             Some(None) => self.error(context, database::OUT_OF_RANGE),
             Some(Some(database)) => {
-                // Each command checks the level again.
-                let refusal = context.groups[FIRST].level_refusal("select", level::METERING);
-                if let Some(error) = refusal.filter(|_| database != 0 && context.knows_level()) {
-                    return self.error(context, &error);
-                }
                 self.set_database(context, database);
                 self.reply(context, |out| out.ok());
             }

@@ -21,7 +21,6 @@ use quorate_core::limits::REPLIES_MADE_MAX;
 use quorate_core::machine::quota::Eviction;
 use quorate_core::wire::hop::Demand;
 use quorate_resp::Op;
-use quorate_resp::command::level_error;
 use quorate_resp::coordination::is_transactional;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -45,8 +44,6 @@ const RESERVED_BYTES: u64 = 64 << 10;
 const KEPT_FOR: Duration = Duration::from_secs(1);
 const KEPT_MAX: usize = 1024;
 const FRESH_FOR: Duration = Duration::from_millis(5);
-/// `GroupView::level` of a native client that has not learnt it yet.
-const LEVEL_UNKNOWN: u64 = 0;
 
 /// Where a group's state is kept. It is valid until the next [`Groups::refresh`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +59,8 @@ pub(crate) struct Group {
     pub gather: Gather,
     pub largest: Largest,
     pub is_loading: bool,
+    /// Whether it is loading because its feature level has yet to rise.
+    pub is_below_level: bool,
     pub is_repairing: bool,
     pub reads_in_log: bool,
     /// Whether each connection gets read batches of its own, because a batch waits for all its cold values.
@@ -87,6 +86,15 @@ pub(crate) struct Group {
     used: (u64, Instant),
 }
 
+/// What holds for all groups of the node in this turn.
+#[derive(Clone, Copy, Default)]
+struct NodeState {
+    are_reads_stopped: bool,
+    has_cold_values: bool,
+    /// Whether group 1 is below the lowest level that is served. No other group rises before it.
+    is_below_level: bool,
+}
+
 /// A batch that has left and is not answered.
 struct InFlight {
     group: Destination,
@@ -106,8 +114,7 @@ pub(crate) struct Groups {
     /// Changes whenever the routes do.
     version: u64,
     is_single: bool,
-    are_reads_stopped: bool,
-    has_cold_values: bool,
+    node: NodeState,
     states: Vec<Group>,
     handles: SortedMap<Destination, Handle>,
     /// The groups that may have gathered commands.
@@ -137,6 +144,7 @@ impl Group {
             gather: Gather::new(Lingering::LEADER),
             largest: Largest::of(&view.extent),
             is_loading: false,
+            is_below_level: false,
             is_repairing: false,
             reads_in_log: view.verification.is_some(),
             isolates_reads: false,
@@ -156,7 +164,7 @@ impl Group {
     }
 
     /// Call it after the answered batches are accounted for, so that growth is never counted too low.
-    fn refresh(&mut self, turn: (u64, Instant), (are_reads_stopped, has_cold_values): (bool, bool)) {
+    fn refresh(&mut self, turn: (u64, Instant), node: NodeState) {
         if !self.partitions.is_empty() {
             self.sum_up_partitions();
         }
@@ -167,12 +175,10 @@ impl Group {
         match self.id.coordination() {
             None => {}
             Some(Coordination::Batched) => {
-                // Without a queue for locks, two batches with a common key would both repeat their rounds.
-                let open_max = if view.level.get() < level::CAPACITY { 1 } else { CLASS_BATCHES_MAX };
                 let partitions = self.partitions.len().min(LINGER_PARTITIONS_MAX) as u32;
                 let (few, linger_few) =
                     (COMMANDS_PER_PARTITION * partitions, LINGER_PER_PARTITION * partitions);
-                gather.lingering = Lingering { few, linger_few, open_max, ..lingering };
+                gather.lingering = Lingering { few, linger_few, open_max: CLASS_BATCHES_MAX, ..lingering };
                 gather.is_serial = true;
             }
             Some(_) => gather.lingering.linger = Duration::ZERO,
@@ -184,10 +190,10 @@ impl Group {
             && (!view.is_member || view.memory_max / 2 < self.memory);
         let writes = &gather.writes;
         self.largest.hear(&view.extent, writes.settled(), writes.number(), gather.pending_growth());
-        self.largest.is_unmetered = (level::FIRST..level::METERING).contains(&view.level.get());
-        self.is_loading = view.loaded.get() == 0;
-        self.is_repairing = are_reads_stopped || view.repairing.get() != 0;
-        self.isolates_reads = has_cold_values && view.is_member && level::CAPACITY <= view.level.get();
+        self.is_below_level = if view.is_member { view.is_below_level() } else { node.is_below_level };
+        self.is_loading = view.loaded.get() == 0 || self.is_below_level;
+        self.is_repairing = node.are_reads_stopped || view.repairing.get() != 0;
+        self.isolates_reads = node.has_cold_values && view.is_member;
         self.used = turn;
     }
 
@@ -203,7 +209,7 @@ impl Group {
             size(&self.view).set(self.partitions.iter().map(|view| size(view).get()).max().unwrap_or(0));
         }
         self.view.level.set(self.partitions.iter().map(|view| view.level.get()).min().unwrap_or(0));
-        self.view.loaded.set(self.partitions.iter().map(|view| view.loaded.get()).min().unwrap_or(0));
+        self.view.loaded.set(u64::from(!self.partitions.iter().any(|view| view.is_loading())));
     }
 
     fn follow(&mut self, routes: &Routes) {
@@ -233,13 +239,6 @@ impl Group {
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
         let is_alone = routes.groups.len() == 1 && routes.front_ends.count() == 1;
         self.batches_max = if is_alone { usize::MAX } else { (whole / routes.front_ends.count()).max(1) };
-    }
-
-    /// The error for a command that needs a higher feature level than the group is known to have.
-    #[inline]
-    pub fn level_refusal(&self, name: &str, needed: u64) -> Option<String> {
-        let current = (level::FIRST < needed).then(|| self.view.level.get())?;
-        (current != LEVEL_UNKNOWN && current < needed).then(|| level_error(name, needed, current))
     }
 
     /// Whether this many more logical bytes could pass the group's quota.
@@ -301,8 +300,7 @@ impl Groups {
             source: None,
             routes: None,
             version: 0,
-            are_reads_stopped: false,
-            has_cold_values: false,
+            node: NodeState::default(),
             is_single: true,
             states: vec![first],
             handles: SortedMap::new(),
@@ -396,10 +394,13 @@ impl Groups {
             }
         }
         self.follow_routes();
-        self.are_reads_stopped =
-            self.routes.as_ref().is_some_and(|routes| routes.front_ends.are_reads_stopped());
-        self.has_cold_values = self.routes.as_ref().is_some_and(|routes| routes.front_ends.has_cold_values());
-        self.states[FIRST.0].refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
+        let front_ends = self.routes.as_ref().map(|routes| &routes.front_ends);
+        self.node = NodeState {
+            are_reads_stopped: front_ends.is_some_and(|it| it.are_reads_stopped()),
+            has_cold_values: front_ends.is_some_and(|it| it.has_cold_values()),
+            is_below_level: !level::is_served(self.states[FIRST.0].view.level.get()),
+        };
+        self.states[FIRST.0].refresh(self.turn, self.node);
         if 1 < self.states.len() {
             self.evict(now);
         }
@@ -474,7 +475,7 @@ impl Groups {
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
         let group = &mut self.states[handle.0];
         if group.used.0 != self.turn.0 {
-            group.refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
+            group.refresh(self.turn, self.node);
         }
         handle
     }
@@ -485,7 +486,7 @@ impl Groups {
         let mut group =
             Group::new(id, if id.is_class() { Arc::default() } else { routes.groups[&id.group()].clone() });
         group.follow(routes);
-        group.refresh(self.turn, (self.are_reads_stopped, self.has_cold_values));
+        group.refresh(self.turn, self.node);
         let handle = Handle(self.states.len());
         self.states.push(group);
         self.handles.insert(id, handle);
@@ -600,11 +601,9 @@ impl Groups {
         let place = self.place(handle, kind);
         let group = &mut self.states[handle.0];
         // An index is built, or its documents are deleted, in steps between entries.
-        let closes_batch = level::FIRST < op.level()
-            && (group.view.level.get() == LEVEL_UNKNOWN
-                || matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex));
+        let changes_index = matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex);
         let closes_batch =
-            closes_batch || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
+            changes_index || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
         let queue = group.queue(kind);
         self.pending_bytes += queue.add(op, flags, cost, args) as u64;
         self.pending_reply += cost.reply;

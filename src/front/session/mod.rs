@@ -292,7 +292,7 @@ impl Session {
             Kind::Data(Op::Once) => return self.take_named(context, command, args, counts),
             Kind::Data(op) => return self.take_data(context, (command, op), args, counts),
             _ if context.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
-                self.reject(context, Some(command), LOADING);
+                self.reject(context, Some(command), context.loading_error(FIRST));
             }
             _ if ARGUMENT_BYTES_MAX < longest_argument(args) => {
                 self.reject(context, Some(command), &upload::not_a_value(longest_argument(args)));
@@ -321,7 +321,7 @@ impl Session {
             Local::Acl => self.take_acl(context, args, counts),
             Local::Auth | Local::Hello => local::log_in(what, self, context, args, counts),
             _ => {
-                if let Err(stop) = self.await_setup(context, what, args, counts) {
+                if let Err(stop) = self.await_setup(context, what, args) {
                     return Taken::Not(stop);
                 }
                 local::answer(what, self, context, args);
@@ -408,6 +408,8 @@ impl Session {
 /// A browser that a page has talk to this port would carry the page's commands in the body of its request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
+const BELOW_LEVEL: &str = "LOADING the data is below feature level 5 until the members have raised it; `quorate ctl feature-level` shows \
+    which are missing; this attempt was not executed";
 pub(super) const LOADING: &str = "LOADING this node is loading the dataset; this attempt was not executed";
 const REPAIRING: &str = "TRYAGAIN this replica is being repaired or is isolated; read from another node";
 const REMOVED: &str =

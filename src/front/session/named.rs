@@ -61,14 +61,11 @@ impl Session {
             Ok(handle) => handle,
             Err(error) => return self.refuse_named(context, name, error, args, counts),
         };
-        if let Some(error) = context
-            .refusal(handle, command, Op::Once)
-            .or_else(|| context.groups[handle].level_refusal(inner.name, name.op.level()).map(Cow::Owned))
-        {
-            // Below the feature level that it needs, no attempt has run.
-            return match is_transient(&error) {
-                true => self.refuse_attempt(context, name.op, &error),
-                false => self.refuse(context, inner, &error),
+        if let Some(error) = context.refusal(handle, command, Op::Once) {
+            return if is_transient(&error) {
+                self.refuse_attempt(context, name.op, &error)
+            } else {
+                self.refuse(context, inner, &error)
             };
         }
         let name = context.address(name, handle, Owner::of_user(self.user_identity()));
@@ -217,7 +214,6 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use crate::session::tests::Client;
-    use quorate_core::base::level;
     use quorate_core::wire::hop::Demand;
     use quorate_resp::Op;
     use quorate_resp::batch::Reader;
@@ -260,8 +256,6 @@ mod tests {
             assert!(reply.contains(error), "{line}: {reply}");
             assert!(client.session.transaction.is_none());
         }
-        client.context.view.facts.level.set(level::TRANSACTIONS);
-        assert!(client.ask("ONCE 1-a 1 INCR n").starts_with("-ERR 'once' needs feature level 3"));
         assert!(sent(&mut client).is_empty());
     }
 

@@ -8,7 +8,7 @@ use crate::batching::destination::{Coordination, Destination};
 use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::coordinator::split::{is_separable, needs_program, write_watch};
 use crate::replies::order::failure_text;
-use quorate_core::base::{GroupId, SortedMap, level};
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::limits::{ARGUMENTS_MAX, BULK_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::Op;
@@ -62,7 +62,6 @@ impl SessionContext {
         let handle = self.groups.select(group);
         let class = self.groups[handle].class.filter(|_| self.has_coordinator)?;
         Some(self.groups.select(Destination::Class(class, Coordination::Batched)))
-            .filter(|it| self.has_level(*it))
     }
 
     /// The destination that can run the commands of two others together.
@@ -107,15 +106,8 @@ impl SessionContext {
     pub(super) fn class_for_index(&mut self, op: Op, args: Args) -> Option<Destination> {
         let name = args.at(1 + usize::from(op == Op::FtCursor));
         let class = self.groups.routes()?.router.class_of(name);
-        let id = (self.has_coordinator && (is_scattered(class, name) || needs_coordinator(op, args.from(1))))
-            .then_some(Destination::Class(class.first_group, Coordination::Single))?;
-        let handle = self.groups.select(id);
-        self.has_level(handle).then_some(id)
-    }
-
-    /// The level of a class that is loading is not known yet, and its commands get `-LOADING`.
-    fn has_level(&self, coordinator: Handle) -> bool {
-        level::METERING <= self.groups[coordinator].view.level.get() || self.groups[coordinator].is_loading
+        (self.has_coordinator && (is_scattered(class, name) || needs_coordinator(op, args.from(1))))
+            .then_some(Destination::Class(class.first_group, Coordination::Single))
     }
 
     /// The same class with another coordination. A group stays as it is.
@@ -291,12 +283,10 @@ impl Session {
 
     /// The first argument of an `EXEC`.
     pub(super) fn exec_argument(&self, context: &SessionContext, handle: Handle) -> Vec<u8> {
-        let (groups::Group { id, view, .. }, mut argument) = (&context.groups[handle], Vec::new());
+        let (id, mut argument) = (context.groups[handle].id, Vec::new());
         if !id.is_class() {
             let watched = self.in_flight.partitions.watches.get(&id.group()).filter(|(token, locks)| {
-                *token == self.watch.token
-                    && locks.as_slice().len() <= EXEC_LOCKS_MAX
-                    && level::CAPACITY <= view.level.get()
+                *token == self.watch.token && locks.as_slice().len() <= EXEC_LOCKS_MAX
             });
             argument.extend(self.ticket(context, self.watch.token).encode());
             argument.extend(watched.map(|(_, locks)| locks.encode()).unwrap_or_default());

@@ -3,11 +3,9 @@
 //! Stock clients send them once for each connection, and repeat them only on a new one. After an error they stay deaf, use the wrong
 //! database, or exit. So a condition that will pass never answers them with an error: they wait, and then the connection is closed.
 
-use super::groups::FIRST;
 use super::local::{self, sentinel};
 use super::{CommandCounts, NO_AUTH, Session, SessionContext, Stop, Taken};
 use crate::arguments::Args;
-use quorate_core::base::level;
 use quorate_resp::command::{Command, Kind, Local};
 use std::time::Duration;
 
@@ -94,20 +92,11 @@ impl Session {
         context: &mut SessionContext,
         what: Local,
         args: Args,
-        counts: &CommandCounts,
     ) -> Result<(), Stop> {
-        let needs_level =
-            what == Local::Select && args.at(1) != b"0" || what == Local::Client && args.is(1, "WRITEMODE");
         match what {
             Local::Sentinel => sentinel::await_master(self, context, args),
             Local::Subscribe | Local::Psubscribe | Local::Ssubscribe if context.is_removed => {
                 Err(self.hold_or_close(context))
-            }
-            _ if needs_level
-                && !context.access.is_confirmed
-                && context.groups[FIRST].level_refusal("", level::METERING).is_some() =>
-            {
-                self.sync(context, counts)
             }
             _ => Ok(()),
         }

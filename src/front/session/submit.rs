@@ -45,12 +45,6 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        if self.settings.database != 0
-            && let Some(error) =
-                context.groups[submission.handle].level_refusal("select", quorate_core::base::level::METERING)
-        {
-            return Err(Refusal::Error(error.into()));
-        }
         let scope_bytes =
             self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
         if upload::is_large(submission.bytes + scope_bytes, &args)

@@ -287,15 +287,12 @@ fn a_pipeline_of_costly_commands_is_spread_over_batches() {
 }
 
 #[test]
-fn from_level_4_on_a_full_store_decides_about_vectors_and_longer_names() {
-    for (level, refused) in [(3, 2), (4, 0)] {
-        let mut client = Client::new();
-        client.set_memory_max(1000);
-        client.context.view.facts.level.set(level);
-        client.context.view.facts.extent.memory.set(1000);
-        client.context.refresh(&Settled::default());
-        assert_eq!(client.ask("MODEL.PUSH m 0 0 AAAA\r\nRENAME a longer").matches("-OOM").count(), refused);
-    }
+fn a_full_store_decides_about_vectors_and_longer_names() {
+    let mut client = Client::new();
+    client.set_memory_max(1000);
+    client.context.view.facts.extent.memory.set(1000);
+    client.context.refresh(&Settled::default());
+    assert!(!client.ask("MODEL.PUSH m 0 0 AAAA\r\nRENAME a longer").contains("-OOM"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::batching::reply_size::{SMALL_BYTES, batch_bytes};
 use crate::outcome::Kind as BatchKind;
 use crate::replies::plan::Purpose;
 use bytes::BufMut;
-use quorate_core::base::{GroupId, Instant, level};
+use quorate_core::base::{GroupId, Instant};
 use quorate_core::limits::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, BATCH_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame};
@@ -237,21 +237,12 @@ impl Session {
     fn begin_upload(
         &mut self,
         context: &mut SessionContext,
-        Submission { handle, op, bytes, cost, .. }: Submission,
+        Submission { handle, op, cost, .. }: Submission,
         args: &[&[u8]],
         counts: &CommandCounts,
         is_full: bool,
     ) -> Result<Upload, Refusal> {
         let group = &context.groups[handle];
-        if group.level_refusal("", level::GROUPS).is_some() {
-            let error = format!(
-                "ERR a command of {bytes} bytes and {} arguments needs feature level {}; until every member is upgraded, the \
-                 limits are {BATCH_BYTES_MAX} bytes and {ARGUMENTS_MAX} arguments (`quorate ctl feature-level` shows which are missing)",
-                args.len(),
-                level::GROUPS
-            );
-            return Err(Refusal::Error(error.into()));
-        }
         // The outcome of an earlier command can still break the watch, whose token is encoded now.
         if self.watch.token != 0 && counts.answered < self.output.planned {
             return Err(Refusal::Wait(Stop::Waiting));
@@ -272,7 +263,7 @@ impl Session {
             target: (group.id.group(), context.groups.version()),
             fingerprint: (op == Op::Once && 0 < value_bytes).then(Default::default),
             growth: cost.growth.saturating_sub(value_bytes as u64),
-            may_pass_limit: cost.growth == 0 && !context.groups[handle].largest.is_unmetered,
+            may_pass_limit: cost.growth == 0,
             layout,
             next: 0,
             start: (self.output.planned, 0),

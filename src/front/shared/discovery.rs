@@ -109,9 +109,7 @@ impl Nodes<'_> {
     }
 
     fn is_unready(&self) -> bool {
-        self.has_failed()
-            || self.routes.front_ends.is_closed()
-            || self.routes.groups[&GROUP_ONE].loaded.get() == 0
+        self.has_failed() || self.routes.front_ends.is_closed() || self.routes.groups[&GROUP_ONE].is_loading()
     }
 
     fn leader(&self, class: &Class) -> Option<NodeId> {
@@ -237,8 +235,7 @@ impl MasterWatch {
         mut reports: SortedMap<NodeId, Report>,
     ) -> Report {
         let (front_ends, services) = (&nodes.routes.front_ends, services(nodes.routes));
-        let lacks_group =
-            nodes.routes.groups.values().any(|it| it.loaded.get() == 0 || it.repairing.get() != 0);
+        let lacks_group = nodes.routes.groups.values().any(|it| it.is_loading() || it.repairing.get() != 0);
         let mut state = lock(&front_ends.discovery().state);
         let mut own = Report {
             is_unready: nodes.is_unready(),

@@ -3,7 +3,7 @@
 use super::network_split::Availability;
 use crate::{Extent, FrontEnds, Verification};
 use quorate_catalog::Router;
-use quorate_core::base::{GroupId, SharedCounter, Tuning};
+use quorate_core::base::{GroupId, SharedCounter, Tuning, level};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -49,4 +49,18 @@ pub struct GroupView {
     pub tuning: Option<Arc<Tuning>>,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
+}
+
+impl GroupView {
+    /// Whether the local replica is below [`level::MINIMUM`]. Without one, the members refuse the group's batches themselves.
+    #[inline]
+    pub fn is_below_level(&self) -> bool {
+        self.is_member && !level::is_served(self.level.get())
+    }
+
+    /// Whether the group's commands get `-LOADING`.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.loaded.get() == 0 || self.is_below_level()
+    }
 }

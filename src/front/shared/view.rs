@@ -33,7 +33,7 @@ pub struct Facts {
     pub applied: SharedCounter,
     /// How large the store is, and what it holds; `extent.memory` counts against the bound of memory.
     pub extent: Extent,
-    /// The group's feature level as far as this node has applied the log; 0 where it is unknown, as at a native client.
+    /// The group's feature level as far as this node has applied the log; 0 while it is unknown.
     pub level: SharedCounter,
     /// Keys in the store.
     pub keys: SharedCounter,

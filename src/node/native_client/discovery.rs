@@ -30,11 +30,6 @@ impl Discovery {
         Versions { catalog: groups.catalog.version, epoch: current.membership.epoch, level: 0 }
     }
 
-    /// The node runs a release that answers no such question.
-    pub fn skip(&mut self, node: NodeId) {
-        self.versions.insert(node, Versions::default());
-    }
-
     pub fn receive(&mut self, from: NodeId, message: &Message) {
         match message {
             Message::Catalog { body } => {
@@ -73,10 +68,10 @@ impl Discovery {
         self.is_over(2, &self.versions, |it| it.catalog <= known.catalog && it.epoch <= known.epoch)
     }
 
-    /// Whether the feature level lets native clients use all groups.
-    pub fn has_level(&self) -> bool {
-        level::METERING <= self.directory.config().cluster.initial_level
-            || self.is_over(3, &self.versions, |it| level::METERING <= it.level)
+    /// Whether the cluster has reached a feature level at which it takes requests.
+    pub fn is_served(&self) -> bool {
+        level::is_served(self.directory.config().cluster.initial_level)
+            || self.is_over(3, &self.versions, |it| level::is_served(it.level))
     }
 
     /// Whether more than one voter in `share` has sent something that `counts`.

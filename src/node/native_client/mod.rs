@@ -87,8 +87,6 @@ struct Shared {
     stop: SharedCounter,
     /// How many members there are.
     replicas: SharedCounter,
-    /// The group's feature level; 0 until it is known.
-    level: SharedCounter,
 }
 
 /// The agents of the links, and the rings that only shard 0 has.
@@ -281,14 +279,11 @@ impl NativeClientSetup {
             return None;
         }
         let ((request_tx, demands), (open, opened)) = (ring(capacity), ring(capacity));
-        let Shared { drain, core: drained, replicas, level, .. } = shared.clone();
+        let Shared { drain, core: drained, replicas, .. } = shared.clone();
         let ports =
             Ports { demands, opened, outgoing, answers, drain, drained, roster: roster.clone(), replicas };
         let core = Core::new(self.settings(id, self.incarnation), self.chain.clone(), self.secret.signing());
-        Some((
-            Box::new(ClientAgent::new(core.with_protocol(protocol), ports).publishing_level(level)),
-            (request_tx, open),
-        ))
+        Some((Box::new(ClientAgent::new(core.with_protocol(protocol), ports)), (request_tx, open)))
     }
 
     /// Adds the agents for the links to one shard.
@@ -374,7 +369,8 @@ impl NativeClientSetup {
                     bounds: Bounds::default(),
                 },
                 loaded: SharedCounter::new(1),
-                level: shared.level.clone(),
+                // The router raises it once the nodes report a level that is served.
+                level: SharedCounter::new(self.config.cluster.initial_level),
                 replicas: shared.replicas.clone(),
                 drain: shared.drain.clone(),
                 drained: shared.clients.clone(),

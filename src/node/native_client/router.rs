@@ -140,13 +140,8 @@ impl GroupRouter {
             }
         }
         for to in asked.and(self.shards[0].linked).iter() {
-            if self.shards[0].rings.peers[&to].level.get() < level::METERING {
-                self.discovery.skip(to);
-                self.follow_catalog();
-            } else {
-                let message = self.discovery.known().message().into();
-                self.effects.outgoing.push(Outgoing { to, group: GROUP_ONE, message });
-            }
+            let message = self.discovery.known().message().into();
+            self.effects.outgoing.push(Outgoing { to, group: GROUP_ONE, message });
         }
     }
 
@@ -160,7 +155,12 @@ impl GroupRouter {
             }
         }
         self.is_current = self.is_current || self.discovery.is_current();
-        if self.reaches_all && news.is_none() || !self.is_current || !self.discovery.has_level() {
+        if !self.discovery.is_served() {
+            return;
+        }
+        // This ends `-LOADING`. The replicas refuse what their actual level lacks.
+        self.ports.routes.latest().groups[&GROUP_ONE].level.set(level::NEWEST);
+        if self.reaches_all && news.is_none() || !self.is_current {
             return;
         }
         // With zero trust, a crash-tolerant group 1 must never answer for the keys of another class.
@@ -177,7 +177,6 @@ impl GroupRouter {
             return;
         }
         let routes = routes::all(&self.groups.0, &self.ports.routes.latest());
-        routes.groups[&GROUP_ONE].level.set(level::NEWEST);
         self.ports.routes.put(routes);
         self.reaches_all = true;
     }

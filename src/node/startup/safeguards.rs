@@ -8,7 +8,7 @@
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use quorate_core::base::level::{self, Levels};
+use quorate_core::base::level::Levels;
 use quorate_core::base::{Digest, NodeId, incarnation};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hop::PeerCounters;
@@ -217,11 +217,8 @@ impl Files {
     }
 
     fn update(&mut self) -> io::Result<()> {
-        self.members.update(self.levels.in_force.get())?;
-        // A change of members needs this level, and a witness has no state that would show it.
-        let implied =
-            if 0 < self.members.epoch && self.members.directory.has_learners() { level::GROUPS } else { 0 };
-        let level = self.levels.in_force.get().max(self.levels.wanted.get()).max(implied);
+        self.members.update()?;
+        let level = self.levels.in_force.get().max(self.levels.wanted.get());
         if self.superblock.level < level {
             self.superblock.raise_level(&self.data, level)?;
             self.levels.stored.set(level);
@@ -231,14 +228,12 @@ impl Files {
 }
 
 impl MembersFile {
-    fn update(&mut self, level: u64) -> io::Result<()> {
+    fn update(&mut self) -> io::Result<()> {
         let (config, current) = (self.directory.config(), self.directory.membership().latest());
         let membership = self.directory.unlogged().removal.get().unwrap_or(&current.membership);
         let (has_learners, is_removed) =
             (members::has_learners(config), members::has_removed(config, membership));
-        // An older release would start from the file under every protocol.
-        let may_write = has_learners || is_removed || level::METERING <= level;
-        if !may_write || membership.epoch <= self.epoch {
+        if membership.epoch <= self.epoch {
             return Ok(());
         }
         // With that file the node would not start again, so its writes leave first.

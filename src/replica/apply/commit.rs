@@ -187,10 +187,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         });
         let Some(admission) = self.attempt_entry(entry, replies.as_mut()) else { return Some(committed) };
         let applier: &Applier<M> = self.state.borrow();
-        if is_remote {
-            // The limit on its replies depends on the level that it ran at.
-            self.progress.level.set(applier.level());
-        }
         shared.offer_catalog(self.id, applier.machine());
         let made = clock();
         shared.latency.saturating_record(made.since(*at).as_nanos() as u64);
@@ -387,13 +383,12 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         before - self.waiting.len()
     }
 
-    /// Answers the reads that wait only for searches, and gives one of the next searches a step. From feature level 4 on, no front end
+    /// Answers the reads that wait only for searches, and gives one of the next searches a step. No front end
     /// puts a read into a later batch than an unanswered search of its connection.
     fn overtake_searches(&mut self, shared: &mut Shared) {
         let (mut at, mut searches) = (1, [0; BatchKind::READS_MAX - 1]);
         let mut count = 0;
-        while level::METERING <= self.applier().level()
-            && shared.may_answer(self.id)
+        while shared.may_answer(self.id)
             && let Some(Read { body, .. }) =
                 self.waiting.get(at).filter(|read| read.slot <= self.applier().applied())
         {

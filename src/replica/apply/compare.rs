@@ -9,7 +9,7 @@ use super::Observable;
 use super::hosted::Hosted;
 use super::idle::IDLE_BEFORE_DIGEST;
 use super::shared::Shared;
-use quorate_core::base::{Digest, Instant, NodeId, Slot, Stamp, level};
+use quorate_core::base::{Digest, Instant, NodeId, Slot, Stamp};
 use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
 use quorate_core::wire::compare::{Command, LogFingerprint, Report, StateHolders};
@@ -230,7 +230,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn is_comparable(&self) -> bool {
-        level::GROUPS <= self.applier().level() && !self.applier().machine().has_own_log()
+        !self.applier().machine().has_own_log()
     }
 
     fn holders(&self) -> Option<StateHolders> {

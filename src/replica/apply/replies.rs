@@ -10,9 +10,9 @@ use bytes::Bytes;
 use quorate_catalog::clients::sender_of;
 use quorate_core::base::ring::Producer;
 use quorate_core::base::{
-    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, SortedMap, level,
+    Body, Digest, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, SortedMap,
 };
-use quorate_core::limits::{FORWARDED_REPLIES_MAX, is_client};
+use quorate_core::limits::is_client;
 use quorate_core::machine::Replies;
 use quorate_core::machine::reply_cache::{CachedReply, WINDOW, is_cached};
 use quorate_core::wire::forward::{Message, Reply};
@@ -113,8 +113,6 @@ pub(super) struct GroupReplies {
     /// The epoch of the applied state. `members` are its members.
     epoch: u64,
     members: NodeSet,
-    /// The feature level of the applied state.
-    level: SharedCounter,
     /// The nodes that wait for digests, if any do.
     losses: Option<Losses>,
     /// Those of them that have been replied to. Invariant: sorted by id.
@@ -186,7 +184,6 @@ impl GroupReplies {
             first,
             epoch: 0,
             members: first,
-            level: SharedCounter::default(),
             losses,
             peers,
             clients,
@@ -197,7 +194,7 @@ impl GroupReplies {
         let is_byzantine = group.class.protocol.capabilities().is_byzantine();
         let (leader, losses) = (group.status.leader.clone(), group.verifies().then(|| losses.clone()));
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
-        GroupReplies { is_byzantine, level: group.store.level.clone(), ..replies }
+        GroupReplies { is_byzantine, ..replies }
     }
     /// Keeps the replies of the previous era, for the clients that retry across a switch of protocols.
     pub fn continuing(self, previous: Option<GroupReplies>) -> GroupReplies {
@@ -242,14 +239,6 @@ impl GroupReplies {
         };
         counter == Some(self.me) && is_client(sender_of(self.group, origin.node))
     }
-    /// The bytes of replies that a client can get for one batch.
-    fn bytes_max(&self) -> usize {
-        if self.group == GROUP_ONE || level::METERING <= self.level.get() {
-            reply_parts::BYTES_MAX
-        } else {
-            FORWARDED_REPLIES_MAX
-        }
-    }
     fn client(&mut self, client: NodeId) -> Option<&mut Client> {
         // Only authenticated clients get this far, which bounds the map.
         is_client(client).then(|| self.clients.entry(client).or_default())
@@ -274,10 +263,9 @@ impl GroupReplies {
         let Origin { boot, lane, .. } = origin;
         let (epoch, sends_in_full) = (self.epoch, self.sends_in_full(lane, sequence));
         let leaves_it_to_leader = !self.is_byzantine && leader != self.me && leader != NodeId(0);
-        let bytes_max = self.bytes_max();
         if let Some(client) = self.client(origin.node) {
-            let replies = if bytes_max < replies.len() {
-                shorten_replies_to(batch, &replies, bytes_max).into()
+            let replies = if reply_parts::BYTES_MAX < replies.len() {
+                shorten_replies_to(batch, &replies, reply_parts::BYTES_MAX).into()
             } else {
                 replies
             };
@@ -315,8 +303,8 @@ impl GroupReplies {
         let (leader, epoch) = (NodeId(self.leader.get() as u8), self.epoch);
         let Origin { boot, lane, .. } = origin;
         let sends_in_full = self.sends_in_full(lane, id);
-        if self.bytes_max() < replies.bytes.len() {
-            replies.bytes = shorten_replies(&replies.bytes, self.bytes_max());
+        if reply_parts::BYTES_MAX < replies.bytes.len() {
+            replies.bytes = shorten_replies(&replies.bytes, reply_parts::BYTES_MAX);
         }
         let Some(client) = self.client(origin.node) else { return };
         client.fast_read_bytes += replies.spent;

@@ -4,7 +4,7 @@ use super::{ApplyAgent, Observable, Ports, Progress, StoreAgent};
 use crate::groups::status::StoreStatus;
 use crate::groups::triggers::Triggers;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term, level};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Feedback, Keep, Load, SnapshotId};
@@ -163,26 +163,23 @@ fn snapshot(origin: Origin, count: u64) -> (SnapshotId, Vec<bytes::Bytes>) {
 
 #[test]
 fn reads_and_short_searches_overtake_a_long_search_but_not_their_slot() {
-    for (level, expected) in [(level::METERING, [2, 4, 3, 1]), (level::GROUPS, [1, 2, 3, 4])] {
-        let mut store = Store::new(OPTIONS).starting_at(level, [NodeId(1)].into_iter().collect());
-        store.apply(&entry(1, ORIGIN, 1, "FT.CREATE i SCHEMA n NUMERIC t TAG"), None);
-        for slot in 2..=5000 {
-            store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
-        }
-        let mut bench: Bench = connect(store, NEVER, 64);
-        let lines = [
-            "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n",
-            "GET a",
-            "FT.SEARCH i @t:{x}",
-            "GET b",
-            "GET c",
-            "GET d",
-        ];
-        (1..).zip(lines).for_each(|(id, line)| bench.read(id, 5000 + u64::from(id == 5), line));
-        let ids =
-            bench.run().into_iter().map(|answer| if let Answer::Read { id, .. } = answer { id } else { 0 });
-        assert_eq!(ids.collect::<Vec<_>>(), expected);
+    let mut store = Store::new(OPTIONS);
+    store.apply(&entry(1, ORIGIN, 1, "FT.CREATE i SCHEMA n NUMERIC t TAG"), None);
+    for slot in 2..=5000 {
+        store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
     }
+    let mut bench: Bench = connect(store, NEVER, 64);
+    let lines = [
+        "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n",
+        "GET a",
+        "FT.SEARCH i @t:{x}",
+        "GET b",
+        "GET c",
+        "GET d",
+    ];
+    (1..).zip(lines).for_each(|(id, line)| bench.read(id, 5000 + u64::from(id == 5), line));
+    let ids = bench.run().into_iter().map(|answer| if let Answer::Read { id, .. } = answer { id } else { 0 });
+    assert_eq!(ids.collect::<Vec<_>>(), [2, 4, 3, 1]);
 }
 
 #[test]

@@ -270,6 +270,11 @@ impl Directory {
         self.0.durable.fetch_max(version, Ordering::AcqRel);
     }
 
+    /// Fails with a message for the operator until group 1 has a feature level at which it takes requests.
+    pub fn check_served(&self) -> Result<(), String> {
+        level::check_served(self.latest().first().store.level.get())
+    }
+
     /// Whether this node is a witness in group 1. It then has no state machine to learn the catalog from.
     pub fn is_witness(&self) -> bool {
         self.0.membership.latest().membership.witnesses.contains(self.0.config.node.id)

@@ -411,6 +411,11 @@ impl Group {
             ..view
         }
     }
+
+    /// Whether the local replica has replayed its log, and has a feature level at which it takes requests.
+    pub fn is_serving(&self) -> bool {
+        self.status.loaded.get() != 0 && quorate_core::base::level::is_served(self.store.level.get())
+    }
 }
 
 /// The members of a class by region, if its protocol needs that.

@@ -1,4 +1,4 @@
-//! [`Mail`]: messages between the admin threads of members. Delivery is authenticated and unreliable, and needs feature level 3.
+//! [`Mail`]: messages between the admin threads of members. Delivery is authenticated and unreliable.
 //!
 //! A message travels as `forward::Message::Admin`, whose body is one byte for the [`Topic`] and then the payload.
 

@@ -504,10 +504,13 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         if self.blocked_peers.get(&(opened.group, opened.from)).is_some_and(|until| now < *until) {
             return;
         }
+        let sender = opened.from;
         let opened = if opened.group == GROUP_ONE { Some(opened) } else { self.admit(now, opened) };
-        if let Some(opened) = opened {
-            self.shard.receive(now, wall, opened);
+        let Some(opened) = opened else { return };
+        if self.is_request_below_level(&opened) {
+            return self.refuse_batch(sender, &opened);
         }
+        self.shard.receive(now, wall, opened);
     }
 
     /// Takes what the keeper says. Also while errands wait for it: it may be waiting for this replica to listen, and each of its answers

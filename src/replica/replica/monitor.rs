@@ -60,12 +60,9 @@ impl Monitor {
     pub(super) fn level(&self) -> u64 {
         self.levels.in_force.get().max(self.level_min)
     }
-    pub(super) fn assume_level(&mut self, level: u64) {
-        self.level_min = self.level_min.max(level);
-    }
     /// The leader says that the level for which this witness has voted is in force.
     pub(super) fn confirm_level(&mut self, level: u64) {
-        self.assume_level(level.min(self.levels.wanted.get()));
+        self.level_min = self.level_min.max(level.min(self.levels.wanted.get()));
         self.levels.in_force.set(self.level());
     }
     pub(super) fn deadline(&self) -> Instant {
@@ -80,11 +77,11 @@ impl Monitor {
         is_due
     }
 
-    /// The report for all members. Below the level that introduces it, some member may be unable to decode it.
-    pub(super) fn report(&self, clock: Stamp, is_volatile: bool) -> Option<Message> {
+    /// The report for all members.
+    pub(super) fn report(&self, clock: Stamp, is_volatile: bool) -> Message {
         // The last batch of an idle log is empty, and recovery may cut it without losing anything.
         let position = if is_volatile { 0 } else { self.position.get().saturating_sub(1) };
-        (level::TRANSACTIONS <= self.level()).then_some(Message::Report { clock, position })
+        Message::Report { clock, position }
     }
 
     /// Finds the latest time that the clocks of a majority have reached.
@@ -146,7 +143,7 @@ impl Monitor {
         if let Some(non_member) = nodes.iter().find(|node| !members.contains(*node)) {
             return Err(format!("node {non_member} is not a member; `quorate ctl members` lists them"));
         }
-        let is_old = |peer: &PeerCounters| (level::FIRST..level::NEWEST).contains(&peer.level.get());
+        let is_old = |peer: &PeerCounters| (level::MINIMUM..level::NEWEST).contains(&peer.level.get());
         if let Some((live, _)) = peers.iter().find(|(id, peer)| nodes.contains(*id) && is_old(peer)) {
             return Err(format!("node {live} is running an older release; upgrade it or stop it first"));
         }
@@ -170,9 +167,9 @@ mod tests {
     const NOW: Instant = Instant(5_000_000_000);
     const DAY: u64 = 86_400_000;
 
-    /// Node 1 of three, at level 1.
+    /// Node 1 of three, at the level of release 0.3.0.
     fn group() -> (Monitor, NodeSet, Vec<(NodeId, PeerCounters)>) {
-        let levels = Levels { in_force: SharedCounter::new(1), ..Levels::default() };
+        let levels = Levels { in_force: SharedCounter::new(level::MINIMUM), ..Levels::default() };
         let monitor = Monitor::new(NodeId(1), levels, SharedCounter::new(8), Duration::from_secs(10));
         (monitor, NodeSet(0b1110), [2, 3].map(|id| (NodeId(id), PeerCounters::default())).into())
     }
@@ -198,12 +195,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_votes_when_all_support_the_level_or_are_excused_and_reports_only_after_the_rise() {
+    fn a_node_votes_when_all_support_the_level_or_are_excused() {
         let (mut monitor, members, peers) = group();
         let three = NodeSet(0b1000);
         peers[0].1.level.set(level::NEWEST);
-        peers[1].1.level.set(level::FIRST);
-        assert_eq!((monitor.vote(members, &peers), monitor.report(Stamp(3), false)), (None, None));
+        peers[1].1.level.set(level::MINIMUM);
+        assert_eq!(monitor.vote(members, &peers), None);
         assert!(monitor.excuse(Stamp(9_000), three, members, &peers).unwrap_err().contains("older release"));
         peers[1].1.level.set(0);
         assert_eq!(monitor.vote(members, &peers), None);
@@ -220,7 +217,7 @@ mod tests {
         assert_eq!(monitor.vote(members, &peers), Some(vote));
         monitor.levels.in_force.set(level::NEWEST);
         assert_eq!(monitor.vote(members, &peers), None);
-        assert_eq!(monitor.report(Stamp(3), false), Some(Message::Report { clock: Stamp(3), position: 7 }));
+        assert_eq!(monitor.report(Stamp(3), false), Message::Report { clock: Stamp(3), position: 7 });
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::events::Event;
 use crate::sync::bell::Bell;
 use crate::sync::env;
 use quorate_core::base::ring::Consumer;
-use quorate_core::base::{GroupId, SortedMap, level};
+use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, SnapshotId};
 use std::collections::VecDeque;
@@ -119,7 +119,7 @@ impl Core {
             self.delete_export(id.group).await;
             return Writer::export(directory, id, &self.readers).await;
         }
-        if self.group(id.group).is_none_or(|group| group.store.level.get() < level::GROUPS) {
+        if self.group(id.group).is_none() {
             return Writer::recycle(directory, id).await;
         }
         let mut base = self.newest(id.group).filter(|newest| newest.baseline.borrow().is_some());

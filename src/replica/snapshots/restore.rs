@@ -176,7 +176,7 @@ impl Core {
         let (peers, request) = (self.peers_of(group), numbers(&[0]));
         let asked = peers.iter().map(|peer| self.request(group, *peer, OFFERS_REQUEST, &request));
         if !env::join_all(asked).await.iter().flatten().any(|response| response[..] == [HAS_STATE]) {
-            return Err("no member with an intact replica at feature level 5 answers".into());
+            return Err("no member with an intact replica answers".into());
         }
         let mut store = self.group(group).ok_or("the group is dropped")?.empty_store();
         store.begin_rebuild(slot);
@@ -267,7 +267,7 @@ impl Core {
             let is_loaded = !self.is_suspended(group) && Slot::ZERO < replication.applied;
             let has_state = is_loaded && replication.service == Service::Local;
             return Some(Vec::from_iter(
-                (has_state && level::CAPACITY <= own.store.level.get()).then_some(HAS_STATE),
+                (has_state && level::is_served(own.store.level.get())).then_some(HAS_STATE),
             ));
         }
         let is_trusted = !self.is_fenced(group) && !self.has_suspect_snapshots(group);

@@ -4,7 +4,7 @@ use super::{Facts, FollowerFacts, GroupCounts, Status};
 use crate::groups::status::ReplicaStatus;
 use crate::groups::{Group, Groups};
 use quorate_consensus::ReplicationStatus;
-use quorate_core::base::{EpochTerm, GROUP_ONE, NodeId, level, lock};
+use quorate_core::base::{EpochTerm, GROUP_ONE, NodeId, lock};
 use quorate_core::wire::members::{MemberRole, Membership};
 
 /// The role of a node in a group of which it is not a member.
@@ -41,10 +41,6 @@ pub fn fill_role(facts: &mut Facts, membership: &Membership) {
     let role = membership.role_of(NodeId(facts.node)).filter(|role| *role != MemberRole::Voter);
     if let Some(role) = role.filter(|_| facts.leader != Some(facts.node)) {
         facts.role = role.name().to_string();
-    }
-    // A witness applies nothing, so it does not see the level rise. Roles exist from this level on.
-    if membership.witnesses.contains(NodeId(facts.node)) {
-        facts.feature_level = facts.feature_level.max(level::GROUPS);
     }
 }
 
@@ -92,7 +88,7 @@ pub fn readiness(status: &Status, groups: &Groups) -> Result<String, String> {
         return Err(format!("the event loop of core {core} is stalled"));
     }
     let hosted = || groups.all.values().filter(|group| group.is_member);
-    let mut loading = hosted().filter(|group| group.status.loaded.get() == 0);
+    let mut loading = hosted().filter(|group| !group.is_serving());
     match loading.next() {
         Some(first) => Err(format!("group {} and {} more are loading", first.id, loading.count())),
         None => Ok(format!("{} hosted groups are loaded", hosted().count())),

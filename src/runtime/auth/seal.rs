@@ -14,7 +14,7 @@ use super::shares::Shares;
 use crate::io::{Agent, Driver};
 use crate::meter::{Metered, Report};
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId};
 use quorate_core::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, is_client};
 use quorate_core::wire::Message;
 use quorate_core::wire::envelope::SharedBodies;
@@ -407,11 +407,10 @@ fn seal(
 }
 
 impl Peer {
-    /// Whether the keys of a lane are used up. A peer below feature level 3 could not follow, so it keeps them for the life of the link.
+    /// Whether the keys of a lane are used up.
     fn must_renew(&self, priority: Priority, now: Instant) -> bool {
         let budget = self.link.as_ref().map(|link| link.budgets[priority as usize]);
         budget.is_some_and(|left| left.bytes == 0 || left.until <= now)
-            && level::GROUPS <= self.peer_counters.level.get()
     }
     /// Bytes that were sealed and have not left.
     fn waiting_bytes(&self) -> u64 {
@@ -681,8 +680,6 @@ mod tests {
         for encrypt in [false, true] {
             let (mut rig, keys) = (rig(64), || DirectionKeys::derive(&[1; 32], encrypt));
             rig.seal.renewal = Renewal { after: 10 * KEEP_ALIVE, bytes: 1000 };
-            rig.peer_counters[&PEERS[0]].level.set(level::GROUPS);
-            rig.peer_counters[&PEERS[1]].level.set(level::FIRST);
             rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(2), keys: keys() }).expect("room");
             for term in 0..4 {
                 PEERS
@@ -691,9 +688,9 @@ mod tests {
                 rig.seal.turn(Instant::ZERO);
             }
             let renewals = |rig: &Rig| [0, 1].map(|place| rig.seal.peers[place].renewals);
-            assert_eq!(renewals(&rig), [3, 0]);
+            assert_eq!(renewals(&rig), [3, 3]);
             rig.seal.turn(Instant::ZERO.after(10 * KEEP_ALIVE));
-            assert_eq!(renewals(&rig), [5, 0], "both lanes are renewed, although they are idle");
+            assert_eq!(renewals(&rig), [5, 5], "both lanes are renewed, although they are idle");
             let mut frames: Vec<_> =
                 std::iter::from_fn(|| rig.tx.pop()).filter(|it| it.peer == PEERS[0]).collect();
             frames.sort_by_key(|frame| frame.priority as u8);

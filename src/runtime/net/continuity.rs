@@ -6,13 +6,13 @@
 
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::incarnation::History;
-use quorate_core::base::level::{self, Levels};
+use quorate_core::base::level::Levels;
 use quorate_core::base::{NodeId, SharedCounter, Stamp};
 use quorate_core::wire::hop::PeerCounters;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// What two members that support it tell each other in the handshake.
+/// What two members tell each other in the handshake.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Greeting {
     /// The receiver's last incarnation that the sender saw; 0 for none.
@@ -26,10 +26,8 @@ pub(crate) struct Greeting {
 }
 
 impl Greeting {
-    /// For a receiver that supports `level`. Below level 4, it refuses a longer message.
-    pub fn encode(&self, level: u64) -> Vec<u8> {
-        let shards =
-            self.shards.iter().filter(|_| level::METERING <= level).flat_map(|seen| <[u64; 2]>::from(*seen));
+    pub fn encode(&self) -> Vec<u8> {
+        let shards = self.shards.iter().flat_map(|seen| <[u64; 2]>::from(*seen));
         [self.incarnation, self.position, self.clock.0]
             .into_iter()
             .chain(shards)
@@ -133,8 +131,7 @@ mod tests {
         let own = Continuity { history, position: SharedCounter::new(9), ..Continuity::default() };
         let is_lost = |(incarnation, position)| {
             let greeting = Greeting { incarnation, position, clock: Stamp(1), shards: vec![(2, 3)] };
-            assert_eq!(greeting.encode(level::GROUPS).len(), 24);
-            assert_eq!(Greeting::decode(&greeting.encode(level::METERING)), Some(greeting));
+            assert_eq!(Greeting::decode(&greeting.encode()), Some(greeting));
             own.contradiction(NodeId(1), NodeId(2), (incarnation, position)).is_some()
         };
         assert_eq!([(0, 0), (10, 5), (20, 9)].map(is_lost), [false; 3]);

@@ -13,7 +13,7 @@
 //! Either side may refuse instead, with a code and a message, so that both operators see the reason. Both
 //! hellos form the Noise prologue, so altering them in transit (another node id or shard, fewer capabilities) fails
 //! the handshake. A static key is accepted only if the configuration lists it for the node named in the
-//! hello. Between members that support feature level 2, Noise messages 2 and 3 carry a greeting
+//! hello. Between members, Noise messages 2 and 3 carry a greeting
 //! (`continuity`). Post-quantum keys add the steps in `hybrid`.
 
 mod hybrid;
@@ -291,9 +291,9 @@ impl Handshake {
     ) -> Result<Option<Established>, HandshakeError> {
         while let Some((packet, length)) = Packet::decode(&self.inbox)? {
             let bytes: Vec<u8> = self.inbox.drain(..length).collect();
-            // A peer that takes greetings judges itself, on evidence that is authenticated.
+            // A member that gets a greeting judges itself, on evidence that is authenticated.
             if let Packet::Hello(hello) = &packet
-                && member.is_none_or(|_| !takes_greetings(hello))
+                && (member.is_none() || is_client(hello.node))
             {
                 check_incarnation(identity, incarnations, hello)?;
             }
@@ -323,7 +323,7 @@ impl Handshake {
             )),
             (State::Hello, Packet::Hello(hello)) => {
                 self.fits(identity, &hello)?;
-                member.map_or(Ok(()), |member| supports_level(identity, member.own, &hello))?;
+                check_level(identity, member, &hello)?;
                 self.greet(identity, hello, bytes, out);
                 Ok(None)
             }
@@ -450,7 +450,7 @@ impl Handshake {
         })?;
         self.key_fits(identity, &noise)?;
         let theirs = self.theirs.expect("a hello came before");
-        let member = member.filter(|_| takes_greetings(&theirs));
+        let member = member.filter(|_| !is_client(theirs.node));
         // Message 1 is not authenticated.
         if member.is_some() && noise.remote().is_some() {
             self.greeting = Greeting::decode(&payload);
@@ -459,8 +459,7 @@ impl Handshake {
         if !is_hybrid {
             self.check_greeting(identity, member)?;
         }
-        let payload =
-            member.map(|member| (member.greeting)(theirs.node).encode(theirs.level())).unwrap_or_default();
+        let payload = member.map(|member| (member.greeting)(theirs.node).encode()).unwrap_or_default();
         match (self.side, noise.is_finished()) {
             // Message 2 has come.
             (Side::Dialer, _) => {
@@ -543,13 +542,24 @@ impl Handshake {
     }
 }
 
-fn takes_greetings(hello: &Hello) -> bool {
-    level::TRANSACTIONS <= hello.level() && !is_client(hello.node)
-}
-
-/// A member below the group's feature level would diverge. Native clients apply no log, so any release may connect.
-fn supports_level(identity: &Identity, own: &Continuity, hello: &Hello) -> Result<(), HandshakeError> {
-    let (us, them, needed, supported) = (identity.node, hello.node, own.level_min(), hello.level());
+/// Refuses releases before 0.3.0, and a member below the cluster's feature level, which would diverge. A native client applies no log, so it
+/// may be below that level.
+fn check_level(identity: &Identity, member: Option<&Member>, hello: &Hello) -> Result<(), HandshakeError> {
+    let (us, them, supported) = (identity.node, hello.node, hello.level());
+    if supported < level::MINIMUM {
+        let text = if is_client(them) {
+            format!(
+                "native client {them} runs a release older than 0.3.0, which node {us} refuses; upgrade that client"
+            )
+        } else {
+            format!(
+                "node {them} runs a release older than 0.3.0, which node {us} refuses; upgrade all nodes to 0.3.0 first, or stop them all \
+                 and start them with the new release"
+            )
+        };
+        return Err(refused(RefusalCode::Level, text));
+    }
+    let needed = member.map_or(0, |member| member.own.level_min());
     if needed <= supported || is_client(them) {
         return Ok(());
     }
@@ -793,6 +803,34 @@ mod tests {
         let versions = format!("uses protocol version {}, but node 1 uses {VERSION}", VERSION + 1);
         assert!(text.contains(&versions), "{text}");
         assert!(matches!(Packet::decode(&out), Ok(Some((Packet::Refuse { .. }, _)))));
+    }
+
+    #[test]
+    fn nodes_and_native_clients_of_older_releases_are_refused_with_the_cure() {
+        let mut acceptor = identity(1);
+        acceptor.peers.insert(NodeId(64), secret(64).public());
+        for (node, cure) in [(2, "upgrade all nodes to 0.3.0 first"), (64, "upgrade that client")] {
+            for supported in 0..=level::MINIMUM {
+                let hello =
+                    Hello { capabilities: supported << CAPABILITY_LEVEL_SHIFT, ..identity(node).hello(0) };
+                let mut bytes = Vec::new();
+                Packet::Hello(hello).encode(&mut bytes);
+                match Handshake::accept(&acceptor, [2; 32]).receive(
+                    &acceptor,
+                    &Incarnations::new(),
+                    &bytes,
+                    &mut Vec::new(),
+                ) {
+                    Err(HandshakeError::Refused { code: RefusalCode::Level, text }) => {
+                        assert!(supported < level::MINIMUM && text.contains(cure), "{text}")
+                    }
+                    outcome => assert!(
+                        supported == level::MINIMUM && outcome.is_ok(),
+                        "node {node} at level {supported}"
+                    ),
+                }
+            }
+        }
     }
 
     #[test]

@@ -7,15 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
 const CONVERSATION: &str = include_str!("transactions.txt");
 
-/// Waits until the node at `address` accepts the commands of feature level 2.
-pub fn await_level(address: &str) {
-    let accepts =
-        || (Client::connect(address).ok()?.command(&["TOUCH", "k"]).ok()? == Reply::Integer(0)).then_some(());
-    await_some(accepts, || format!("{address} is at feature level 2"));
-}
-
 fn converse(address: &str) {
-    await_level(address);
     Connection::new(TcpStream::connect(address).unwrap()).follow(CONVERSATION);
 }
 
@@ -75,7 +67,6 @@ fn increment(client: &mut Client) -> Option<Reply> {
 }
 
 fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
-    cluster.clients.iter().for_each(|address| await_level(address));
     let leader = cluster.await_leader();
     let read =
         |cluster: &Cluster, node| await_some(|| counter(&mut cluster.client(node)), || "a read".into());
@@ -128,25 +119,18 @@ fn pbft_loses_no_increment_while_the_primary_fails() {
 }
 
 #[test]
-fn a_native_client_of_a_group_at_level_1_gets_errors_and_loses_no_other_command() {
+fn a_native_client_answers_loading_until_an_old_cluster_has_raised_its_level() {
     let mut cluster = Cluster::init_pbft("native-level", 4, 1).with_long_timeouts();
     cluster.set_all("cluster", "initial_level", 1);
-    cluster.set_all("group", "verify", true);
-    cluster.set_all("group", "fast_reads", true);
     // The level cannot rise without the vote of node 4.
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
     let outside = cluster.start_client(64);
-    let mut client = outside.client();
-    client
-        .raw(b"KEYS *\r\nINCR n\r\nSETEX k 9 v\r\nINCR n\r\nMULTI\r\nINCR n\r\nEXEC\r\nINCR n\r\n")
-        .unwrap();
-    let needs = |name: &str| format!("ERR '{name}' needs feature level 2, but the cluster is at level 1");
-    let replies: Vec<Reply> = (0..8).map(|_| client.reply().unwrap()).collect();
-    for (at, name) in [(0, "keys"), (2, "setex"), (6, "exec")] {
-        assert!(replies[at].is_error(&needs(name)), "{replies:?}");
-    }
-    assert_eq!([1, 3, 7].map(|at| replies[at].clone()), [1, 2, 3].map(Reply::Integer));
-    assert!(client.call(["TOUCH", "n"]).is_error(&needs("touch")), "a read of its own");
-    assert!(cluster.client(2).call(["MULTI"]).is_error(&needs("multi")));
+    assert!(outside.client().call(["INCR", "n"]).is_error_with("LOADING"));
+    cluster.start_node(4);
+    await_some(
+        || Some(outside.client().call(["GET", "n"])).filter(|it| *it == Reply::Bulk(None)),
+        || "the client serves".into(),
+    );
+    assert_eq!(outside.client().call(["INCR", "n"]), Reply::Integer(1));
 }

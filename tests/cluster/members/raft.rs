@@ -191,7 +191,7 @@ fn interrupted_replacements_are_cancelled_or_resumed(cluster: &mut Cluster) {
 
 /// As release 0.1.0 configured it: at level 1, without an operator key and without signing keys.
 #[test]
-fn a_cluster_without_an_operator_key_changes_its_members_from_feature_level_3() {
+fn a_cluster_without_an_operator_key_changes_its_members_once_its_level_has_risen() {
     let mut cluster = Cluster::init("members-level", 3);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
     for node in 1..=3 {
@@ -205,7 +205,7 @@ fn a_cluster_without_an_operator_key_changes_its_members_from_feature_level_3() 
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.await_leader();
     cluster.start_new(4);
-    refused(&cluster, "members replace --id 3 --member @4", "feature level 3, but the cluster is at level 1");
+    refused(&cluster, "members replace --id 3 --member @4", "the data is at feature level 1");
     done(&cluster, "feature-level --excuse 3");
     done(&cluster, "members replace --id 3 --member @4");
     cluster.kill(1);

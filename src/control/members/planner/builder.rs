@@ -16,7 +16,7 @@ use quorate_catalog::Catalog;
 use quorate_catalog::moves::Move;
 use quorate_catalog::operation::{Joiner, NewKeys, NodeChange, Operation};
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, NodeSet, level};
+use quorate_core::base::{GroupId, NodeSet};
 use quorate_core::crypto::SigningKey;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
@@ -86,8 +86,8 @@ impl<'a> Builder<'a> {
         if recorded.is_empty() && operations.iter().all(|operation| self.has_nothing_left(operation)) {
             return Ok(());
         }
-        self.is_recorded = !recorded.is_empty()
-            || (level::METERING <= self.observed.level && !self.is_atomic(&operations[0].change));
+        self.is_recorded =
+            !recorded.is_empty() || (self.observed.has_catalog() && !self.is_atomic(&operations[0].change));
         for operation in &mut operations[..due] {
             operation.is_final |= self.evicted_first(&operation.change).is_some();
         }
@@ -289,7 +289,7 @@ impl<'a> Builder<'a> {
         let skips_catalog = !self.is_recorded
             && self.is_atomic(&operation.change)
             && (self.options.force || self.options.by_healing);
-        if self.observed.level < level::GROUPS || skips_catalog {
+        if !self.observed.has_catalog() || skips_catalog {
             return Ok(());
         }
         match operation.change {
@@ -372,7 +372,6 @@ impl<'a> Builder<'a> {
             rules::check(&self.catalog, &stage, self.up())?;
             let next = match stage {
                 Stage::Begin(next) => {
-                    rules::check_level(&self.catalog, &next, self.observed.level)?;
                     self.publish(*next)?;
                     continue;
                 }

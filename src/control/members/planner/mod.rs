@@ -154,6 +154,11 @@ impl Observed {
         self.answering.and(self.linked)
     }
 
+    /// Whether the catalog was read. Without a quorum, a cluster of one Byzantine-tolerant group can still change its members.
+    pub(super) fn has_catalog(&self) -> bool {
+        self.level != 0
+    }
+
     pub(super) fn has_one_group(&self) -> bool {
         self.catalog.classes.iter().all(|class| class.placed_ids().is_empty())
     }

@@ -358,7 +358,7 @@ fn a_rotation_of_the_operator_key_reaches_every_class_wherever_it_was_interrupte
         (start.rules.operator, start.membership.operator, start.membership.epoch) =
             (Some(key(20).public()), key(20).public(), 1);
         start.clone().without(3).refuses(&to(21), "needs 3 of");
-        Observed { level: level::GROUPS, ..start.clone() }.refuses(&to(21), "feature level 4");
+        Observed { level: 0, ..start.clone() }.refuses(&to(21), "needs the catalog");
         let (end, new) = (start.after(&to(21)), key(21).public());
         assert_eq!((end.catalog.class_without_operator(new), end.membership.operator), (None, new));
         for state in start.midway(&to(21)) {

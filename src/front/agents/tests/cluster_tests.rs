@@ -32,7 +32,6 @@ struct Cluster {
     stopped: Option<usize>,
     entries: usize,
     now: Stamp,
-    level: u64,
 }
 
 fn events(store: &mut Store) -> &mut events::Events {
@@ -55,14 +54,7 @@ impl Cluster {
                 front_ends.push((FrontEnd { take, prompt: false, ..front_end }, GROUP_ONE));
             }
         }
-        Cluster {
-            front_ends,
-            stores: BTreeMap::new(),
-            stopped: None,
-            entries: 0,
-            now: Stamp(1),
-            level: level::NEWEST,
-        }
+        Cluster { front_ends, stores: BTreeMap::new(), stopped: None, entries: 0, now: Stamp(1) }
     }
 
     fn execute(&mut self, group: GroupId, request: &Demand) -> Answer {
@@ -75,7 +67,7 @@ impl Cluster {
                     key: quorate_store::HashKey([7; 16]),
                     bucket_bits: 8,
                 })
-                .starting_at(self.level, NodeSet(0b1110))
+                .starting_at(level::NEWEST, NodeSet(0b1110))
             });
             events(store).listen(hub.wanted());
             match (request, (node == 0).then_some(&mut out)) {
@@ -303,44 +295,37 @@ fn without_a_replica_other_keys_share_one_entry_and_a_stopped_node_delays_only_o
 }
 
 #[test]
-fn from_level_4_on_a_store_lists_a_client_while_its_node_renews_it() {
-    for (level, listed) in [(level::GROUPS, ":0"), (level::METERING, "$8")] {
-        let mut cluster = Cluster { level, ..Cluster::new() };
-        for (index, line) in [(0, "BLPOP q 0"), (2, "BLPOP qx 0")] {
-            cluster.start(index, line);
-        }
-        cluster.stopped = Some(2);
-        for _ in 0..4 {
-            let clock = &mut cluster.front_ends[0].0.driver.now;
-            *clock = clock.after(Duration::from_millis(waiting::RENEW_MS));
-            cluster.now.0 += waiting::RENEW_MS;
-            cluster.run(5);
-        }
-        assert_eq!(cluster.ask(0, "BLPOP qy 0.01; DBSIZE"), "*-1 :0");
-        let (mut body, mut out) = (Vec::new(), Replies::default());
-        quorate_resp::batch::write(
-            &mut body,
-            quorate_resp::Op::Peek,
-            0,
-            [events::PEEK_AWAITED, b""].into_iter(),
-        );
-        cluster.stores.get_mut(&(0, GroupId(2))).unwrap().read(&body, &mut out);
-        assert!(out.bytes.starts_with(listed.as_bytes()), "{:?}", out.bytes);
-        assert!(level == level::GROUPS || out.bytes[4..12] == waiting::hash(b"q").to_le_bytes());
+fn a_store_lists_a_client_while_its_node_renews_it() {
+    let mut cluster = Cluster::new();
+    for (index, line) in [(0, "BLPOP q 0"), (2, "BLPOP qx 0")] {
+        cluster.start(index, line);
     }
+    cluster.stopped = Some(2);
+    for _ in 0..4 {
+        let clock = &mut cluster.front_ends[0].0.driver.now;
+        *clock = clock.after(Duration::from_millis(waiting::RENEW_MS));
+        cluster.now.0 += waiting::RENEW_MS;
+        cluster.run(5);
+    }
+    assert_eq!(cluster.ask(0, "BLPOP qy 0.01; DBSIZE"), "*-1 :0");
+    let (mut body, mut out) = (Vec::new(), Replies::default());
+    quorate_resp::batch::write(&mut body, quorate_resp::Op::Peek, 0, [events::PEEK_AWAITED, b""].into_iter());
+    cluster.stores.get_mut(&(0, GroupId(2))).unwrap().read(&body, &mut out);
+    assert!(out.bytes.starts_with(b"$8"), "{:?}", out.bytes);
+    assert_eq!(out.bytes[4..12], waiting::hash(b"q").to_le_bytes());
 }
 
 #[test]
-fn from_level_4_on_a_consumer_sleeps_through_setid_until_the_next_entry() {
-    for (level, index) in [(level::METERING, 0), (level::METERING, 4), (level::GROUPS, 4)] {
-        let mut cluster = Cluster { level, ..Cluster::new() };
+fn a_consumer_sleeps_through_setid_until_the_next_entry() {
+    for index in [0, 4] {
+        let mut cluster = Cluster::new();
         cluster.start(2, &format!("XADD q 1 f old; {CREATE}"));
         let waiter = cluster.start(index, CONSUME);
         cluster.start(2, "XGROUP SETID q g 0");
         cluster.run(450);
         cluster.start(2, "XADD q 2 f new");
         let reply = cluster.received(waiter);
-        assert_eq!((reply.contains("old"), reply.contains("new")), (true, level == level::METERING));
+        assert_eq!((reply.contains("old"), reply.contains("new")), (true, true));
     }
 }
 

@@ -385,34 +385,37 @@ fn the_batches_in_flight_stay_below_the_replicas_limit() {
 }
 
 #[test]
-fn a_full_group_gets_scripts_from_level_4_on() {
-    for (level, reply) in [(level::GROUPS, "-OOM"), (level::METERING, ":7")] {
-        let mut node = Node::new(three(|view| view.memory_max = 1000));
-        let fd = node.front_end.connect();
-        node.view(2).extent.memory.set(990);
-        node.view(2).level.set(level);
-        node.front_end.run();
-        assert!(node.ask(fd, "EVAL return(7) 1 a:1").starts_with(reply), "level {level}");
+fn a_full_group_gets_scripts() {
+    let mut node = Node::new(three(|view| view.memory_max = 1000));
+    let fd = node.front_end.connect();
+    node.view(2).extent.memory.set(990);
+    node.front_end.run();
+    assert!(node.ask(fd, "EVAL return(7) 1 a:1").starts_with(":7"));
+}
+
+#[test]
+fn only_the_group_that_is_below_the_minimum_level_is_loading() {
+    let mut node = Node::new(three(|_| ()));
+    let fd = node.front_end.connect();
+    node.view(2).level.set(level::MINIMUM - 1);
+    node.front_end.run();
+    for (command, reply) in [("SET a:1 1", "-LOADING"), ("MGET b:1 a:1", "-LOADING"), ("SETNX b:1 1", ":1")] {
+        assert!(node.ask(fd, command).starts_with(reply), "{command}");
     }
 }
 
 #[test]
-fn loading_quota_level_and_verification_belong_to_a_group() {
+fn loading_quota_and_verification_belong_to_a_group() {
     let first = VoterSet { epoch: 0, nodes: NODES, faulty: 0 };
     let verification = Verification { me: NodeId(1), first, fast_reads: false, within: Duration::ZERO };
     let mut node = Node::new(three(|view| (view.memory_max, view.verification) = (1000, Some(verification))));
     let fd = node.front_end.connect();
     node.view(2).extent.memory.set(990);
-    node.view(2).level.set(level::FIRST);
     node.view(1).loaded.set(0);
     node.front_end.run();
-    for (command, reply) in [
-        ("GET x", "-LOADING"),
-        ("MGET b:1 x", "-LOADING"),
-        ("SET a:1 1", "-OOM"),
-        ("TOUCH a:1", "-ERR 'touch' needs feature level 2"),
-        ("SETNX b:1 1", ":1"),
-    ] {
+    for (command, reply) in
+        [("GET x", "-LOADING"), ("MGET b:1 x", "-LOADING"), ("SET a:1 1", "-OOM"), ("SETNX b:1 1", ":1")]
+    {
         assert!(node.ask(fd, command).starts_with(reply), "{command}");
     }
     node.stalled.extend([2, 3]);

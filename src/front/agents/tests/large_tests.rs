@@ -1,7 +1,7 @@
 //! Large commands and replies, through the front end and a real store.
 
 use super::*;
-use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, level};
+use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin};
 use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::parse::Limits;
@@ -150,8 +150,6 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
     assert_eq!(node.ask(fd, &[&set, &exists, &["GET", "69999"]]), "+OK\r\n:70000\r\n$5\r\n69999\r\n");
     let replies = node.ask(fd, &[&["MULTI"], &exists, &["ONCE", "0-c", "1", "EXEC"]]);
     assert_eq!(replies, "+OK\r\n+QUEUED\r\n*1\r\n:70000\r\n");
-    node.front_end.view.facts.level.set(level::TRANSACTIONS);
-    assert!(node.ask(fd, &[&["MULTI"], &exists]).contains("needs feature level 3"));
 }
 
 #[test]
@@ -275,8 +273,6 @@ fn an_exceeded_limit_is_named() {
     for argv in [&["GET", &big][..], &["ECHO", &big], &["HSET", "h", &big, "v"]] {
         assert!(node.ask(fd, &[argv]).contains("2097152 bytes exceeds the fixed limit of 1114112"));
     }
-    node.front_end.view.facts.level.set(level::TRANSACTIONS);
-    assert!(node.ask(fd, &[&["SET", "k", &big]]).contains("needs feature level 3"));
     for (line, error) in [
         ("*2\r\n$8388609\r\n", "8388609 bytes exceed the limit of 8388608 (client.bulk_bytes_max)"),
         ("*65537\r\n", "65537 arguments exceed the limit of 65536 (client.arguments_max)"),

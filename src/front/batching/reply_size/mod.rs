@@ -44,8 +44,6 @@ pub(crate) struct Largest {
     sent: [Sent; 2],
     /// The number of a write batch. Invariant: every write before the last epoch is settled, so the store's numbers know of it.
     epoch: u64,
-    /// Whether the group is known to be below feature level 4.
-    pub is_unmetered: bool,
 }
 
 /// The longest arguments of some writes.
@@ -173,7 +171,7 @@ impl Largest {
         }
         let (bytes, count) = size;
         match op {
-            _ if may_pass_limit(op, args.clone()) && !self.is_unmetered => 0,
+            _ if may_pass_limit(op, args.clone()) => 0,
             Op::Rename | Op::Renamenx => rename_growth(args),
             Op::Xgroup => u64::from(creates(args)) * growth_max(bytes, count, None),
             Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),

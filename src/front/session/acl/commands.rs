@@ -10,7 +10,7 @@ use crate::session::local::{compose, integer, other_subcommand};
 use crate::session::{CommandCounts, Refusal, Session, SessionContext, Taken, wrong_number};
 use crate::shared::settings::Setting;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{Stamp, level, lock};
+use quorate_core::base::{Stamp, lock};
 use quorate_resp::acl::{
     DEFAULT, DELETE_USERS, LOGINS, Logins, PasswordHash, Quota, SET_GROUP, SET_SETTINGS, SET_USER, Selector,
     User, categories, hash_password, rule_error,
@@ -88,13 +88,8 @@ impl Session {
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
         let refusal = |error: String| Refusal::Error(error.into());
-        let needed = if name == "setuser" && args.from(3).any(User::is_order_rule) {
-            level::METERING
-        } else {
-            level::GROUPS
-        };
-        if let Some(error) = context.groups[FIRST].level_refusal(&format!("acl|{name}"), needed) {
-            return Err(refusal(error));
+        if context.groups[FIRST].is_below_level {
+            return Err(Refusal::Error(context.loading_error(FIRST).into()));
         }
         if CHANGE_BYTES_MAX < args.from(0).map(|arg| arg.len() + 4).sum::<usize>() {
             return Err(refusal(format!("ERR an ACL command may have {CHANGE_BYTES_MAX} bytes; split it")));
@@ -116,15 +111,14 @@ impl Session {
             needs_password: !self.may_skip_password(context, DEFAULT),
         }
         .encode();
-        let is_checked = level::METERING <= context.groups[FIRST].view.level.get();
-        let head = [LOGINS.to_vec(), logins.to_vec()].into_iter().filter(|_| is_checked);
+        let head = [LOGINS.to_vec(), logins.to_vec()];
         let has_leases = context
             .groups
             .routes()
             .is_some_and(|routes| context.front_ends.users().change_delay(routes, context.now).is_some());
         self.change_table(
             context,
-            &Vec::from_iter(head.chain(argv)),
+            &Vec::from_iter(head.into_iter().chain(argv)),
             has_leases && name != "setgroup",
             counts,
         )?;

@@ -16,9 +16,9 @@ use crate::session::local::pubsub::change_of;
 use crate::session::local::sentinel::is_discovery;
 use crate::session::route::owner;
 use crate::session::span::needs_every_group;
-use crate::session::{CommandCounts, LOADING, REMOVED, Refusal, Session, SessionContext, Stop, Submission};
+use crate::session::{CommandCounts, REMOVED, Refusal, Session, SessionContext, Stop, Submission};
 use crate::shared::users::UserSource;
-use quorate_core::base::{GROUP_ONE, ReadMode, level};
+use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::acl::{Listener, decode_list};
 use quorate_resp::command::{Command, Kind, Local};
@@ -96,7 +96,7 @@ impl Session {
             return Err(refusal(Failure::Draining));
         }
         if context.loading {
-            return Err(Refusal::Error(LOADING.into()));
+            return Err(Refusal::Error(context.loading_error(FIRST).into()));
         }
         let failure = self.login.synced.and_then(|(outcome, _)| outcome.err());
         let may_go_on = match access.source {
@@ -198,11 +198,8 @@ impl Session {
     fn start_probe(&mut self, context: &mut SessionContext, counts: &CommandCounts) -> Refusal {
         let (is_remote, version) =
             (context.access.source == UserSource::Remote, context.access.table.version.to_le_bytes());
-        let op = if is_remote || level::GROUPS <= context.groups[FIRST].view.level.get() {
-            Op::Users
-        } else {
-            Op::Dbsize
-        };
+        // Logins work before the level has risen, when the store may not know `Op::Users` yet.
+        let op = if !is_remote && context.groups[FIRST].is_below_level { Op::Dbsize } else { Op::Users };
         let args = is_remote.then_some(&version[..]).into_iter();
         self.login.scope = None;
         if let Err(refusal) = self.submit_probe(context, (FIRST, op), args, counts) {
@@ -269,14 +266,11 @@ impl Session {
 
 /// The table in the reply to a probe, if it has a new one.
 fn read_reply(reply: &[u8]) -> Result<Option<&[u8]>, Failure> {
-    const OLD_CLUSTER: &[u8] = b"feature level";
     match reply.first() {
         Some(b'+' | b':') => Ok(None),
         Some(b'$') => {
             read::bulk(reply).filter(|fields| decode_list(fields).is_some()).map(Some).ok_or(Failure::Behind)
         }
-        // Below feature level 3 there are no users.
-        _ if reply.windows(OLD_CLUSTER.len()).any(|text| text == OLD_CLUSTER) => Ok(None),
         _ => Err(Failure::Behind),
     }
 }

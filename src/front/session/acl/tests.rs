@@ -139,17 +139,6 @@ fn a_login_that_the_node_cannot_check_yet_gets_no_error() {
 }
 
 #[test]
-fn select_is_not_refused_by_the_level_of_a_node_that_has_not_caught_up() {
-    let mut client = starting();
-    client.context.view.facts.level.set(1);
-    client.ask("SELECT 1");
-    assert_eq!(sent(&mut client), [Op::Dbsize]);
-    *client.session.flow.dropped() = Some(Dropped::Failed(Failure::NoLeader));
-    client.session.flow.set_answered(client.session.output.planned);
-    assert_eq!(client.ask("SELECT 1"), "+OK\r\n");
-}
-
-#[test]
 fn a_quota_of_commands_delays_the_setup_of_a_connection() {
     let mut client = Client::new();
     publish(&client, 1, "default", "on nopass +@all commands-per-second=2");

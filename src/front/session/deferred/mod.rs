@@ -59,10 +59,6 @@ pub(crate) fn write_mode(session: &mut Session, context: &mut SessionContext, ar
     if defers && !context.front_ends.hub().is_connected() {
         return session.error(context, NOT_A_NODE);
     }
-    let refusal = context.groups[FIRST].level_refusal("client|writemode", Op::Deferred.level());
-    if let Some(error) = refusal.filter(|_| defers && context.knows_level()) {
-        return session.error(context, &error);
-    }
     if defers {
         context.front_ends.split_state().request_queue();
     }
@@ -229,9 +225,10 @@ impl Session {
                 "ERR the write has {bytes} bytes, and at most {WRITE_BYTES_MAX} can be queued; split it, or send it with a quorum"
             )
         };
-        let refusal = match context.front_ends.is_removed() {
-            true => Some(REMOVED.to_string()),
-            false => group.level_refusal("client|writemode", Op::Deferred.level()),
+        let refusal = if context.front_ends.is_removed() {
+            Some(REMOVED.to_string())
+        } else {
+            group.is_below_level.then(|| context.loading_error(handle).to_string())
         };
         if let Some(error) = refusal.or_else(|| (WRITE_BYTES_MAX < bytes).then(too_long)) {
             self.error(context, &error);

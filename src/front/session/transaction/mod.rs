@@ -8,7 +8,7 @@
 //! A transaction runs in the group of its watched keys and queued commands, in group 1 if it has no keys, or through the coordinator (`partitions`).
 
 use super::acl::commands::is_change;
-use super::groups::{FIRST, Handle};
+use super::groups::Handle;
 use super::local::{self, pubsub};
 use super::retries::{Refused, is_transient};
 use super::route::{CROSS_TRANSACTION, owner};
@@ -18,7 +18,7 @@ use crate::arguments::Args;
 use crate::batching::destination::Destination;
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::{self, Largest, batch_bytes};
-use quorate_core::base::{SharedCounter, level};
+use quorate_core::base::SharedCounter;
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::{Frames, write_frame_part};
@@ -33,8 +33,6 @@ pub(crate) enum Transaction {
     Open(Queue),
     /// A command could not be queued. As in Redis, later ones are answered `QUEUED` and `EXEC` fails.
     Failed(Box<Refused>),
-    /// `MULTI` itself was refused. A client may have sent the commands without waiting for that reply, so they are refused too.
-    Refused,
 }
 
 /// The queued commands.
@@ -74,7 +72,6 @@ impl Transaction {
 const COPIED_BYTES_MAX: usize = 4 << 20;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
-const AFTER_REFUSAL: &str = "ERR command not executed, because MULTI was refused; send DISCARD to continue";
 const NOT_ALLOWED: &str = "ERR Command not allowed inside a transaction";
 const TOO_MANY: &str = "OVERLOADED the open transactions of this node use too much memory; try again later";
 
@@ -90,13 +87,6 @@ pub(crate) fn ends_transaction(command: &Command) -> bool {
 
 impl Session {
     pub(crate) fn multi(&mut self, context: &mut SessionContext) {
-        // A node that is loading has not reached the current level yet. Redis accepts MULTI then, and EXEC checks again.
-        if let Some(error) =
-            context.groups[FIRST].level_refusal("multi", level::TRANSACTIONS).filter(|_| !context.loading)
-        {
-            self.transaction = Some(Transaction::Refused);
-            return self.error(context, &error);
-        }
         let (version, total) = (context.groups.version(), context.queued_bytes.clone());
         let queue =
             Queue { steps: Vec::new(), count: 0, publishes: false, partial: 0, group: None, version, total };
@@ -197,7 +187,6 @@ impl Session {
         args: Args,
     ) -> Taken {
         let misplaced = match command.kind {
-            _ if matches!(self.transaction, Some(Transaction::Refused)) => Some(AFTER_REFUSAL),
             Kind::Local(Local::Multi) => Some("ERR MULTI calls can not be nested"),
             Kind::Data(Op::Watch) => Some("ERR WATCH inside MULTI is not allowed"),
             _ => None,
@@ -278,19 +267,11 @@ impl Session {
         let flags = self.flags();
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
         let bytes = batch_bytes(args.clone()) - queue.partial;
-        let (limit, why) = match context.groups[FIRST].view.level.get() {
-            level::FIRST..level::GROUPS if ARGUMENTS_MAX < args.clone().count() => {
-                return Err(format!(
-                    "ERR a command of more than {ARGUMENTS_MAX} arguments needs feature level 3; split it"
-                ));
-            }
-            level::FIRST..level::GROUPS => (BATCH_BYTES_MAX, "the limit below feature level 3"),
-            _ => (context.options.limits.command_bytes_max, "this limit follows client.bulk_bytes_max"),
-        };
+        let limit = context.options.limits.command_bytes_max;
         if limit < EXEC_OVERHEAD + queue.steps.len() + bytes {
             return Err(format!(
-                "ERR the transaction exceeds {limit} bytes at command {} ({why}); split it, or send a pipeline without MULTI \
-                 (redis-py: pipeline(transaction=False))",
+                "ERR the transaction exceeds {limit} bytes at command {} (this limit follows client.bulk_bytes_max); split it, or send \
+                 a pipeline without MULTI (redis-py: pipeline(transaction=False))",
                 queue.count + 1
             ));
         }
@@ -317,7 +298,7 @@ impl Session {
     ) -> Taken {
         let queue = match self.transaction.take() {
             Some(Transaction::Open(queue)) => queue,
-            Some(Transaction::Failed(_) | Transaction::Refused) => {
+            Some(Transaction::Failed(_)) => {
                 self.end_transaction();
                 self.error(context, ABORTED);
                 return Taken::Yes;
@@ -327,10 +308,6 @@ impl Session {
                 return Taken::Yes;
             }
         };
-        if let Some(error) = context.groups[handle].level_refusal("exec", Op::Exec.level()) {
-            self.abort(context, &error);
-            return Taken::Yes;
-        }
         if self.watch.token != 0 && self.flow.answered() < self.watch.after_last {
             self.transaction = Some(Transaction::Open(queue));
             return Taken::Not(Stop::Waiting);

@@ -56,20 +56,20 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
 }
 
 #[test]
-fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_log() {
+fn below_the_minimum_level_no_command_enters_the_log() {
     let mut client = Client::new();
-    client.context.view.facts.level.set(level::FIRST);
-    assert_eq!(
-        client.ask("SETEX k 1 v"),
-        "-ERR 'setex' needs feature level 2, but the cluster is at level 1; upgrade every member \
-         (`quorate ctl feature-level` shows which are missing)\r\n"
-    );
-    assert!(client.ask("MULTI").starts_with("-ERR 'multi' needs feature level 2"));
-    assert!(client.ask("INCR n").contains("MULTI was refused"));
-    client.context.view.facts.level.set(level::NEWEST);
-    assert!(client.ask("INCR n").contains("MULTI was refused"), "also after the level has risen");
-    assert_eq!(client.ask("EXEC"), ABORTED);
-    assert!(batches(&mut client).is_empty());
+    for old in level::FIRST..level::MINIMUM {
+        client.context.view.facts.level.set(old);
+        client.context.refresh(&Default::default());
+        for line in ["GET k", "INCR n", "ONCE 1-a 1 INCR n", "WATCH k"] {
+            let reply = client.ask(line);
+            assert!(reply.starts_with("-LOADING") && reply.contains("ctl feature-level"), "{line}: {reply}");
+        }
+        assert!(client.ask("MULTI\r\nINCR n\r\nEXEC").starts_with("+OK\r\n-LOADING"));
+        assert!(batches(&mut client).is_empty());
+    }
+    client.context.view.facts.level.set(level::MINIMUM);
+    client.context.refresh(&Default::default());
     client.ask("INCR n");
     assert_eq!(batches(&mut client), [[Op::Incr]]);
 }
@@ -77,16 +77,12 @@ fn at_level_1_newer_commands_and_all_commands_of_a_transaction_stay_out_of_the_l
 #[test]
 fn a_transaction_that_begins_while_the_node_loads_runs_whole_or_not_at_all() {
     let mut client = Client::new();
-    client.context.view.facts.level.set(level::FIRST);
     client.set_loading(true);
     assert!(client.ask("MULTI\r\nINCR n").starts_with("+OK\r\n-LOADING"));
     client.set_loading(false);
     assert_eq!(client.ask("INCR n\r\nEXEC"), format!("+QUEUED\r\n{ABORTED}"));
     client.set_loading(true);
     assert!(client.ask("MULTI\r\nEXEC").contains("-EXECABORT Transaction discarded because of: LOADING"));
-    client.ask("MULTI");
-    client.set_loading(false);
-    assert!(client.ask("INCR n\r\nEXEC").contains("because of: 'exec' needs feature level 2"));
     assert!(batches(&mut client).is_empty());
 }
 
@@ -144,8 +140,9 @@ fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
 
 #[test]
 fn limits_refuse_the_whole_transaction() {
-    let mut client = Client::new();
-    client.context.view.facts.level.set(level::TRANSACTIONS);
+    let mut options = crate::Options::at("");
+    options.limits.command_bytes_max = BATCH_BYTES_MAX;
+    let mut client = Client::with(options);
     client.ask(&format!("MULTI\r\n{}", set(BATCH_BYTES_MAX / 2)));
     assert!(client.ask(&set(BATCH_BYTES_MAX / 2)).contains("exceeds 1114112 bytes at command 2"));
     assert_eq!((client.context.queued_bytes.get(), client.ask("EXEC")), (0, ABORTED.into()));
@@ -196,17 +193,6 @@ fn replies_and_growth_are_reserved_for_what_a_transaction_writes_copies_and_rena
         500_000 < client.context.groups[FIRST].gather.pending_growth()
             && 700_000 < client.context.groups[FIRST].gather.pending_reply()
     );
-}
-
-#[test]
-fn while_the_level_is_unknown_nothing_follows_a_newer_command_in_its_batch() {
-    let mut client = Client::new();
-    client.context.view.facts.level.set(0);
-    client.ask("KEYS *\r\nINCR n\r\nSETEX k 1 v\r\nINCR n\r\nINCR n");
-    assert_eq!(batches(&mut client), [&[Op::Keys][..], &[Op::Incr, Op::Setex], &[Op::Incr, Op::Incr]]);
-    client.context.view.facts.level.set(level::NEWEST);
-    client.ask("SETEX k 1 v\r\nINCR n");
-    assert_eq!(batches(&mut client), [[Op::Setex, Op::Incr]]);
 }
 
 #[test]

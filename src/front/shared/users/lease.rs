@@ -7,7 +7,7 @@ use super::Users;
 use crate::shared::caller::Caller;
 use crate::shared::routes::Routes;
 use quorate_catalog::Class;
-use quorate_core::base::{GROUP_ONE, Instant, level};
+use quorate_core::base::{GROUP_ONE, Instant};
 use quorate_resp::{Op, batch};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -46,8 +46,7 @@ impl Users {
         let first = &routes.groups[&GROUP_ONE];
         let is_needed = !self.is_confirmed() || self.0.table.latest().has_rules();
         let can_read = first.leader.get() != 0 && !routes.front_ends.split_state().is_node_cut_off();
-        // Older releases acknowledge a change at once.
-        if !(is_needed && can_read && level::METERING <= first.level.get() && has_local_keys(routes)) {
+        if !(is_needed && can_read && !first.is_below_level() && has_local_keys(routes)) {
             return;
         }
         let (mut read, users, drift_percent) = (Vec::new(), self.clone(), first.availability.drift_percent);

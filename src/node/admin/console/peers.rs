@@ -4,7 +4,7 @@
 //! byte 3 the groups that the sender leads.
 
 use super::collect;
-use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, level, lock};
+use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, lock};
 use quorate_front::{StorageFigures, StorageSource};
 use quorate_replica::context::Context;
 use quorate_replica::groups::Directory;
@@ -79,9 +79,7 @@ pub(super) fn state(context: &Context) -> MutexGuard<'_, State> {
 
 fn reachable(context: &Context) -> NodeSet {
     let facts = context.status.facts();
-    let can_answer =
-        |supported: Option<u64>| level::GROUPS <= supported.unwrap_or(0).min(facts.feature_level);
-    let peers = facts.peers.iter().filter(|peer| peer.up && can_answer(peer.feature_level_supported));
+    let peers = facts.peers.iter().filter(|peer| peer.up);
     peers.map(|peer| NodeId(peer.node)).collect()
 }
 

@@ -7,7 +7,7 @@ use quorate_control::backup::protocol::{
     SurveyReply,
 };
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, SharedCounter, level};
+use quorate_core::base::{Arrange, Digest, GROUP_ONE, GroupId, SharedCounter};
 use quorate_core::wire::hop::Failure;
 use quorate_front::shared::caller::Caller;
 use quorate_front::shared::transactions::Coordination;
@@ -134,16 +134,14 @@ impl Captured {
         let (is_source, waits) = (marker.is_some(), request.parameter("wait").is_some());
         let marker = marker.filter(|_| !waits);
         let GroupAccess { directory, caller } = access(context)?;
+        directory.check_served().map_err(|why| Response::text(503, format!("{why}\n")))?;
         let (known, mut captures, mut missing, mut submissions) =
             (directory.latest(), vec![], vec![], vec![]);
-        let has_level =
-            |id| known.all.get(&id).is_some_and(|group| level::METERING <= group.store.level.get());
         let whole = known
             .catalog
             .active()
             .find(|class| is_transactional(class) && class.ids().eq(groups.iter().copied()));
-        let whole =
-            whole.filter(|class| class.groups().any(has_level) && !canary::on(Canary::BackupWithoutBarrier));
+        let whole = if canary::on(Canary::BackupWithoutBarrier) { None } else { whole };
         for id in groups.into_iter().map(GroupId) {
             let is_usable = |group: &&Arc<Group>| group.is_member && group.status.repairing.get() == 0;
             let Some(group) = known.all.get(&id).filter(is_usable) else {

@@ -12,13 +12,9 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
     let (directory, groups) = (&access.directory, access.directory.latest());
     let compaction = directory.compaction();
     if request.method == Method::Post {
-        let is_old = |level| (level::FIRST..level::CAPACITY).contains(&level);
-        if let Some(group) = groups.all.values().find(|it| it.is_member && is_old(it.store.level.get())) {
-            let (id, needed) = (group.id, level::CAPACITY);
-            return error(
-                409,
-                format!("group {id} is below feature level {needed}; upgrade all nodes first"),
-            );
+        let levels = groups.all.values().filter(|it| it.is_member).map(|it| it.store.level.get());
+        if let Some(Err(why)) = levels.min().map(level::check_served) {
+            return error(503, why);
         }
         if let Some(operation) = groups.catalog.unfinished().first() {
             return error(

@@ -100,10 +100,7 @@ fn post(directory: &Directory, body: &[u8]) -> Response {
         Err(why) => return error(400, why),
     };
     if !directory.detection().report().is_active {
-        return error(
-            409,
-            "detection is not running on this node; it needs feature level 3 and a detection.detector",
-        );
+        return error(409, "detection is not running on this node; it needs a detection.detector");
     }
     for (node, score) in &scores {
         directory.detection().posted.push((*node, *score, Duration::from_secs(ttl_seconds)));

@@ -5,7 +5,7 @@ use quorate_control::audit::trail::Trail;
 use quorate_control::healing::policy::Spare;
 use quorate_control::healing::policy::state::{Incident, Running, State};
 use quorate_control::healing::{redundancy, requests, shares};
-use quorate_core::base::{ReadMode, level};
+use quorate_core::base::ReadMode;
 use quorate_core::wire::members::MemberId;
 use quorate_replica::context::Context;
 use quorate_replica::identity::members::plan;
@@ -195,12 +195,6 @@ async fn write_drained(
 /// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns false if one may not.
 pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     let Some(access) = context.probe.groups() else { return false };
-    // Nothing heals at these levels. A witness does not see the level rise.
-    if !access.directory.is_witness()
-        && (1..level::GROUPS).contains(&access.directory.latest().first().store.level.get())
-    {
-        return true;
-    }
     let (id, current) = (access.directory.config().member_id(), access.directory.membership().latest());
     if let Some(Ok(())) =
         env::timeout(RECORD_WITHIN, write_drained(context, access, id.get(), is_drained)).await

@@ -67,6 +67,9 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
             Ok(_) => context.ask(Ask::LinearizableRead).await,
         };
         checks.push(("read", read));
+        if let Err(why) = quorate_core::base::level::check_served(facts.feature_level) {
+            checks.push(("level", Err(why)));
+        }
     }
     let groups = context.probe.groups().map(|access| access.directory.latest());
     if let Some(groups) = groups.filter(|groups| 1 < groups.all.len() || 1 < facts.shards) {

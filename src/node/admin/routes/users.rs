@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_control::audit::trail::Trail;
 use quorate_control::healing::policy::state::State;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{GROUP_ONE, ReadMode, level};
+use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_replica::context::Context;
 use quorate_replica::probe::GroupAccess;
 use quorate_replica::sync::bell::once;
@@ -50,12 +50,9 @@ pub(in crate::admin) async fn exchange(context: &Context, request: &Request) -> 
 }
 
 fn access(context: &Context) -> Result<&GroupAccess, Response> {
-    let has_users = level::GROUPS <= context.status.facts().feature_level;
-    context
-        .probe
-        .groups()
-        .filter(|_| has_users)
-        .ok_or_else(|| error(503, "users need feature level 3; see `quorate ctl feature-level`"))
+    let access = context.probe.groups().ok_or_else(|| error(503, "the node is starting; try again"))?;
+    access.directory.check_served().map_err(|why| error(503, why))?;
+    Ok(access)
 }
 
 async fn change(access: &GroupAccess, batch: Vec<u8>) -> Result<(), Response> {

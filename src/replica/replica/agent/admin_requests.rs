@@ -2,7 +2,7 @@
 
 use super::{Question, ReplicaAgent, Verdict};
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{EpochTerm, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp, level};
+use quorate_core::base::{EpochTerm, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Slot, Stamp};
 use quorate_core::wire::Batch;
 use quorate_core::wire::hop::Demand;
 use quorate_core::wire::members::{MemberRole, Membership, ReconfigRequest};
@@ -80,13 +80,6 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         }
         if is_made(replica.engine.coming()) {
             return answer(Ok(format!("the requested epoch {epoch} is about to take effect")));
-        }
-        let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
-        if level < level::GROUPS && made.is_some_and(|made| !made.wide_ids.is_empty()) {
-            return answer(Err(format!(
-                "node ids above 63 need feature level {}, but the cluster is at level {level}; upgrade all nodes first",
-                level::GROUPS
-            )));
         }
         if let Err(why) = replica.engine.validate_reconfig(&batch) {
             return answer(Err(why.to_string()));

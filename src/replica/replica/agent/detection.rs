@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use crate::observations::{Topic, unwrap_subscriptions};
 use quorate_consensus::{FaultKind, ProtocolExt};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp, level};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::wire::forward;
 use quorate_core::wire::hop::Outgoing;
 use quorate_learn::detect::{Now, Sensor};
@@ -34,15 +34,11 @@ fn clocks(now: Instant, wall: Stamp) -> Now {
 }
 
 impl<E: ProtocolExt + Send> ReplicaAgent<E> {
-    fn has_admin_messages(&self) -> bool {
-        self.monitor.as_ref().is_some_and(|monitor| level::GROUPS <= monitor.level())
-    }
-
     /// Once in each period of the monitor.
     pub(super) fn review_probing(&mut self) {
         let first = self.hosting.as_ref().filter(|hosting| hosting.shard == 0);
         let is_wanted = first.is_some_and(|hosting| hosting.directory.detection().wants_windows());
-        self.probing.is_on = is_wanted && self.has_admin_messages();
+        self.probing.is_on = is_wanted;
     }
 
     /// Ends the sensor's period if that is due. Returns how much was done.
@@ -80,10 +76,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Sends a message of the admin thread to those of `to` that are linked.
     pub(super) fn send_admin(&mut self, to: NodeSet, body: &Body) {
-        // A witness does not see the level rise. Healing sends only under zero trust, which needs a higher one, as does a continuous backup.
-        if self.has_admin_messages() || matches!(Topic::unwrap(body), Some((Topic::Healing, _)) | None) {
-            self.effects.outgoing.extend(to.and(self.linked).iter().map(|to| outgoing(to, body.clone())));
-        }
+        self.effects.outgoing.extend(to.and(self.linked).iter().map(|to| outgoing(to, body.clone())));
     }
 
     pub(super) fn receive_admin(&mut self, now: Instant, wall: Stamp, from: NodeId, body: &Body) {
@@ -91,7 +84,6 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             return self.receive_subscriptions(now, from, payload);
         }
         match (Topic::unwrap(body).filter(|_| self.linked.contains(from)), &self.hosting) {
-            // The probe proves that its sender can decode the answer, even if this node has not yet seen the level rise.
             (Some((Topic::Probe, payload)), _) => {
                 let answer = self.probing.sensor.receive(clocks(now, wall), from.0, payload);
                 self.effects.outgoing.extend(answer.map(|answer| outgoing(from, Topic::Probe.wrap(&answer))));

@@ -268,19 +268,9 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
     pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
         let (id, from) = (opened.group, opened.from);
-        if is_client(from) && !self.admits_native_clients() {
-            return None;
-        }
         if self.shard.replica(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
-            // The sender may have a newer catalog. After silence it could not know that its batch was not appended.
-            if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
-                && batch.origin.node == client_id(from)
-            {
-                let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
-                let (attempt, why) = (*attempt, forward::Refusal::NotLeader);
-                let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
-                self.effects.outgoing.push(Outgoing { to: from, group: id, message });
-            }
+            // The sender may have a newer catalog.
+            self.refuse_batch(from, &opened);
             self.show_client(now, &opened);
             return None;
         }
@@ -313,6 +303,27 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         Some(opened)
     }
 
+    /// Whether an admitted message is a request that the replica must refuse, because it is below [`level::MINIMUM`]. Members refuse their own
+    /// clients' commands, so this concerns native clients and nodes without a replica, which both have a client's id here.
+    pub(super) fn is_request_below_level(&self, opened: &Opened) -> bool {
+        let group = || self.hosting.as_ref()?.groups.all.get(&opened.group);
+        is_client(opened.from)
+            && matches!(opened.message, Message::Forward(_))
+            && group().is_some_and(|group| !level::is_served(group.store.level.get()))
+    }
+
+    /// Tells the sender of a forwarded batch to try elsewhere. After silence it could not know that the batch was not appended.
+    pub(super) fn refuse_batch(&mut self, sender: NodeId, opened: &Opened) {
+        if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
+            && batch.origin.node == client_id(sender)
+        {
+            let (boot, lane, sequence) = (batch.origin.boot, batch.origin.lane, batch.sequence);
+            let (attempt, why) = (*attempt, forward::Refusal::NotLeader);
+            let message = forward::Message::Refused { boot, lane, sequence, attempt, why }.into();
+            self.effects.outgoing.push(Outgoing { to: sender, group: opened.group, message });
+        }
+    }
+
     /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does. Only witnesses get an unsigned one.
     pub(super) fn send_catalog(&mut self, peers: NodeSet) {
         let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
@@ -322,13 +333,10 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             None => peers.and(hosting.directory.membership().latest().membership.witnesses),
         };
         hosting.resend.extend(peers.iter());
-        let can_decode = self
-            .observed
-            .peers
-            .iter()
-            .filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
+        let linked =
+            self.observed.peers.iter().filter(|(id, peer)| peers.contains(*id) && peer.level.get() != 0);
         let message = || forward::Message::Catalog { body: body.clone() }.into();
-        self.effects.outgoing.extend(can_decode.map(|(to, _)| Outgoing {
+        self.effects.outgoing.extend(linked.map(|(to, _)| Outgoing {
             to: *to,
             group: GROUP_ONE,
             message: message(),

@@ -7,7 +7,7 @@ use super::ReplicaAgent;
 use crate::identity::members::plan::{self, Goal, Observed, Rejected, Step};
 use quorate_consensus::bft::Vote;
 use quorate_consensus::{ProtocolExt, ReconfigError};
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, SortedMap, Stamp, level};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, SortedMap, Stamp};
 use quorate_core::limits::is_client;
 use quorate_core::wire::current_membership::{CurrentMembership, Notice};
 use quorate_core::wire::hop::Outgoing;
@@ -118,9 +118,9 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         self.following.resend.extend(peers.iter());
         let body = Body::new(Notice::encode(membership).into());
         let known = self.observed.peers.iter();
-        let can_decode = known.filter(|(id, peer)| peers.contains(*id) && level::GROUPS <= peer.level.get());
+        let linked = known.filter(|(id, peer)| peers.contains(*id) && peer.level.get() != 0);
         let message = || forward::Message::Members { body: body.clone() }.into();
-        let outgoing = can_decode.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: message() });
+        let outgoing = linked.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: message() });
         self.effects.outgoing.extend(outgoing);
     }
 
@@ -203,16 +203,6 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         let replica =
             self.shard.replica(GROUP_ONE).filter(|_| self.has_learners()).ok_or(ReconfigError::Fixed)?;
         let next = ReconfigRequest::decode(batch.body.bytes()).ok_or(ReconfigError::Malformed)?.membership;
-        let level = self.monitor.as_ref().map_or(level::NEWEST, |monitor| monitor.level());
-        if level < level::GROUPS {
-            let why = format!(
-                "members can change from feature level {}, but the cluster is at level {level}; upgrade every node, and see \
-                 `quorate ctl feature-level`, which can also excuse a dead one",
-                level::GROUPS
-            );
-            // While the store replays the log, the level that it shows may be an old one.
-            return Err(Rejected { why, is_transient: self.status.loaded.get() == 0 });
-        }
         if !self.is_trusted(&next) {
             let why = "the cluster has had a Byzantine-tolerant class, so this change needs the signature of the key in \
                        `cluster.operator`; make it with `quorate ctl members`";

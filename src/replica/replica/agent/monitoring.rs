@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use crate::replica::monitor::Monitor;
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation, level};
+use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation};
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
 
@@ -31,10 +31,6 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             None => self.ports.membership.latest().membership.nodes(),
         };
         let (peers, current) = (&self.observed.peers, self.ports.membership.latest());
-        if self.following.is_witness {
-            // A witness applies nothing, so it does not see the level rise. Witnesses exist from this level on.
-            monitor.assume_level(level::GROUPS);
-        }
         monitor.compare_clocks(now, wall, members.without(current.membership.learners), peers);
         if !is_due {
             return 0;
@@ -44,12 +40,11 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             self.shard.replica(GROUP_ONE).map_or(shared, |replica| replica.time.timestamp(now, shared));
         self.status.clock_skew_ms.set(wall.0.wrapping_sub(shared.0));
         self.status.log_lead_ms.set(monitor.lead_ms(time, shared));
-        if let Some(report) = monitor.report(wall, self.observed.is_volatile) {
-            let linked = peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
-            let outgoing =
-                linked.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: report.clone().into() });
-            self.effects.outgoing.extend(outgoing);
-        }
+        let report = monitor.report(wall, self.observed.is_volatile);
+        let linked = peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
+        let outgoing =
+            linked.map(|(to, _)| Outgoing { to: *to, group: GROUP_ONE, message: report.clone().into() });
+        self.effects.outgoing.extend(outgoing);
         // While the store replays the log, the level that it shows may be an old one.
         let vote = self.shard.replica(GROUP_ONE).and_then(|_| monitor.vote(members, peers));
         if let Some(vote) = vote.filter(|_| self.status.loaded.get() != 0) {
@@ -61,7 +56,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         self.review_memory(now, shared);
         self.review_disk(now);
         self.compact(now);
-        self.review_read_modes(now, wall, members, level);
+        self.review_read_modes(now, wall, members);
         self.review_probing();
         self.resend_catalog();
         self.tend_members(now, wall);

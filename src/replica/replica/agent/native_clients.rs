@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, level};
+use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId};
 use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::forward::Message;
 use quorate_core::wire::hop::Outgoing;
@@ -59,14 +59,6 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
                 self.inform_client(client, known, asked_at);
             }
         }
-    }
-
-    /// Whether native clients may use the groups other than group 1. Older replicas do not know their ids there.
-    pub(super) fn admits_native_clients(&self) -> bool {
-        self.hosting.as_ref().is_some_and(|hosting| {
-            let initial = hosting.directory.config().cluster.initial_level;
-            level::METERING <= hosting.groups.first().store.level.get().max(initial)
-        })
     }
 }
 

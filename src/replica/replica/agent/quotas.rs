@@ -6,7 +6,7 @@ use super::levels::VOTES_PER_PERIOD;
 use crate::groups::Group;
 use quorate_catalog::Catalog;
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{GroupId, Instant, Stamp, level};
+use quorate_core::base::{GroupId, Instant, Stamp};
 use quorate_core::machine::memory_alarm::Lacks;
 
 /// Groups go on growing until they have the vote.
@@ -26,10 +26,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             // A witness has no state that would show the result.
             let has_state =
                 || self.shard.replica(group.id).is_some_and(|replica| !replica.engine.is_witness());
-            !group.has_applied_quota()
-                && has_state()
-                && group.status.loaded.get() != 0
-                && level::METERING <= group.store.level.get()
+            !group.has_applied_quota() && has_state() && group.is_serving()
         };
         let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id && is_due(group));
         let due: Vec<_> =
@@ -51,8 +48,10 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             let alarm =
                 Some(group.usage.alarm()).filter(|alarm| [lacks, alarm.lacks] != [Lacks::default(); 2])?;
             let replica = self.shard.replica(group.id).filter(|replica| !replica.engine.is_witness())?;
-            let may_vote = group.status.loaded.get() != 0 && level::CAPACITY <= group.store.level.get();
-            alarm.next(lacks, replica.time.timestamp(now, clock)).filter(|_| may_vote)
+            if !group.is_serving() {
+                return None;
+            }
+            alarm.next(lacks, replica.time.timestamp(now, clock))
         };
         let groups = hosting.groups.hosted(hosting.shard).filter(|group| after < group.id);
         let due =

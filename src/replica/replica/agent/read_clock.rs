@@ -3,7 +3,7 @@
 use super::ReplicaAgent;
 use crate::replica::clock_guard::{ClockBounds, ClockGuard, Reading};
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{Instant, NodeSet, Stamp, level};
+use quorate_core::base::{Instant, NodeSet, Stamp};
 use quorate_runtime::io::Driver;
 use quorate_runtime::meter::Report;
 
@@ -32,19 +32,19 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         }
     }
 
-    /// Once in each period of the monitor. Below level 3 a member may not know the messages of leases.
-    pub(super) fn review_read_modes(&mut self, now: Instant, wall: Stamp, members: NodeSet, level: u64) {
+    /// Once in each period of the monitor.
+    pub(super) fn review_read_modes(&mut self, now: Instant, wall: Stamp, members: NodeSet) {
         let Some(guard) = &mut self.clock_guard else { return };
         let linked =
             self.observed.peers.iter().filter(|(id, peer)| members.contains(*id) && peer.level.get() != 0);
         let clocks = linked.filter_map(|(id, peer)| Some((*id, peer.clock(now)?)));
-        self.shard.read_policy.may_lease = guard.compare(now, wall, clocks) && level::GROUPS <= level;
+        self.shard.read_policy.may_lease = guard.compare(now, wall, clocks);
         self.shard.refresh_read_indexes(now);
     }
 
     pub(super) fn report_read_modes(&self, to: &mut dyn Report, shard: &str) {
         let (policy, labels) = (&self.shard.read_policy, [("shard", shard)]);
-        let help = "1 while the settings, the feature level and the clocks allow lease reads.";
+        let help = "1 while the settings and the clocks allow lease reads.";
         to.gauge("quorate_leases_enabled", help, &labels, f64::from(u8::from(policy.may_lease)));
         let help =
             "Read-index requests of lease reads, by whether a lease or a round of heartbeats confirmed them.";

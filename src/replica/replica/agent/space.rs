@@ -4,7 +4,7 @@ use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
 use crate::groups::Group;
 use quorate_consensus::ProtocolExt;
-use quorate_core::base::{Instant, Slot, Stamp, level};
+use quorate_core::base::{Instant, Slot, Stamp};
 
 /// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
 const ENTRIES_MAX: u64 = 128;
@@ -42,7 +42,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         self.disk_news.0 = storage.disk.news.clone();
         for group in groups.hosted(hosting.shard) {
-            // Its own alarm may still wait behind entries that it cannot take, and below feature level 5 there is none.
+            // Its own alarm may still wait behind entries that it cannot take.
             let own = storage.disk.is_short().then_some(hosting.directory.config().node.id);
             let short = group.usage.short_members().or(own.into_iter().collect());
             self.shard.set_short_members(group.id, short, self.linked);
@@ -73,12 +73,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
                 usage.wanted_snapshot.set(1);
             }
             let wanted = usage.wanted_snapshot.get();
-            if 0 < budget
-                && 0 < wanted
-                && !is_saving
-                && level::CAPACITY <= group.store.level.get()
-                && group.status.loaded.get() != 0
-            {
+            if 0 < budget && 0 < wanted && !is_saving && group.is_serving() {
                 let (marker, count) = toward_snapshot(group);
                 let count = count.max(wanted.saturating_sub(applied).min(GROUP_MARKERS_MAX));
                 self.shard.send_markers(

@@ -46,7 +46,7 @@ impl History {
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Message {
     /// The sender's state after `slot`. With `wants_reply`, it lacks the receiver's digest of that slot.
-    /// With `is_copy`, which needs feature level 4, the state stems from a peer's snapshot and is not confirmed yet.
+    /// With `is_copy`, the state stems from a peer's snapshot and is not confirmed yet.
     Digest { slot: Slot, digest: Digest, wants_reply: bool, is_copy: bool, history: Option<History> },
     /// The sender repairs its state at this rendezvous, and needs the receiver's digest there. From a source it needs an export too.
     Assist { at: Stamp, is_source: bool },

@@ -1,5 +1,5 @@
 //! The safety verifier: compares this node's replicas with their peers in the background, and fences and repairs those that differ from a
-//! quorum. It needs feature level 3.
+//! quorum.
 //!
 //! The store reports digests (`apply::compare`), and the replica agent relays messages. No protocol core takes part.
 //!
@@ -26,7 +26,7 @@ use crate::sync::env;
 pub(super) use checks::Check;
 use checks::{Checks, Violation, listed};
 use message::{History, Message};
-use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet, level};
+use quorate_core::base::{Body, GroupId, NodeId, NodeSet, Slot, SortedMap, SortedSet};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::compare::{Report, StateHolders};
 use quorate_core::wire::hop::Kept;
@@ -58,12 +58,8 @@ impl Core {
         {
             return;
         }
-        let takes_part = |group: &Group| {
-            group.is_member
-                && !self.is_suspended(id)
-                && group.shard == self.shard
-                && level::GROUPS <= group.store.level.get()
-        };
+        let takes_part =
+            |group: &Group| group.is_member && !self.is_suspended(id) && group.shard == self.shard;
         let Some(group) = self.group(id).filter(|group| takes_part(group) && !self.interval().is_zero())
         else {
             return;
@@ -73,7 +69,6 @@ impl Core {
                 let participants = self.participants(&group, holders);
                 let history = History { log, leaders: group.status.leaders.get() };
                 self.run_checks(id, |checks| checks.own(participants, slot, history)).await;
-                // Whether copies are tracked is decided only now, because a new member learns the feature level from the snapshot.
                 let is_copy = self.is_copy(id, slot);
                 let own = |rounds: &mut Rounds, turn: &mut Turn| {
                     rounds.set_copy(participants.me, slot, is_copy);
@@ -128,9 +123,7 @@ impl Core {
 
     /// A Byzantine-tolerant group installs only snapshots that a quorum has certified.
     fn tracks_copies(&self, group: GroupId) -> bool {
-        self.group(group).is_some_and(|group| {
-            level::METERING <= group.store.level.get() && !group.class.protocol.capabilities().is_byzantine()
-        })
+        self.group(group).is_some_and(|group| !group.class.protocol.capabilities().is_byzantine())
     }
 
     /// A peer's unverified snapshot of `slot` is about to replace the state.

@@ -39,7 +39,7 @@ impl Builder<'_> {
         if self.catalog.has_size(class, size) {
             return Ok(());
         }
-        self.check_level("a resize")?;
+        self.check_catalog("a resize")?;
         self.check_may_leave_groups(class)?;
         if self.observed.level < level::ATOMICITY {
             self.check_queues(class)?;

@@ -7,7 +7,7 @@ use crate::members::{Edit, Failure, Kind, Step, Trust};
 use quorate_catalog::ClassState;
 use quorate_catalog::clients::client_id;
 use quorate_catalog::moves::Move;
-use quorate_core::base::{GROUP_ONE, NodeId, level};
+use quorate_core::base::{GROUP_ONE, NodeId};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::quota::Eviction;
@@ -67,12 +67,9 @@ impl Builder<'_> {
         id: NodeId,
         key: Option<VerifyingKey>,
     ) -> Result<(), Failure> {
-        if self.has_learners() {
-            self.check_level("a native client beside a crash-tolerant default class")?;
-        }
         crate::members::resize::check_not_resizing(&self.catalog)?;
         self.edit(edit.clone(), self.options.faulty)?;
-        if level::METERING <= self.observed.level && !self.observed.has_one_group() {
+        if !self.observed.has_one_group() {
             let (vacates, key) = (key.is_none(), Some((client_id(id), key.unwrap_or_default())));
             let request = Move { key, vacates, ..stages::between(&self.nodes, None, None) };
             self.move_classes(Moves { request: Some(request), ..Moves::default() })?;
@@ -82,7 +79,7 @@ impl Builder<'_> {
     }
 
     pub fn trust(&mut self, change: Trust) -> Result<(), Failure> {
-        self.check_level("zero trust")?;
+        self.check_catalog("zero trust")?;
         crate::members::resize::check_not_resizing(&self.catalog)?;
         let policy = change.apply(&self.catalog)?;
         if self.catalog.policy().is_none() {
@@ -137,18 +134,20 @@ impl Builder<'_> {
         ))
     }
 
-    pub(super) fn check_level(&self, what: &str) -> Result<(), Failure> {
-        let (needed, level) = (level::METERING, self.observed.level);
-        if level < needed {
-            return Err(Failure::usage(format!(
-                "{what} needs feature level {needed}, but the cluster is at level {level}; upgrade every node, and see `quorate ctl feature-level`"
-            )));
+    pub(super) fn check_catalog(&self, what: &str) -> Result<(), Failure> {
+        if self.observed.has_catalog() {
+            return Ok(());
         }
-        Ok(())
+        Err(Failure::new(
+            Kind::Unhealthy,
+            format!(
+                "{what} needs the catalog of classes, which only a quorum can read; start the nodes that are down"
+            ),
+        ))
     }
 
     pub(super) fn set(&mut self, setting: Setting) -> Result<(), Failure> {
-        self.check_level(&setting.to_string())?;
+        self.check_catalog(&setting.to_string())?;
         let Some(next) = setting.apply(&self.catalog, None)? else { return Ok(()) };
         self.steps.push(Step::Set(setting));
         self.publish(next)

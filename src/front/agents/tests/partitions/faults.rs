@@ -4,7 +4,7 @@ use super::*;
 use quorate_core::base::canary::Canary;
 
 /// Locks have a queue only in the second.
-const LEVELS: [u64; 2] = [level::METERING, level::NEWEST];
+const LEVELS: [u64; 2] = [level::MINIMUM, level::NEWEST];
 
 fn three(level: u64) -> (Cluster, [Client; 3]) {
     let mut cluster = Cluster::at_level(3, 4, level);
@@ -93,23 +93,8 @@ fn a_part_that_comes_after_the_abort_is_refused() {
 }
 
 #[test]
-fn a_coordinator_that_has_lost_an_answer_does_not_run_the_transaction_again() {
-    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS[..1], |level| {
-        let (mut cluster, [first, second, _]) = three(level);
-        cluster.lossy = vec![(0, 1)];
-        cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
-        cluster.run_for(1);
-        (cluster.lossy, cluster.stalled) = (Vec::new(), vec![(0, 1), (0, 4)]);
-        cluster.run_for(500);
-        cluster.stalled.clear();
-        cluster.wait(first, 4);
-        cluster.ask(second, "MGET a b")
-    });
-}
-
-#[test]
 fn a_coordinator_that_has_lost_the_answers_to_its_commit_does_not_run_the_transaction_again() {
-    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS[1..], |level| {
+    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS, |level| {
         let (mut cluster, [first, second, _]) = three(level);
         cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
         cluster.run_for(1);
@@ -121,18 +106,6 @@ fn a_coordinator_that_has_lost_the_answers_to_its_commit_does_not_run_the_transa
         cluster.run_for(500);
         cluster.ask(second, "MGET a b")
     });
-}
-
-#[test]
-fn at_level_4_an_unavailable_partition_fails_only_the_keys_that_it_keeps_locked() {
-    let (mut cluster, [first, second, _]) = three(level::METERING);
-    cluster.stalled = (0..3).map(|node| (node, 1)).collect();
-    cluster.send(first, "MSET a 1 b 1");
-    cluster.run_for(5);
-    let replies = cluster.ask(second, "INCR a; INCR {a}other");
-    assert!(replies.starts_with("-TRYAGAIN a key is locked") && replies.ends_with(":1"), "{replies}");
-    cluster.stalled.clear();
-    assert_eq!(cluster.wait(first, 1) + &cluster.ask(second, "INCR a"), "+OK:2");
 }
 
 #[test]

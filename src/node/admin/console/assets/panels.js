@@ -152,7 +152,7 @@ export function suspects({ detection, healing }) {
     ...(detection?.workers ?? []).map((its) => suspect(`worker ${its.worker}`, its, `model ${its.model}, `)),
     ...(detection?.clients ?? []).map((its) => suspect(`client ${its.client}`, its, `${its.address}, `)),
   ];
-  if (!detection?.active) all.push(empty("Fault detection is not running. It is switched off, or the cluster is below feature level 3."));
+  if (!detection?.active) all.push(empty("Fault detection is not running. It is switched off."));
   return all.length > 0 ? all : [empty("No node, link, worker or client is suspected.")];
 }
 
@@ -234,7 +234,7 @@ export function evidence(overview) {
 
 /** @param {Sample} sample */
 export function audit({ audit }) {
-  if (!audit) return empty("This node has no audit trail. It is a witness, or the cluster is below feature level 3.");
+  if (!audit) return empty("This node has no audit trail. It is a witness, or the cluster is still loading.");
   if (audit.entries.length === 0) return empty("Nothing has been recorded yet.");
   const tones = ["anomaly", "action", "outcome", "command", "alert"];
   const rows = [...audit.entries].reverse().map(({ seq, time_ms, by, kind, name, node, text }) => [

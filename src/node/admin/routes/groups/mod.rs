@@ -21,7 +21,7 @@ use super::error;
 use quorate_catalog::change::{ChangeError, Cluster, Nodes};
 use quorate_catalog::clients::with_client_keys;
 use quorate_catalog::{Catalog, Class};
-use quorate_core::base::{GROUP_ONE, NodeSet, level};
+use quorate_core::base::{GROUP_ONE, NodeSet};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{ReconfigRequest, Signed};
 use quorate_replica::context::Context;
@@ -118,8 +118,7 @@ fn cluster(access: &GroupAccess) -> Cluster {
     // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
     let may_differ = !config.group.protocol.capabilities().is_byzantine();
     let level = access.directory.latest().all[&GROUP_ONE].store.level.get();
-    let clients =
-        if level < quorate_core::base::level::METERING { &[] } else { &current.membership.clients[..] };
+    let clients = &current.membership.clients;
     Cluster {
         nodes: current.membership.nodes(),
         keys: with_client_keys(keys.filter(|(_, key)| *key != VerifyingKey::default()), clients),
@@ -142,17 +141,12 @@ fn witnesses(access: &GroupAccess) -> NodeSet {
     membership.witnesses.and(membership.voters())
 }
 
-/// Below level 3, replicas of older releases would not know the commands.
-fn check_level(access: &GroupAccess) -> Result<(), Response> {
-    match cluster(access).level {
-        0 => Err(error(503, "this node is recovering its log; try again in a moment")),
-        level if level < level::GROUPS => Err(refusal(&ChangeError::Level { level }.into())),
-        _ => Ok(()),
-    }
+fn check_served(access: &GroupAccess) -> Result<(), Response> {
+    access.directory.check_served().map_err(|why| error(503, why))
 }
 
 fn check_may_change(access: &GroupAccess) -> Result<(), Response> {
-    check_level(access)?;
+    check_served(access)?;
     let Some(slot) = access.directory.membership().latest().boundary else { return Ok(()) };
     let why = format!(
         "a reconfiguration is in progress and takes effect after slot {}; change classes once `quorate ctl members` \

@@ -5,7 +5,6 @@ use super::{Answer, error};
 use quorate_catalog::Catalog;
 use quorate_catalog::change::{Cluster, Finding, Nodes, Preparation};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::level;
 use quorate_core::crypto::SecretKey;
 use quorate_core::limits::is_native;
 use quorate_core::wire::members::MemberId;
@@ -28,15 +27,9 @@ struct Prepare {
 
 /// `GET /catalog`: the committed catalog, and what a new class takes from the cluster.
 pub(super) async fn read(access: &GroupAccess) -> Answer {
-    let catalog = match super::cluster(access).level {
-        // No later version can exist, and the reader learns the level from the answer.
-        level::FIRST..level::GROUPS => super::genesis(access),
-        _ => {
-            super::check_level(access)?;
-            drive::commit_signed_move(access).await?;
-            drive::run(access, Procedure::read(super::genesis(access))).await?.catalog
-        }
-    };
+    super::check_served(access)?;
+    drive::commit_signed_move(access).await?;
+    let catalog = drive::run(access, Procedure::read(super::genesis(access))).await?.catalog;
     let Cluster { keys, operator, level, memory_max, .. } = super::cluster(access);
     let config = access.directory.config();
     let listed = |node| keys.iter().find(|(id, _)| *id == node).map(|(_, key)| key.to_string());

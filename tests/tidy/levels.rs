@@ -1,0 +1,49 @@
+//! Only decoding and replay know the feature levels below `level::MINIMUM`. All other code runs behind the gate of `level::is_served`.
+
+use super::source::File;
+use super::{hold, tells_apart};
+
+/// A comparison with `CAPACITY` also asks whether a level is below it.
+const OLD_LEVELS: &[&str] = &["FIRST", "TRANSACTIONS", "GROUPS", "METERING", "CAPACITY"];
+
+/// The beginnings of the paths that may name them.
+const HOMES: &[&str] = &[
+    // Decoding: hellos, superblocks, catalogs, and the configurations that older releases wrote.
+    "src/core/wire/",
+    "src/runtime/log/superblock.rs",
+    "src/runtime/config/",
+    "src/catalog/",
+    // Replay: the state machines, the levels of their commands, and the checkpoint intervals of old classes.
+    "src/core/machine/",
+    "src/store/",
+    "src/resp/",
+    "src/engine/machine.rs",
+    "src/engine/key_value.rs",
+    "src/consensus/registry.rs",
+];
+
+fn old_levels_stay_in_decoding_and_replay(file: &File) -> Vec<String> {
+    if file.module().is_none() || HOMES.iter().any(|home| file.path.starts_with(home)) {
+        return Vec::new();
+    }
+    let imports = file.paths();
+    let is_named =
+        |name: &String| file.code.contains(name) || imports.iter().any(|path| path.ends_with(name));
+    let named = OLD_LEVELS.iter().map(|level| format!("level::{level}")).filter(is_named);
+    named
+        .map(|name| format!("{}: names `{name}`; delete the case, or use `level::is_served`", file.path))
+        .collect()
+}
+
+#[test]
+fn only_decoding_and_replay_name_old_feature_levels() {
+    for bad in ["if level < level::METERING {}", "use quorate_core::base::level::{GROUPS, NEWEST};"] {
+        tells_apart(
+            old_levels_stay_in_decoding_and_replay,
+            "src/front/x.rs",
+            bad,
+            "if level < level::ATOMICITY {}",
+        );
+    }
+    hold(old_levels_stay_in_decoding_and_replay);
+}
