@@ -239,13 +239,13 @@ pub const KNOBS: &[Knob] = &[
         "client.bulk_bytes_max",
         size(KIB, limits::LARGE_VALUE_BYTES_MAX),
         Value("256MiB"),
-        "Maximum size of one value in a command. Values above 1 MiB need feature level 3. A command or transaction may have 64 MiB more than this, and the node buffers up to twice that sum for each shard.",
+        "Maximum size of one value in a command. A command or transaction may have 64 MiB more than this, and the node buffers up to twice that sum for each shard.",
     ),
     knob(
         "client.arguments_max",
         integer(8, limits::STAGED_ARGUMENTS_MAX),
         Value("262144"),
-        "Maximum number of arguments in one command. More than 65535 need feature level 3. A command runs in one step, so a long one delays the others of its shard.",
+        "Maximum number of arguments in one command. A command runs in one step, so a long one delays the others of its shard.",
     ),
     knob(
         "client.pipeline_max",
@@ -607,13 +607,13 @@ pub const KNOBS: &[Knob] = &[
         "store.cache_bytes",
         size(0, MEMORY_BYTES_MAX as usize),
         Derived("half of the host's or the cgroup's memory"),
-        "Memory for long values on this node. Further values stay on disk until they are read. Keys and values of at most 128 bytes are always in memory. It needs feature level 5, and may differ between nodes.",
+        "Memory for long values on this node. Further values stay on disk until they are read. Keys and values of at most 128 bytes are always in memory. It may differ between nodes.",
     ),
     knob(
         "store.ram_bytes",
         size(0, MEMORY_BYTES_MAX as usize),
         Derived("three quarters of the host's or the cgroup's memory"),
-        "Memory for all data on this node. The cache gives way to keys, short values, indexes and eventual classes. Once those alone need more on a third of a class's members, its writes that add data get `-OOM`. It needs feature level 5, and may differ between nodes.",
+        "Memory for all data on this node. The cache gives way to keys, short values, indexes and eventual classes. Once those alone need more on a third of a class's members, its writes that add data get `-OOM`. It may differ between nodes.",
     ),
     knob(
         "store.scrub_interval",
