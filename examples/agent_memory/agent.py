@@ -86,7 +86,7 @@ def wait_until_ready(url: str) -> None:
     deadline = time.monotonic() + 30
     with redis.Redis.from_url(url) as client:
         while time.monotonic() < deadline:
-            # A script runs once the nodes have agreed on their feature level.
+            # A script runs once the node has loaded its data and knows a leader.
             with contextlib.suppress(redis.RedisError):
                 client.eval("return 1", 0)
                 return
