@@ -38,7 +38,7 @@ pub(super) fn embed(
 ) -> Result<Embedding, RunError> {
     let (config, group) = (directory.config(), directory.latest().first().clone());
     let store = std::mem::replace(&mut booted.rest.replicas[0].store, group.empty_store());
-    let state = Embedded::recover(store, &group, guest, journal.clone()).map_err(|why| {
+    let state = Embedded::recover(store, guest, journal.clone()).map_err(|why| {
             let why = format!(
                 "the state machine cannot restore the snapshot in {}: {why}; start the state machine that wrote it",
                 config.node.dir.display()
@@ -54,7 +54,7 @@ pub(super) fn embed(
     let notice = Some(super::removal::notice(directory));
     let tap = EngineTap::new(journal, config.group.protocol, config.times.answer_within, requests);
     Ok(Box::new(move |directory, own, ports, peers| {
-        let agent = ApplyAgent::with_states(directory, vec![state], Embedded::unused, own, ports, peers);
+        let agent = ApplyAgent::new(directory, 0, vec![state], own, ports, peers);
         Application {
             store: Box::new(MachineAgent(agent)),
             take: Some(Box::new(front_end)),
@@ -83,7 +83,7 @@ impl Agent for MachineAgent {
         self.0.deadline()
     }
     fn failure(&self) -> Option<String> {
-        self.0.store().machine().failure.clone().or_else(|| self.0.failure())
+        self.0.store().applier().machine().failure.clone().or_else(|| self.0.failure())
     }
     fn take_warnings(&mut self) -> Vec<String> {
         self.0.take_warnings()

@@ -14,15 +14,17 @@ use super::journal::{Journal, Position};
 use super::key_value::KeyValue;
 use super::records::{Records, Table};
 use bytes::Bytes;
-use quorate_core::base::{Digest, Slot, Stamp, level};
-use quorate_core::machine::{Applier, Context, Digestible, Replies, Sessions, StateMachine};
+use quorate_core::base::{Digest, NodeId, Slot, Stamp, level};
+use quorate_core::machine::{Context, Digestible, Replies, Sessions, StateMachine};
 use quorate_core::wire::hop::SnapshotId;
-use quorate_replica::apply::{Observable, Progress};
+use quorate_front::FrontEnds;
+use quorate_replica::apply::HostedMachine;
 use quorate_replica::groups::Group;
 use quorate_replica::groups::status::StoreStatus;
+use quorate_replica::groups::storage::Usage;
 use quorate_resp::blob;
-use quorate_store::{Damage, Keyspace, Store};
-use std::borrow::BorrowMut;
+use quorate_runtime::meter::Report;
+use quorate_store::{BatchKind, Damage, Keyspace, Prepared, Store};
 
 /// Every replica cuts the guest's snapshot at the same offsets, whatever chunks the guest makes.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -76,17 +78,8 @@ fn numbers<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 }
 
 impl Embedded {
-    /// Gives the guest the state of a store that was recovered from disk. Fails if the guest rejects its snapshot.
-    pub(super) fn recover(
-        mut store: Store,
-        group: &Group,
-        guest: Box<dyn Guest>,
-        journal: Journal,
-    ) -> Result<Applier<Embedded>, String> {
-        let placeholder = Applier::new(group.id, Keyspace::new(group.store_options()));
-        let applier: Applier<Keyspace> = std::mem::replace(store.borrow_mut(), placeholder);
-        let (slot, timestamp) = (applier.applied(), applier.timestamp());
-        let mut applier = applier.map_machine(|keyspace| Embedded {
+    fn new(keyspace: Keyspace, guest: Box<dyn Guest>, journal: Journal) -> Embedded {
+        Embedded {
             guest,
             records: Records::new(keyspace),
             journal,
@@ -95,17 +88,21 @@ impl Embedded {
             captured: None,
             chunks: 0,
             failure: None,
-        });
-        if slot != Slot::ZERO {
-            applier.machine_mut().load(slot, timestamp)?;
         }
-        Ok(applier)
     }
 
-    /// The state of a group other than group 1. No engine creates one, but the apply agent must be able to start any group.
-    pub(super) fn unused(group: &Group) -> Applier<Embedded> {
-        Embedded::recover(group.empty_store(), group, Box::<KeyValue>::default(), Journal::default())
-            .expect("an empty store has no snapshot")
+    /// Gives the guest the state of a store that was recovered from disk. Fails if the guest rejects its snapshot.
+    pub(super) fn recover(
+        store: Store,
+        guest: Box<dyn Guest>,
+        journal: Journal,
+    ) -> Result<Store<Embedded>, String> {
+        let (slot, timestamp) = (store.applied(), store.timestamp());
+        let mut store = store.wrap(|keyspace| Embedded::new(keyspace, guest, journal));
+        if slot != Slot::ZERO {
+            store.applier_mut().machine_mut().load(slot, timestamp)?;
+        }
+        Ok(store)
     }
 
     /// Restores the guest from the records.
@@ -419,13 +416,37 @@ impl Digestible for Embedded {
     }
 }
 
-impl Observable for Embedded {
-    type Status = StoreStatus;
+impl AsRef<Keyspace> for Embedded {
+    fn as_ref(&self) -> &Keyspace {
+        &self.records.keyspace
+    }
+}
 
-    fn progress(status: &StoreStatus) -> Progress {
-        Keyspace::progress(status)
+impl AsMut<Keyspace> for Embedded {
+    fn as_mut(&mut self) -> &mut Keyspace {
+        &mut self.records.keyspace
+    }
+}
+
+/// An engine has no Redis clients, searches, expiring keys, memory limit or metrics endpoint.
+impl HostedMachine for Embedded {
+    /// No engine creates a group other than group 1, but the apply agent must be able to start any.
+    fn from_empty(keyspace: Keyspace) -> Embedded {
+        Embedded::new(keyspace, Box::<KeyValue>::default(), Journal::default())
+    }
+    fn attach(&mut self, _: &Group, _: &FrontEnds) {}
+    fn prepare(&mut self, _: &[u8], _: BatchKind) -> Prepared {
+        Prepared { is_ready: true, spent_bytes: 0 }
+    }
+    fn meets_deadline(&self, _: &[u8], _: Stamp) -> bool {
+        false
+    }
+    fn rehash(&mut self, _: usize, _: usize) -> bool {
+        false
     }
     fn publish(&self, _: &StoreStatus) {
         self.journal.lock().advance(self.position);
     }
+    fn publish_usage(&self, _: &Usage, _: Option<&Sessions>, _: NodeId) {}
+    fn report(&self, _: &[(&'static str, &str)], _: &mut dyn Report) {}
 }

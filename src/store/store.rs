@@ -23,12 +23,41 @@ use std::sync::Arc;
 pub const BUCKET_BITS: u32 = 16;
 
 /// The replicated state of a group that serves Redis commands. Equal entries produce equal states.
-pub struct Store(Applier<Keyspace>);
+///
+/// In the embedded engine, `M` is a machine that contains the keyspace.
+pub struct Store<M = Keyspace>(Applier<M>);
 
 /// A snapshot that is being read.
 pub struct Loading(Restoring<Keyspace>);
 
+impl<M: StateMachine + AsRef<Keyspace> + AsMut<Keyspace>> Store<M> {
+    /// The applier, for a host that does long work in steps.
+    #[inline]
+    pub fn applier(&self) -> &Applier<M> {
+        &self.0
+    }
+    /// Like [`Store::applier`].
+    #[inline]
+    pub fn applier_mut(&mut self) -> &mut Applier<M> {
+        &mut self.0
+    }
+    /// The keyspace of the machine.
+    #[inline]
+    pub fn keyspace(&self) -> &Keyspace {
+        self.0.machine().as_ref()
+    }
+    /// Like [`Store::keyspace`].
+    #[inline]
+    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
+        self.0.machine_mut().as_mut()
+    }
+}
+
 impl Store {
+    /// Puts the keyspace into another state machine.
+    pub fn wrap<M: StateMachine>(self, wrap: impl FnOnce(Keyspace) -> M) -> Store<M> {
+        Store(self.0.map_machine(wrap))
+    }
     /// The state before the first entry.
     pub fn new(options: Options) -> Store {
         Store(Applier::new(options.group, Keyspace::new(options)))
@@ -237,6 +266,20 @@ impl Borrow<Applier<Keyspace>> for Store {
 impl BorrowMut<Applier<Keyspace>> for Store {
     fn borrow_mut(&mut self) -> &mut Applier<Keyspace> {
         &mut self.0
+    }
+}
+
+impl AsRef<Keyspace> for Keyspace {
+    #[inline]
+    fn as_ref(&self) -> &Keyspace {
+        self
+    }
+}
+
+impl AsMut<Keyspace> for Keyspace {
+    #[inline]
+    fn as_mut(&mut self) -> &mut Keyspace {
+        self
     }
 }
 

@@ -1,19 +1,17 @@
 //! The shard's side of the cache: it reads cold values through the driver, and evicts values of its groups in turn.
 
 use super::shared::Shared;
-use super::{ApplyAgent, Observable};
+use super::{ApplyAgent, HostedMachine};
 use crate::groups::storage::Storage;
 use crate::value_files::ValueFiles;
 use hdrhistogram::Histogram;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
-use quorate_core::machine::Applier;
 use quorate_core::wire::hop::Load;
 use quorate_front::StorageSource;
 use quorate_runtime::io::Driver;
 use quorate_runtime::io::driver::{ALIGN, Buffer, Completion, FileId, Op, OpenOptions, Outcome, Token};
 use quorate_runtime::meter::{Report, Stage, latencies};
 use quorate_store::values::{Read, Values};
-use std::borrow::BorrowMut;
 use std::io;
 use std::time::Duration;
 
@@ -244,7 +242,7 @@ impl Shared {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+impl<M: HostedMachine> ApplyAgent<M> {
     /// Does a turn's share of eviction, and returns whether there was any.
     #[inline]
     pub(super) fn evict(&mut self) -> usize {
@@ -260,8 +258,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 continue;
             };
             let is_round_over;
-            (budget, is_round_over) =
-                group.keyspace().map_or((budget, true), |keyspace| keyspace.evict(budget));
+            (budget, is_round_over) = group.keyspace_mut().evict(budget);
             group.publish_usage(self.shared.own.node);
             cache.hand = GroupId(id.0 + u32::from(is_round_over));
             if !is_round_over {

@@ -5,16 +5,14 @@
 //!
 //! A replica waits for the *hash* of a marker. So a faulty member cannot submit the marker before all the others wait for it.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use crate::groups::captures::{CaptureItem, KEY_SUFFIX, MARKER_BYTES, Outlet, Waiting};
 use crate::groups::unshipped::Budget;
 use quorate_core::base::{Digest, Term};
-use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
-use quorate_store::{CopyStep, ExportStep};
-use std::borrow::BorrowMut;
+use quorate_store::{CopyStep, ExportStep, Keyspace};
 use std::sync::mpsc::{SyncSender, TrySendError};
 
 const EXPORTED_BYTES_PER_TURN: usize = 64 << 10;
@@ -29,7 +27,7 @@ fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bo
     Some(held.is_none())
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Call it after `batch` was applied or queried, and before its reply is sent.
     #[inline]
     pub(super) fn capture_at_marker(&mut self, batch: &[u8], is_entry: bool) {
@@ -49,7 +47,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[cold]
     fn begin_capture(&mut self, marker_hash: Digest, is_entry: bool) {
         let is_due = |one: &Waiting| one.marker_hash == marker_hash && (is_entry || !one.needs_entry);
-        let Some(capture) = M::captures(&self.status).and_then(|all| all.take(is_due)) else { return };
+        let Some(capture) = self.status.captures.take(is_due) else { return };
         let is_copy = |one: &Waiting| matches!(one.outlet, Outlet::Copy(..));
         if let Outlet::Backup(sender, _) = &capture.outlet
             && self.exporting.iter().any(|other| !is_copy(other) && other.is_wanted() && !other.yields)
@@ -59,7 +57,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         self.exporting.retain(|other| is_copy(other) != is_copy(&capture));
         if let Outlet::Copy(.., order) = &capture.outlet {
-            self.applier_mut().machine_mut().set_copy(Some(*order.clone()));
+            self.keyspace_mut().set_copy(Some(*order.clone()));
             return self.exporting.push(capture);
         }
         // The reply must not leave before the export has begun, so a round that closes with this entry is aggregated at once.
@@ -72,24 +70,25 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             stamp: applier.timestamp(),
         };
         let sessions = applier.sessions().clone();
-        self.applier_mut().machine_mut().begin_export(id, &sessions);
+        self.keyspace_mut().begin_export(id, &sessions);
         self.exporting.push(capture);
     }
 
     /// Continues the captures in progress, as fast as their readers take the pieces.
     pub(super) fn step_capture(&mut self, shared: &mut super::shared::Shared) -> usize {
-        let (machine, mut done) = (self.state.borrow_mut().machine_mut(), 0);
+        let keyspace = self.store.keyspace_mut();
+        let mut done = 0;
         self.exporting.retain_mut(|capture| {
-            let mut has_worked = step(machine, &mut capture.outlet);
-            if machine.keyspace().is_some_and(|keyspace| keyspace.is_capture_waiting()) {
+            let mut has_worked = step(keyspace, &mut capture.outlet);
+            if keyspace.is_capture_waiting() {
                 shared.await_reads(self.id);
                 has_worked = has_worked.map(|_| false);
             }
             match (has_worked, &capture.outlet) {
                 (Some(true), _) => done += 1,
                 (Some(false), _) => self.is_blocked = true,
-                (None, Outlet::Backup(..)) => machine.end_export(),
-                (None, Outlet::Copy(..)) => machine.set_copy(None),
+                (None, Outlet::Backup(..)) => keyspace.end_export(),
+                (None, Outlet::Copy(..)) => keyspace.set_copy(None),
             }
             has_worked.is_some()
         });
@@ -99,24 +98,24 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
 /// Whether it has done anything. `None` once the capture is over.
 #[inline(never)]
-fn step(machine: &mut impl Observable, outlet: &mut Outlet) -> Option<bool> {
+fn step(keyspace: &mut Keyspace, outlet: &mut Outlet) -> Option<bool> {
     let (is_last, is_sent) = match outlet {
         Outlet::Backup(sender, held) => {
             let item = match held.take() {
                 Some(item) => item,
-                None => match machine.export_step(EXPORTED_BYTES_PER_TURN) {
+                None => match keyspace.export_step(EXPORTED_BYTES_PER_TURN) {
                     ExportStep::Pending => return Some(true),
                     ExportStep::Chunk(chunk) => CaptureItem::Chunk(chunk),
                     ExportStep::Done => CaptureItem::End,
                     ExportStep::Abandoned => {
-                        let why = machine.keyspace().and_then(|keyspace| keyspace.export_failure());
+                        let why = keyspace.export_failure();
                         CaptureItem::Failed(why.unwrap_or("the replica has replaced its state".into()))
                     }
                 },
             };
             (!matches!(item, CaptureItem::Chunk(_)), offer(sender, held, item)?)
         }
-        Outlet::Copy(sender, held, _) => match held.take().unwrap_or_else(|| machine.copy_step()) {
+        Outlet::Copy(sender, held, _) => match held.take().unwrap_or_else(|| keyspace.copy_step()) {
             CopyStep::Pending => return Some(true),
             step => (matches!(step, CopyStep::Done | CopyStep::Failed(_)), offer(sender, held, step)?),
         },

@@ -1,14 +1,12 @@
 //! Applies committed entries, answers reads, and routes the replies.
 
-use super::Observable;
+use super::HostedMachine;
 use super::expiry::Read;
 use super::hosted::Hosted;
-use super::replies::GroupReplies;
 use super::shared::Shared;
 use bytes::Bytes;
 use quorate_core::base::{Instant, Origin, Stamp, level, place};
-use quorate_core::limits::is_client;
-use quorate_core::machine::{Admission, Applier, Replies};
+use quorate_core::machine::{Admission, Replies};
 use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::forward::STALE_READ_LANE;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
@@ -19,7 +17,6 @@ use quorate_resp::batch::{FLAG_OVERTAKES, Frames};
 use quorate_resp::command::Group;
 use quorate_resp::coordination;
 use quorate_store::BatchKind;
-use std::borrow::BorrowMut;
 
 /// The most memory that is reserved for replies in advance.
 const REPLIES_HINT_MAX: usize = 256 << 10;
@@ -38,18 +35,8 @@ fn has_search(batch: &[u8]) -> bool {
     Frames::new(batch).filter_map(|frame| frame.command()).any(|command| command.op.group() == Group::Search)
 }
 
-/// The reply sender, updated to the applier's epoch.
-fn sender<'a, M: Observable>(
-    sender: &'a mut Option<GroupReplies>,
-    applier: &Applier<M>,
-) -> Option<&'a mut GroupReplies> {
-    let sender = sender.as_mut()?;
-    sender.follow(applier.sessions().members());
-    Some(sender)
-}
-
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
-    /// Processes input from the replica while there is space for answers. Returns the number of items.
+impl<M: HostedMachine> Hosted<M> {
+    /// Processes at most `quantum` inputs from the replica, while there is space for answers. Returns their number.
     pub(super) fn take_decided(
         &mut self,
         shared: &mut Shared,
@@ -60,67 +47,94 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         while shared.spent.decided - before < quantum
             && shared.may_apply()
             && shared.may_answer(self.id)
-            && self.working.is_none()
-            && !self.snapshots.blocks_entries()
-            && !self.comparing.blocks_entries()
-            // Beyond its own level this build would diverge, so the node stops (`failure`).
-            && self.applier().level() <= level::NEWEST
+            && self.accepts_input()
         {
-            if let Some((slot, with_snapshot)) = self.digests.requested {
-                if !self.begin_requested_digest(shared, slot, with_snapshot) {
-                    break;
-                }
-                shared.spent.decided += 1;
-                continue;
-            }
-            if let Some(held) = self.held.take() {
-                if self.applier().applied().next() < held.entry.slot || !self.prefetch_entry(shared, &held) {
-                    self.held = Some(held);
-                    break;
-                }
-                shared.spent.decided += 1;
-                shared.tracking(self.id, held.entry.slot, |shared| self.apply_held(shared, held, clock));
-                if self.held.is_some() {
-                    shared.spent.decided -= usize::from(self.searching.wait.is_some());
-                    break;
-                }
-                continue;
-            }
-            match self.next_decided(shared) {
-                Some(Decided::Commit { mut entry, at, is_answered, .. }) => {
-                    shared.review(self.id, &mut entry);
-                    self.held = Some(Committed { entry, at, is_answered });
-                }
-                Some(Decided::Again { .. }) if self.is_fenced() => shared.spent.decided += 1,
-                Some(ask @ Decided::Ask { .. }) => {
-                    let Some(ask) = self.prefetch_fast_read(shared, ask) else { break };
-                    shared.spent.decided += 1;
-                    if !self.take_fast_read(shared, ask) {
-                        break;
-                    }
-                }
-                Some(Decided::Again { origin, sequence, .. }) => {
-                    shared.spent.decided += 1;
-                    let applier: &Applier<M> = self.state.borrow();
-                    if let Some(sender) = sender(&mut self.replies, applier) {
-                        sender.again(origin, sequence, applier.sessions().reply(origin, sequence));
-                    }
-                }
-                Some(Decided::Digest { slot, keep, .. }) => self.digests.requested = Some((slot, keep)),
-                Some(Decided::Read { id, slot, allows_stale, body, .. }) => {
-                    shared.spent.decided += 1;
-                    self.take_read(shared, Read::new(shared, slot, id, body, allows_stale));
-                }
-                None => break,
+            let may_continue = if let Some((slot, with_snapshot)) = self.digests.requested {
+                let has_begun = self.begin_requested_digest(shared, slot, with_snapshot);
+                shared.spent.decided += usize::from(has_begun);
+                has_begun
+            } else if let Some(held) = self.held.take() {
+                self.take_entry(shared, held, clock)
+            } else {
+                self.take_next(shared)
+            };
+            if !may_continue {
+                break;
             }
         }
         shared.spent.decided - before
     }
 
     #[inline]
+    fn accepts_input(&self) -> bool {
+        self.working.is_none()
+            && !self.snapshots.blocks_entries()
+            && !self.comparing.blocks_entries()
+            // Beyond its own level this build would diverge, so the node stops (`failure`).
+            && self.applier().level() <= level::NEWEST
+    }
+
+    /// Applies the entry. Returns false if it has to wait, and is held again.
+    #[inline]
+    fn take_entry(&mut self, shared: &mut Shared, held: Committed, clock: &dyn Fn() -> Instant) -> bool {
+        let follows_gap = self.applier().applied().next() < held.entry.slot;
+        if follows_gap || !self.prefetch_entry(shared, &held) {
+            self.held = Some(held);
+            return false;
+        }
+        shared.tracking(self.id, held.entry.slot, |shared| self.apply_held(shared, held, clock));
+        let is_applied = self.held.is_none();
+        // A step of a search counts as work, but waiting for the disk or for an index does not.
+        let has_worked = is_applied || self.searching.wait.is_none();
+        shared.spent.decided += usize::from(has_worked);
+        is_applied
+    }
+
+    /// Takes the group's next input. Returns false if there is none, or if it has to wait.
+    #[inline]
+    fn take_next(&mut self, shared: &mut Shared) -> bool {
+        let Some(next) = self.next_decided(shared) else { return false };
+        match next {
+            Decided::Commit { mut entry, at, is_answered, .. } => {
+                shared.review(self.id, &mut entry);
+                self.held = Some(Committed { entry, at, is_answered });
+            }
+            Decided::Read { id, slot, allows_stale, body, .. } => {
+                shared.spent.decided += 1;
+                self.take_read(shared, Read::new(shared, slot, id, body, allows_stale));
+            }
+            Decided::Ask { .. } => {
+                let Some(ask) = self.prefetch_fast_read(shared, next) else { return false };
+                shared.spent.decided += 1;
+                return self.take_fast_read(shared, ask);
+            }
+            Decided::Again { origin, sequence, .. } => {
+                shared.spent.decided += 1;
+                self.resend_reply(origin, sequence);
+            }
+            Decided::Digest { slot, keep, .. } => self.digests.requested = Some((slot, keep)),
+        }
+        true
+    }
+
+    /// Answers a native client's retry of an applied batch.
+    fn resend_reply(&mut self, origin: Origin, sequence: u64) {
+        if !self.is_fenced() {
+            self.follow_members();
+            self.replies.again(origin, sequence, self.store.applier().sessions().reply(origin, sequence));
+        }
+    }
+
+    /// Makes the next replies carry the epoch of the applied state.
+    #[inline]
+    fn follow_members(&mut self) {
+        self.replies.follow(self.store.applier().sessions().members());
+    }
+
+    #[inline]
     fn take_read(&mut self, shared: &mut Shared, mut read: Read) {
-        if read.slot <= self.applier().applied()
-            && self.waiting.is_empty()
+        let is_next = read.slot <= self.applier().applied() && self.waiting.is_empty();
+        if is_next
             && self.is_log_time_recent(&mut read)
             && self.prefetch_read(shared, read.id, &read.body)
             && self.prepare_read(shared, read.id, &read.body)
@@ -169,84 +183,102 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         clock: &dyn Fn() -> Instant,
     ) -> Option<Committed> {
         let Committed { entry, at, is_answered } = &committed;
-        let applier: &mut Applier<M> = self.state.borrow_mut();
-        place::enter_slot(applier.group(), entry.slot);
-        if entry.slot <= applier.applied() {
+        place::enter_slot(self.id, entry.slot);
+        if entry.slot <= self.applier().applied() {
             return None;
         }
+        // Both precede applying, because the last entry of an epoch still belongs to that epoch.
+        let voters = self.applier().sessions().members().now().map(|(_, members)| members.voter_set());
+        self.follow_members();
+
         let is_own = entry.origin == shared.own;
-        // Both are read before applying, because the last entry of an epoch still belongs to that epoch.
-        let voters = applier.sessions().members().now().map(|(_, members)| members.voter_set());
-        let sender = sender(&mut self.replies, applier);
-        // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
-        let is_answered = *is_answered && is_client(entry.origin.node);
-        let is_remote = !is_own && !is_answered && sender.is_some_and(|s| s.is_owed(entry.origin.node));
-        let mut replies = (is_own || is_remote).then(|| {
-            let (bytes, commands) = self.replies_hint;
-            Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
-        });
+        let needs_replies = is_own || self.owes_replies(entry.origin, *is_answered);
+        let mut replies = needs_replies.then(|| self.empty_replies());
         let Some(admission) = self.attempt_entry(entry, replies.as_mut()) else { return Some(committed) };
-        let applier: &Applier<M> = self.state.borrow();
-        shared.offer_catalog(self.id, applier.machine());
+        shared.offer_catalog(self.id, self.keyspace());
         let made = clock();
         shared.latency.saturating_record(made.since(*at).as_nanos() as u64);
-        self.snapshots
-            .count_entry(entry.body.len(), entry.body.bytes().first() == Some(&coordination::OPCODE));
-        self.counts.count_entry(admission);
-        self.comparing.count_entry(entry);
-        if let Some(budget) = &shared.backup_budget {
-            self.record_for_backup(entry, budget);
-        }
-        self.capture_at_marker(entry.body.bytes(), true);
-        if let Some(marker) =
-            Marker::of(entry.origin, entry.sequence).filter(|_| admission == Admission::Applied)
-        {
-            self.note_marker(shared, marker, (entry.origin, entry.sequence));
-        }
-        shared.totals.entries += 1;
-        if is_own && admission == Admission::Stale {
-            let own =
-                self.applier().sessions().lanes().filter(|(origin, _)| origin.node == entry.origin.node);
-            shared.superseded_by = own.map(|(origin, _)| origin.boot).chain(shared.superseded_by).max();
-        }
-        if let Some(replies) = replies
-            && admission == Admission::Applied
-            && entry.kind == EntryKind::Batch
-        {
-            self.send_replies(shared, entry, replies, (made, voters));
+        self.note_entry(shared, entry, admission);
+
+        let has_run_commands = admission == Admission::Applied && entry.kind == EntryKind::Batch;
+        if has_run_commands && let Some(replies) = replies {
+            shared.spent.reply_bytes += replies.spent;
+            self.replies_hint = (replies.bytes.len().min(REPLIES_HINT_MAX), replies.ends.len());
+            if is_own {
+                self.answer_own(shared, entry.sequence, replies, made, voters);
+            } else {
+                self.answer_remote(shared, entry, replies);
+            }
         }
         None
     }
 
+    /// Buffers of the size that the previous replies needed.
     #[inline]
-    fn send_replies(
+    fn empty_replies(&self) -> Replies {
+        let (bytes, commands) = self.replies_hint;
+        Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
+    }
+
+    /// Shows an applied entry to the counters, to the backup and to whatever waits for a marker.
+    #[inline]
+    fn note_entry(&mut self, shared: &mut Shared, entry: &Entry, admission: Admission) {
+        let is_coordination = entry.body.bytes().first() == Some(&coordination::OPCODE);
+        self.snapshots.count_entry(entry.body.len(), is_coordination);
+        self.counts.count_entry(admission);
+        self.comparing.count_entry(entry);
+        shared.totals.entries += 1;
+        if let Some(budget) = &shared.backup_budget {
+            self.record_for_backup(entry, budget);
+        }
+        self.capture_at_marker(entry.body.bytes(), true);
+        if admission == Admission::Applied
+            && let Some(marker) = Marker::of(entry.origin, entry.sequence)
+        {
+            self.note_marker(shared, marker, (entry.origin, entry.sequence));
+        }
+        if admission == Admission::Stale && entry.origin == shared.own {
+            self.note_later_incarnation(shared);
+        }
+    }
+
+    /// This node's own batch was stale, so the log holds batches of a later start of the node.
+    #[cold]
+    fn note_later_incarnation(&self, shared: &mut Shared) {
+        let origins = self.applier().sessions().lanes().map(|(origin, _)| origin);
+        let newest = origins.filter(|origin| origin.node == shared.own.node).map(|origin| origin.boot).max();
+        shared.superseded_by = shared.superseded_by.max(newest);
+    }
+
+    /// Passes the replies to one of this node's batches to its front end.
+    #[inline]
+    fn answer_own(
         &mut self,
         shared: &mut Shared,
-        entry: &Entry,
-        replies: Replies,
-        (made, voices): (Instant, Option<VoterSet>),
+        sequence: u64,
+        Replies { bytes, ends, .. }: Replies,
+        made: Instant,
+        voters: Option<VoterSet>,
     ) {
-        let (Replies { bytes, ends, spent }, is_own) = (replies, entry.origin == shared.own);
-        shared.spent.reply_bytes += spent;
-        self.replies_hint = (bytes.len().min(REPLIES_HINT_MAX), ends.len());
-        let (sequence, replies) = (entry.sequence, Bytes::from(bytes));
         if self.is_fenced() {
-            if is_own {
-                shared.answer(self.id, Answer::WriteFailed { sequence, why: Failure::Indeterminate });
-            }
-        } else if is_own {
-            // A front end that sees a reply must already know which blocked clients the entry has woken.
-            self.forward_events(shared);
-            let voices = self.sole_voter().or(voices);
-            shared.answer(self.id, Answer::Write { sequence, replies, ends, made, voices });
-        } else if let Some(sender) = &mut self.replies {
-            if let Some(tally) = &mut shared.native_tally
-                && sender.counts(entry.origin, sequence)
-            {
-                tally.count(self.id, entry.body.bytes(), &replies, &ends);
-            }
-            sender.replied(entry.origin, sequence, entry.body.bytes(), replies);
+            return shared.answer(self.id, Answer::WriteFailed { sequence, why: Failure::Indeterminate });
         }
+        // A front end that sees a reply must already know which blocked clients the entry has woken.
+        self.forward_events(shared);
+        let voices = self.sole_voter().or(voters);
+        shared.answer(self.id, Answer::Write { sequence, replies: bytes.into(), ends, made, voices });
+    }
+
+    /// Queues the replies to a batch of another node or of a native client.
+    fn answer_remote(&mut self, shared: &mut Shared, entry: &Entry, replies: Replies) {
+        if self.is_fenced() {
+            return;
+        }
+        let batch = entry.body.bytes();
+        if self.replies.counts(entry.origin, entry.sequence) {
+            shared.native_tally.count(self.id, batch, &replies.bytes, &replies.ends);
+        }
+        self.replies.replied(entry.origin, entry.sequence, batch, replies.bytes.into());
     }
 
     /// `None` if the batch has met a damaged value, or the state is known to be wrong.
@@ -287,37 +319,31 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Answers a native client's fast read from the current state, which holds only committed entries.
     fn read_unordered(&mut self, shared: &mut Shared, origin: Origin, id: u64, batch: &[u8]) {
-        let sender = sender::<M>(&mut self.replies, self.state.borrow());
-        if !sender.is_some_and(|sender| sender.may_ask(origin.node, shared.now)) {
+        self.follow_members();
+        if !self.replies.may_ask(origin.node, shared.now) {
             return;
         }
-        if origin.lane != STALE_READ_LANE
-            && self.keyspace().is_some_and(|keyspace| keyspace.meets_deadline(batch, shared.clock))
-        {
-            return self.replies.iter_mut().for_each(|sender| sender.abstain(origin, id));
+        let allows_stale = origin.lane == STALE_READ_LANE;
+        if !allows_stale && self.applier().machine().meets_deadline(batch, shared.clock) {
+            return self.replies.abstain(origin, id);
         }
-        if let Some(replies) = self.query(shared, batch)
-            && let Some(sender) = &mut self.replies
-        {
-            if let Some(tally) = &mut shared.native_tally
-                && sender.counts(origin, id)
-            {
-                tally.count(self.id, batch, &replies.bytes, &replies.ends);
-            }
-            sender.answered(origin, id, replies);
+        let Some(replies) = self.query(shared, batch) else { return };
+        if self.replies.counts(origin, id) {
+            shared.native_tally.count(self.id, batch, &replies.bytes, &replies.ends);
         }
+        self.replies.answered(origin, id, replies);
     }
 
-    /// Answers the waiting reads whose slot is applied.
+    /// Answers the waiting reads whose slot is applied. Returns how much work that was.
     pub(super) fn answer_waiting(&mut self, shared: &mut Shared) -> usize {
-        let (mut count, applied) = (0, self.applier().applied());
+        let applied = self.applier().applied();
+        let mut count = 0;
         while !self.waiting.is_empty() && self.working.is_none() && shared.may_answer(self.id) {
             let Some(mut read) = self.waiting.pop_front_if(|read| read.slot <= applied) else { break };
             if !self.is_log_time_recent(&mut read) {
                 if self.await_marker(shared, &read) {
                     self.waiting.push_front(read);
-                    count += self.overtake_cold_reads(shared);
-                    break;
+                    return count + self.overtake_cold_reads(shared);
                 }
                 self.prefetches.end_read(read.id);
                 shared.answer(self.id, Answer::ReadFailed { id: read.id, why: Failure::NoLeader });
@@ -327,24 +353,29 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             if !self.prefetch_read(shared, read.id, &read.body) {
                 self.waiting.push_front(read);
                 self.prefetch_waiting(shared);
-                count += self.overtake_cold_reads(shared);
-                break;
+                return count + self.overtake_cold_reads(shared);
             }
-            count += 1;
-            let before = shared.spent.reply_bytes;
+            let spent_before = shared.spent.reply_bytes;
             if !self.prepare_read(shared, read.id, &read.body) {
                 self.waiting.push_front(read);
-                let waiting = self.waiting.len();
-                // A step of a search takes the whole budget of a turn.
-                let step = std::mem::replace(&mut shared.spent.reply_bytes, before) - before;
-                self.overtake_searches(shared);
-                shared.spent.reply_bytes += step;
-                count -= usize::from(self.searching.wait.is_some() && self.waiting.len() == waiting);
-                break;
+                return count + self.answer_behind_search(shared, spent_before);
             }
             self.read(shared, read.id, &read.body);
+            count += 1;
         }
         count
+    }
+
+    /// Serves the reads behind a search that has just had a step. Returns 0 if the search waits and no read was answered, and else 1.
+    fn answer_behind_search(&mut self, shared: &mut Shared, spent_before: usize) -> usize {
+        let waiting_before = self.waiting.len();
+        // The step takes the whole budget of a turn, so it is charged after the others have run.
+        let step_bytes = shared.spent.reply_bytes - spent_before;
+        shared.spent.reply_bytes = spent_before;
+        self.overtake_searches(shared);
+        shared.spent.reply_bytes += step_bytes;
+        let has_answered = self.waiting.len() != waiting_before;
+        usize::from(has_answered || self.searching.wait.is_none())
     }
 
     /// The id and commands of the waiting read at this position, unless it needs a newer log time.
@@ -358,7 +389,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Answers the reads of other connections whose values are in memory. Returns their number.
     fn overtake_cold_reads(&mut self, shared: &mut Shared) -> usize {
-        let (mut at, before) = (1, self.waiting.len());
+        let before = self.waiting.len();
+        let mut at = 1;
         while at <= OVERTAKEN_MAX
             && shared.may_answer(self.id)
             && let Some(Read { slot, id, body, .. }) = self.waiting.get(at).cloned()
@@ -386,15 +418,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Answers the reads that wait only for searches, and gives one of the next searches a step. No front end
     /// puts a read into a later batch than an unanswered search of its connection.
     fn overtake_searches(&mut self, shared: &mut Shared) {
-        let (mut at, mut searches) = (1, [0; BatchKind::READS_MAX - 1]);
+        let mut searches = [0; BatchKind::READS_MAX - 1];
         let mut count = 0;
+        let mut at = 1;
         while shared.may_answer(self.id)
             && let Some(Read { body, .. }) =
                 self.waiting.get(at).filter(|read| read.slot <= self.applier().applied())
         {
             if has_search(body) {
                 if let Some(search) = searches.get_mut(count) {
-                    (*search, count) = (at, count + 1);
+                    *search = at;
+                    count += 1;
                 }
                 at += 1;
             } else {

@@ -1,13 +1,11 @@
 //! The store's part in a compaction (`groups::compaction`).
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use crate::groups::compaction::Kept;
 use quorate_core::base::{GroupId, Instant, Origin, level, lock};
-use quorate_core::machine::Applier;
 use quorate_core::wire::compaction::Marker;
-use std::borrow::BorrowMut;
 use std::path::Path;
 
 /// Each purge of a long pass asks for so many more in the next period. So few are sent in vain after a short one.
@@ -21,7 +19,7 @@ fn below_level(data: &Path, group: GroupId) -> Kept {
     Kept { path: data.join(format!("snapshots/snapshot-{group}-*")), why }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// A marker has been applied. Only this node's own count, because the others do not show that it has caught up.
     #[cold]
     pub(super) fn note_marker(&mut self, shared: &Shared, marker: Marker, (origin, sequence): (Origin, u64)) {
@@ -34,18 +32,17 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if is_own {
             self.markers.applied = Instant(Marker::number(sequence));
         }
-        let Some((directory, shard)) = &shared.directory else { return };
+        let directory = &shared.directory;
         let (compaction, steps) = (directory.compaction(), self.usage.compaction.clone());
-        let Some(number) =
-            compaction.running(*shard).filter(|_| is_own && steps.first_marker.get() <= sequence)
-        else {
+        let Some(number) = compaction.running(shared.shard) else { return };
+        if !is_own || sequence < steps.first_marker.get() {
             return;
-        };
-        steps.has_pages.set(self.keyspace().is_some_and(|it| it.has_large_collections()).into());
+        }
+        steps.has_pages.set(self.keyspace().has_large_collections().into());
         steps.begun.set(number);
         if steps.damaged.get() == number && steps.purged.get() != number {
             self.retire_values(false);
-            self.keyspace().into_iter().for_each(|keyspace| keyspace.skip_purge());
+            self.keyspace_mut().skip_purge();
             steps.clean_from.set(self.applier().applied().next().0);
             steps.purged.set(number);
         }
@@ -62,17 +59,16 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             compaction.keep(number, [Kept::after_error(files.directory().into(), why)]);
             awaited = None;
         }
-        if let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() {
-            self.remains.take_if(|remains| remains.0 != number);
-            let (_, remains) = &mut **self
-                .remains
-                .get_or_insert_with(|| Box::new((number, keyspace.remains(!compaction.is_partial()))));
-            awaited = keyspace.finish_purge(remains).err().or(awaited);
-            let more = steps.purges_wanted.get() + PURGES_GROWTH;
-            steps.purges_wanted.set(if keyspace.needs_purges(remains) { more } else { 0 });
-            if awaited.is_none() && keyspace.has_unerasable_remains() {
-                compaction.keep(number, [below_level(&directory.config().node.dir, self.id)]);
-            }
+        let keyspace = self.store.keyspace_mut();
+        self.remains.take_if(|remains| remains.0 != number);
+        let (_, remains) = &mut **self
+            .remains
+            .get_or_insert_with(|| Box::new((number, keyspace.remains(!compaction.is_partial()))));
+        awaited = keyspace.finish_purge(remains).err().or(awaited);
+        let more = steps.purges_wanted.get() + PURGES_GROWTH;
+        steps.purges_wanted.set(if keyspace.needs_purges(remains) { more } else { 0 });
+        if awaited.is_none() && keyspace.has_unerasable_remains() {
+            compaction.keep(number, [below_level(&directory.config().node.dir, self.id)]);
         }
         *lock(&steps.awaited) = awaited;
         if awaited.is_some() {

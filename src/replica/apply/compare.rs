@@ -5,15 +5,13 @@
 //!
 //! Each digest comes with a fingerprint of the entries of the current interval and the one before, by which logs are compared.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::idle::IDLE_BEFORE_DIGEST;
 use super::shared::Shared;
 use quorate_core::base::{Digest, Instant, NodeId, Slot, Stamp};
-use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
 use quorate_core::wire::compare::{Command, LogFingerprint, Report, StateHolders};
-use std::borrow::BorrowMut;
 use std::time::Duration;
 
 /// The digest of a comparison is spread over this time, or over half the interval. That of a rendezvous gets less.
@@ -116,7 +114,7 @@ impl Comparing {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// The entry that was just applied has reached `Comparing::next`. `before` is the log time before it.
     #[cold]
     pub(super) fn log_time_passed(&mut self, shared: &Shared, before: Stamp) {
@@ -230,7 +228,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn is_comparable(&self) -> bool {
-        !self.applier().machine().has_own_log()
+        !self.has_own_log()
     }
 
     fn holders(&self) -> Option<StateHolders> {

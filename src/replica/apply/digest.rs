@@ -1,13 +1,11 @@
 //! Computes state digests in steps: for the checkpoints that the protocol requests, for comparisons, and when the group is idle.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::pace::Pace;
 use super::shared::Shared;
 use quorate_core::base::{Instant, Slot};
-use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Digested, Feedback};
-use std::borrow::BorrowMut;
 use std::time::Duration;
 
 const HASHED_BYTES_PER_TURN: usize = 16 << 10;
@@ -49,7 +47,7 @@ impl Digests {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Begins the requested digest. Returns false if it has to wait; no entry is applied meanwhile.
     pub(super) fn begin_requested_digest(
         &mut self,
@@ -77,7 +75,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         self.digests.requested = None;
         if slot == applied {
             if with_snapshot && self.snapshots.is_idle() {
-                self.begin_snapshot(shared.now, begins_epoch);
+                self.begin_snapshot(shared, begins_epoch);
             }
             self.begin_digest();
             // The whole group waits for the first digest of an epoch, so that one is not paced.
@@ -108,8 +106,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         if let Some((slot, digest)) = self.applier_mut().digest_step(HASHED_BYTES_PER_TURN) {
             let prefix = digest.0.first_chunk().expect("a digest has 32 bytes");
-            self.progress.digest.set(u64::from_be_bytes(*prefix));
-            self.progress.digest_slot.set(slot.0);
+            self.status.digest.set(u64::from_be_bytes(*prefix));
+            self.status.digest_slot.set(slot.0);
             self.digests.pace = None;
             let is_due = std::mem::take(&mut self.digests.is_due);
             let is_compared = is_due || !self.digests.is_checkpoint;

@@ -3,7 +3,7 @@
 //! The replica asks for both steps as for a checkpoint. A request at the slot of the seal means a snapshot of the sealed state. A request
 //! at the base of the next era moves the state there first.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::replies::{GroupReplies, Losses};
 use super::shared::Shared;
@@ -11,12 +11,10 @@ use super::snapshot::Snapshots;
 use crate::groups::unshipped::Switch;
 use crate::groups::{Group, Handover, Start};
 use quorate_core::base::{NodeId, Slot, level};
-use quorate_core::machine::Applier;
 use quorate_core::machine::era::EraState;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::members::VoterSet;
 use quorate_store::FaultModel;
-use std::borrow::BorrowMut;
 use std::sync::Arc;
 
 /// The eras of a group other than group 1.
@@ -53,7 +51,7 @@ impl Eras {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Takes the eras that the catalog names. Returns whether the state has yet to reach one.
     pub(super) fn learn_eras(&mut self, group: &Arc<Group>) -> bool {
         let number = self.applier().era().number;
@@ -144,9 +142,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         eras.fault_model = FaultModel::of(&group.class);
         eras.logs_decisions = group.class.protocol.capabilities().logs_decisions();
         let replies = GroupReplies::of(&group, eras.me, &eras.losses);
-        self.replies = Some(replies.continuing(self.replies.take()));
+        self.replies.continue_as(replies);
         self.snapshots.restart(self.id, shared);
         self.snapshots = Snapshots::new(group.triggers());
-        self.applier_mut().machine_mut().follow_class(&group.class);
+        self.keyspace_mut().follow_protocol(FaultModel::of(&group.class));
     }
 }

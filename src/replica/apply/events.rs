@@ -1,13 +1,12 @@
 //! [`Forwarder`]: passes the events of applied entries to the node's front ends, which deliver messages and wake blocked clients.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use crate::groups::{Directory, Group, Groups};
-use quorate_core::base::{GROUP_ONE, GroupId, NodeSet};
-use quorate_core::machine::Applier;
+use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, Slot, Stamp};
 use quorate_front::{Hub, Source};
-use std::borrow::BorrowMut;
+use quorate_resp::events::Events;
 use std::sync::Arc;
 
 pub(super) struct Forwarder {
@@ -31,6 +30,15 @@ impl Forwarder {
         Forwarder { hub, directory, groups, nodes: NodeSet::default(), seen: (0, 0) }
     }
 
+    fn forward(&mut self, events: &mut Events, group: GroupId, slot: Slot, timestamp: Stamp) {
+        self.refresh();
+        let Some(current) = self.live(group).map(|group| &group.placement.current) else { return };
+        let without_replica = self.nodes.without(current.members.without(current.witnesses));
+        let needs_relay = group != GROUP_ONE && !without_replica.is_empty();
+        let is_remote = |id: GroupId| self.groups.all.get(&id).is_some_and(|group| !is_local(group));
+        self.hub.forward(events, Source { group, slot, timestamp, needs_relay }, is_remote);
+    }
+
     fn refresh(&mut self) {
         if let Some(groups) = self.directory.news(&mut self.seen.0) {
             self.groups = groups;
@@ -51,39 +59,27 @@ impl Forwarder {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Passes on the events of the entry that was applied last.
     #[inline]
     pub(super) fn forward_events(&mut self, shared: &mut Shared) {
-        let (group, slot, timestamp) = (self.id, self.applier().applied(), self.applier().timestamp());
-        let applier: &mut Applier<M> = self.state.borrow_mut();
-        let Some(events) = applier.machine_mut().events().filter(|events| !events.is_empty()) else {
+        if self.keyspace_mut().events().is_empty() {
             return;
-        };
-        if self.fence.get() != 0 {
-            events.clear();
-            return self.report_skipped_events(shared);
         }
-        if let Some(forwarder) = &mut shared.forwarder {
-            forwarder.refresh();
-            if let Some(current) = forwarder.live(group).map(|group| &group.placement.current) {
-                let without_replica = forwarder.nodes.without(current.members.without(current.witnesses));
-                let needs_relay = group != GROUP_ONE && !without_replica.is_empty();
-                let is_remote =
-                    |id: GroupId| forwarder.groups.all.get(&id).is_some_and(|group| !is_local(group));
-                forwarder.hub.forward(events, Source { group, slot, timestamp, needs_relay }, is_remote);
-            }
+        if self.is_fenced() {
+            self.report_skipped_events(shared);
+        } else {
+            let (slot, timestamp) = (self.applier().applied(), self.applier().timestamp());
+            shared.forwarder.forward(self.store.keyspace_mut().events(), self.id, slot, timestamp);
         }
-        events.clear();
+        self.keyspace_mut().events().clear();
     }
 
     /// The front ends miss events: a snapshot has replaced their entries, or the replica is fenced.
     pub(super) fn report_skipped_events(&self, shared: &mut Shared) {
-        if let Some(forwarder) = &mut shared.forwarder {
-            forwarder.refresh();
-            if forwarder.live(self.id).is_some() {
-                forwarder.hub.report_gap();
-            }
+        shared.forwarder.refresh();
+        if shared.forwarder.live(self.id).is_some() {
+            shared.forwarder.hub.report_gap();
         }
     }
 }

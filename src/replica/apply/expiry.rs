@@ -5,15 +5,13 @@
 //! submits a padding marker. The read runs once the log's time has passed its deadlines, or else after that marker: the leader has stamped
 //! it later than the read arrived, so the group's clock has not reached them.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Instant, Slot, Stamp};
-use quorate_core::machine::Applier;
 use quorate_core::wire::hop::Feedback;
-use std::borrow::BorrowMut;
 use std::time::Duration;
 
 /// Markers are not delivered reliably, so they are requested again after this time.
@@ -54,13 +52,13 @@ impl Markers {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Whether the log's time is recent enough for a read whose slot is applied. Once it is, it stays so: a later write is concurrent
     /// with the read.
     #[inline]
     pub(super) fn is_log_time_recent(&mut self, read: &mut Read) -> bool {
         let is_recent = read.arrived <= self.markers.applied
-            || !self.keyspace().is_some_and(|keyspace| keyspace.meets_deadline(&read.body, read.clock))
+            || !self.applier().machine().meets_deadline(&read.body, read.clock)
             || canary::on(Canary::ReadIgnoresClock);
         if is_recent {
             read.clock = Stamp::ZERO;
@@ -88,10 +86,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// How long a read of this group may wait for a leader.
     fn read_wait(&self, shared: &Shared) -> Duration {
-        let of_class = shared.directory.as_ref().and_then(|(directory, _)| {
-            let capabilities = directory.latest().all.get(&self.id)?.class.protocol.capabilities();
-            Some(directory.config().times.waits(capabilities).0)
-        });
-        of_class.unwrap_or(4 * RETRY_AFTER)
+        let groups = shared.directory.latest();
+        let Some(group) = groups.all.get(&self.id) else { return 4 * RETRY_AFTER };
+        shared.directory.config().times.waits(group.class.protocol.capabilities()).0
     }
 }

@@ -1,43 +1,31 @@
 //! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard.
 
-use super::catalog::CatalogOffers;
 use super::era::Eras;
-use super::events::Forwarder;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
 use super::indexes::survey;
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
+use super::schedule::Schedule;
 use super::shared::Shared;
-use super::{ApplyAgent, Observable, Ports};
+use super::{ApplyAgent, HostedMachine, Ports};
 use crate::groups::backup_plan::Plan;
-use crate::groups::status::StoreStatus;
 use crate::groups::unshipped::Budget;
 use crate::groups::{Directory, Group, Groups};
-use crate::index_files::IndexFiles;
-use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin};
+use quorate_core::base::{GROUP_ONE, GroupId, NodeId, Origin, SortedMap};
 use quorate_core::limits::is_client;
-use quorate_core::machine::Applier;
-use quorate_core::wire::hop::{Answer, Decided, Failure, PeerCounters};
-use quorate_front::replies::NativeTally;
-use std::borrow::BorrowMut;
-use std::collections::BTreeMap;
+use quorate_core::machine::StateMachine;
+use quorate_core::wire::hop::{Answer, Decided, Failure, PeerCounters, SnapshotId};
+use quorate_store::{FaultModel, Store};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// A turn starts or frees at most this many groups.
 const GROUPS_PER_TURN: usize = 16;
 
-/// How the agent makes the parts of a group that depend on its machine.
-pub(super) struct Factory<M: Observable, S> {
-    pub state: fn(&Group) -> S,
-    pub status: fn(&Group) -> M::Status,
-}
-
-pub(super) struct Follower<M: Observable, S> {
-    pub directory: Directory,
-    pub shard: u8,
+/// The agent's view of the directory.
+pub(super) struct Follower {
     seen: u64,
     pub groups: Arc<Groups>,
-    factory: Factory<M, S>,
     /// New groups. One that gets input starts at once.
     unstarted: Vec<GroupId>,
     losses: Losses,
@@ -45,32 +33,17 @@ pub(super) struct Follower<M: Observable, S> {
     losses_seen: Option<u64>,
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
-    fn hosted(&self, id: GroupId) -> Option<&Group> {
-        self.groups.all.get(&id).map(Arc::as_ref).filter(|group| group.shard == self.shard && group.is_member)
+impl Follower {
+    fn new(directory: &Directory, peers: &BTreeMap<NodeId, PeerCounters>) -> Follower {
+        let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
+        let losses = Arc::new(nodes.map(|(node, counters)| (*node, counters.lost.clone())).collect());
+        let mut seen = 0;
+        let groups = directory.news(&mut seen).expect("a first call finds news");
+        Follower { seen, groups, unstarted: Vec::new(), losses, losses_seen: None }
     }
-    /// Starts a hosted group from `state`, or else empty.
-    fn start(&self, id: GroupId, state: Option<S>) -> Option<Hosted<M, S>> {
-        let (newest, me) = (self.hosted(id)?, self.directory.config().node.id);
-        let state = state.unwrap_or_else(|| (self.factory.state)(newest.earliest()));
-        let group = newest.in_era(state.borrow().era().number);
-        let replies = Some(GroupReplies::of(group, me, &self.losses));
-        let mut hosted = Hosted::new(state, (self.factory.status)(group), group.triggers(), replies);
-        let level = hosted.applier().level();
-        if let Some((keyspace, files)) = hosted.keyspace().zip(self.directory.storage().values(self.shard)) {
-            keyspace.use_values(&files.values, level);
-        }
-        hosted.fence = group.status.repairing.clone();
-        (hosted.applied_quota, hosted.usage) = (group.applied_quota.clone(), group.usage.clone());
-        hosted.is_eventual = group.class.protocol.capabilities().is_eventual();
-        hosted.usage.disk_news = self.directory.storage().disk.news.clone();
-        hosted.applier_mut().machine_mut().connect(id, &self.directory.routes().latest().front_ends);
-        if id != GROUP_ONE {
-            hosted.eras = Some(Box::new(Eras::new(group, me, self.losses.clone())));
-            hosted.applier_mut().machine_mut().follow_class(&group.class);
-            hosted.learn_eras(&self.groups.all[&id]);
-        }
-        Some(hosted)
+    /// The group, if this node's replica of it belongs on `shard`.
+    fn hosted(&self, id: GroupId, shard: u8) -> Option<&Arc<Group>> {
+        self.groups.all.get(&id).filter(|group| group.shard == shard && group.is_member)
     }
     /// Whether a message to a member may have been lost since the last call.
     fn has_new_losses(&mut self) -> bool {
@@ -80,81 +53,80 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Follower<M, S> {
     }
 }
 
-impl<M: Observable<Status = StoreStatus>> ApplyAgent<M> {
-    /// The agent of a node with one shard. A group without a state in `states` starts from `empty`.
-    pub fn with_states(
+impl<M: HostedMachine> ApplyAgent<M> {
+    /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered store in `stores` starts
+    /// empty. `own` is the origin whose clients wait for replies at this node.
+    pub fn new(
         directory: Directory,
-        states: Vec<Applier<M>>,
-        empty: fn(&Group) -> Applier<M>,
+        shard: u8,
+        stores: Vec<Store<M>>,
         own: Origin,
         ports: Ports,
         peers: &BTreeMap<NodeId, PeerCounters>,
     ) -> Self {
-        let factory = Factory { state: empty, status: |group| group.store.clone() };
-        Self::following((directory, 0), (states, factory), own, ports, peers)
-    }
-}
-
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
-    pub(super) fn following(
-        (directory, shard): (Directory, u8),
-        (states, factory): (Vec<S>, Factory<M, S>),
-        own: Origin,
-        ports: Ports,
-        peers: &BTreeMap<NodeId, PeerCounters>,
-    ) -> Self {
-        let (mut agent, _) = Self::without_groups(own, ports);
-        agent.shared.replies_kept_for = 2 * directory.config().times.answer_within_max();
-        agent.shared.compare_interval = directory.config().store.compare_interval;
-        agent.shared.cache = directory.storage().values(shard).map(super::cache::Cache::new);
-        agent.shared.directory = Some((directory.clone(), shard));
-        agent.shared.catalogs = Some(CatalogOffers::new(directory.clone()));
-        agent.shared.forwarder = Some(Forwarder::new(directory.clone()));
-        agent.shared.native_tally = Some(NativeTally::new(directory.routes().latest().front_ends.clone()));
-        agent.shared.tracker = directory.tracker().get().map(|tracker| tracker.for_shard(shard));
-        let nodes = peers.iter().filter(|(node, _)| !is_client(**node));
-        let losses = Arc::new(nodes.map(|(node, counters)| (*node, counters.lost.clone())).collect());
-        let mut seen = 0;
-        let groups = directory.news(&mut seen).expect("a first call finds news");
-        let unstarted = Vec::new();
-        let follower =
-            Follower { directory, shard, seen, groups, factory, unstarted, losses, losses_seen: None };
-        for state in states {
-            if let Some(group) = follower.start(state.borrow().group(), Some(state)) {
-                agent.host(group);
-            }
+        let mut agent = ApplyAgent {
+            groups: SortedMap::new(),
+            dropped: VecDeque::new(),
+            schedule: Schedule::default(),
+            follower: Follower::new(&directory, peers),
+            shared: Shared::new(directory, shard, own, ports),
+            are_turns_long: false,
+            has_yielded: false,
+            was_full: false,
+        };
+        for store in stores {
+            agent.start_group(store.applier().group(), Some(store));
         }
-        let config = follower.directory.config();
-        agent.shared.index_files =
-            agent.shared.cache.as_ref().map(|_| IndexFiles::of(&config.node.dir, shard));
-        for id in agent
-            .shared
-            .index_files
-            .iter()
-            .flat_map(|files| survey(files, |id| agent.groups.contains_key(&id)))
-            .collect::<Vec<_>>()
-        {
-            agent.groups.get_mut(&id).into_iter().for_each(|group| group.load_indexes(&agent.shared));
-        }
-        agent.follower = Some(follower);
+        agent.load_saved_indexes();
         agent.reconcile();
         agent.start_if_new(GROUP_ONE);
         agent
+    }
+
+    fn load_saved_indexes(&mut self) {
+        let Some(files) = &self.shared.index_files else { return };
+        for id in Vec::from_iter(survey(files, |id| self.groups.contains_key(&id))) {
+            if let Some(group) = self.groups.get_mut(&id) {
+                group.load_indexes(&self.shared);
+            }
+        }
+    }
+
+    /// Starts the group if it belongs here, from its recovered store or else empty.
+    fn start_group(&mut self, id: GroupId, recovered: Option<Store<M>>) {
+        let Shared { directory, shard, .. } = &self.shared;
+        let Some(newest) = self.follower.hosted(id, *shard) else { return };
+        let (me, losses) = (directory.config().node.id, &self.follower.losses);
+        let mut store = recovered.unwrap_or_else(|| newest.earliest().empty_store().wrap(M::from_empty));
+        let group = newest.in_era(store.applier().era().number);
+        if let Some(files) = directory.storage().values(*shard) {
+            let level = store.applier().level();
+            store.keyspace_mut().use_values(&files.values, level);
+        }
+        store.applier_mut().machine_mut().attach(group, &directory.routes().latest().front_ends);
+        let mut hosted = Hosted::new(store, group, GroupReplies::of(group, me, losses));
+        hosted.usage.disk_news = directory.storage().disk.news.clone();
+        if id != GROUP_ONE {
+            hosted.eras = Some(Box::new(Eras::new(group, me, losses.clone())));
+            hosted.keyspace_mut().follow_protocol(FaultModel::of(&group.class));
+            hosted.learn_eras(newest);
+        }
+        self.host(hosted);
     }
 
     /// Does this turn's share of starting and freeing groups, and returns how much that was.
     pub(super) fn follow(&mut self) -> usize {
         let mut done = usize::from(self.read_directory()) + self.free_dropped();
         for _ in 0..GROUPS_PER_TURN {
-            let Some(id) = self.follower.as_mut().and_then(|follower| follower.unstarted.pop()) else {
+            let Some(id) = self.follower.unstarted.pop() else {
                 break;
             };
             self.start_if_new(id);
             done += 1;
         }
-        if self.follower.as_mut().is_some_and(Follower::has_new_losses) {
+        if self.follower.has_new_losses() {
             for (id, group) in &mut self.groups {
-                if group.replies.as_ref().is_some_and(GroupReplies::has_digests) {
+                if group.replies.has_digests() {
                     self.schedule.wake(*id, &mut group.place);
                 }
             }
@@ -168,27 +140,24 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             return;
         }
         self.read_directory();
-        if let Some(group) = self.follower.as_ref().and_then(|follower| follower.start(id, None)) {
-            self.host(group);
-        }
+        self.start_group(id, None);
     }
 
     /// Returns whether the catalog has changed.
     fn read_directory(&mut self) -> bool {
-        let Some(follower) = &mut self.follower else { return false };
-        let Some(groups) = follower.directory.news(&mut follower.seen) else { return false };
-        follower.groups = groups;
+        let Some(groups) = self.shared.directory.news(&mut self.follower.seen) else { return false };
+        self.follower.groups = groups;
         self.reconcile();
         true
     }
 
     fn reconcile(&mut self) {
-        let Some(follower) = &mut self.follower else { return };
-        let used = follower.directory.storage().unshipped_bytes.clone();
+        let (follower, shard) = (&mut self.follower, self.shared.shard);
+        let used = self.shared.directory.storage().unshipped_bytes.clone();
         self.shared.backup_budget =
             Plan::of(&follower.groups.catalog).map(|plan| Budget { used, limit: plan.buffer_bytes });
         let gone: Vec<GroupId> =
-            self.groups.keys().copied().filter(|id| follower.hosted(*id).is_none()).collect();
+            self.groups.keys().copied().filter(|id| follower.hosted(*id, shard).is_none()).collect();
         for id in gone {
             let mut group = self.groups.remove(&id).expect("it was just listed");
             self.schedule.disarm(id, &mut group.place);
@@ -202,9 +171,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
                 self.schedule.wake(*id, &mut group.place);
             }
         }
-        let hosted = || follower.groups.hosted(follower.shard);
+        let hosted = || follower.groups.hosted(shard);
         let unstarted = hosted().map(|group| group.id).filter(|id| !self.groups.contains_key(id)).collect();
-        let is_sole = follower.groups.all.len() == 1 && follower.hosted(GROUP_ONE).is_some();
+        let is_sole = follower.groups.all.len() == 1 && follower.hosted(GROUP_ONE, shard).is_some();
         let resends = !is_sole && hosted().any(|group| group.verifies());
         follower.unstarted = unstarted;
         follower.losses_seen = resends.then(|| follower.losses_seen.unwrap_or(0));
@@ -215,10 +184,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn free_dropped(&mut self) -> usize {
         for count in 0..GROUPS_PER_TURN {
-            if let Some((directory, shard)) =
-                self.shared.directory.as_ref().filter(|_| 0 < count + self.dropped.len())
-            {
-                directory.compaction().shard(*shard).dropped.set(self.dropped.len() as u64);
+            if 0 < count || !self.dropped.is_empty() {
+                let compaction = self.shared.directory.compaction();
+                compaction.shard(self.shared.shard).dropped.set(self.dropped.len() as u64);
             }
             let Some(group) = self.dropped.front_mut() else { return count };
             let refused = group.refuse_input(&mut self.shared);
@@ -227,11 +195,11 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             }
             if !std::mem::replace(&mut group.is_disposed, true) {
                 group.abort_restore();
-                group.applier_mut().machine_mut().dispose();
+                group.dispose();
             }
             let reclaimed = group.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN);
             let slot = group.applier().applied().next();
-            group.keyspace().into_iter().for_each(|keyspace| keyspace.retire_values(slot));
+            group.keyspace_mut().retire_values(slot);
             if RECLAIMED_PER_TURN <= reclaimed {
                 return count + 1;
             }
@@ -244,7 +212,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
+    /// Leaves the whole state of a dropped group to `reclaim`, which frees a replaced table in steps.
+    fn dispose(&mut self) {
+        let keyspace = self.keyspace_mut();
+        keyspace.install(keyspace.begin_restore(SnapshotId::default()));
+        super::search::free(keyspace.take_garbage());
+    }
+
     /// Fails some of the batches that wait in a dropped group, and returns how many. Returns `None` if the ring has no space.
     fn refuse_input(&mut self, shared: &mut Shared) -> Option<usize> {
         for count in 0..RECLAIMED_PER_TURN {

@@ -3,13 +3,13 @@
 use super::intake::READS_MAX;
 use super::permits::PERMITS_MAX;
 use super::tests::{ORIGIN, command, entry};
-use super::{Ports, ReplySender, StoreAgent};
+use super::{Ports, StoreAgent};
 use crate::groups::Directory;
 use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_catalog::{Catalog, Class};
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, Slot};
+use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, Origin, Slot};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerCounters};
@@ -26,6 +26,11 @@ use std::sync::Arc;
 /// The directory of node 1 of five, with one shard. Each class is a name, a protocol and a number of partitions. Its groups follow group
 /// 1, and their members are nodes 1 to 4.
 pub(crate) fn directory(classes: &[(&str, &str, u32)]) -> Directory {
+    directory_with(classes, 6, "")
+}
+
+/// Like `directory`, with further sections of the configuration.
+pub(crate) fn directory_with(classes: &[(&str, &str, u32)], bucket_bits: u32, sections: &str) -> Directory {
     let key = |seed| SigningKey::from_entropy([seed; 32]).public();
     let mut text = format!(
         "[node]\nid = 1\ndir = 'data'\n[group]\nverify = {}\n[cluster]\nid = '{}'\ninitial_level = 3\noperator = '{}'\n",
@@ -45,8 +50,9 @@ pub(crate) fn directory(classes: &[(&str, &str, u32)]) -> Directory {
             "[[cluster.groups]]\nname = '{name}'\nprotocol = '{protocol}'\nprefix = '{name}:'\npartitions = {partitions}\nnodes = [1, 2, 3, 4]\n"
         );
     }
+    text += sections;
     let config = Layers::from_text(&text, Path::new("/node.toml")).unwrap().resolve().unwrap();
-    Directory::new(&config, &Sizes { bucket_bits: 6, ..Sizes::NODE }, &members::first(&config))
+    Directory::new(&config, &Sizes { bucket_bits, ..Sizes::NODE }, &members::first(&config))
 }
 
 /// The next version of the catalog, after `change`.
@@ -79,7 +85,6 @@ impl Shard {
         let ((decided, from_replica), (loads, from_manager)) = (ring(1 << 15), ring(64));
         let ((to_reply, answers), (to_manager, keeps), (out, outgoing)) =
             (ring(8), ring(keeps_capacity), ring(64));
-        let who = (ORIGIN.node, NodeSet::default());
         let ports = Ports {
             decided: from_replica,
             loads: from_manager,
@@ -87,16 +92,10 @@ impl Shard {
             feedback: ring(1024).0,
             keeps: to_manager,
             manager_bell: Arc::new(NoDoorbell),
-            reply_sender: Some(ReplySender::new(
-                GROUP_ONE,
-                out,
-                SharedCounter::default(),
-                who,
-                [].into_iter(),
-            )),
+            outgoing: out,
         };
         let peers = (2..=5).map(|id| (NodeId(id), PeerCounters::default())).collect();
-        let agent = StoreAgent::for_shard(directory.clone(), 0, Vec::new(), ORIGIN, ports, &peers);
+        let agent = StoreAgent::new(directory.clone(), 0, Vec::new(), ORIGIN, ports, &peers);
         let at = Selection::default();
         let (loads, answers, keeps) = ((loads, at), (answers, at), (keeps, at));
         Shard { agent, directory, peers, decided, loads, answers, keeps, outgoing, now: Instant::ZERO }

@@ -1,5 +1,6 @@
 //! [`Hosted`]: the state of one group in the agent. It has no rings or histograms, because a shard may have thousands of idle groups.
 
+use super::HostedMachine;
 use super::commit::Committed;
 use super::compare::Comparing;
 use super::digest::Digests;
@@ -11,13 +12,13 @@ use super::schedule::Place;
 use super::shared::Shared;
 use super::snapshot::Snapshots;
 use super::status::Counts;
-use super::{Observable, Progress};
+use crate::groups::Group;
+use crate::groups::status::StoreStatus;
 use crate::groups::storage::Usage;
-use crate::groups::triggers::Triggers;
 use quorate_core::base::{GroupId, Instant, SharedCounter, Slot, Stamp};
 use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
-use std::borrow::BorrowMut;
+use quorate_store::{Keyspace, Store};
 use std::collections::VecDeque;
 
 /// Objects freed per turn, in addition to as many as the turn's commands can have created. Without that addition, a client that creates
@@ -26,11 +27,10 @@ pub(super) const RECLAIMED_PER_TURN: usize = 1024;
 /// Creating an object, such as a record or a field, takes at least this many bytes of commands.
 const OBJECT_BYTES_MIN: usize = 3;
 
-pub(super) struct Hosted<M: Observable, S> {
+pub(super) struct Hosted<M: HostedMachine> {
     pub id: GroupId,
-    pub state: S,
-    pub status: M::Status,
-    pub progress: Progress,
+    pub store: Store<M>,
+    pub status: StoreStatus,
     /// Not 0 while the state is known to be wrong. Entries are still applied, but no reply or event leaves.
     pub fence: SharedCounter,
     /// See `Group::applied_quota`.
@@ -54,7 +54,7 @@ pub(super) struct Hosted<M: Observable, S> {
     pub exporting: Vec<crate::groups::captures::Waiting>,
     pub digests: Digests,
     pub comparing: Comparing,
-    pub replies: Option<GroupReplies>,
+    pub replies: GroupReplies,
     pub eras: Option<Box<super::era::Eras>>,
     pub idle: Idle,
     pub searching: super::search::Searching,
@@ -74,20 +74,18 @@ pub(super) struct Hosted<M: Observable, S> {
     pub counts: Counts,
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
-    pub fn new(mut state: S, status: M::Status, triggers: Triggers, replies: Option<GroupReplies>) -> Self {
-        let applier: &mut Applier<M> = state.borrow_mut();
-        applier.machine_mut().attach(&status);
+impl<M: HostedMachine> Hosted<M> {
+    /// `group` is in the era of the store.
+    pub fn new(store: Store<M>, group: &Group, replies: GroupReplies) -> Self {
         Hosted {
-            id: applier.group(),
-            digests: Digests::after(applier.applied()),
-            state,
-            progress: M::progress(&status),
-            status,
-            fence: SharedCounter::default(),
-            applied_quota: SharedCounter::default(),
-            usage: Usage::default(),
-            is_eventual: false,
+            id: group.id,
+            digests: Digests::after(store.applier().applied()),
+            store,
+            status: group.store.clone(),
+            fence: group.status.repairing.clone(),
+            applied_quota: group.applied_quota.clone(),
+            usage: group.usage.clone(),
+            is_eventual: group.class.protocol.capabilities().is_eventual(),
             remains: None,
             place: Place::default(),
             backlog: Backlog::default(),
@@ -95,7 +93,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             working: None,
             waiting: VecDeque::new(),
             markers: Markers::default(),
-            snapshots: Snapshots::new(triggers),
+            snapshots: Snapshots::new(group.triggers()),
             restoring: None,
             exporting: Vec::new(),
             replies,
@@ -125,30 +123,36 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         }
         self.review_stall(shared);
         let mut done = applied + self.answer_waiting(shared);
-        if let (Some(replies), Some(outgoing)) = (&mut self.replies, &mut shared.outgoing) {
-            let (sent, is_complete) = replies.send(outgoing);
-            done += sent;
-            self.is_blocked |= !is_complete;
-        }
+        let (sent, has_sent_all) = self.replies.send(&mut shared.ports.outgoing);
+        done += sent;
+        self.is_blocked |= !has_sent_all;
         if self.working.is_some() {
             return done + self.step_work(shared);
         }
-        self.rehash_if_due(shared);
-        let mut background =
-            self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);
-        background += self.step_capture(shared);
-        let created = (shared.spent.body_bytes - bytes_before) / OBJECT_BYTES_MIN;
-        let reclaimed = self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
-        background += reclaimed + self.retire_values(reclaimed == 0);
-        shared.spent.background_steps += usize::from(0 < background);
-        done += background;
-        let done = if done == 0 { self.step_idle(shared) } else { done };
+        let applied_bytes = shared.spent.body_bytes - bytes_before;
+        done += self.step_background(shared, applied_bytes);
+        if done == 0 {
+            done = self.step_idle(shared);
+        }
         done + self.step_indexes(shared, 0 < done) + self.tend_indexes(shared)
+    }
+
+    /// Does one step each of comparing, saving, hashing, exporting and freeing the state.
+    #[inline]
+    fn step_background(&mut self, shared: &mut Shared, applied_bytes: usize) -> usize {
+        self.rehash_if_due(shared);
+        let mut done = self.step_rendezvous(shared) + self.step_snapshot(shared) + self.step_digest(shared);
+        done += self.step_capture(shared);
+        let created = applied_bytes / OBJECT_BYTES_MIN;
+        let reclaimed = self.applier_mut().machine_mut().reclaim(RECLAIMED_PER_TURN + created);
+        done += reclaimed + self.retire_values(reclaimed == 0);
+        shared.spent.background_steps += usize::from(0 < done);
+        done
     }
 
     pub fn note_change(&mut self, shared: &mut Shared) {
         self.last_change = shared.now;
-        if self.progress.applied.get() != self.applier().applied().0 {
+        if self.status.applied.get() != self.applier().applied().0 {
             self.last_entry = shared.now;
         }
         self.idle.is_tidy = false;
@@ -158,25 +162,41 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// When the group needs a turn even if no input arrives.
     pub fn deadline(&self, shared: &Shared) -> Option<Instant> {
         let retry = self.is_blocked.then(|| shared.now.after(FULL_PAUSE));
-        let paced = self.digests.deadline(shared.now).into_iter().chain(self.snapshots.deadline(shared.now));
-        let paced = paced.chain(self.indexing.as_ref().and_then(|indexing| indexing.deadline()));
-        let paced = paced.chain(self.waiting.front().and_then(|_| self.markers.deadline(shared.now)));
-        let paced = paced.chain(self.stall_deadline(shared));
-        paced.chain(retry).chain(self.rendezvous_deadline()).chain(self.idle_deadline(shared)).min()
+        let marker = if self.waiting.is_empty() { None } else { self.markers.deadline(shared.now) };
+        let deadlines = [
+            retry,
+            marker,
+            self.digests.deadline(shared.now),
+            self.snapshots.deadline(shared.now),
+            self.indexing.as_ref().and_then(|indexing| indexing.deadline()),
+            self.stall_deadline(shared),
+            self.rendezvous_deadline(),
+            self.idle_deadline(shared),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     #[inline]
     pub fn is_fenced(&self) -> bool {
         self.fence.get() != 0
     }
+    /// Whether each replica has a log of its own, as in an eventual group. Its digests are then not compared.
     #[inline]
-    pub fn keyspace(&mut self) -> Option<&mut quorate_store::Keyspace> {
-        self.applier_mut().machine_mut().keyspace()
+    pub fn has_own_log(&self) -> bool {
+        self.keyspace().merge_statistics().is_some()
+    }
+    #[inline]
+    pub fn keyspace(&self) -> &Keyspace {
+        self.store.keyspace()
+    }
+    #[inline]
+    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
+        self.store.keyspace_mut()
     }
     pub fn applier(&self) -> &Applier<M> {
-        self.state.borrow()
+        self.store.applier()
     }
     pub fn applier_mut(&mut self) -> &mut Applier<M> {
-        self.state.borrow_mut()
+        self.store.applier_mut()
     }
 }

@@ -1,11 +1,9 @@
 //! What a group does once after its input has stopped: it publishes a digest, and later frees its buffers and shortens its log.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::Instant;
-use quorate_core::machine::Applier;
-use std::borrow::BorrowMut;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -43,7 +41,7 @@ impl Default for Idle {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Begins the idle job that is due, if any. The group has no other work.
     pub(super) fn step_idle(&mut self, shared: &mut Shared) -> usize {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= shared.now);
@@ -75,8 +73,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn idle_digest_at(&self) -> Option<Instant> {
         let is_outdated =
-            self.digests.is_uncompared || self.progress.digest_slot.get() < self.applier().applied().0;
-        (is_outdated && self.applier().digesting().is_none() && !self.applier().machine().has_own_log())
+            self.digests.is_uncompared || self.status.digest_slot.get() < self.applier().applied().0;
+        (is_outdated && self.applier().digesting().is_none() && !self.has_own_log())
             .then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
     }
 
@@ -91,9 +89,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new();
         }
-        if let Some(replies) = &mut self.replies {
-            replies.forget();
-        }
+        self.replies.forget();
         let bytes = self.snapshot_bytes();
         self.snapshots.shorten_log(bytes);
     }

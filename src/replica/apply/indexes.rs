@@ -2,13 +2,11 @@
 
 use super::hosted::Hosted;
 use super::shared::Shared;
-use super::{Observable, workers};
+use super::{HostedMachine, workers};
 use crate::index_files::IndexFiles;
 use crossbeam::channel::Receiver;
 use quorate_core::base::{GroupId, Instant, Slot, SortedSet};
-use quorate_core::machine::Applier;
 use quorate_store::{IndexHold, IndexId, SavedIndex};
-use std::borrow::BorrowMut;
 use std::time::Duration;
 
 /// How often a group looks at its job. Each change of a graph begins with a snapshot, so small ones wait longer.
@@ -77,10 +75,10 @@ impl Indexing {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     pub(super) fn load_indexes(&mut self, shared: &Shared) {
         let (Some(files), id) = (shared.index_files.clone(), self.id) else { return };
-        self.keyspace().into_iter().for_each(|keyspace| keyspace.hold_indexes(IndexHold::Loading));
+        self.keyspace_mut().hold_indexes(IndexHold::Loading);
         let first_slot = self.applier().applied();
         let indexing = self.indexing.insert(Box::new(Indexing {
             has_files: true,
@@ -119,7 +117,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Returns 1 if a job has ended.
     #[inline]
     pub(super) fn tend_indexes(&mut self, shared: &mut Shared) -> usize {
-        if self.indexing.is_none() && !self.keyspace().is_some_and(|keyspace| keyspace.has_indexes()) {
+        if self.indexing.is_none() && !self.keyspace().has_indexes() {
             return 0;
         }
         let Some(files) = shared.index_files.clone() else { return 0 };
@@ -146,7 +144,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     fn end_index_job(&mut self, indexing: &mut Indexing, shared: &mut Shared, done: Done) {
-        let Some(keyspace) = self.keyspace() else { return };
+        let keyspace = self.keyspace_mut();
         let failure = match done {
             Done::Graph => None,
             Done::Loaded(loaded) => {
@@ -189,8 +187,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let (applied, is_late) =
             (self.applier().applied(), self.replay_deadline(indexing).is_some_and(|end| end <= now));
         let has_caught_up = indexing.held_until.take_if(|slot| *slot <= applied || is_late).is_some();
-        if let Some(keyspace) = self.keyspace().filter(|_| has_caught_up) {
-            keyspace.hold_indexes(IndexHold::None);
+        if has_caught_up {
+            self.keyspace_mut().hold_indexes(IndexHold::None);
         }
         has_caught_up
     }
@@ -203,7 +201,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if is_damaged {
             self.usage.has_damaged_index.set(0);
         }
-        let Some(keyspace) = self.keyspace() else { return };
+        let keyspace = self.keyspace_mut();
         if is_damaged {
             keyspace.forget_saved_indexes(None);
             indexing.has_new_snapshot = true;

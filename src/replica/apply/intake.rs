@@ -3,12 +3,10 @@
 use super::expiry::Read;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use super::{ApplyAgent, Observable};
+use super::{ApplyAgent, HostedMachine};
 use quorate_core::base::{GroupId, Origin};
-use quorate_core::machine::Applier;
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::{Answer, Decided, Failure};
-use std::borrow::BorrowMut;
 use std::collections::VecDeque;
 
 /// The most values that a turn takes from the ring. It exceeds what a turn applies, so a quiet group's entry overtakes a busy group's.
@@ -100,7 +98,7 @@ pub(super) fn refusal(value: &Decided, own: Origin) -> Option<Answer> {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// The group's next input.
     pub(super) fn next_decided(&mut self, shared: &mut Shared) -> Option<Decided> {
         if let Some(value) = self.searching.fast_read.take().or_else(|| self.backlog.pop(shared)) {
@@ -118,26 +116,31 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+impl<M: HostedMachine> ApplyAgent<M> {
     /// Returns how many values it took.
     pub(super) fn take_decided(&mut self) -> usize {
         for count in 0..TAKEN_PER_TURN {
-            let shared = &mut self.shared;
-            // A full ring would stop the replica, which carries heartbeats and the repair's messages.
-            let is_working = |id| {
-                self.groups
-                    .get(&id)
-                    .is_some_and(|group| group.working.is_some() || group.searching.blocks_entries)
-            };
-            let is_sorted = shared.sole.is_none_or(is_working) || 0 < shared.paused;
-            let next = shared.held.take().or_else(|| is_sorted.then(|| shared.ports.decided.pop())?);
-            let Some(value) = next else { return count };
+            let Some(value) = self.next_unsorted() else { return count };
             self.shared.held = self.sort(value);
             if self.shared.held.is_some() {
                 return count;
             }
         }
         TAKEN_PER_TURN
+    }
+
+    fn next_unsorted(&mut self) -> Option<Decided> {
+        if let Some(value) = self.shared.held.take() {
+            return Some(value);
+        }
+        // The only group reads the ring itself, except while it takes no entries. A full ring would then stop the replica, which carries
+        // heartbeats and the repair's messages.
+        let is_working = |group: &Hosted<M>| group.working.is_some() || group.searching.blocks_entries;
+        let must_sort = match self.shared.sole {
+            Some(id) => 0 < self.shared.paused || self.groups.get(&id).is_some_and(|group| is_working(group)),
+            None => true,
+        };
+        if must_sort { self.shared.ports.decided.pop() } else { None }
     }
 
     /// Gives the value back if it has to wait.

@@ -14,8 +14,8 @@
 //! - `era` takes a group's state from one protocol to the next.
 //! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
 //! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
-//! - `status`: published numbers and metrics. `keyspace` adds those of the Redis store, and is the only file that knows of it.
-//!   `merging` has the metrics of eventual groups.
+//! - `status` has the published numbers and metrics, and `merging` those of eventual groups.
+//! - `machine` has what differs between a server and the embedded engine.
 
 mod cache;
 mod capture;
@@ -34,7 +34,7 @@ mod hosted;
 mod idle;
 mod indexes;
 mod intake;
-mod keyspace;
+mod machine;
 mod merging;
 mod pace;
 mod permits;
@@ -52,24 +52,20 @@ mod tests;
 mod work;
 mod workers;
 
-#[cfg(test)]
-use crate::groups::triggers::Triggers;
-pub use keyspace::StoreAgent;
+pub use machine::HostedMachine;
 use quorate_core::base::ring::{Consumer, Producer};
-use quorate_core::base::{GroupId, Instant, Origin, SortedMap, incarnation, level};
-use quorate_core::machine::Applier;
-use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load};
+use quorate_core::base::{GroupId, Instant, SortedMap, incarnation, level};
+use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load, Outgoing};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::driver::{Completion, Doorbell};
 use quorate_runtime::io::{Agent, Driver};
+use quorate_store::{Keyspace, Store};
 pub use replies::ReplySender;
-pub use status::{Observable, Progress};
 
 use follow::Follower;
 use hosted::Hosted;
 use schedule::Schedule;
 use shared::Shared;
-use std::borrow::BorrowMut;
 use std::collections::VecDeque;
 
 /// The rings of an [`ApplyAgent`].
@@ -86,19 +82,21 @@ pub struct Ports {
     pub keeps: Producer<Keep>,
     /// Wakes the snapshot manager after a push to `keeps`.
     pub manager_bell: std::sync::Arc<dyn Doorbell>,
-    /// Sends replies to other nodes and to native clients, in groups that compare replies.
-    pub reply_sender: Option<ReplySender>,
+    /// Replies to other nodes and to native clients.
+    pub outgoing: Producer<Outgoing>,
 }
 
-/// Applies the committed entries of one or more groups to state machines `M`. `S` is the applier, or a type that wraps it.
-pub struct ApplyAgent<M: Observable, S = Applier<M>> {
-    groups: SortedMap<GroupId, Box<Hosted<M, S>>>,
+/// The apply agent of a server.
+pub type StoreAgent = ApplyAgent<Keyspace>;
+
+/// Applies the committed entries of a shard's groups to their state machines.
+pub struct ApplyAgent<M: HostedMachine> {
+    groups: SortedMap<GroupId, Box<Hosted<M>>>,
     /// Dropped groups whose memory is not yet freed.
-    dropped: VecDeque<Box<Hosted<M, S>>>,
+    dropped: VecDeque<Box<Hosted<M>>>,
     shared: Shared,
     schedule: Schedule,
-    /// Set if the groups come from a node's directory.
-    follower: Option<Follower<M, S>>,
+    follower: Follower,
     /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
     are_turns_long: bool,
     has_yielded: bool,
@@ -109,57 +107,27 @@ pub struct ApplyAgent<M: Observable, S = Applier<M>> {
 /// Applying this much takes longer than an extra turn of the other agents.
 const LONG_TURN_BYTES: usize = 16 << 10;
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
-    /// An agent for one group. `own` is the origin whose clients wait for replies at this node. The agent publishes its numbers in `status`.
-    #[cfg(test)]
-    pub(crate) fn new(state: S, own: Origin, ports: Ports, status: M::Status, triggers: Triggers) -> Self {
-        let (mut agent, replies) = Self::without_groups(own, ports);
-        agent.shared.sole = Some(state.borrow().group());
-        agent.host(Hosted::new(state, status, triggers, replies));
-        agent
-    }
-
-    fn without_groups(own: Origin, ports: Ports) -> (Self, Option<replies::GroupReplies>) {
-        let (shared, replies) = Shared::new(own, ports);
-        let (groups, dropped, schedule) = (SortedMap::new(), VecDeque::new(), Schedule::default());
-        (
-            ApplyAgent {
-                groups,
-                dropped,
-                shared,
-                schedule,
-                follower: None,
-                are_turns_long: false,
-                has_yielded: false,
-                was_full: false,
-            },
-            replies,
-        )
-    }
-
-    fn host(&mut self, mut group: Hosted<M, S>) {
-        (group.last_change, group.last_entry) = (self.shared.now, self.shared.now);
+impl<M: HostedMachine> ApplyAgent<M> {
+    fn host(&mut self, mut group: Hosted<M>) {
+        group.last_change = self.shared.now;
+        group.last_entry = self.shared.now;
         group.restart_fingerprint();
         group.comparing.begin_interval(group.applier().timestamp(), self.shared.compare_interval);
         group.publish(&mut self.shared);
-        if let (Some(events), Some(forwarder)) =
-            (group.applier_mut().machine_mut().events(), &self.shared.forwarder)
-        {
-            events.listen(forwarder.hub.wanted());
-        }
-        self.shared.offer_catalog(group.id, group.applier().machine());
+        group.keyspace_mut().events().listen(self.shared.forwarder.hub.wanted());
+        self.shared.offer_catalog(group.id, group.keyspace());
         self.schedule.wake(group.id, &mut group.place);
         self.groups.insert(group.id, Box::new(group));
     }
 
-    /// The replicated state of the group with the lowest id. Panics if the agent has no group.
-    pub fn store(&self) -> &S {
-        &self.groups.values().next().expect("the agent has a group").state
+    /// The store of the group with the lowest id. Panics if the agent has no group.
+    pub fn store(&self) -> &Store<M> {
+        &self.groups.values().next().expect("the agent has a group").store
     }
 
-    /// The replicated state of a group, unless an entry is only partly applied.
-    pub fn state_mut(&mut self, group: GroupId) -> Option<&mut S> {
-        self.groups.get_mut(&group).filter(|group| group.working.is_none()).map(|group| &mut group.state)
+    /// The store of a group, unless an entry is only partly applied.
+    pub fn state_mut(&mut self, group: GroupId) -> Option<&mut Store<M>> {
+        self.groups.get_mut(&group).filter(|group| group.working.is_none()).map(|group| &mut group.store)
     }
 
     /// Runs one bounded turn at `now`, and returns how much work it did.
@@ -188,13 +156,13 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             None => self.visit_groups(clock),
         };
         done += self.evict() + self.shared.send_feedback();
-        done + usize::from(
-            self.shared.held.is_some() && self.shared.sole.is_some() && !self.shared.is_blocked,
-        )
+        // The only group has left input that it does not take itself, so the next turn must sort it.
+        let has_unsorted_input = self.shared.held.is_some() && self.shared.sole.is_some();
+        done + usize::from(has_unsorted_input && !self.shared.is_blocked)
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Agent for ApplyAgent<M, S>
+impl<M: HostedMachine> Agent for ApplyAgent<M>
 where
     Self: Send,
 {
@@ -202,14 +170,17 @@ where
         "store"
     }
     fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
-        self.shared.cache.iter_mut().for_each(|cache| cache.slot = slot);
+        if let Some(cache) = &mut self.shared.cache {
+            cache.slot = slot;
+        }
         self.shared.now = driver.now();
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         // Messages and log writes leave first, so that the peers and the disk work while this thread applies entries.
         if self.are_turns_long && !self.shared.ports.decided.is_empty() {
-            if !std::mem::replace(&mut self.has_yielded, true) {
+            if !self.has_yielded {
+                self.has_yielded = true;
                 return 1;
             }
             driver.start_writes();
@@ -217,14 +188,16 @@ where
         self.shared.clock = driver.clock();
         let done = self.turn_timed(driver.now(), &|| driver.fresh());
         if 0 < self.shared.spent.decided {
-            (self.are_turns_long, self.has_yielded) =
-                (LONG_TURN_BYTES <= self.shared.spent.body_bytes, false);
+            self.are_turns_long = LONG_TURN_BYTES <= self.shared.spent.body_bytes;
+            self.has_yielded = false;
         }
         done + self.shared.cache.as_mut().map_or(0, |cache| cache.start_reads(driver))
     }
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
-        let woken = self.shared.cache.as_mut().map(|cache| cache.complete(completion, driver.now()));
-        woken.into_iter().flatten().for_each(|group| self.wake(group));
+        let Some(cache) = &mut self.shared.cache else { return };
+        for group in cache.complete(completion, driver.now()) {
+            self.wake(group);
+        }
     }
     fn deadline(&self) -> Option<Instant> {
         self.next_turn()
@@ -242,11 +215,16 @@ where
         Some(incarnation::refusal(&evidence))
     }
     fn take_warnings(&mut self) -> Vec<String> {
-        let first = self.follower.as_ref().filter(|follower| follower.shard == 0);
-        let of_memory = first.and_then(|follower| follower.directory.storage().warning());
-        let of_memory =
-            (!std::mem::replace(&mut self.was_full, of_memory.is_some())).then_some(of_memory).flatten();
-        let of_catalogs = self.shared.catalogs.iter_mut().flat_map(|catalogs| catalogs.warnings.drain(..));
-        self.shared.warnings.drain(..).chain(of_catalogs).chain(of_memory).collect()
+        let mut warnings = std::mem::take(&mut self.shared.warnings);
+        warnings.append(&mut self.shared.catalogs.warnings);
+        // All shards share the node's memory, so only one warns.
+        if self.shared.shard == 0 {
+            let out_of_memory = self.shared.directory.storage().warning();
+            let was_full = std::mem::replace(&mut self.was_full, out_of_memory.is_some());
+            if !was_full {
+                warnings.extend(out_of_memory);
+            }
+        }
+        warnings
     }
 }

@@ -1,20 +1,18 @@
 //! Makes a group's batches wait until the cold values that they will read have arrived, and its entries while the disk is behind.
 
-use super::Observable;
+use super::HostedMachine;
 use super::commit::Committed;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use crate::groups::stall::Stall;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{NodeId, Slot, SortedMap};
-use quorate_core::machine::memory_alarm::{Alarm, short_of_disk};
-use quorate_core::machine::{Admission, Applier, Replies};
+use quorate_core::base::{Slot, SortedMap};
+use quorate_core::machine::{Admission, Replies};
 use quorate_core::wire::compaction::Marker;
 use quorate_core::wire::hop::Decided;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::Keyspace;
 use quorate_store::values::{Readiness, Reads, Unreadable};
-use std::borrow::BorrowMut;
 
 /// While one batch waits, so many of the next ask for their values too.
 const AHEAD_MAX: usize = 64;
@@ -70,25 +68,15 @@ impl Prefetches {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
-    #[inline]
-    fn has_cold_values(&mut self) -> bool {
-        self.keyspace().is_some_and(|keyspace| keyspace.has_cold_values())
-    }
-
+impl<M: HostedMachine> Hosted<M> {
     #[inline(never)]
     fn prefetch(&mut self, shared: &mut Shared, batch: Batch, body: &[u8], runs_reads: bool) -> Readiness {
-        let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() else {
-            return Readiness::Ready;
-        };
+        let keyspace = self.store.keyspace_mut();
         let readiness = keyspace.prefetch(body, runs_reads, self.prefetches.reads.entry(batch).or_default());
-        match &readiness {
-            Readiness::Waiting => {
-                shared.await_reads(self.id);
-                // A read that cannot start has no completion to wake the group.
-                self.is_blocked = true;
-            }
-            Readiness::Failed(_) | Readiness::Ready => {}
+        if readiness == Readiness::Waiting {
+            shared.await_reads(self.id);
+            // A read that cannot start has no completion to wake the group.
+            self.is_blocked = true;
         }
         readiness
     }
@@ -97,7 +85,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     #[inline]
     pub(super) fn prefetch_entry(&mut self, shared: &mut Shared, held: &Committed) -> bool {
         let is_congested = shared.cache.as_ref().is_some_and(|cache| cache.values().is_congested());
-        !(is_congested || self.has_cold_values()) || self.await_entry(shared, held, is_congested)
+        let may_need_disk = is_congested || self.keyspace().has_cold_values();
+        !may_need_disk || self.await_entry(shared, held, is_congested)
     }
 
     fn await_entry(&mut self, shared: &mut Shared, held: &Committed, is_congested: bool) -> bool {
@@ -112,11 +101,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         let batch = Batch::Entry(entry.slot);
         // Planning in every turn would take longer than the eviction that the entry waits for.
         let is_planned = is_congested && self.prefetches.reads.contains_key(&batch);
-        if !is_planned
-            && Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge)
-            && let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace()
-        {
-            keyspace.prefetch_purge(self.prefetches.reads.entry(batch).or_default());
+        if !is_planned && Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge) {
+            self.store.keyspace_mut().prefetch_purge(self.prefetches.reads.entry(batch).or_default());
         }
         // One whose value is damaged waits for the repair.
         if (!is_planned || canary::on(Canary::EntryPinsCache))
@@ -125,22 +111,25 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         {
             return true;
         }
-        (self.is_blocked, self.searching.blocks_entries) = (true, true);
+        self.is_blocked = true;
+        self.searching.blocks_entries = true;
         self.waiting.extend(self.backlog.take_reads(shared));
-        let next = self.backlog.iter().take(AHEAD_MAX).filter_map(|value| match value {
-            Decided::Commit { entry, is_answered, .. } if entry.kind == EntryKind::Batch => {
-                let batch = Some(Batch::Entry(entry.slot))
-                    .filter(|batch| !self.prefetches.reads.contains_key(batch))?;
-                Some((
-                    batch,
-                    entry.body.bytes().clone(),
-                    self.has_replies(shared, entry.origin, *is_answered),
-                ))
-            }
-            _ => None,
-        });
-        self.prefetch_ahead(shared, next.collect());
+        self.prefetch_backlog(shared);
         false
+    }
+
+    /// Asks for the values of the entries behind the held one.
+    fn prefetch_backlog(&mut self, shared: &mut Shared) {
+        let mut batches = Vec::new();
+        for value in self.backlog.iter().take(AHEAD_MAX) {
+            let Decided::Commit { entry, is_answered, .. } = value else { continue };
+            let batch = Batch::Entry(entry.slot);
+            if entry.kind == EntryKind::Batch && !self.prefetches.reads.contains_key(&batch) {
+                let runs_reads = self.has_replies(shared, entry.origin, *is_answered);
+                batches.push((batch, entry.body.bytes().clone(), runs_reads));
+            }
+        }
+        self.prefetch_ahead(shared, batches);
     }
 
     /// Applies an entry. With `None` it has met a damaged value and had no effect, and `prefetch_entry` waits for the repair.
@@ -150,25 +139,24 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         entry: &Entry,
         replies: Option<&mut Replies>,
     ) -> Option<Admission> {
-        if !self.has_cold_values() {
+        if !self.keyspace().has_cold_values() {
             return Some(self.applier_mut().apply(entry, replies));
         }
         let batch = Batch::Entry(entry.slot);
         let is_foreseen = entry.kind != EntryKind::Batch
             || self.prefetches.reads.get(&batch).is_some_and(|it| it.is_complete);
-        let outcome =
-            Keyspace::attempt_entry((self.applier_mut(), M::keyspace), (entry, is_foreseen), replies);
+        let outcome = Keyspace::attempt_entry(self.applier_mut(), entry, is_foreseen, replies);
         outcome.map_err(|value| self.await_repair(batch, value)).ok()
     }
 
     /// Runs a read batch. Returns false if it has met a damaged value.
     #[inline]
     pub(super) fn attempt_read(&mut self, batch: &[u8], replies: &mut Replies) -> bool {
-        if !self.has_cold_values() {
+        if !self.keyspace().has_cold_values() {
             self.applier_mut().query(batch, replies);
             return true;
         }
-        Keyspace::attempt_read((self.applier_mut(), M::keyspace), batch, replies).is_ok()
+        Keyspace::attempt_read(self.applier_mut(), batch, replies).is_ok()
     }
 
     /// Does a step of the work that the last entry has left. Returns false while that waits for a damaged value.
@@ -176,19 +164,16 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         if !self.is_repaired(shared, Batch::Work) {
             return false;
         }
-        match self.keyspace().map(Keyspace::attempt_work_step) {
-            None => self.applier_mut().machine_mut().work_step(),
-            Some(Ok(())) => _ = self.prefetches.reads.remove(&Batch::Work),
-            Some(Err(value)) => self.await_repair(Batch::Work, value),
+        match Keyspace::attempt_work_step(self.applier_mut().machine_mut()) {
+            Ok(()) => _ = self.prefetches.reads.remove(&Batch::Work),
+            Err(value) => self.await_repair(Batch::Work, value),
         }
         true
     }
 
     #[cold]
     fn await_repair(&mut self, batch: Batch, value: Unreadable) {
-        if let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() {
-            keyspace.await_repair(value, self.prefetches.reads.entry(batch).or_default());
-        }
+        self.store.keyspace().await_repair(value, self.prefetches.reads.entry(batch).or_default());
     }
 
     /// For work without a plan: whether the values of `await_repair` have arrived.
@@ -217,7 +202,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     fn prefetch_ahead(&mut self, shared: &mut Shared, batches: Vec<(Batch, bytes::Bytes, bool)>) {
         for (batch, body, runs_reads) in batches {
-            if !self.has_cold_values()
+            if !self.keyspace().has_cold_values()
                 || !shared.cache.as_ref().is_some_and(|it| it.values().may_read_ahead())
             {
                 return;
@@ -237,7 +222,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// Returns whether the read can be answered now, if only with an error.
     #[inline]
     pub(super) fn prefetch_read(&mut self, shared: &mut Shared, id: u64, body: &[u8]) -> bool {
-        !self.has_cold_values() || self.prefetch(shared, Batch::Read(id), body, true) != Readiness::Waiting
+        !self.keyspace().has_cold_values()
+            || self.prefetch(shared, Batch::Read(id), body, true) != Readiness::Waiting
     }
 
     /// Asks for the values of the reads behind the first.
@@ -249,36 +235,26 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Returns a native client's fast read if it can be answered now. One that fails gets no answer from this replica.
     pub(super) fn prefetch_fast_read(&mut self, shared: &mut Shared, ask: Decided) -> Option<Decided> {
-        let (Decided::Ask { body, .. }, true) = (&ask, self.has_cold_values()) else { return Some(ask) };
+        let Decided::Ask { body, .. } = &ask else { return Some(ask) };
+        if !self.keyspace().has_cold_values() {
+            return Some(ask);
+        }
         match self.prefetch(shared, Batch::FastRead, body, true) {
             Readiness::Ready => return Some(ask),
             Readiness::Waiting => {
-                (self.searching.fast_read, self.searching.blocks_entries) = (Some(ask), true)
+                self.searching.fast_read = Some(ask);
+                self.searching.blocks_entries = true;
             }
             Readiness::Failed(_) => self.prefetches.end_fast_read(),
         }
         None
     }
 
-    #[inline]
-    pub(super) fn publish_usage(&mut self, node: NodeId) {
-        let Some(keyspace) = self.state.borrow_mut().machine_mut().keyspace() else { return };
-        let (resident_bytes, long_bytes) = keyspace.memory_needs();
-        self.usage.resident_bytes.set(resident_bytes);
-        self.usage.long_bytes.set(long_bytes);
-        self.usage.cacheable_bytes.set(keyspace.cacheable_bytes());
-        self.usage.has_cold_values.set(keyspace.has_cold_values().into());
-        if self.applier().is_full().is_some() {
-            let sessions = self.applier().sessions();
-            self.usage.set_alarms(Alarm::of(sessions, node), short_of_disk(sessions));
-        }
-    }
-
     /// Passes on the references that the state has given up. Returns 1 if that makes a checkpoint due, which only `is_tidy` allows.
     #[inline]
     pub(super) fn retire_values(&mut self, is_tidy: bool) -> usize {
         let slot = self.applier().applied().max(self.prefetches.restored.next());
-        let Some(keyspace) = self.keyspace() else { return 0 };
+        let keyspace = self.keyspace_mut();
         keyspace.retire_values(slot);
         let (bytes, is_separated) = (keyspace.long_bytes(), keyspace.bytes_with_stubs().is_some());
         let most = &mut self.prefetches.long_bytes_max;

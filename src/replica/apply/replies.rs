@@ -133,9 +133,6 @@ impl ReplySender {
         let losses = Some(Arc::new(peers.collect()));
         ReplySender { out, replies: GroupReplies::new(group, leader, (me, first), losses) }
     }
-    pub(super) fn into_parts(self) -> (Producer<Outgoing>, GroupReplies) {
-        (self.out, self.replies)
-    }
     /// Adopts the membership of the applied state. Later replies carry its epoch.
     pub fn heed(&mut self, members: &Members) {
         self.replies.follow(members);
@@ -196,11 +193,11 @@ impl GroupReplies {
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
         GroupReplies { is_byzantine, ..replies }
     }
-    /// Keeps the replies of the previous era, for the clients that retry across a switch of protocols.
-    pub fn continuing(self, previous: Option<GroupReplies>) -> GroupReplies {
-        let (peers, clients) =
-            previous.map(|previous| (previous.peers, previous.clients)).unwrap_or_default();
-        GroupReplies { peers, clients, ..self }
+    /// Takes the settings of the next era. The replies stay, for the clients that retry across a switch of protocols.
+    pub fn continue_as(&mut self, next: GroupReplies) {
+        let previous = std::mem::replace(self, next);
+        self.peers = previous.peers;
+        self.clients = previous.clients;
     }
     /// Whether a loss on a link would cause digests to be sent again.
     pub fn has_digests(&self) -> bool {

@@ -2,14 +2,12 @@
 
 use super::hosted::Hosted;
 use super::shared::Shared;
-use super::{ApplyAgent, Observable};
-use quorate_core::machine::Applier;
+use super::{ApplyAgent, HostedMachine};
 use quorate_core::wire::hop::{Answer, Load};
-use std::borrow::BorrowMut;
 
 const CHUNKS_PER_TURN: usize = 2;
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+impl<M: HostedMachine> ApplyAgent<M> {
     /// Processes messages from the snapshot manager, and returns how many.
     pub(super) fn take_loads(&mut self) -> usize {
         for count in 0..CHUNKS_PER_TURN {
@@ -32,7 +30,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     fn load(&mut self, shared: &mut Shared, load: Load) {
         match load {
             Load::Group(_) => unreachable!("a selection returns no selector"),
@@ -64,7 +62,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             Err(_) => self.fail_restore(shared),
             Ok(false) => {}
             Ok(true) => {
-                shared.offer_catalog(self.id, self.applier().machine());
+                shared.offer_catalog(self.id, self.keyspace());
                 let applied = self.applier().applied();
                 self.working = None;
                 self.prefetches.restored = applied;
@@ -73,7 +71,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                 self.follow_era(shared);
                 self.digests.restart(applied);
                 self.restart_comparing(shared, is_repair);
-                self.progress.damaged.set(0);
+                self.status.damaged.set(0);
                 self.counts.restores += 1;
                 shared.totals.restores += 1;
                 let sequence = self.applier().sessions().last(shared.own);
@@ -87,7 +85,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// The snapshot manager verifies what it sends, so this is a bug or a memory error. The state is kept, and the failure is published.
     fn fail_restore(&mut self, shared: &mut Shared) {
         self.abort_restore();
-        self.progress.damaged.set(1);
+        self.status.damaged.set(1);
         self.counts.failed_restores += 1;
         shared.totals.failed_restores += 1;
     }

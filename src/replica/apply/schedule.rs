@@ -1,10 +1,8 @@
 //! Decides which groups run in a turn: those with work take turns, and the others wait for input or for a timer.
 
 use super::shared::DECIDED_PER_TURN;
-use super::{ApplyAgent, Observable};
+use super::{ApplyAgent, HostedMachine};
 use quorate_core::base::{GroupId, Instant, SortedSet};
-use quorate_core::machine::Applier;
-use std::borrow::BorrowMut;
 use std::collections::VecDeque;
 
 /// The most groups that a turn visits from each queue, and the most timers that it fires.
@@ -60,7 +58,7 @@ impl Schedule {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
+impl<M: HostedMachine> ApplyAgent<M> {
     pub(super) fn wake(&mut self, id: GroupId) {
         if let Some(group) = self.groups.get_mut(&id) {
             self.schedule.wake(id, &mut group.place);
@@ -82,7 +80,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
 
     fn visit_queue(&mut self, queue: Queue, clock: &dyn Fn() -> Instant) -> usize {
         let visits = self.schedule.ready[queue as usize].len().min(GROUPS_PER_TURN);
-        let (mut done, quantum) = (0, (DECIDED_PER_TURN / visits.max(1)).max(QUANTUM_MIN));
+        let quantum = (DECIDED_PER_TURN / visits.max(1)).max(QUANTUM_MIN);
+        let mut done = 0;
         for _ in 0..visits {
             let Some(&id) = self.schedule.ready[queue as usize].front() else { break };
             if !self.shared.may_visit() || !self.shared.has_answer_space(id) {
@@ -96,7 +95,8 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> ApplyAgent<M, S> {
             }
             let before = (self.shared.spent.decided, self.shared.spent.reply_bytes);
             let worked = group.turn(&mut self.shared, quantum, clock);
-            if before != (self.shared.spent.decided, self.shared.spent.reply_bytes) {
+            let has_served_input = before != (self.shared.spent.decided, self.shared.spent.reply_bytes);
+            if has_served_input {
                 self.schedule.wake(id, &mut group.place);
             } else if 0 < worked {
                 self.schedule.push(Queue::Background, id, &mut group.place);

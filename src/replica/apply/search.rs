@@ -1,19 +1,17 @@
 //! Gives a machine's searches and indexes their steps, so that neither delays the other groups and agents of the thread.
 
-use super::Observable;
+use super::HostedMachine;
 use super::commit::Committed;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use quorate_core::base::{Instant, Origin};
 use quorate_core::limits::is_client;
-use quorate_core::machine::Applier;
 use quorate_core::machine::quota::Eviction;
 use quorate_core::machine::reply_cache::is_cached;
 use quorate_core::wire::EntryKind;
 use quorate_core::wire::hop::Decided;
 use quorate_store::BatchKind;
 use quorate_store::values::Readiness;
-use std::borrow::BorrowMut;
 use std::time::Duration;
 
 /// Adding a vector to a graph can take a millisecond, so without workers a group that has other work does it only this often.
@@ -32,7 +30,7 @@ pub(super) struct Searching {
     graph_step_at: Instant,
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Does a step of the searches in a batch. Returns whether to execute it now.
     #[inline]
     pub(super) fn prepare(&mut self, shared: &mut Shared, batch: &[u8], kind: BatchKind) -> bool {
@@ -58,7 +56,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     fn gives_up_on_read(&mut self, id: u64) -> bool {
         let has_failed = matches!(self.searching.wait, Some(Readiness::Failed(_)));
         if has_failed {
-            self.keyspace().into_iter().for_each(|keyspace| keyspace.abandon_read());
+            self.keyspace_mut().abandon_read();
             self.prefetches.failed_search = Some(id);
         }
         has_failed
@@ -66,9 +64,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
 
     /// Starts the reads that the last step has asked for, and returns what it has stopped for.
     fn await_index(&mut self, shared: &mut Shared) -> Option<Readiness> {
-        let keyspace = self.keyspace()?;
-        let (wait, has_cold_values) = (keyspace.take_index_wait(), keyspace.has_cold_values());
-        if has_cold_values {
+        let keyspace = self.keyspace_mut();
+        let wait = keyspace.take_index_wait();
+        if keyspace.has_cold_values() {
             shared.await_reads(self.id);
         }
         self.is_blocked |= wait.as_ref().is_some_and(|wait| *wait != Readiness::Ready);
@@ -83,21 +81,26 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             return true;
         }
         let has_replies = self.has_replies(shared, entry.origin, committed.is_answered);
-        let (quota, is_full) = (self.applier().quota(), self.applier().is_full() == Some(true));
-        if let Some(keyspace) = self.keyspace() {
-            let bytes = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
-            keyspace
-                .expect_limit(bytes, is_full || quota.is_some_and(|quota| quota.eviction != Eviction::Never));
-        }
+        let quota = self.applier().quota();
+        let limit_bytes = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
+        let evicts = quota.is_some_and(|quota| quota.eviction != Eviction::Never);
+        let is_strict = evicts || self.applier().is_full() == Some(true);
+        self.keyspace_mut().expect_limit(limit_bytes, is_strict);
         self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
     }
 
     /// Whether this replica makes the replies to a batch, and so runs its reads.
     #[inline]
     pub(super) fn has_replies(&self, shared: &Shared, origin: Origin, is_answered: bool) -> bool {
-        let is_owed = self.replies.as_ref().is_some_and(|replies| replies.is_owed(origin.node))
-            && !(is_answered && is_client(origin.node));
-        origin == shared.own || is_owed || is_cached(origin)
+        origin == shared.own || self.owes_replies(origin, is_answered) || is_cached(origin)
+    }
+
+    /// Whether another node or a native client still waits for this replica's replies to a batch.
+    #[inline]
+    pub(super) fn owes_replies(&self, origin: Origin, is_answered: bool) -> bool {
+        // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
+        let has_its_replies = is_answered && is_client(origin.node);
+        !has_its_replies && self.replies.is_owed(origin.node)
     }
 
     /// `is_busy` says whether the group has done other work in this turn.
@@ -105,7 +108,9 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     pub(super) fn step_indexes(&mut self, shared: &mut Shared, is_busy: bool) -> usize {
         let may_grow_graph =
             shared.index_files.is_none() && (!is_busy || self.searching.graph_step_at <= shared.now);
-        let has_worked = self.applier_mut().machine_mut().index_step(may_grow_graph);
+        let keyspace = self.keyspace_mut();
+        free(keyspace.take_garbage());
+        let has_worked = keyspace.index_step() || (may_grow_graph && keyspace.graph_step());
         if has_worked && may_grow_graph {
             self.searching.graph_step_at = shared.now.after(GRAPH_PAUSE);
         }
@@ -116,7 +121,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
             self.publish_usage(shared.own.node);
         }
         // After a restore, these steps also add up the memory of the indexes.
-        if has_worked && self.progress.memory.get() != self.applier().machine().size_bytes() {
+        if has_worked && self.status.memory.get() != self.applier().machine().size_bytes() {
             self.publish(shared);
         }
         shared.spent.background_steps += usize::from(has_worked);

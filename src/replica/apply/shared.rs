@@ -1,22 +1,24 @@
 //! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
 
+use super::Ports;
 use super::cache::Cache;
 use super::catalog::CatalogOffers;
 use super::events::Forwarder;
 use super::idle::Spacing;
 use super::permits::Permits;
-use super::replies::GroupReplies;
 use super::status::Totals;
-use super::{Observable, Ports};
+use crate::groups::Directory;
 use crate::groups::crash_loop::ShardTracker;
+use crate::index_files::IndexFiles;
 use hdrhistogram::Histogram;
-use quorate_core::base::ring::Producer;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot, Stamp};
 use quorate_core::wire::Entry;
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
-use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load, Outgoing};
+use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load};
+use quorate_front::replies::NativeTally;
 use quorate_runtime::meter::latencies;
+use quorate_store::Keyspace;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -44,8 +46,8 @@ pub(super) struct Shared {
     /// The origin whose clients wait for replies at this node.
     pub own: Origin,
     pub ports: Ports,
-    /// The ring for replies to other nodes and to native clients.
-    pub outgoing: Option<Producer<Outgoing>>,
+    pub directory: Directory,
+    pub shard: u8,
     answers_at: Selection,
     keeps_at: Selection,
     /// The groups that found `keeps` full, in that order. Each holds a permit.
@@ -73,13 +75,14 @@ pub(super) struct Shared {
     pub idle_spacing: Spacing,
     /// How long after its last input a group keeps replies for retries.
     pub replies_kept_for: Duration,
+    /// The embedded engine keeps no values on disk, so it has none.
     pub cache: Option<Cache>,
     /// Without it, indexes are not saved, and the agent builds their graphs itself.
-    pub index_files: Option<crate::index_files::IndexFiles>,
-    pub catalogs: Option<CatalogOffers>,
-    pub forwarder: Option<Forwarder>,
+    pub index_files: Option<IndexFiles>,
+    pub catalogs: CatalogOffers,
+    pub forwarder: Forwarder,
     pub tracker: Option<ShardTracker>,
-    pub native_tally: Option<quorate_front::replies::NativeTally>,
+    pub native_tally: NativeTally,
     /// Set while a continuous backup runs.
     pub backup_budget: Option<crate::groups::unshipped::Budget>,
     /// At most one for each entry that the tracker knows.
@@ -91,18 +94,16 @@ pub(super) struct Shared {
     pub totals: Totals,
     /// Nanoseconds from an entry's commit until its replies are ready.
     pub latency: Histogram<u64>,
-    /// With the shard, if the groups come from one.
-    pub directory: Option<(crate::groups::Directory, u8)>,
 }
 
 impl Shared {
-    /// Also returns the part of `ports.reply_sender` that belongs to its group.
-    pub fn new(own: Origin, mut ports: Ports) -> (Shared, Option<GroupReplies>) {
-        let (outgoing, replies) = ports.reply_sender.take().map(|sender| sender.into_parts()).unzip();
-        let shared = Shared {
+    pub fn new(directory: Directory, shard: u8, own: Origin, ports: Ports) -> Shared {
+        let config = directory.config();
+        let cache = directory.storage().values(shard).map(Cache::new);
+        Shared {
             own,
             ports,
-            outgoing,
+            shard,
             answers_at: Selection::default(),
             keeps_at: Selection::default(),
             keeps_waiting: Vec::new(),
@@ -116,30 +117,31 @@ impl Shared {
             is_blocked: false,
             unsent_feedback: VecDeque::new(),
             unsent_reports: VecDeque::new(),
-            compare_interval: Duration::ZERO,
+            compare_interval: config.store.compare_interval,
             paused: 0,
             permits: Permits::default(),
             idle_spacing: Spacing::default(),
-            replies_kept_for: Duration::ZERO,
-            cache: None,
-            index_files: None,
-            catalogs: None,
-            forwarder: None,
-            tracker: None,
-            native_tally: None,
+            replies_kept_for: 2 * config.times.answer_within_max(),
+            index_files: cache.is_some().then(|| IndexFiles::of(&config.node.dir, shard)),
+            cache,
+            catalogs: CatalogOffers::new(directory.clone()),
+            forwarder: Forwarder::new(directory.clone()),
+            tracker: directory.tracker().get().map(|tracker| tracker.for_shard(shard)),
+            native_tally: NativeTally::new(directory.routes().latest().front_ends.clone()),
             backup_budget: None,
             warnings: Vec::new(),
             level_max: 0,
             superseded_by: None,
             totals: Totals::default(),
             latency: latencies(),
-            directory: None,
-        };
-        (shared, replies)
+            directory,
+        }
     }
 
     pub fn begin_turn(&mut self, now: Instant) {
-        (self.now, self.is_blocked, self.spent) = (now, self.ports.answers.space() == 0, Spent::default());
+        self.now = now;
+        self.is_blocked = self.ports.answers.space() == 0;
+        self.spent = Spent::default();
     }
     /// Removes the commands that the operator has skipped.
     #[inline]
@@ -151,10 +153,16 @@ impl Shared {
     /// Runs `work`, so that a crash during it is attributed to the entry at `slot`.
     #[inline]
     pub fn tracking<T>(&mut self, group: GroupId, slot: Slot, work: impl FnOnce(&mut Shared) -> T) -> T {
-        self.tracker.iter().for_each(|tracker| tracker.set_running(group, slot));
+        self.set_running(group, slot);
         let result = work(self);
-        self.tracker.iter().for_each(|tracker| tracker.set_running(group, Slot::ZERO));
+        self.set_running(group, Slot::ZERO);
         result
+    }
+    #[inline]
+    fn set_running(&self, group: GroupId, slot: Slot) {
+        if let Some(tracker) = &self.tracker {
+            tracker.set_running(group, slot);
+        }
     }
     /// Whether the turn may apply more entries.
     pub fn may_apply(&self) -> bool {
@@ -173,12 +181,11 @@ impl Shared {
     /// Call it after a change of the state and before any answer from that state. Commands that span groups rely on it: a front end
     /// that has an answer of group 1 also has the routes of the catalog that group 1 held then.
     #[inline]
-    pub fn offer_catalog(&mut self, group: GroupId, machine: &impl Observable) {
+    pub fn offer_catalog(&mut self, group: GroupId, keyspace: &Keyspace) {
         if group == GROUP_ONE
-            && let Some(catalog) = machine.catalog()
-            && let Some(catalogs) = &mut self.catalogs
+            && let Some(catalog) = keyspace.catalog()
         {
-            catalogs.offer(catalog);
+            self.catalogs.offer(catalog);
         }
     }
     pub fn has_answer_space(&mut self, group: GroupId) -> bool {
@@ -199,7 +206,9 @@ impl Shared {
             0 => self.keeps_at.has_space(&mut self.ports.keeps, group),
             ahead => 2 * (ahead + 1) <= self.ports.keeps.space(),
         };
-        self.keeps_waiting.extend((!has_space && position.is_none()).then_some(group));
+        if !has_space && position.is_none() {
+            self.keeps_waiting.push(group);
+        }
         has_space
     }
     pub fn stop_waiting_for_keeps(&mut self, group: GroupId) {

@@ -1,6 +1,6 @@
 //! Decides when to take a snapshot, and streams it to the snapshot manager while entries are applied.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::idle::IDLE_BEFORE_DIGEST;
 use super::pace::Pace;
@@ -9,10 +9,8 @@ use super::shared::Shared;
 use crate::groups::triggers::Triggers;
 use crate::snapshot_files::format::STUB_CHAIN_FILES_MAX;
 use quorate_core::base::{GroupId, Instant};
-use quorate_core::machine::Applier;
 use quorate_core::wire::hop::{Keep, SnapshotId};
 use quorate_store::SnapshotPurpose;
-use std::borrow::BorrowMut;
 
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
 const CHUNKS_PER_TURN: usize = 4;
@@ -158,7 +156,7 @@ impl Snapshots {
     }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Continues the snapshot in progress, or begins one that is due.
     pub(super) fn step_snapshot(&mut self, shared: &mut Shared) -> usize {
         let before = self.snapshots.phase;
@@ -176,7 +174,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
                     && shared.permits.acquire(self.id, &mut self.snapshots.claim)
                 {
                     let is_requested = std::mem::take(&mut self.snapshots.is_requested);
-                    self.begin_snapshot(shared.now, is_requested);
+                    self.begin_snapshot(shared, is_requested);
                 }
             }
             Phase::Begin(id) => {
@@ -217,25 +215,25 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     }
 
     /// About the bytes that a snapshot writes, whatever has changed.
-    pub(super) fn snapshot_bytes(&mut self) -> u64 {
-        let full = self.keyspace().and_then(|keyspace| keyspace.bytes_with_stubs());
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        let full = self.keyspace().bytes_with_stubs();
         full.map_or(self.applier().machine().size_bytes(), |full| full / STUB_CHAIN_FILES_MAX as u64)
     }
 
-    pub(super) fn begin_snapshot(&mut self, now: Instant, is_urgent: bool) {
+    pub(super) fn begin_snapshot(&mut self, shared: &Shared, is_urgent: bool) {
         self.prefetches.long_bytes_max = 0;
-        let long_bytes = self.keyspace().map_or(0, |keyspace| keyspace.long_bytes());
+        let long_bytes = if shared.cache.is_some() { self.keyspace().long_bytes() } else { 0 };
         self.usage.saved_long_bytes.set(long_bytes);
         if self.usage.wanted_snapshot.get() <= self.applier().applied().0 {
             self.usage.wanted_snapshot.set(0);
         }
         self.indexing.iter_mut().for_each(|indexing| indexing.has_new_snapshot = true);
-        self.begin_snapshot_for(SnapshotPurpose::Incremental, now, is_urgent);
+        self.begin_snapshot_for(SnapshotPurpose::Incremental, shared.now, is_urgent);
     }
 
     fn begin_snapshot_for(&mut self, purpose: SnapshotPurpose, now: Instant, is_urgent: bool) {
         self.retire_values(false);
-        self.keyspace().into_iter().for_each(|keyspace| keyspace.set_snapshot_purpose(purpose));
+        self.keyspace_mut().set_snapshot_purpose(purpose);
         self.snapshots.is_export = false;
         let within = self.snapshots.triggers.within / if is_urgent { URGENT_SPEEDUP } else { 1 };
         self.snapshots.phase = Phase::Begin(self.applier_mut().begin_snapshot());
@@ -247,14 +245,14 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
     /// nor while another group waits for its permit.
     fn is_snapshot_on_schedule(&self, shared: &Shared) -> bool {
         let (applied, machine) = (self.applier().applied(), self.applier().machine());
+        let (disk, compaction) = (&shared.directory.storage().disk, shared.directory.compaction());
+        // Until the snapshot is written, the log cannot be reused.
+        let is_log_space_wanted =
+            disk.is_short() || disk.wants_snapshot() || compaction.running(shared.shard).is_some();
         let is_urgent = self.digests.requested.is_some_and(|(slot, snapshot)| snapshot && slot <= applied)
             || self.comparing.blocks_entries()
             || self.is_switching()
-            // Until it is written, the log cannot be reused.
-            || shared.directory.as_ref().is_some_and(|(directory, shard)| {
-                let disk = &directory.storage().disk;
-                disk.is_short() || disk.wants_snapshot() || directory.compaction().running(*shard).is_some()
-            })
+            || is_log_space_wanted
             || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);
@@ -270,7 +268,7 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
         // Steps wait for the snapshot manager. Writes do not, but they add at most the size of the state.
         let may_step = self.applier().machine().snapshot_ready_bytes() < SAVED_BYTES_PER_TURN;
         let is_complete = may_step && self.applier_mut().snapshot_step(SAVED_BYTES_PER_TURN);
-        let waits = !is_complete && self.keyspace().is_some_and(|keyspace| keyspace.is_snapshot_waiting());
+        let waits = !is_complete && self.keyspace().is_snapshot_waiting();
         if waits {
             shared.await_reads(self.id);
             self.is_blocked = true;

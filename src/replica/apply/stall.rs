@@ -2,16 +2,14 @@
 //!
 //! Long work that advances in steps, such as a search, is no stall. All replicas do it together, so none could take over the clients.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
 use crate::groups::stall::{STALL_AFTER, Stall};
 use quorate_core::base::Instant;
-use quorate_core::machine::Applier;
 use quorate_store::values::Readiness;
-use std::borrow::BorrowMut;
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     /// Call it after the entries of a turn.
     #[inline]
     pub(super) fn review_stall(&mut self, shared: &Shared) {

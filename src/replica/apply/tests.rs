@@ -1,12 +1,13 @@
-//! The agent between its rings, with the Redis store and with a simple machine.
+//! The agent between its rings, with one group.
 
-use super::{ApplyAgent, Observable, Ports, Progress, StoreAgent};
+use super::group_tests::directory_with;
+use super::snapshot::Snapshots;
+use super::{Ports, StoreAgent};
 use crate::groups::status::StoreStatus;
 use crate::groups::triggers::Triggers;
 use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Stamp, Term};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
-use quorate_core::machine::{Applier, Buffered, Context, SimpleMachine};
 use quorate_core::wire::hop::{Answer, Decided, Digested, Feedback, Keep, Load, SnapshotId};
 use quorate_core::wire::members::{Member, Membership, ReconfigRequest, VoterSet};
 use quorate_core::wire::{Entry, EntryKind};
@@ -14,7 +15,7 @@ use quorate_resp::{Op, batch};
 use quorate_runtime::io::driver::NoDoorbell;
 use quorate_store::snapshot::inspect;
 use quorate_store::{HashKey, Options, Store};
-use std::borrow::BorrowMut;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,9 +30,9 @@ pub(super) fn command(line: &str) -> Vec<u8> {
     body
 }
 
-struct Bench<A = StoreAgent, Status = StoreStatus> {
-    agent: A,
-    status: Status,
+struct Bench {
+    agent: StoreAgent,
+    status: StoreStatus,
     decided: Producer<Decided>,
     loads: Producer<Load>,
     answers: Consumer<Answer>,
@@ -45,15 +46,12 @@ fn bench(triggers: Triggers, capacity: usize) -> Bench {
 }
 
 fn bench_of(options: Options, triggers: Triggers, capacity: usize) -> Bench {
-    connect(Store::new(options), triggers, capacity)
+    connect(Store::new(options), options, triggers, capacity)
 }
 
-fn connect<M, S>(state: S, triggers: Triggers, capacity: usize) -> Bench<ApplyAgent<M, S>, M::Status>
-where
-    M: Observable<Status: Clone + Default>,
-    S: BorrowMut<Applier<M>>,
-{
-    let status = M::Status::default();
+fn connect(store: Store, options: Options, triggers: Triggers, capacity: usize) -> Bench {
+    let directory = directory_with(&[], options.bucket_bits, "[store]\ncompare_interval = '0s'\n");
+    let status = directory.latest().first().store.clone();
     let (decided, from_replica) = ring(1024);
     let (loads, from_manager) = ring(16);
     let (to_reply, answers) = ring(capacity);
@@ -66,9 +64,10 @@ where
         feedback: to_replica,
         keeps: to_manager,
         manager_bell: Arc::new(NoDoorbell),
-        reply_sender: None,
+        outgoing: ring(4).0,
     };
-    let agent = ApplyAgent::new(state, ORIGIN, ports, status.clone(), triggers);
+    let mut agent = StoreAgent::new(directory, 0, vec![store], ORIGIN, ports, &BTreeMap::new());
+    agent.groups.get_mut(&GROUP_ONE).unwrap().snapshots = Snapshots::new(triggers);
     Bench { agent, status, decided, loads, answers, feedback, keeps, now: Instant::ZERO }
 }
 
@@ -88,7 +87,7 @@ pub(super) fn entry(slot: u64, origin: Origin, sequence: u64, line: &str) -> Ent
     Entry { term, slot, stamp, kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }
 }
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Bench<ApplyAgent<M, S>, M::Status> {
+impl Bench {
     fn commit(&mut self, entry: Entry) {
         self.decided
             .push(Decided::Commit { group: GROUP_ONE, entry, at: self.now, is_answered: false })
@@ -123,9 +122,6 @@ impl<M: Observable, S: BorrowMut<Applier<M>>> Bench<ApplyAgent<M, S>, M::Status>
             }
         }
     }
-}
-
-impl Bench {
     /// Settles, and checks the store's invariants.
     fn run(&mut self) -> Vec<Answer> {
         let answers = self.settle();
@@ -168,7 +164,7 @@ fn reads_and_short_searches_overtake_a_long_search_but_not_their_slot() {
     for slot in 2..=5000 {
         store.apply(&entry(slot, ORIGIN, slot, &format!("HSET k{slot} n {slot}")), None);
     }
-    let mut bench: Bench = connect(store, NEVER, 64);
+    let mut bench: Bench = connect(store, OPTIONS, NEVER, 64);
     let lines = [
         "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 @n",
         "GET a",
@@ -537,59 +533,6 @@ fn a_large_state_is_saved_little_by_little_and_faster_where_much_is_applied() {
     for part in [saved(2, 0), saved(0, 500)] {
         assert!((1..8).contains(&part), "{part} tenths after half of that");
     }
-}
-
-/// Appends each command to a text, and answers with the text.
-#[derive(Default)]
-struct Journal(Vec<u8>);
-
-impl SimpleMachine for Journal {
-    fn apply(&mut self, command: &[u8], _context: &Context, reply: &mut Vec<u8>) {
-        self.0.extend_from_slice(command);
-        reply.extend_from_slice(&self.0);
-    }
-    fn query(&self, _query: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0);
-    }
-    fn snapshot(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-    fn restore(&self, snapshot: &[u8]) -> Result<Journal, Box<dyn std::error::Error + Send + Sync>> {
-        Ok(Journal(snapshot.to_vec()))
-    }
-}
-
-#[test]
-fn the_agent_hosts_a_machine_other_than_the_store() {
-    let host = || -> Bench<ApplyAgent<Buffered<Journal>>, Progress> {
-        connect(Applier::new(GROUP_ONE, Buffered::new(Journal::default())), NEVER, 64)
-    };
-    let append = |slot, sequence, text: &'static str| Entry {
-        body: Body::new(text.into()),
-        ..entry(slot, ORIGIN, sequence, "GET k")
-    };
-    let checkpoint = |keep| Decided::Digest { group: GROUP_ONE, slot: Slot(3), keep };
-    let (mut source, mut copy) = (host(), host());
-    [append(1, 1, "a"), append(2, 1, "a"), append(3, 2, "b")]
-        .into_iter()
-        .for_each(|entry| source.commit(entry));
-    source.decided.push(checkpoint(true)).unwrap();
-    assert_eq!(source.settle(), [written(1, "a"), written(2, "ab")]);
-
-    while let Some(message) = source.keeps.pop() {
-        let load = match message {
-            Keep::Begin(id) => Load::Begin(id),
-            Keep::Chunk(chunk) => Load::Chunk(chunk),
-            Keep::End => Load::End,
-            _ => panic!("the agent sends only snapshots"),
-        };
-        copy.loads.push(load).unwrap();
-    }
-    copy.decided.push(checkpoint(false)).unwrap();
-    copy.read(1, 3, "GET k");
-    assert_eq!(copy.settle(), [Answer::Superseded { sequence: 2 }, read(1, "ab")]);
-    assert_eq!(copy.digested().unwrap(), source.digested().unwrap());
-    assert_eq!((copy.status.applied.get(), copy.status.settled.get()), (3, 2));
 }
 
 #[test]

@@ -2,13 +2,11 @@
 //!
 //! The group's entries, reads, snapshots and digests wait meanwhile. Other groups and the other agents of the thread go on.
 
-use super::Observable;
+use super::HostedMachine;
 use super::hosted::Hosted;
 use super::shared::Shared;
-use quorate_core::machine::Applier;
-use std::borrow::BorrowMut;
 
-impl<M: Observable, S: BorrowMut<Applier<M>>> Hosted<M, S> {
+impl<M: HostedMachine> Hosted<M> {
     #[cold]
     pub(super) fn step_work(&mut self, shared: &mut Shared) -> usize {
         if !shared.tracking(self.id, self.applier().applied(), |shared| self.attempt_work_step(shared)) {

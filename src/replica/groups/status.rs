@@ -62,7 +62,7 @@ impl ReplicaStatus {
     }
 }
 
-/// The numbers that a `StoreAgent` publishes: those of `Progress`, then the keyspace's own.
+/// The numbers that a `StoreAgent` publishes.
 #[derive(Clone, Default)]
 pub struct StoreStatus {
     /// The last applied slot. Numbers that describe a slot are set before this one.

@@ -20,9 +20,6 @@ use quorate_core::wire::compaction::Marker;
 use quorate_resp::batch::Frames;
 use quorate_resp::command::Group;
 
-/// Finds the keyspace in a host's state machine.
-type Find<M> = fn(&mut M) -> Option<&mut Keyspace>;
-
 /// The keyspace before an entry.
 struct Before {
     table: Savepoint,
@@ -34,34 +31,36 @@ struct Before {
 
 impl Keyspace {
     /// Like [`Applier::apply`]. After an error nothing has changed but `replies`. `is_foreseen` is [`Reads::is_complete`] of the entry.
-    pub fn attempt_entry<M: StateMachine>(
-        (applier, find): (&mut Applier<M>, Find<M>),
-        (entry, is_foreseen): (&Entry, bool),
+    pub fn attempt_entry<M: StateMachine + AsMut<Keyspace>>(
+        applier: &mut Applier<M>,
+        entry: &Entry,
+        is_foreseen: bool,
         replies: Option<&mut Replies>,
     ) -> Result<Admission, Unreadable> {
-        let is_foreseen = is_foreseen && Marker::of(entry.origin, entry.sequence) != Some(Marker::Purge);
-        let keyspace = find(applier.machine_mut()).filter(|it| !(is_foreseen && it.purges_no_field(entry)));
-        let Some(before) = keyspace.map(Keyspace::begin_undoable) else {
+        let keyspace = applier.machine_mut().as_mut();
+        let is_purge = Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge);
+        if is_foreseen && !is_purge && keyspace.purges_no_field(entry) {
             return Ok(applier.apply(entry, replies));
-        };
+        }
+        let before = keyspace.begin_undoable();
         let position = applier.position(entry.origin);
         let outcome = Unreadable::catch(|| applier.apply(entry, replies));
         if outcome.is_err() {
             applier.rewind(position);
         }
-        find(applier.machine_mut()).expect("it was found before").end_undoable(before, outcome.is_ok());
+        applier.machine_mut().as_mut().end_undoable(before, outcome.is_ok());
         outcome
     }
 
     /// Like [`Applier::query`].
-    pub fn attempt_read<M: StateMachine>(
-        (applier, find): (&mut Applier<M>, Find<M>),
+    pub fn attempt_read<M: StateMachine + AsMut<Keyspace>>(
+        applier: &mut Applier<M>,
         batch: &[u8],
         replies: &mut Replies,
     ) -> Result<(), Unreadable> {
-        find(applier.machine_mut()).into_iter().for_each(|it| it.state.table.storage.may_unwind = true);
+        applier.machine_mut().as_mut().state.table.storage.may_unwind = true;
         let outcome = Unreadable::catch(|| applier.query(batch, replies));
-        let Some(keyspace) = find(applier.machine_mut()) else { return outcome };
+        let keyspace = applier.machine_mut().as_mut();
         keyspace.state.table.storage.may_unwind = false;
         if outcome.is_err() {
             keyspace.abandon_commands();
@@ -73,11 +72,14 @@ impl Keyspace {
         outcome
     }
 
-    /// Like `work_step`. A step that fails is repeated by the next call.
-    pub fn attempt_work_step(&mut self) -> Result<(), Unreadable> {
+    /// Like [`StateMachine::work_step`]. A step that fails is repeated by the next call.
+    pub fn attempt_work_step<M: StateMachine + AsMut<Keyspace>>(machine: &mut M) -> Result<(), Unreadable> {
+        let state = &mut machine.as_mut().state;
         // The other work only deletes, which reads no value.
-        let may_unwind = !self.state.local.search.has_work() && model::has_work(&self.state);
-        self.attempt(may_unwind, Keyspace::work_step)
+        state.table.storage.may_unwind = !state.local.search.has_work() && model::has_work(state);
+        let outcome = Unreadable::catch(|| machine.work_step());
+        machine.as_mut().state.table.storage.may_unwind = false;
+        outcome
     }
 
     /// Runs a step of the indexes. One that meets a damaged value waits like one that had foreseen it.

@@ -37,7 +37,7 @@ use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerCounter
 use quorate_front::replies::NativeTally;
 use quorate_front::shared::caller::Caller;
 use quorate_replica::agent::NodeAgent;
-use quorate_replica::apply::{Ports as StorePorts, ReplySender, StoreAgent};
+use quorate_replica::apply::StoreAgent;
 use quorate_replica::byzantine::Coalition;
 use quorate_replica::groups::status::StoreStatus;
 use quorate_replica::groups::{Directory, Group, Replicas};
@@ -195,18 +195,14 @@ pub(crate) fn wire_embedded(
     );
     reporter.peers = peers.clone();
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
-    let members = (config.node.id, config.cluster.nodes());
-    let replies =
-        ReplySender::new(GROUP_ONE, ends.replies, status.leader.clone(), members, std::iter::empty());
-    let store_ports = StorePorts { reply_sender: Some(replies), ..ends.store };
     let replica = ReplicaAgent::new(core, ends.replica, observed, status).monitoring(monitor);
     let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
     let replica = replica.sharing(subscriptions(&directory, shard, &peers, doorbells));
     let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
     let application = match embedding {
-        Some(embedding) => embedding(directory.clone(), origin, store_ports, &peers),
+        Some(embedding) => embedding(directory.clone(), origin, ends.store, &peers),
         None => {
-            let store = StoreAgent::for_shard(directory.clone(), shard, stores, origin, store_ports, &peers);
+            let store = StoreAgent::new(directory.clone(), shard, stores, origin, ends.store, &peers);
             Application::redis(store, clients)
         }
     };

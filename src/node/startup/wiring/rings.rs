@@ -52,9 +52,7 @@ pub(super) struct Ends {
     pub open: Vec<(Consumer<Incoming>, Producer<Opened>)>,
     pub replica: ReplicaPorts,
     pub log: LogRings,
-    /// Without its reply sender, which is made around `replies`.
     pub store: StorePorts,
-    pub replies: Producer<Outgoing>,
     pub seal: Vec<SealEnds>,
     pub tx: (Consumer<SealedFrame>, Consumer<SendLink>),
     pub links: Consumer<LinkEvent>,
@@ -155,7 +153,7 @@ impl Rings {
             feedback: self.feedback.0,
             keeps: self.store_keeps.0,
             manager_bell: bell,
-            reply_sender: None,
+            outgoing: self.store_outgoing.0,
         };
         let (open, seal, tx, events) =
             (self.incoming.0, self.seal_links.0, self.send_links.0, self.link_events.0);
@@ -165,7 +163,6 @@ impl Rings {
             replica,
             log,
             store,
-            replies: self.store_outgoing.0,
             seal: seal_ends(
                 spread,
                 ([self.outgoing.1, self.store_outgoing.1], self.seal_links.1, self.sealed.0),

@@ -63,11 +63,7 @@ fn an_entry_that_meets_a_damaged_value_leaves_no_trace_and_can_run_again() {
         let replies = (0..).find_map(|good_reads| {
             lock(&cold.disk.0).reads_left = Some(good_reads * good_reads);
             let mut replies = Replies::default();
-            let outcome = Keyspace::attempt_entry(
-                (applier(&mut cold), |it| Some(it)),
-                (&entry, false),
-                Some(&mut replies),
-            );
+            let outcome = Keyspace::attempt_entry(applier(&mut cold), &entry, false, Some(&mut replies));
             lock(&cold.disk.0).reads_left = None;
             if outcome.is_err() {
                 failures += 1;
@@ -93,8 +89,7 @@ fn a_read_that_meets_a_damaged_value_fails_until_the_repair() {
         command(&mut body, 0, &argv(line));
         for reads_left in [Some(0), None] {
             lock(&host.disk.0).reads_left = reads_left;
-            let outcome =
-                Keyspace::attempt_read((applier(&mut host), |it| Some(it)), &body, &mut Replies::default());
+            let outcome = Keyspace::attempt_read(applier(&mut host), &body, &mut Replies::default());
             assert_eq!(outcome.is_ok(), reads_left.is_none(), "{line}");
         }
     }
@@ -135,7 +130,7 @@ fn a_marker_that_expires_a_field_of_a_damaged_hash_can_run_again() {
     let entry = Entry { origin, sequence, ..entry_after(&host.store, Stamp(9000), Vec::new()) };
     for reads_left in [Some(0), None] {
         lock(&host.disk.0).reads_left = reads_left;
-        let outcome = Keyspace::attempt_entry((applier(&mut host), |it| Some(it)), (&entry, true), None);
+        let outcome = Keyspace::attempt_entry(applier(&mut host), &entry, true, None);
         assert_eq!(outcome.is_ok(), reads_left.is_none());
     }
     assert_eq!(ask(&mut host.store, "HLEN h"), ":98");
