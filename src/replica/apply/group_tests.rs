@@ -9,7 +9,7 @@ use crate::identity::members;
 use crate::sizes::Sizes;
 use quorate_catalog::{Catalog, Class};
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeId, Origin, Slot};
+use quorate_core::base::{Body, GroupId, Instant, NodeId, Origin, Slot};
 use quorate_core::crypto::SigningKey;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Keep, Load, Outgoing, PeerCounters};

@@ -38,7 +38,9 @@ use super::clock_guard::ClockGuard;
 use super::monitor::Monitor;
 use super::shard::{Effects, Shard};
 use crate::groups::status::ReplicaStatus;
+use crate::groups::{Directory, Replicas};
 use crate::identity::members::plan::{Observed, Rejected};
+use crate::observations::Subscriptions;
 use crossbeam::channel::Receiver;
 use hdrhistogram::Histogram;
 use hosting::Hosting;
@@ -46,7 +48,7 @@ use metrics::Counts;
 use output::Waiting;
 use progress::Progress;
 use quorate_catalog::switch::untagged;
-use quorate_consensus::{Fault, Fetched, ProtocolExt, registry};
+use quorate_consensus::{Engine, Fault, Fetched, ProtocolExt, registry};
 use quorate_core::base::ring::{Consumer, Producer};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Origin, SharedCounter, Slot, SortedMap, Stamp, Ticket,
@@ -229,9 +231,27 @@ pub struct ObservedState {
     pub drain: SharedCounter,
 }
 
+/// What the agent needs from the rest of its node.
+pub struct Surroundings {
+    /// The node's groups and configuration.
+    pub directory: Directory,
+    /// The number of the shard whose groups the agent hosts.
+    pub shard: u8,
+    /// What that shard's log says about its groups.
+    pub logged: Logged,
+    /// Builds the cores of further groups.
+    pub replicas: Replicas,
+    /// Compares clocks and feature levels with the peers.
+    pub monitor: Monitor,
+    /// See `Log::must_sync`.
+    pub must_sync: SharedCounter,
+    /// Only the first shard has them.
+    pub subscriptions: Option<Subscriptions>,
+}
+
 /// One shard between its rings.
-pub struct ReplicaAgent<E> {
-    shard: Shard<E>,
+pub struct ReplicaAgent {
+    shard: Shard<Engine>,
     ports: Ports,
     selections: Selections,
     observed: ObservedState,
@@ -241,8 +261,7 @@ pub struct ReplicaAgent<E> {
     progress: SortedMap<GroupId, Progress>,
     /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
     applying: Applying,
-    /// A replica that runs without a node has only the groups that it was given.
-    hosting: Option<Hosting<E>>,
+    hosting: Hosting,
     switches: switching::Switches,
     backlogs: SortedMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
@@ -282,11 +301,10 @@ pub struct ReplicaAgent<E> {
     /// Nanoseconds that batches of the front waited for a turn.
     queue: Histogram<u64>,
     faults: Vec<(Fault, u64)>,
-    /// A replica that runs without a node has none.
-    monitor: Option<Monitor>,
+    monitor: Monitor,
     probing: detection::Probing,
-    subscriptions: Option<crate::observations::Subscriptions>,
-    clock_guard: Option<ClockGuard>,
+    subscriptions: Option<Subscriptions>,
+    clock_guard: ClockGuard,
     tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
 }
@@ -299,21 +317,24 @@ struct Selections {
     keeps: Selection,
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// `shard` has its groups, recovered. `observed` and `status` hold the numbers of group 1.
     pub fn new(
-        shard: Shard<E>,
+        mut shard: Shard<Engine>,
         ports: Ports,
         observed: ObservedState,
         status: ReplicaStatus,
-    ) -> ReplicaAgent<E> {
+        node: Surroundings,
+    ) -> ReplicaAgent {
+        let clock_guard = ClockGuard::new(node.directory.config().into());
+        let hosting = Hosting::new(&mut shard, node.directory, node.shard, node.logged, node.replicas);
         let first = shard.replica(GROUP_ONE).map(|replica| {
             status.leaderless.set(replica.capabilities.is_leaderless().into());
             (GROUP_ONE, Progress::of_first(&observed, status.clone(), replica.engine.last()))
         });
         let progress: SortedMap<GroupId, Progress> = first.into_iter().collect();
         let lost_seen = observed.peers.iter().map(|(_, counters)| counters.lost.get()).collect();
-        ReplicaAgent {
+        let mut agent = ReplicaAgent {
             shard,
             ports,
             selections: Selections::default(),
@@ -321,7 +342,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             status,
             applying: Applying::new(progress.keys().copied()),
             progress,
-            hosting: None,
+            hosting,
             switches: switching::Switches::default(),
             backlogs: SortedMap::new(),
             blocked_peers: SortedMap::new(),
@@ -348,23 +369,20 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             classes: ClassMetrics::default(),
             queue: latencies(),
             faults: Vec::new(),
-            monitor: None,
+            monitor: node.monitor,
             probing: detection::Probing::default(),
-            subscriptions: None,
-            clock_guard: None,
-            must_sync: SharedCounter::default(),
+            subscriptions: node.subscriptions,
+            clock_guard,
+            must_sync: node.must_sync,
             tap: None,
             failure: None,
-        }
+        };
+        agent.publish_recovered_members();
+        agent
     }
 
-    pub fn tapped(self, tap: Option<Box<dyn Tap>>) -> ReplicaAgent<E> {
+    pub fn tapped(self, tap: Option<Box<dyn Tap>>) -> ReplicaAgent {
         ReplicaAgent { tap, ..self }
-    }
-
-    pub fn with_sync_switch(mut self, must_sync: SharedCounter) -> ReplicaAgent<E> {
-        self.must_sync = must_sync;
-        self
     }
 
     /// Replaces the tap.
@@ -372,7 +390,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         self.tap = Some(tap);
     }
     /// The cores of its groups.
-    pub fn shard_mut(&mut self) -> &mut Shard<E> {
+    pub fn shard_mut(&mut self) -> &mut Shard<Engine> {
         &mut self.shard
     }
 
@@ -422,8 +440,8 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             self.send_catalog(NodeSet(linked.0 & !before.0));
         }
         lost.iter().for_each(|peer| self.shard.lost(now, peer));
-        if let Some(hosting) = &mut self.hosting {
-            NodeSet(lost.0 | (linked.0 ^ before.0)).iter().for_each(|peer| hosting.remotes.lost(peer));
+        for peer in NodeSet(lost.0 | (linked.0 ^ before.0)).iter() {
+            self.hosting.remotes.lost(peer);
         }
         lost.len() + usize::from(is_news)
     }
@@ -561,14 +579,8 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             if self.failure.is_some() {
                 return;
             }
-            if let Some(hosting) = &mut self.hosting {
-                hosting.remotes.settle(
-                    now,
-                    self.linked,
-                    |id| self.shard.replica(id).map(|replica| &replica.engine),
-                    &mut self.effects,
-                );
-            }
+            let core_of = |id| self.shard.replica(id).map(|replica| &replica.engine);
+            self.hosting.remotes.settle(now, self.linked, core_of, &mut self.effects);
             self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
             self.classes.observe(now, self.shard.origin(), &self.effects);
             let is_volatile = self.observed.is_volatile && !self.require_sync();
@@ -595,7 +607,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     fn groups_deadline(&self) -> Option<Instant> {
-        let of_remotes = self.hosting.as_ref().and_then(|hosting| hosting.remotes.deadline());
+        let of_remotes = self.hosting.remotes.deadline();
         self.shard.deadline().into_iter().chain(of_remotes).chain(self.switches.deadline()).min()
     }
 
@@ -619,7 +631,7 @@ fn entries(records: Vec<Stored>) -> Fetched {
     }
 }
 
-impl<E: ProtocolExt + Send> Agent for ReplicaAgent<E> {
+impl Agent for ReplicaAgent {
     fn name(&self) -> &'static str {
         "replica"
     }
@@ -666,13 +678,12 @@ impl<E: ProtocolExt + Send> Agent for ReplicaAgent<E> {
         if let Some(at) = self.blocked_at {
             return Some(at.after(FULL_PAUSE));
         }
-        let has_backlog = |hosting: &Hosting<E>| hosting.has_backlog(self.durable_seen);
         let must_retry = !self.waiting.outgoing.is_empty()
             || 0 < self.waiting.behind_store()
             || self.applying.has_backlog()
-            || self.hosting.as_ref().is_some_and(has_backlog);
+            || self.hosting.has_backlog(self.durable_seen);
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
-        let of_monitor = self.monitor.as_ref().map(Monitor::deadline);
+        let of_monitor = Some(self.monitor.deadline());
         let of_subscriptions = self.subscriptions.as_ref().and_then(|it| it.deadline);
         [self.groups_deadline(), of_monitor, self.probing.deadline(), of_subscriptions, retry]
             .into_iter()

@@ -568,10 +568,6 @@ impl<E: ProtocolExt> Shard<E> {
             .unwrap_or_default()
     }
 
-    /// Returns this shard's index on its node.
-    pub(crate) fn number(&self) -> u8 {
-        self.options.lane
-    }
     /// Ends the turn: fires the timeouts that are due, settles each group that had an input, and appends all output to `effects`.
     pub fn settle(&mut self, now: Instant, clock: Stamp, effects: &mut Effects) {
         self.settle_with(now, clock, &mut || (now, Instant::ZERO), effects);

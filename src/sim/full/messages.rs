@@ -5,7 +5,6 @@ use super::inspect::index;
 use super::world::{Event, MS, World};
 use crate::render::brief;
 use quorate_catalog::switch::untagged;
-use quorate_consensus::Engine;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet, lock};
 use quorate_core::limits::is_client;
 use quorate_core::wire::crdt::Packet;
@@ -105,7 +104,7 @@ impl World {
     pub(super) fn attach_taps(&mut self, node: usize) {
         let Some(carried) = self.swarm.carried else { return };
         let port = Arc::<Mutex<Port>>::default();
-        for (shard, replica) in self.agents::<ReplicaAgent<Engine>>(node).enumerate() {
+        for (shard, replica) in self.agents::<ReplicaAgent>(node).enumerate() {
             replica.set_tap(Box::new(ShardTap { port: port.clone(), shard, carried }));
         }
         self.messages.ports.insert(node, port);
@@ -116,7 +115,7 @@ impl World {
         let Some(carried) = self.swarm.carried else { return };
         let output = std::mem::take(&mut lock(&self.messages.ports[&node]).output);
         if !self.is_byzantine(node) && self.prng.chance(1, CHECK_EVERY) {
-            self.agents::<ReplicaAgent<Engine>>(node).for_each(|replica| replica.shard_mut().check());
+            self.agents::<ReplicaAgent>(node).for_each(|replica| replica.shard_mut().check());
         }
         self.take_replies(node);
         self.check_region(node, &output);

@@ -1,6 +1,5 @@
 //! A shard's agents in the order of their roles: those that every node has, around those of its [`Application`].
 
-use quorate_consensus::Engine;
 use quorate_replica::agent::NodeAgent;
 use quorate_replica::apply::StoreAgent;
 use quorate_replica::byzantine::{Interceptor, behind};
@@ -42,7 +41,7 @@ impl Application {
 pub(super) struct Agents {
     pub rx: Rx,
     pub open: Vec<Open>,
-    pub replica: ReplicaAgent<Engine>,
+    pub replica: ReplicaAgent,
     pub interceptor: Option<Interceptor>,
     pub log: LogAgent,
     pub seal: Vec<Seal>,

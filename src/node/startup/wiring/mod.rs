@@ -30,7 +30,7 @@ use quorate_consensus::Engine;
 use quorate_core::base::incarnation::History;
 use quorate_core::base::level::Levels;
 use quorate_core::base::ring::{Consumer, Producer, ring};
-use quorate_core::base::{GROUP_ONE, NodeId, Origin, SharedCounter};
+use quorate_core::base::{NodeId, Origin, SharedCounter};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerCounters, SealLink, SealedFrame};
@@ -43,7 +43,7 @@ use quorate_replica::groups::status::StoreStatus;
 use quorate_replica::groups::{Directory, Group, Replicas};
 use quorate_replica::identity::keys::{Maker, Secrets};
 use quorate_replica::observations::Subscriptions;
-use quorate_replica::replica::agent::ObservedState;
+use quorate_replica::replica::agent::{ObservedState, Surroundings};
 use quorate_replica::replica::monitor::Monitor;
 use quorate_replica::replica::offload::Offload;
 use quorate_replica::replica::{ReplicaAgent, Shard, group, shard};
@@ -195,10 +195,16 @@ pub(crate) fn wire_embedded(
     );
     reporter.peers = peers.clone();
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
-    let replica = ReplicaAgent::new(core, ends.replica, observed, status).monitoring(monitor);
-    let replica = replica.with_clock_bounds(config.into()).with_sync_switch(log.must_sync());
-    let replica = replica.sharing(subscriptions(&directory, shard, &peers, doorbells));
-    let replica = replica.hosting(directory.clone(), shard, rest.logged, replicas).with_recovered_members();
+    let surroundings = Surroundings {
+        directory: directory.clone(),
+        shard,
+        logged: rest.logged,
+        replicas,
+        monitor,
+        must_sync: log.must_sync(),
+        subscriptions: subscriptions(&directory, shard, &peers, doorbells),
+    };
+    let replica = ReplicaAgent::new(core, ends.replica, observed, status, surroundings);
     let application = match embedding {
         Some(embedding) => embedding(directory.clone(), origin, ends.store, &peers),
         None => {

@@ -15,7 +15,7 @@ pub(super) struct Transfer {
     answer: Verdict,
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     pub(super) fn answer_question(&mut self, now: Instant, clock: Stamp, question: Question) {
         match question {
             Question::Read(probe) => {

@@ -38,9 +38,9 @@ fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
     (Marker::Purge, steps.purges_wanted.get().clamp(1, GROUP_MARKERS_MAX))
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     pub(super) fn compact(&mut self, now: Instant) {
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         let compaction = hosting.directory.compaction();
         if hosting.shard == 0 {
             compaction.count_period();

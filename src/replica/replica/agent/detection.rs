@@ -2,7 +2,7 @@
 
 use super::ReplicaAgent;
 use crate::observations::{Topic, unwrap_subscriptions};
-use quorate_consensus::{FaultKind, ProtocolExt};
+use quorate_consensus::FaultKind;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::wire::forward;
 use quorate_core::wire::hop::Outgoing;
@@ -33,12 +33,10 @@ fn clocks(now: Instant, wall: Stamp) -> Now {
     Now { us: now.0 / 1000, clock_ms: wall.0 }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Once in each period of the monitor.
     pub(super) fn review_probing(&mut self) {
-        let first = self.hosting.as_ref().filter(|hosting| hosting.shard == 0);
-        let is_wanted = first.is_some_and(|hosting| hosting.directory.detection().wants_windows());
-        self.probing.is_on = is_wanted;
+        self.probing.is_on = self.hosting.shard == 0 && self.hosting.directory.detection().wants_windows();
     }
 
     /// Ends the sensor's period if that is due. Returns how much was done.
@@ -57,13 +55,12 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         peers.remove(self.shard.origin().node);
         let (window, probe) = self.probing.sensor.tick(now, peers.0, self.linked.0);
         self.send_admin(peers, &Topic::Probe.wrap(&probe));
-        if let Some(detection) = self.hosting.as_ref().map(|hosting| hosting.directory.detection()) {
-            if detection.adapt_windows.is_consumed() {
-                detection.adapt_windows.push(window.clone());
-            }
-            detection.windows.push(window);
-            detection.measured.ring();
+        let detection = self.hosting.directory.detection();
+        if detection.adapt_windows.is_consumed() {
+            detection.adapt_windows.push(window.clone());
         }
+        detection.windows.push(window);
+        detection.measured.ring();
     }
 
     /// Times the log's writes. Without durability nobody waits for them.
@@ -83,18 +80,17 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         if let Some(payload) = unwrap_subscriptions(body) {
             return self.receive_subscriptions(now, from, payload);
         }
-        match (Topic::unwrap(body).filter(|_| self.linked.contains(from)), &self.hosting) {
-            (Some((Topic::Probe, payload)), _) => {
+        if !self.linked.contains(from) {
+            return;
+        }
+        let mail = &self.hosting.directory.detection().mail;
+        match Topic::unwrap(body) {
+            Some((Topic::Probe, payload)) => {
                 let answer = self.probing.sensor.receive(clocks(now, wall), from.0, payload);
                 self.effects.outgoing.extend(answer.map(|answer| outgoing(from, Topic::Probe.wrap(&answer))));
             }
-            (Some((topic, payload)), Some(hosting)) => {
-                hosting.directory.detection().mail.deliver(from, topic, payload)
-            }
-            (None, Some(hosting)) if self.linked.contains(from) => {
-                hosting.directory.detection().mail.deliver_other(from, body)
-            }
-            _ => {}
+            Some((topic, payload)) => mail.deliver(from, topic, payload),
+            None => mail.deliver_other(from, body),
         }
     }
 }

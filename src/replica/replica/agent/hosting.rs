@@ -5,6 +5,7 @@ use super::native_clients::Versions;
 use super::{Progress, ReplicaAgent};
 use crate::groups::{Directory, Group, Groups, Replicas};
 use crate::replica::remotes::Remotes;
+use crate::replica::shard::Shard;
 use quorate_catalog::Catalog;
 use quorate_catalog::clients::client_id;
 use quorate_consensus::{Engine, ProtocolExt};
@@ -40,7 +41,7 @@ pub struct Logged {
 }
 
 /// The part of the replica agent that follows the directory.
-pub(super) struct Hosting<E> {
+pub(super) struct Hosting {
     pub directory: Directory,
     seen: u64,
     pub groups: Arc<Groups>,
@@ -49,7 +50,6 @@ pub(super) struct Hosting<E> {
     /// The record of the version in `logged`, until it is durable.
     unsynced: Option<Ticket>,
     pub replicas: Replicas,
-    pub into_core: fn(Engine) -> E,
     /// Groups of this shard whose replicas have not started yet.
     starting: SortedSet<GroupId>,
     /// Dropped groups whose snapshots are deleted once the ticket is durable.
@@ -77,7 +77,46 @@ pub(super) struct Hosting<E> {
     pub compaction: u64,
 }
 
-impl<E> Hosting<E> {
+impl Hosting {
+    /// Hosts the directory's groups of shard `shard`. `recovered` holds those that its log had.
+    pub fn new(
+        recovered: &mut Shard<Engine>,
+        directory: Directory,
+        shard: u8,
+        mut logged: Logged,
+        replicas: Replicas,
+    ) -> Hosting {
+        for (group, number, state) in std::mem::take(&mut logged.eras) {
+            recovered.set_era(group, number, state);
+        }
+        let groups = directory.latest();
+        directory.set_durable(logged.version);
+        Hosting {
+            remotes: Remotes::new(recovered.origin()),
+            directory,
+            seen: 0,
+            groups,
+            shard,
+            logged,
+            unsynced: None,
+            replicas,
+            starting: SortedSet::new(),
+            dropping: VecDeque::new(),
+            retired: (SortedSet::new(), Instant::ZERO),
+            transitions: Transitions::default(),
+            encoded: None,
+            native_clients: SortedMap::new(),
+            resend: NodeSet::default(),
+            received: SortedMap::new(),
+            is_shared: false,
+            last_voted: GROUP_ONE,
+            last_quota_vote: GroupId(0),
+            last_alarm_vote: GroupId(0),
+            last_marked: GroupId(0),
+            compaction: 0,
+        }
+    }
+
     /// Whether `host` has work, given the durable ticket.
     pub fn has_backlog(&self, durable: u64) -> bool {
         !self.starting.is_empty()
@@ -98,59 +137,16 @@ impl<E> Hosting<E> {
     }
 }
 
-impl ReplicaAgent<Engine> {
-    /// Hosts the directory's groups of shard `shard`. The agent's `Shard` holds those that were recovered.
-    pub fn hosting(
-        mut self,
-        directory: Directory,
-        shard: u8,
-        mut logged: Logged,
-        replicas: Replicas,
-    ) -> Self {
-        for (group, number, state) in std::mem::take(&mut logged.eras) {
-            self.shard.set_era(group, number, state);
-        }
-        let groups = directory.latest();
-        directory.set_durable(logged.version);
-        self.hosting = Some(Hosting {
-            remotes: Remotes::new(self.shard.origin()),
-            directory,
-            seen: 0,
-            groups,
-            shard,
-            logged,
-            unsynced: None,
-            replicas,
-            into_core: |engine| engine,
-            starting: SortedSet::new(),
-            dropping: VecDeque::new(),
-            retired: (SortedSet::new(), Instant::ZERO),
-            transitions: Transitions::default(),
-            encoded: None,
-            native_clients: SortedMap::new(),
-            resend: NodeSet::default(),
-            received: SortedMap::new(),
-            is_shared: false,
-            last_voted: GROUP_ONE,
-            last_quota_vote: GroupId(0),
-            last_alarm_vote: GroupId(0),
-            last_marked: GroupId(0),
-            compaction: 0,
-        });
-        self
-    }
-}
-
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Whether groups share this shard, so that none may hold up its rings or links.
     pub(super) fn is_shared(&self) -> bool {
-        self.hosting.as_ref().is_some_and(|hosting| hosting.is_shared)
+        self.hosting.is_shared
     }
 
     /// Follows the directory, and does a bounded part of the work that this causes. Returns how much was done.
     pub(super) fn host(&mut self, now: Instant) -> usize {
         let mut count = usize::from(self.follow_directory(now));
-        let Some(hosting) = &mut self.hosting else { return count };
+        let hosting = &mut self.hosting;
         if hosting.unsynced.take_if(|ticket| ticket.0 <= self.durable_seen).is_some() {
             hosting.directory.set_durable(hosting.logged.version);
         }
@@ -168,10 +164,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             hosting.directory.release(&std::mem::take(retired));
         }
         for _ in 0..STARTS_PER_TURN {
-            let Some(group) = self.hosting.as_ref().and_then(|hosting| hosting.starting.first().copied())
-            else {
-                break;
-            };
+            let Some(&group) = self.hosting.starting.first() else { break };
             self.start_replica(now, group);
             count += 1;
         }
@@ -179,7 +172,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn follow_directory(&mut self, now: Instant) -> bool {
-        let Some(hosting) = &mut self.hosting else { return false };
+        let hosting = &mut self.hosting;
         let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
         let catalog = &groups.catalog;
         self.classes.follow(catalog);
@@ -238,10 +231,10 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn start_replica(&mut self, now: Instant, id: GroupId) {
-        let Some(hosting) = self.hosting.as_mut() else { return };
+        let hosting = &mut self.hosting;
         if hosting.starting.remove(&id) {
             let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
-            let core = (hosting.into_core)(hosting.replicas.start(group, now));
+            let core = hosting.replicas.start(group, now);
             self.progress.insert(id, Progress::of(group, &hosting.directory, core.last()));
             self.shard.add_with(id, core, group.class.members, group.admitted_memory_max());
             self.shard.set_hosts(id, &group.placement);
@@ -257,11 +250,11 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// A group of this shard other than group 1. If this node is a member, its replica has started afterwards.
     pub(super) fn find(&mut self, now: Instant, id: GroupId) -> Option<Arc<Group>> {
         // A front end may have seen a newer catalog during this turn.
-        if !self.hosting.as_ref()?.groups.all.contains_key(&id) {
+        if !self.hosting.groups.all.contains_key(&id) {
             self.follow_directory(now);
         }
         self.start_replica(now, id);
-        let hosting = self.hosting.as_ref()?;
+        let hosting = &self.hosting;
         hosting.groups.all.get(&id).filter(|group| group.shard == hosting.shard).cloned()
     }
 
@@ -281,7 +274,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             opened.from = client_id(from);
             return is_expected.then_some(opened);
         }
-        if self.hosting.as_ref().is_some_and(|hosting| hosting.is_in_transition(id)) {
+        if self.hosting.is_in_transition(id) {
             self.request_certificates(&opened);
             if self.show_client(now, &opened) {
                 return None;
@@ -306,7 +299,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Whether an admitted message is a request that the replica must refuse, because it is below [`level::MINIMUM`]. Members refuse their own
     /// clients' commands, so this concerns native clients and nodes without a replica, which both have a client's id here.
     pub(super) fn is_request_below_level(&self, opened: &Opened) -> bool {
-        let group = || self.hosting.as_ref()?.groups.all.get(&opened.group);
+        let group = || self.hosting.groups.all.get(&opened.group);
         is_client(opened.from)
             && matches!(opened.message, Message::Forward(_))
             && group().is_some_and(|group| !level::is_served(group.store.level.get()))
@@ -326,7 +319,10 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does. Only witnesses get an unsigned one.
     pub(super) fn send_catalog(&mut self, peers: NodeSet) {
-        let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
+        let hosting = &mut self.hosting;
+        if hosting.shard != 0 {
+            return;
+        }
         let Some(body) = &hosting.encoded else { return };
         let peers = match hosting.groups.catalog.signature {
             Some(_) => peers,
@@ -345,18 +341,18 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Begins a period of the monitor.
     pub(super) fn resend_catalog(&mut self) {
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         hosting.received.clear();
         hosting.transitions.asked.clear();
         let peers = hosting.resend;
         self.send_catalog(peers);
-        self.hosting.iter_mut().for_each(|hosting| hosting.resend = NodeSet::default());
+        self.hosting.resend = NodeSet::default();
     }
 
     /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
     /// because any peer could make up another, except at a witness, which has no other source.
     pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
-        let Some(hosting) = self.hosting.as_mut() else { return };
+        let hosting = &mut self.hosting;
         let received = hosting.received.entry(from).or_default();
         if *received < CATALOGS_PER_PERIOD {
             *received += 1;

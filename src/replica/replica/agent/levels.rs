@@ -11,10 +11,10 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// A vote wakes its group, and thousands of groups must not elect at once.
 pub(super) const VOTES_PER_PERIOD: usize = 64;
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Votes for group 1's `level` in the next groups that are below it. Each rises in its own log, at one slot on all its replicas.
     pub(super) fn raise_groups(&mut self, now: Instant, level: u64) {
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         if level::NEWEST < level || hosting.groups.catalog.active().all(|class| level <= class.level) {
             return;
         }
@@ -42,7 +42,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// which is about group 1 and in the lane of votes, was such a vote or answer.
     #[cold]
     pub(super) fn confirm_level(&mut self, from: NodeId, message: &Message) -> bool {
-        let Some(monitor) = &mut self.monitor else { return false };
+        let monitor = &mut self.monitor;
         let me = self.shard.origin().node;
         match message {
             Message::Batch { batch, .. } => {

@@ -34,14 +34,14 @@ pub(super) struct Following {
     pub is_witness: bool,
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Whether this shard hosts group 1, and its members join and leave as learners.
     pub(super) fn has_learners(&self) -> bool {
         let replica = self.shard.replica(GROUP_ONE);
         replica.is_some_and(|replica| replica.capabilities.has_learners())
     }
     fn is_trusted(&self, membership: &Membership) -> bool {
-        self.hosting.as_ref().is_none_or(|hosting| hosting.directory.trusts(membership))
+        self.hosting.directory.trusts(membership)
     }
 
     /// Publishes group 1's members when they change, or are about to.
@@ -86,10 +86,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     fn publish_membership(&mut self, mut current: CurrentMembership) {
         if self.has_learners() {
             let Following { appended, removed, .. } = &self.following;
-            let joining = self
-                .hosting
-                .as_ref()
-                .and_then(|hosting| hosting.directory.waiting_to_join(&current.membership));
+            let joining = self.hosting.directory.waiting_to_join(&current.membership);
             let (mut listed, retired) = (current.membership.nodes(), current.membership.retired);
             let appended = appended.iter().filter(|member| !retired.contains(member.id));
             let guests = joining.iter().chain(appended).chain(removed.iter().map(|(member, _)| member));
@@ -146,11 +143,10 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Publishes the recovered epoch before any thread makes a link, or another shard would accept the revoked keys of the initial
     /// members for a moment. With learners, the file `members` does that.
-    pub fn with_recovered_members(mut self) -> Self {
+    pub(super) fn publish_recovered_members(&mut self) {
         if !self.has_learners() {
             self.publish_members();
         }
-        self
     }
 
     /// Begins a period of the monitor.
@@ -169,8 +165,8 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         // The core refuses unless it takes changes and the learner has caught up.
         for node in current.membership.staged.iter() {
             let step = plan::next_step(&Goal::Promote(current.membership.id_at(node)), &current.membership);
-            if let (Ok(Step::Submit(_, next)), Some(hosting)) = (step, &self.hosting) {
-                let batch = plan::request(hosting.directory.config().cluster.id, *next);
+            if let Ok(Step::Submit(_, next)) = step {
+                let batch = plan::request(self.hosting.directory.config().cluster.id, *next);
                 let _: Result<(), Rejected> = self.reconfigure(now, clock, batch, false);
             }
         }
@@ -179,10 +175,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// `None` on a shard without group 1.
     pub(super) fn observe(&self) -> Option<Observed> {
         let engine = &self.shard.replica(GROUP_ONE)?.engine;
-        let initial = || match &self.hosting {
-            Some(hosting) => hosting.directory.initial_nodes(),
-            None => self.ports.membership.latest().membership.clone(),
-        };
+        let initial = || self.hosting.directory.initial_nodes();
         Some(Observed {
             membership: engine.membership().map_or_else(initial, |(membership, _)| membership.clone()),
             is_changing: engine.coming().is_some(),

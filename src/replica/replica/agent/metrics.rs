@@ -17,9 +17,9 @@ pub struct Counts {
     pub catalogs_rejected: u64,
 }
 
-impl<E: ProtocolExt + Send> Metered for ReplicaAgent<E> {
+impl Metered for ReplicaAgent {
     fn report(&self, to: &mut dyn Report) {
-        let shard = self.hosting.as_ref().map_or(self.shard.number(), |hosting| hosting.shard).to_string();
+        let shard = self.hosting.shard.to_string();
         let of_all: &[(&str, &str)] = &[("shard", &shard)];
         to.counter(
             "quorate_messages_received_total",
@@ -67,9 +67,9 @@ impl<E: ProtocolExt + Send> Metered for ReplicaAgent<E> {
     }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     fn report_groups(&self, to: &mut dyn Report, labels: &[(&'static str, &str)], nodes: NodeSet) {
-        let last = self.hosting.as_ref().map_or(GROUP_ONE, |hosting| hosting.groups.last_with_metrics());
+        let last = self.hosting.groups.last_with_metrics();
         for (group, replica) in self.shard.replicas().take_while(|(group, _)| *group <= last) {
             report_group(to, group, replica);
             if replica.capabilities.is_byzantine() {

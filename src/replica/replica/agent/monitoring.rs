@@ -1,27 +1,21 @@
 //! The replica agent's use of its [`Monitor`]: reports to peers, the corrected clock, votes for a feature level, and signs of a rollback.
 
 use super::ReplicaAgent;
-use crate::replica::monitor::Monitor;
 use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, NodeId, NodeSet, Stamp, incarnation};
 use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
-    pub fn monitoring(mut self, monitor: Monitor) -> ReplicaAgent<E> {
-        self.monitor = Some(monitor);
-        self
-    }
-
+impl ReplicaAgent {
     /// Gives the shard the clock of a majority while the own one disagrees with it.
     pub(super) fn correct_clock(&mut self, now: Instant, wall: Stamp) {
-        self.shard.majority_time = self.monitor.as_ref().and_then(|monitor| monitor.correction(now, wall));
-        self.shard.clock_ceiling = self.monitor.as_ref().and_then(|monitor| monitor.ceiling(now));
+        self.shard.majority_time = self.monitor.correction(now, wall);
+        self.shard.clock_ceiling = self.monitor.ceiling(now);
     }
 
     /// Does what is due once a period, and compares clocks when a link has come up. Returns how much was done.
     pub(super) fn monitor(&mut self, now: Instant, wall: Stamp, is_relinked: bool) -> usize {
-        let Some(monitor) = &mut self.monitor else { return 0 };
+        let monitor = &mut self.monitor;
         let is_due = monitor.tick(now);
         if !is_due && !is_relinked {
             return 0;
@@ -72,8 +66,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn excuse(&mut self, clock: Stamp, nodes: NodeSet) -> Result<String, String> {
-        let monitor = self.monitor.as_mut().ok_or("this replica has no feature level")?;
-        monitor.excuse(clock, nodes, self.shard.members(GROUP_ONE), &self.observed.peers)
+        self.monitor.excuse(clock, nodes, self.shard.members(GROUP_ONE), &self.observed.peers)
     }
 
     /// Why the node must stop, if the last burst has shown that it went back in time.
@@ -96,11 +89,13 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn report_monitor(&self, to: &mut dyn Report) {
-        let Some((monitor, _)) = self.monitor.as_ref().zip(self.shard.replica(GROUP_ONE)) else { return };
+        if self.shard.replica(GROUP_ONE).is_none() {
+            return;
+        }
         let group = GROUP_ONE.to_string();
         let labels: &[(&str, &str)] = &[("group", &group)];
         let (skew_ms, lead_ms) = (self.status.clock_skew_ms.get() as i64, self.status.log_lead_ms.get());
-        to.gauge("quorate_feature_level", "The feature level in force.", labels, monitor.level() as f64);
+        to.gauge("quorate_feature_level", "The feature level in force.", labels, self.monitor.level() as f64);
         let help = "This node's clock minus the clock of a majority; 0 within group.clock_skew_max.";
         to.gauge("quorate_clock_skew_seconds", help, labels, skew_ms as f64 / 1000.0);
         let help = "How far the log's time is ahead of the clocks; 0 within group.clock_skew_max.";

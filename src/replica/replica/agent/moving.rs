@@ -72,20 +72,19 @@ impl Transitions {
     }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// The path for a batch of a group other than group 1.
     #[inline]
     pub(super) fn choose_path(&mut self, now: Instant, id: GroupId) -> Path<'_> {
-        let is_steady = self.hosting.as_ref().is_none_or(|hosting| !hosting.is_in_transition(id));
+        let is_steady = !self.hosting.is_in_transition(id);
         if is_steady
             && self.shard.replica(id).is_some_and(|replica| replica.engine.service() == Service::Local)
         {
             return Path::Replica;
         }
         // The shard refuses the batches of a group that does not exist.
-        let Some((group, hosting)) = self.find(now, id).zip(self.hosting.as_mut()) else {
-            return Path::Replica;
-        };
+        let Some(group) = self.find(now, id) else { return Path::Replica };
+        let hosting = &mut self.hosting;
         match self.shard.replica(id) {
             Some(replica) if can_serve(&group, replica) => {
                 if hosting.remotes.is_busy(id) {
@@ -105,7 +104,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Shows a message to the group's client, if there is one. Returns whether the message was for the client alone.
     pub(super) fn show_client(&mut self, now: Instant, opened: &Opened) -> bool {
-        let Some(hosting) = &mut self.hosting else { return false };
+        let hosting = &mut self.hosting;
         let protocol = hosting.groups.all.get(&opened.group).map(|group| group.class.protocol);
         let Some((remote, protocol)) = hosting.remotes.existing(opened.group).zip(protocol) else {
             return false;
@@ -127,7 +126,8 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// A joining replica that the members address has been admitted in an epoch that it does not know. It asks how that epoch began.
     pub(super) fn request_certificates(&mut self, opened: &Opened) {
         let (id, to) = (opened.group, opened.from);
-        let Some((hosting, replica)) = self.hosting.as_mut().zip(self.shard.replica(id)) else { return };
+        let hosting = &mut self.hosting;
+        let Some(replica) = self.shard.replica(id) else { return };
         let Some(group) = hosting.groups.all.get(&id) else { return };
         if !matches!(opened.message, Message::Forward(_))
             && group.replica.is_some_and(|me| !replica.members().contains(me.position()))
@@ -141,15 +141,13 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Whether an earlier replica of this process may have put batches into the group's log.
     pub(super) fn has_had_replica(&self, group: GroupId) -> bool {
-        self.hosting.as_ref().is_some_and(|hosting| hosting.transitions.deleted.contains(&group))
+        self.hosting.transitions.deleted.contains(&group)
     }
 
     /// Gives the key of a rotation to every replica and client.
     pub(super) fn hold(&mut self, key: &SigningKey) {
-        if let Some(hosting) = &mut self.hosting {
-            hosting.replicas.hold(key.clone());
-            hosting.remotes.hold(key);
-        }
+        self.hosting.replicas.hold(key.clone());
+        self.hosting.remotes.hold(key);
         let groups: Vec<GroupId> = self.shard.replicas().map(|(group, _)| group).collect();
         groups.into_iter().for_each(|group| self.shard.hold(group, key.clone()));
     }
@@ -158,7 +156,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(super) fn advance_moves(&mut self, now: Instant, clock: Stamp, request: MoveRequest) {
         let MoveRequest { version, groups, answer } = request;
         self.follow_directory(now);
-        if self.hosting.as_ref().is_none_or(|hosting| hosting.groups.catalog.version != version) {
+        if self.hosting.groups.catalog.version != version {
             return answer(Vec::new());
         }
         let report = |(id, signature)| self.advance_move(now, clock, id, (version, signature));
@@ -183,13 +181,12 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             });
         }
         if group.class.protocol.capabilities().is_eventual() {
-            let node = self.hosting.as_ref()?.directory.config().member_id();
+            let node = self.hosting.directory.config().member_id();
             let note = self.shard.replica(id)?.engine.move_obstacle().map(|why| format!("node {node} {why}"));
             return Some(MoveReport { group: id, is_done: note.is_none(), note });
         }
         // A leader that is to leave hands over first, so that its own batches are answered before it is removed.
-        if !target.members.contains(me.position()) && self.hosting.as_mut()?.transitions.withdrawn.insert(id)
-        {
+        if !target.members.contains(me.position()) && self.hosting.transitions.withdrawn.insert(id) {
             self.shard.withdraw(now, id);
             return None;
         }

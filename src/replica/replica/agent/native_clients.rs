@@ -1,7 +1,6 @@
 //! Tells native clients the catalog and the cluster's nodes: when they ask, and for a while afterwards whenever these change.
 
 use super::ReplicaAgent;
-use quorate_consensus::ProtocolExt;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId};
 use quorate_core::wire::current_membership::Notice;
 use quorate_core::wire::forward::Message;
@@ -31,11 +30,14 @@ impl Versions {
     }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     pub(super) fn inform_client(&mut self, to: NodeId, known: Versions, asked_at: Instant) {
         self.review_subscription_peers();
         let (has_learners, current) = (self.has_learners(), self.ports.membership.latest());
-        let Some(hosting) = self.hosting.as_mut().filter(|hosting| hosting.shard == 0) else { return };
+        let hosting = &mut self.hosting;
+        if hosting.shard != 0 {
+            return;
+        }
         let (catalog, level) = (hosting.groups.catalog.version, hosting.groups.first().store.level.get());
         // Otherwise the client follows epoch certificates.
         let epoch = if has_learners { current.membership.epoch } else { 0 };
@@ -53,7 +55,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     pub(super) fn inform_clients(&mut self) {
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         for (client, (known, asked_at)) in std::mem::take(&mut hosting.native_clients) {
             if self.now.since(asked_at) < 10 * ASK_EVERY {
                 self.inform_client(client, known, asked_at);

@@ -5,7 +5,7 @@
 
 use super::{PROBE, ReplicaAgent};
 use quorate_catalog::clients::sender_of;
-use quorate_consensus::{Fault, FaultKind, ProtocolExt};
+use quorate_consensus::{Fault, FaultKind};
 use quorate_core::base::GroupId;
 use quorate_core::limits::is_client;
 use quorate_core::wire::Message;
@@ -37,7 +37,7 @@ impl Waiting {
     }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Values that must not be lost wait when their ring is full.
     pub(super) fn hand_over(&mut self) {
         if !self.effects.faults.is_empty() {

@@ -86,7 +86,7 @@ impl Progress {
     }
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Tells the cores how far their stores have come. Returns how many have moved.
     pub(super) fn hear_stores(&mut self, now: Instant) -> usize {
         let (mut count, shard, all) = (0, &mut self.shard, &mut self.progress);
@@ -186,7 +186,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
         if let Some(shared) = &progress.replication {
             let replication = replica.engine.replication();
             if replication.has_handed_over && status.handed_over.get() == 0 {
-                self.hosting.iter().for_each(|hosting| hosting.directory.note_handover(group));
+                self.hosting.directory.note_handover(group);
             }
             *lock(shared) = replication;
         }
@@ -206,7 +206,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     pub(super) fn is_drained(&self) -> bool {
         self.counted <= self.durable_seen
             && self.backlogs.is_empty()
-            && self.hosting.as_ref().is_none_or(|hosting| hosting.remotes.is_idle())
+            && self.hosting.remotes.is_idle()
             && self.shard.is_quiet()
             && self.shard.replicas().all(|(_, replica)| replica.is_suspended || replica.engine.is_drained())
     }

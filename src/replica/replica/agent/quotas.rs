@@ -4,7 +4,6 @@
 use super::ReplicaAgent;
 use super::levels::VOTES_PER_PERIOD;
 use crate::groups::Group;
-use quorate_catalog::Catalog;
 use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GroupId, Instant, Stamp};
 use quorate_core::machine::memory_alarm::Lacks;
@@ -12,15 +11,16 @@ use quorate_core::machine::memory_alarm::Lacks;
 /// Groups go on growing until they have the vote.
 const ALARMS_PER_PERIOD: usize = 4 * VOTES_PER_PERIOD;
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
     pub(super) fn vote_for_quotas(&mut self, now: Instant) {
-        let has_quotas = |catalog: &Catalog| {
-            !catalog.sections().quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set))
-        };
-        let Some(hosting) = self.hosting.as_mut().filter(|it| has_quotas(&it.groups.catalog)) else {
+        let hosting = &mut self.hosting;
+        let catalog = &hosting.groups.catalog;
+        let has_quotas =
+            !catalog.sections().quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set));
+        if !has_quotas {
             return;
-        };
+        }
         let after = std::mem::replace(&mut hosting.last_quota_vote, GroupId(0));
         let is_due = |group: &Group| {
             // A witness has no state that would show the result.
@@ -39,7 +39,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
 
     /// Resizes the caches, and raises or clears this node's alarm in the next groups that need it.
     pub(super) fn review_memory(&mut self, now: Instant, clock: Stamp) {
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         let replicas = hosting.groups.all.values().filter(|group| group.is_member);
         let is_full = hosting.directory.storage().divide(replicas.map(|group| (group.shard, &group.usage)));
         let lacks = Lacks { memory: is_full, disk: hosting.directory.storage().disk.is_short() };

@@ -9,7 +9,7 @@ use quorate_core::wire::forward;
 use quorate_core::wire::grouped::append_selected;
 use quorate_core::wire::hop::{Keep, Outgoing};
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Passes a member's message, or any node's values, to the snapshot manager.
     pub(super) fn relay_in(&mut self, group: GroupId, from: NodeId, body: Body) {
         let is_response = body.bytes().first() == Some(&VALUES_RESPONSE);

@@ -3,7 +3,6 @@
 use super::moving::Path;
 use super::{ReplicaAgent, TURN_INPUTS_MAX};
 use crate::replica::read_modes::allows_stale;
-use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant};
 use quorate_core::wire::hop::{Demand, Failure};
 use std::collections::VecDeque;
@@ -11,7 +10,7 @@ use std::collections::VecDeque;
 /// The most batches in one group's backlog. The front ends' budgets bound their bytes.
 const BACKLOG_MAX: usize = 1024;
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Returns how many batches were taken. `fresh` reads the clock.
     pub(super) fn take_requests(&mut self, now: Instant, fresh: impl Fn() -> Instant) -> usize {
         let (mut count, mut taken) = (self.take_backlogs(now), None);

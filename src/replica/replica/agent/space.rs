@@ -3,7 +3,6 @@
 use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
 use crate::groups::Group;
-use quorate_consensus::ProtocolExt;
 use quorate_core::base::{Instant, Slot, Stamp};
 
 /// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
@@ -16,7 +15,7 @@ fn holds_log(group: &Group) -> bool {
     group.snapshot.slot.get() + ENTRIES_MAX <= applied || may_trail && group.usage.is_trimmed.get() == 0
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// Passes on at once what has changed about the disks, because a period of writes could use up a reserve. Returns how much that was.
     #[inline]
     pub(super) fn hear_disks(&mut self, now: Instant, wall: Stamp) -> usize {
@@ -38,7 +37,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     fn tell_short_members(&mut self) {
-        let Some(hosting) = &self.hosting else { return };
+        let hosting = &self.hosting;
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         self.disk_news.0 = storage.disk.news.clone();
         for group in groups.hosted(hosting.shard) {
@@ -55,7 +54,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// Tells the leaders which members' disks are short, and asks for the checkpoints that this node's disk or a peer's repair needs.
     pub(super) fn review_disk(&mut self, now: Instant) {
         self.tell_short_members();
-        let Some(hosting) = &mut self.hosting else { return };
+        let hosting = &mut self.hosting;
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_snapshot());
         let mut budget = MARKERS_MAX;

@@ -2,15 +2,9 @@
 
 use super::ReplicaAgent;
 use super::detection::outgoing;
-use crate::observations::Subscriptions;
-use quorate_consensus::ProtocolExt;
 use quorate_core::base::{Instant, NodeId};
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
-    pub fn sharing(self, subscriptions: Option<Subscriptions>) -> ReplicaAgent<E> {
-        ReplicaAgent { subscriptions, ..self }
-    }
-
+impl ReplicaAgent {
     /// Returns 1 if there was work.
     #[inline]
     pub(super) fn share_subscriptions(&mut self, now: Instant) -> usize {

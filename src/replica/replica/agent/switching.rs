@@ -212,12 +212,14 @@ fn report(group: GroupId, era: u32, stage: Stage, to: NodeSet) -> impl Iterator<
     to.iter().map(move |to| Outgoing { to, group, message: message.clone() })
 }
 
-impl<E: ProtocolExt + Send> ReplicaAgent<E> {
+impl ReplicaAgent {
     /// The era in which this node talks to a group, as a replica or as a client.
     #[inline]
     fn era_of(&self, id: GroupId) -> u32 {
-        let Some(hosting) = self.hosting.as_ref().filter(|_| self.switches.has_eras) else { return 0 };
-        match (self.shard.replica(id), hosting.groups.all.get(&id)) {
+        if !self.switches.has_eras {
+            return 0;
+        }
+        match (self.shard.replica(id), self.hosting.groups.all.get(&id)) {
             (Some(replica), _) => replica.era.number,
             (None, Some(group)) if group.is_member => group.earliest().class.era.number,
             (None, group) => group.map_or(0, |group| group.class.era.number),
@@ -240,16 +242,11 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     /// A node that leaves is a client of the next era, while its replica stays in the previous one.
     fn era_of_leaving_client(&self, sent: &Outgoing) -> Option<u32> {
         let Message::Forward(forward::Message::Batch { batch, .. }) = &sent.message else { return None };
-        let hosting = self
-            .hosting
-            .as_ref()
-            .filter(|_| batch.origin.node == client_position(self.shard.origin().node))?;
-        hosting
-            .groups
-            .all
-            .get(&sent.group)
-            .filter(|group| group.leaves_with_era())
-            .map(|group| group.class.era.number)
+        if batch.origin.node != client_position(self.shard.origin().node) {
+            return None;
+        }
+        let group = self.hosting.groups.all.get(&sent.group)?;
+        group.leaves_with_era().then_some(group.class.era.number)
     }
 
     /// Takes a message about a group other than group 1. Returns it without its tag if it is for the present era.
@@ -275,7 +272,8 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     fn receive_stage(&mut self, now: Instant, id: GroupId, from: NodeId, (era, stage): (u32, Stage)) {
-        let Some((hosting, replica)) = self.hosting.as_ref().zip(self.shard.replica(id)) else { return };
+        let hosting = &self.hosting;
+        let Some(replica) = self.shard.replica(id) else { return };
         let own = replica.era.number;
         if own < era {
             self.switches.activate(id, &hosting.groups, &self.shard);
@@ -305,7 +303,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     fn advance_active(&mut self, now: Instant, wall: Stamp) -> usize {
-        let Some(hosting) = &self.hosting else { return 0 };
+        let hosting = &self.hosting;
         let (groups, switches, shard) = (&hosting.groups, &mut self.switches, &mut self.shard);
         if std::mem::take(&mut switches.has_news) {
             shard.forget_dropped_eras();
@@ -379,7 +377,7 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
             has_acted = true;
         }
         // A restart must find the era of each snapshot and record in the catalog.
-        let is_logged = self.hosting.as_ref().is_some_and(|hosting| hosting.is_catalog_durable());
+        let is_logged = self.hosting.is_catalog_durable();
         if is_logged && !switch.next.leaves_with_era() && (switch.has_ended() || switch.agreement.may_leave())
         {
             switch.free_since.get_or_insert(now);
@@ -447,15 +445,11 @@ impl<E: ProtocolExt + Send> ReplicaAgent<E> {
     }
 
     fn enter_era(&mut self, now: Instant, wall: Stamp, switch: &Switch, start: Option<(Start, Digest)>) {
-        let Some(hosting) = &self.hosting else { return };
+        let hosting = &self.hosting;
         let (next, id, era) = (&switch.next, switch.next.id, switch.era());
         let (engine, records) = hosting.replicas.start_era(next, now, start);
         self.shard.follow_store(id, next.handover.state(), next.store.settled.get());
-        self.shard.replace_core(
-            id,
-            ((hosting.into_core)(engine), records),
-            (next.class.members, next.admitted_memory_max()),
-        );
+        self.shard.replace_core(id, (engine, records), (next.class.members, next.admitted_memory_max()));
         self.shard.log(switch.unmark());
         self.shard.set_era(id, era, next.handover.state());
         next.handover.set_core_era(era);

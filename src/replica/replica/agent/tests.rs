@@ -1,11 +1,14 @@
 //! The replica between rings that are full.
 
 use super::*;
+use crate::apply::group_tests::directory;
+use crate::identity::keys::Secrets;
 use crate::replica::{group, reads, route, shard};
-use quorate_consensus::Engine;
 use quorate_consensus::raft::{self, Raft, Setup};
+use quorate_core::base::level::{self, Levels};
 use quorate_core::base::ring::ring;
 use quorate_core::base::{JobId, NodeSet};
+use quorate_core::crypto::SecretKey;
 use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::pbft::Vote;
@@ -65,13 +68,34 @@ fn observed(is_volatile: bool) -> ObservedState {
     }
 }
 
+fn agent(shard: Shard<Engine>, ports: Ports, observed: ObservedState, status: ReplicaStatus) -> ReplicaAgent {
+    let directory = directory(&[]);
+    let secrets = Secrets { own: SecretKey::from_entropy([1; 32]), next: None };
+    let levels = Levels { in_force: SharedCounter::new(level::NEWEST), ..Levels::default() };
+    let node = Surroundings {
+        shard: 0,
+        logged: Logged::default(),
+        replicas: Replicas::new(directory.config().cluster.id, shard.origin(), &secrets),
+        monitor: Monitor::new(
+            NodeId(1),
+            levels,
+            SharedCounter::default(),
+            directory.config().group.clock_skew_max,
+        ),
+        must_sync: SharedCounter::default(),
+        subscriptions: None,
+        directory,
+    };
+    ReplicaAgent::new(shard, ports, observed, status, node)
+}
+
 /// A group of one has nobody but its log to wait for.
 #[test]
 fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
     for is_volatile in [false, true] {
         let (observed, status) = (observed(is_volatile), ReplicaStatus::default());
         let (durable, drain) = (observed.durable.clone(), observed.drain.clone());
-        let mut agent = ReplicaAgent::new(shard(1), ports(ring(4).1, ring(4).0), observed, status.clone());
+        let mut agent = agent(shard(1), ports(ring(4).1, ring(4).0), observed, status.clone());
         let mut driver = MemoryDriver::new(Disk::shared());
         agent.start(0, &mut driver).unwrap();
         for _ in 0..4 {
@@ -97,8 +121,7 @@ fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
 fn the_keepers_answers_are_taken_although_its_errands_wait() {
     let (mut answer, kept) = ring(4);
     let (keeps, _requests) = ring(4);
-    let mut agent =
-        ReplicaAgent::new(shard(3), ports(kept, keeps), observed(false), ReplicaStatus::default());
+    let mut agent = agent(shard(3), ports(kept, keeps), observed(false), ReplicaStatus::default());
     let mut driver = MemoryDriver::new(Disk::shared());
     let fetch = |job| Keep::Fetch { job: JobId(job), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 };
     agent.waiting.keeps.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(|job| (GROUP_ONE, fetch(job))));
@@ -134,7 +157,7 @@ fn a_long_command_reaches_the_store_one_turn_after_its_commit() {
     use quorate_resp::{Op, batch::encode};
     let (observed, (decided, mut store)) = (observed(true), ring(64));
     let ports = Ports { decided, ..ports(ring(4).1, ring(4).0) };
-    let mut agent = ReplicaAgent::new(shard(1), ports, observed, ReplicaStatus::default());
+    let mut agent = agent(shard(1), ports, observed, ReplicaStatus::default());
     let mut driver = MemoryDriver::new(Disk::shared());
     agent.start(0, &mut driver).unwrap();
     while store.pop().is_none() {
