@@ -123,7 +123,7 @@ fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
         });
     }
     (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    cluster.await_election();
     let (chat, rules) = (
         "groups create --name chat --protocol raft --prefix chat:",
         "groups create --name rules --protocol pbft --prefix rules:",

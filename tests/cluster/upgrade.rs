@@ -44,7 +44,7 @@ fn the_level_waits_for_a_dead_member_until_it_is_excused(mut cluster: Cluster) {
     let dead = cluster.nodes.len();
     cluster.set_all("cluster", "initial_level", 1);
     (1..dead).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    cluster.await_election();
     await_loading(&cluster, 1);
     let (code, said) = ctl(&cluster, &[]);
     assert!(
@@ -76,7 +76,7 @@ fn all_groups_follow_with_a_node_down(name: &str, flags: &str, groups: u32) {
     let mut cluster = Cluster::init_flags(name, 4, &flags.split_whitespace().collect::<Vec<_>>());
     cluster.set_all("cluster", "initial_level", 3);
     (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    cluster.await_election();
     let await_groups = |cluster: &Cluster, expected: u64| {
         for node in cluster.running() {
             let levels =

@@ -124,7 +124,7 @@ fn a_native_client_answers_loading_until_an_old_cluster_has_raised_its_level() {
     cluster.set_all("cluster", "initial_level", 1);
     // The level cannot rise without the vote of node 4.
     (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.await_leader();
+    cluster.await_election();
     let outside = cluster.start_client(64);
     assert!(outside.client().call(["INCR", "n"]).is_error_with("LOADING"));
     cluster.start_node(4);

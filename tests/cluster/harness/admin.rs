@@ -37,6 +37,15 @@ impl Cluster {
     pub fn poll(&self, node: usize, path: &str) -> Value {
         self.http_get(node, path).and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
     }
+    /// Waits until every running node knows a leader. Unlike `await_leader` it needs no write, which a group below level 5 refuses.
+    pub fn await_election(&self) {
+        for node in self.running() {
+            await_true(
+                || self.poll(node, "/statusz")["leader"].is_u64(),
+                || format!("node {node} knows a leader"),
+            );
+        }
+    }
     /// The first group of a class as a node lists it, or null.
     pub fn group(&self, node: usize, class: &str) -> Value {
         self.poll(node, &format!("/groups?group={class}"))["groups"][0].clone()
