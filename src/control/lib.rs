@@ -4,6 +4,7 @@ pub mod adapt;
 pub mod audit;
 pub mod backup;
 pub mod detection;
+mod failure;
 pub mod healing;
 pub mod leader_regions;
 pub mod members;

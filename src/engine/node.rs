@@ -116,10 +116,7 @@ impl EmbeddedNode {
         let _lock = FileLock::new(superblock::lock(&config.node.dir).map_err(RunError::from)?);
         let explain = |error| explain(config, error);
         safeguards::check_not_rolled_back(&config.node.dir).map_err(explain)?;
-        members::check_not_removed(config).map_err(|_| {
-            let directory = config.node.dir.display();
-            Error::Config(format!("the node of data_dir {directory} was removed from its cluster; to add it again, start it with an empty directory"))
-        })?;
+        check_not_removed(config)?;
         let journal = run.journal.clone();
         let observer = Box::new(move |record: &Record| journal.lock().record(record));
         let mut threads = Threads::start(config, Some(observer)).map_err(explain)?;
@@ -264,4 +261,11 @@ fn explain(config: &Resolved, error: RunError) -> Error {
         }
         None => Error::Failed(text),
     }
+}
+
+fn check_not_removed(config: &Resolved) -> Result<(), Error> {
+    members::check_not_removed(config).map_err(|_| {
+            let directory = config.node.dir.display();
+            Error::Config(format!("the node of data_dir {directory} was removed from its cluster; to add it again, start it with an empty directory"))
+        })
 }

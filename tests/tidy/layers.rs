@@ -6,6 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const TABLE: &str = "docs/internals/architecture.md";
 
+/// The modules of these crates may import each other. In `consensus`, the registry lists the cores, and they implement its traits. In
+/// `engine`, several modules add methods to the one public type.
+const UNLAYERED: &[&str] = &["consensus", "engine"];
+
 /// For each module, the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
@@ -84,7 +88,8 @@ fn violations(files: &[File], package: &str) -> Vec<String> {
 fn no_import_runs_upward() {
     let files = tree();
     let packages = files.iter().filter_map(|file| file.path.strip_prefix("src/")?.strip_suffix("/lib.rs"));
-    let wrong: Vec<_> = packages.flat_map(|package| violations(&files, package)).collect();
+    let layered = packages.filter(|package| !UNLAYERED.contains(package));
+    let wrong: Vec<_> = layered.flat_map(|package| violations(&files, package)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

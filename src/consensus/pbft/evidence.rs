@@ -98,15 +98,8 @@ impl Rules<'_> {
                     && self.is_signed(other)
             }
             Proof::NewView(view) => {
-                let fits = |change: &Change| {
-                    change.view == view.view
-                        && is_change_sane(change, self.window, self.checkpoint_every)
-                        && self.is_signed(change)
-                };
-                let changes: Vec<&Change> = view.changes.iter().collect();
-                let begins = changes.iter().all(|change| fits(change))
-                    && choose(&changes, self.quorum, self.window).is_some();
-                self.verify(node, &view.signed(self.group), &view.signature, &view.cosignature) && !begins
+                self.verify(node, &view.signed(self.group), &view.signature, &view.cosignature)
+                    && !self.justify_new_view(&view.changes, view.view)
             }
             Proof::Checkpoint { signed_vote: (vote, signature), digest, others } => {
                 let truth = Vote { digest: *digest, ..*vote };
@@ -128,6 +121,16 @@ impl Rules<'_> {
                 one.epoch == other.epoch && differ && signed(0, one) && signed(1, other)
             }
         }
+    }
+
+    /// Whether these view changes are valid, and suffice for a primary to begin `view`.
+    fn justify_new_view(&self, changes: &[Change], view: quorate_core::base::View) -> bool {
+        let is_valid = |change: &Change| {
+            change.view == view
+                && is_change_sane(change, self.window, self.checkpoint_every)
+                && self.is_signed(change)
+        };
+        changes.iter().all(is_valid) && choose(&Vec::from_iter(changes), self.quorum, self.window).is_some()
     }
     fn is_signed(&self, change: &Change) -> bool {
         self.verify(change.node, &change.signed(self.group), &change.signature, &change.cosignature)

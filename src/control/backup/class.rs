@@ -4,7 +4,7 @@
 
 use super::file::Reader;
 use super::{ClassShape, Gaps, Manifest, Progress, failure};
-use crate::members::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 use quorate_catalog::{Catalog, Class, Router};
 use quorate_core::base::{GroupId, SortedMap, SortedSet, Stamp, lock};
 use quorate_core::crypto::SigningKey;

@@ -12,7 +12,7 @@
 //! missing. Only a file with missing groups has version 2, so earlier releases read all others.
 
 use super::{Gaps, Locations, Manifest, failure};
-use crate::members::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 use quorate_core::base::{Digest, GroupId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

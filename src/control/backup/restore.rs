@@ -2,7 +2,7 @@
 
 use super::file::Reader;
 use super::{ClassShape, Locations, Manifest, Progress, failure};
-use crate::members::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 use bytes::Bytes;
 use quorate_catalog::regions::Locality;
 use quorate_catalog::{Definition, Router};

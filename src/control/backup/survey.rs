@@ -3,7 +3,7 @@
 use super::deployment::{Deployment, confirmed_settings};
 use super::protocol::{SURVEY_PATH, Survey, SurveyReply};
 use super::{Locations, Manifest, failure};
-use crate::members::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 use quorate_core::base::{Arrange, SortedMap, SortedSet};
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;

@@ -7,7 +7,7 @@ use super::round::{Fetcher, Remaining};
 pub use super::survey::Request;
 use super::survey::{Cluster, Node, survey};
 use super::{ClassShape, Gaps, Progress, failure};
-use crate::members::{Failure, Kind, Pending};
+use crate::failure::{Failure, Kind, Pending};
 use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_core::crypto::ClusterId;
 use quorate_replica::sync::env;

@@ -48,6 +48,7 @@ pub mod survey;
 pub(crate) mod switch;
 mod trust;
 
+pub use crate::failure::{Failure, Kind, Pending};
 pub use edit::Edit;
 pub use operator::{Operator, Signer, Signing};
 pub(crate) use planner::rehearse;
@@ -59,59 +60,14 @@ pub use submit::{Admitted, Control};
 pub use trust::Trust;
 
 use quorate_replica::sync::env;
-use quorate_runtime::http::client::ClientError;
-use std::pin::Pin;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long nodes may refuse a step because they have not seen the previous one.
 const LAG_MAX: Duration = Duration::from_secs(3);
 
-/// A running command. With the box, this crate compiles it once, instead of each crate that awaits it.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
-
 /// Receives the lines that report a change's progress.
 pub type Progress = fn(&str);
-
-/// Why a change has stopped.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// The request is invalid.
-    Usage,
-    /// No node answers.
-    NoConnection,
-    /// A node answered with an error.
-    ServerError,
-    /// A group lacks a quorum, or would lose it.
-    Unhealthy,
-    /// A file could not be written.
-    Io,
-    /// A signature or a key is wrong.
-    CheckFailed,
-    /// A backup's destination answers, and lacks an object.
-    Missing,
-    /// A step may or may not have taken effect.
-    Unknown,
-}
-
-/// A change that has stopped before its end.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-pub struct Failure {
-    /// The kind of cause.
-    pub kind: Kind,
-    /// The cause and the cure.
-    pub message: String,
-}
-
-impl Failure {
-    pub fn new(kind: Kind, message: impl Into<String>) -> Failure {
-        Failure { kind, message: message.into() }
-    }
-    fn usage(message: impl Into<String>) -> Failure {
-        Failure::new(Kind::Usage, message)
-    }
-}
 
 /// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
 async fn with_retries<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
@@ -138,21 +94,4 @@ fn contended() -> Failure {
         Kind::ServerError,
         "other commands keep changing the catalog; repeat this one when they have ended",
     )
-}
-
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
-        let kind = match error {
-            ClientError::Connect { .. } | ClientError::Broken { .. } => Kind::NoConnection,
-            ClientError::Unknown { .. } => Kind::Unknown,
-            ClientError::Foreign { .. } | ClientError::Refused { .. } => Kind::ServerError,
-        };
-        if let ClientError::Refused { address, status, body } = &error
-            && let Some(why) =
-                serde_json::from_str::<serde_json::Value>(body).unwrap_or_default()["error"].as_str()
-        {
-            return Failure::new(kind, format!("{address} answered {status}: {why}"));
-        }
-        Failure::new(kind, error.to_string())
-    }
 }

@@ -146,21 +146,23 @@ pub fn assemble(
     }
     let (levels, caller) = first.expect("a node has a shard");
     let safeguards = Safeguards::start(directory, superblock, (peers, levels), events.clone())?;
-    let groups = directory.clone();
-    let stored = move || {
-        groups.latest().all.values().fold((0, 0), |(bytes, keys), group| {
-            (bytes + group.store.memory.get(), keys + group.store.keys.get())
-        })
-    };
-    let _reclaim = (!common.is_embedded).then(|| reclaim::start(stored)).transpose();
-    let _reclaim =
-        _reclaim.map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))?;
+    let _reclaim = (!common.is_embedded).then(|| start_reclaiming(directory.clone())).transpose()?;
     let (status, probe, counts) = (common.status.clone(), probes[0].clone(), managers[0].counts());
     let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
     let (service, _healing) = common.serve(all_shards, keys, managers)?;
     let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
     Ok(Node { cores, service, status, probe, counts, removed, safeguards, _healing, _reclaim })
+}
+
+fn start_reclaiming(directory: Directory) -> Result<crossbeam::channel::Sender<()>, RunError> {
+    let stored = move || {
+        directory.latest().all.values().fold((0, 0), |(bytes, keys), group| {
+            (bytes + group.store.memory.get(), keys + group.store.keys.get())
+        })
+    };
+    reclaim::start(stored)
+        .map_err(machine("cannot start the thread that returns free memory", MORE_PROCESSES))
 }
 
 impl Common<'_> {

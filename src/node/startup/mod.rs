@@ -162,15 +162,8 @@ fn live(
     log_recovery(&booted, events);
     let _tracking = groups::crash_loop::Tracker::start(&directory, events)?;
     let credentials = tls.as_ref().map(|tls| tls.credentials.clone());
-    let mut node = startup::assembly::assemble(
-        &directory,
-        attack_plan,
-        &threads,
-        (begun, booted),
-        events,
-        None,
-        credentials,
-    )?;
+    let mut node =
+        assembly::assemble(&directory, attack_plan, &threads, (begun, booted), events, None, credentials)?;
     threads.hand_out(std::mem::take(&mut node.cores))?;
     let (clients, peers) = (config.client.listen.clone(), config.peer.listen.clone());
     let ready = Ready { node: config.node.id, clients, peers, admin: node.service.address() };
@@ -189,11 +182,7 @@ fn live(
     *next = Next::after(&ended, &directory, events);
     let ended = ended.map(|why| {
         events.emit(Event::Stop { why: why.into() });
-        env::block_on(continuous::before_drain(&directory));
-        finish_transactions(&directory, config.times.drain_within);
-        threads.drain(&endings, config.times.drain_within);
-        env::block_on(continuous::after_drain(&directory));
-        threads.close_logs(&directory.storage().damage.logs());
+        stop_in_order(&mut threads, &directory, &endings);
     });
     if !signals.is_empty() {
         *next = Next::End;
@@ -201,6 +190,16 @@ fn live(
     drop(threads);
     drop(node);
     ended
+}
+
+/// Finishes the open transactions, hands over leadership, ships the last entries to the backup, and closes the logs.
+fn stop_in_order(threads: &mut Threads, directory: &groups::Directory, endings: &[Ending]) {
+    let drain_within = directory.config().times.drain_within;
+    env::block_on(continuous::before_drain(directory));
+    finish_transactions(directory, drain_within);
+    threads.drain(endings, drain_within);
+    env::block_on(continuous::after_drain(directory));
+    threads.close_logs(&directory.storage().damage.logs());
 }
 
 /// Appends what `placement.cores = "auto"` has chosen. `Event` is a released type, so the choice cannot have an event of its own.

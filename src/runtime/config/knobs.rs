@@ -541,7 +541,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.uncommitted_bytes_max",
         size(64 * KIB, 4096 * MIB),
         Value("64MiB"),
-        "Maximum bytes appended but not yet committed; beyond it, the leader answers `-OVERLOADED`. Uses up to this much memory.",
+        "Maximum bytes appended but not yet applied; beyond it, the leader answers `-OVERLOADED`. Uses up to this much memory.",
     ),
     knob(
         "raft.tail_bytes",

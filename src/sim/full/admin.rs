@@ -4,9 +4,10 @@
 //! the requests between nodes, but not the operator's.
 
 use super::disk::Disk;
+use super::event::Event;
 use super::node::{Node, admin_address};
 use super::process::{Dial, Process};
-use super::world::{Event, MS, World};
+use super::world::{MS, World};
 use quorate_core::base::{Instant, SortedMap, Stamp};
 use quorate_replica::sync::env::{self, Receiver, Sender};
 use std::cell::Cell;

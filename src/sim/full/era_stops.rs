@@ -86,8 +86,9 @@ impl EraStops {
 mod tests {
     use super::*;
     use crate::full::Swarm;
+    use crate::full::event::Event;
     use crate::full::node::Down;
-    use crate::full::world::{Event, World};
+    use crate::full::world::World;
     use crate::violation::violates;
     use crate::{Faults, Options, ProtocolName, SimLevel};
     use quorate_catalog::Definition;

@@ -4,10 +4,11 @@
 //! PBFT, as many as may fail in addition to the Byzantine ones). Until the log has written its durability marker, a corrupt batch looks
 //! like a torn one. So a node that crashes that soon after a misdirected write is treated as one whose disk falsely reported success.
 
+use super::event::Event;
 use super::inspect::id;
 use super::sockets::Segment;
 use super::swarm::Swarm;
-use super::world::{Event, MS, World};
+use super::world::{MS, World};
 use crate::coverage::Reached;
 use crate::network::Break;
 use quorate_core::base::{GroupId, Prng};

@@ -1,8 +1,9 @@
 //! The nodes of the cluster as they come and go. Those after the initial ones are down until an operator needs them.
 
+use super::event::Event;
 use super::inspect::{id, index};
 use super::node::{Common, Down};
-use super::world::{Event, World};
+use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::hold;
 use quorate_catalog::Catalog;

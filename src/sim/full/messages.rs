@@ -1,8 +1,9 @@
 //! The messages between replicas. The world sees them before they are framed, and can carry them past the connections. Unlike the bytes of
 //! a stream, they can then be lost, repeated, reordered, held back and forged one by one.
 
+use super::event::Event;
 use super::inspect::index;
-use super::world::{Event, MS, World};
+use super::world::{MS, World};
 use crate::render::brief;
 use quorate_catalog::switch::untagged;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet, lock};

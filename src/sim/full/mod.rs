@@ -22,6 +22,7 @@ pub(crate) mod directed;
 pub(crate) mod disk;
 pub(crate) mod driver;
 mod era_stops;
+mod event;
 mod eventual;
 mod faults;
 mod groups;

@@ -32,9 +32,10 @@
 //! Eventual and queued writes may be lost only with a node that was destroyed or cannot start, and with a replica that had to begin anew.
 
 use super::counters::WRITE;
+use super::event::Event;
 use super::inspect::{id, index};
 use super::messages::Carried;
-use super::world::{Event, World};
+use super::world::World;
 use super::{GroupMix, MemberMix, Pbft, Swarm};
 use crate::options::{Fault, Faults, Options, ProtocolName};
 use crate::violation::hold;

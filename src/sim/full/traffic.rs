@@ -2,8 +2,9 @@
 
 use super::client::Client;
 use super::driver::{Connection, IoRequest};
+use super::event::Event;
 use super::sockets::{Party, Segment};
-use super::world::{Event, MS, Phase, World};
+use super::world::{MS, Phase, World};
 use crate::coverage::Reached;
 use bytes::{Bytes, BytesMut};
 use quorate_runtime::io::{Fd, Token};

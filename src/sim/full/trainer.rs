@@ -2,7 +2,8 @@
 //!
 //! With a deadline or an operator only n - f workers push, so the vectors of a round are known whenever it closes.
 
-use super::world::{Event, World};
+use super::event::Event;
+use super::world::World;
 use crate::violation::hold;
 use quorate_core::base::{GROUP_ONE, Prng};
 use quorate_core::wire::hop::Failure;

@@ -7,6 +7,7 @@ use super::checks::{Checks, FaultyActions};
 use super::client::{Account, Client};
 use super::counters::Counters;
 use super::disk::DiskFaultCounts;
+use super::event::{Event, Planned};
 use super::eventual::Eventual;
 use super::faults::RESTS_AFTER_MS;
 use super::groups::GroupRun;
@@ -29,8 +30,7 @@ use crate::violation::{self, fail, hold};
 use bytes::Bytes;
 use quorate_catalog::{Catalog, Class};
 use quorate_core::base::{NodeSet, Prng};
-use quorate_runtime::io::Token;
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
@@ -54,72 +54,6 @@ const VAIN_WAKES_MAX: u32 = 1000;
 const BUSY: &str = "no busy waiting";
 /// Starts in vain, all faults healed, after which a node is taken to refuse.
 const VAIN_STARTS_MAX: u32 = 3;
-
-/// What is going to happen.
-#[derive(Debug)]
-pub(super) enum Event {
-    /// A node was to be called at this time.
-    Wake { node: usize, run_id: u64 },
-    /// A node has been left in the midst of its work.
-    GoOn { node: usize, run_id: u64 },
-    /// A node is started.
-    Start { node: usize },
-    /// A node has started, as far as its disk is concerned.
-    Up { node: usize, run_id: u64 },
-    /// An operation on a disk is over.
-    File { node: usize, run_id: u64, operation: u64 },
-    /// A segment of a stream arrives.
-    Arrive { stream: u64, from: usize },
-    /// A node's attempt to connect arrives.
-    Connect { node: usize, run_id: u64, token: Token, address: String },
-    /// The result of a connection attempt reaches the node.
-    Connected { node: usize, run_id: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
-    /// Carried messages arrive.
-    Deliver { node: usize },
-    /// A node may learn that a carried message was lost.
-    Lost { from: usize, to: usize },
-    /// A client wants something, or looks at its watch.
-    Client { index: usize, timer: u64 },
-    /// A node that goes down in order is gone.
-    Gone { node: usize, run_id: u64 },
-    /// A command on the operator's machine is due.
-    Process { id: u64 },
-    /// Stopped nodes start, and the network heals.
-    OutagesEnd,
-    /// A disk works again as it should.
-    DiskWell { node: usize },
-    /// The disks have more than their reserve again.
-    SpaceReturns,
-    /// An operator's pause ends.
-    Operator { index: usize },
-    /// The next batch for a counter or an eventual group is due.
-    Load,
-    /// The trainer's pause ends.
-    Trainer,
-}
-
-struct Planned {
-    at: u64,
-    serial: u64,
-    event: Event,
-}
-
-impl PartialEq for Planned {
-    fn eq(&self, other: &Planned) -> bool {
-        self.serial == other.serial
-    }
-}
-impl Eq for Planned {}
-impl PartialOrd for Planned {
-    fn partial_cmp(&self, other: &Planned) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Planned {
-    fn cmp(&self, other: &Planned) -> Ordering {
-        (self.at, self.serial).cmp(&(other.at, other.serial))
-    }
-}
 
 /// What the world keeps of a node.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Long values that are overwritten all the time, so that checkpoints and garbage collection run between crashes, power cuts and full disks.
 
+use crate::full::event::Event;
 use crate::full::inspect::Waiter;
 use crate::full::node::Instance;
-use crate::full::world::Event;
 use crate::full::{Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
 use crate::violation::{catch, hold, violates};

@@ -11,9 +11,10 @@ mod tests;
 pub(super) use backup::Backup;
 pub(super) use draw::Operation;
 
+use super::event::Event;
 use super::inspect::index;
 use super::swarm::Swarm;
-use super::world::{Event, World};
+use super::world::World;
 use crate::coverage::Reached;
 use crate::violation::hold;
 use backup::Acknowledged;

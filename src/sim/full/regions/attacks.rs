@@ -2,9 +2,10 @@
 //! message may come from any of its nodes.
 
 use crate::byzantine::{Attack, PbftAttackers};
+use crate::full::event::Event;
 use crate::full::inspect::{id, index};
 use crate::full::node::Node;
-use crate::full::world::{Event, World};
+use crate::full::world::World;
 use crate::network::Network;
 use quorate_consensus::bft::{MessageFate, Outbound, Quorum};
 use quorate_consensus::pbft;

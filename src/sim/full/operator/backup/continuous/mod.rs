@@ -75,7 +75,7 @@ async fn start(config: &Resolved, addresses: &[String], plan: &str) -> Result<()
 
 impl Run {
     /// Returns once the first time can be restored. The operator does nothing yet.
-    fn begin(seed: u64, mut swarm: Swarm, retention_ms: u64) -> Run {
+    fn begin(seed: u64, mut swarm: Swarm, retention_ms: u64, has_faults: bool) -> Run {
         swarm.groups.iter_mut().for_each(|mix| (mix.shards, mix.operators) = (1, 0));
         (swarm.clients, swarm.force, swarm.has_large_values, swarm.has_continuous_backup) =
             (0, 0, false, true);
@@ -109,7 +109,12 @@ impl Run {
             lifetime_ms: 2 * retention_ms,
             restores: 0,
         };
-        run.catch_up();
+        // Random faults may keep a group without a quorum for any time, so such a run is checked once they have ended.
+        if has_faults {
+            run.wait_for_present();
+        } else {
+            run.catch_up();
+        }
         run
     }
 
@@ -175,13 +180,17 @@ impl Run {
 
     /// Waits until the backup has all writes so far, and every node has heard of its gaps.
     fn catch_up(&mut self) -> Status {
+        hold!(CATCHES_UP, self.wait_for_present(), "{:#?}", self.statuses());
+        self.status()
+    }
+
+    /// Returns whether a node has claimed the present time within `CATCH_UP_MS`.
+    fn wait_for_present(&mut self) -> bool {
         let wanted = self.now_ms();
-        let is_there = (0..CATCH_UP_MS / STEP_MS).any(|_| {
+        (0..CATCH_UP_MS / STEP_MS).any(|_| {
             self.step();
             self.status().restorable_ms.is_some_and(|claim| wanted <= self.time_of(claim))
-        });
-        hold!(CATCHES_UP, is_there, "{:#?}", self.statuses());
-        self.status()
+        })
     }
 
     fn acknowledged_before(&self, time: u64) -> Option<&Acknowledged> {

@@ -14,7 +14,7 @@ fn begin_with(protocol: ProtocolKind, retention_ms: u64) -> Run {
     swarm.groups =
         Some(GroupMix { switches: true, ..GroupMix::of(vec![Definition::new("a", protocol, "a:")]) });
     (swarm.protocol, swarm.pbft, swarm.regions, swarm.skew_ms) = (ProtocolName::Raft, None, 0, 1);
-    Run::begin(0, swarm, retention_ms)
+    Run::begin(0, swarm, retention_ms, false)
 }
 
 impl World {
@@ -74,7 +74,7 @@ mod tests {
         println!("seed {seed}");
         let options = Options { faults, ..Options::of(0).with_operations() };
         let swarm = (1000 * seed..).map(|seed| Swarm::of(seed, &options)).find(is_wanted).unwrap();
-        Run::begin(seed, swarm, HOUR_MS)
+        Run::begin(seed, swarm, HOUR_MS, faults != Faults::NONE)
     }
 
     fn operate(run: &mut Run, operations: &'static [Operation], name: &str) {

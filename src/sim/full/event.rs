@@ -1,0 +1,71 @@
+//! [`Event`]: what the whole-node simulator schedules in virtual time.
+
+use quorate_runtime::io::Token;
+use std::cmp::Ordering;
+
+/// What is going to happen.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// A node was to be called at this time.
+    Wake { node: usize, run_id: u64 },
+    /// A node has been left in the midst of its work.
+    GoOn { node: usize, run_id: u64 },
+    /// A node is started.
+    Start { node: usize },
+    /// A node has started, as far as its disk is concerned.
+    Up { node: usize, run_id: u64 },
+    /// An operation on a disk is over.
+    File { node: usize, run_id: u64, operation: u64 },
+    /// A segment of a stream arrives.
+    Arrive { stream: u64, from: usize },
+    /// A node's attempt to connect arrives.
+    Connect { node: usize, run_id: u64, token: Token, address: String },
+    /// The result of a connection attempt reaches the node.
+    Connected { node: usize, run_id: u64, token: Token, made: Result<u64, std::io::ErrorKind> },
+    /// Carried messages arrive.
+    Deliver { node: usize },
+    /// A node may learn that a carried message was lost.
+    Lost { from: usize, to: usize },
+    /// A client wants something, or looks at its watch.
+    Client { index: usize, timer: u64 },
+    /// A node that goes down in order is gone.
+    Gone { node: usize, run_id: u64 },
+    /// A command on the operator's machine is due.
+    Process { id: u64 },
+    /// Stopped nodes start, and the network heals.
+    OutagesEnd,
+    /// A disk works again as it should.
+    DiskWell { node: usize },
+    /// The disks have more than their reserve again.
+    SpaceReturns,
+    /// An operator's pause ends.
+    Operator { index: usize },
+    /// The next batch for a counter or an eventual group is due.
+    Load,
+    /// The trainer's pause ends.
+    Trainer,
+}
+
+/// An event in the queue. `serial` orders those with equal times.
+pub(super) struct Planned {
+    pub at: u64,
+    pub serial: u64,
+    pub event: Event,
+}
+
+impl PartialEq for Planned {
+    fn eq(&self, other: &Planned) -> bool {
+        self.serial == other.serial
+    }
+}
+impl Eq for Planned {}
+impl PartialOrd for Planned {
+    fn partial_cmp(&self, other: &Planned) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for Planned {
+    fn cmp(&self, other: &Planned) -> Ordering {
+        (self.at, self.serial).cmp(&(other.at, other.serial))
+    }
+}
