@@ -15,7 +15,6 @@ use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::era;
 use quorate_core::wire::members::Membership;
 use quorate_core::wire::{Entry, EntryKind};
-use quorate_runtime::io::streaming;
 use quorate_store::FaultModel;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -83,7 +82,7 @@ impl Run {
                 }
             };
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - chunk.len()));
-            streaming::append(chunk, now);
+            chunk.extend_from_slice(now);
             bytes = later;
         }
     }

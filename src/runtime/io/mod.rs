@@ -28,7 +28,6 @@ pub mod profile;
 pub mod progress;
 pub mod restart;
 pub mod scratch;
-pub mod streaming;
 pub mod unauthenticated;
 pub(crate) mod uncached;
 pub mod uring;
