@@ -276,7 +276,7 @@ impl Move {
     }
 
     /// The next version, unsigned, in which one more class with fixed members begins an era with the key of this move. `None` once all such
-    /// classes have that key. [`Catalog::end_switch`] ends the switch. This is how keys rotate at feature level 3, so it is
+    /// classes have that key. [`Catalog::end_switch`] ends the switch. It is also
     /// `None` for a change of members, whose era [`Move::begin`] begins.
     pub fn begin_era(&self, catalog: &Catalog) -> Result<Option<Catalog>, MoveError> {
         if self.from.is_some() || self.to.is_some() {

@@ -28,7 +28,7 @@ pub(crate) fn parse_window(text: &str) -> Result<Duration, String> {
 #[derive(Clone, Default)]
 pub(crate) struct Sample {
     pub overview: Overview,
-    /// By member id. Nodes of release 0.2.0 report none.
+    /// By member id.
     pub threads: BTreeMap<u32, Vec<ThreadTime>>,
     pub usage: Usage,
     pub health: Health,

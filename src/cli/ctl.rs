@@ -689,8 +689,7 @@ fn members(
     let row = |member: &Value| {
         let text = |name: &str| member[name].as_str().unwrap_or_default().to_owned();
         let id = member["id"].as_u64().unwrap_or_default();
-        // Release 0.1.0 reports no position, and its ids are positions.
-        let position = member["position"].as_u64().unwrap_or(id) as u8;
+        let position = member["position"].as_u64().unwrap_or_default() as u8;
         let name =
             if u64::from(position) == id { id.to_string() } else { format!("{id} (position {position})") };
         let role = match (member["role"].as_str().unwrap_or("voter"), member["has_data"] == false) {

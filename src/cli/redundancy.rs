@@ -5,7 +5,7 @@ use quorate_replica::status::Client;
 use quorate_runtime::http::client::{HTTP_TIMEOUT, in_parallel};
 use serde_json::{Value, json};
 
-/// Empty if no node reports it, as in a cluster of an earlier release.
+/// Empty if no node reports it.
 #[derive(Default)]
 pub(super) struct Redundancy {
     /// The rows of `GET /tolerance`.

@@ -106,7 +106,7 @@ fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) 
     let key = known.clone().unwrap_or_else(|| SigningKey::from_entropy(random_bytes()));
     let request = Request::Trust(Trust::Enable(key.public()));
     if let Some(config) = target.config.filter(|_| known.is_none() && !how.dry_run) {
-        // A refusal must leave no file, because later commands would show it to nodes of an older release.
+        // A refusal must leave no file, because later commands would send its token.
         if target.submit(&request, true, (&how.access, token.clone()), output)?.membership.clients.is_empty()
         {
             return Err(Failure::usage(

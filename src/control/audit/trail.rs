@@ -17,7 +17,7 @@ const QUORUM_WAIT: Duration = Duration::from_secs(1);
 pub struct Trail<'a>(pub &'a GroupAccess);
 
 impl Trail<'_> {
-    /// Fails where no request can succeed yet. Replicas of older releases would not know the commands.
+    /// Fails where no request can succeed yet.
     pub fn check(self) -> Result<(), String> {
         if self.0.directory.is_witness() {
             return Err("a witness holds no audit trail; ask another node".into());

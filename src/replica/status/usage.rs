@@ -12,7 +12,7 @@ pub(crate) const NEARLY_FULL: f64 = 0.9;
 pub struct Usage {
     /// By name.
     pub classes: Vec<ClassUsage>,
-    /// By member id. Nodes of release 0.2.0 report none.
+    /// By member id.
     pub nodes: BTreeMap<u32, NodeUsage>,
     /// The continuous backup, as the answering node sees it.
     pub backup: crate::groups::backup_plan::Status,
