@@ -9,8 +9,9 @@ mod codec;
 pub mod database;
 mod dealings;
 pub mod handovers;
+pub mod initial;
 pub mod moves;
-pub(crate) mod named_nodes;
+pub mod named_nodes;
 pub mod operation;
 mod placement;
 pub mod policy;
@@ -38,6 +39,7 @@ use quorate_core::crypto::{ClusterId, HybridSignature, VerifyingKey};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::{MemberId, Membership};
 use regions::{Locality, Regions};
+use sections::Sections;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -137,6 +139,8 @@ pub struct Catalog {
     pub nodes_changed: u64,
     /// The region of each node.
     pub regions: Regions,
+    /// The optional parts. Fill one only from feature level 4, because older releases cannot read them.
+    pub sections: Sections,
     /// The operator's signature over [`Catalog::digest`].
     pub signature: Option<HybridSignature>,
 }
@@ -231,17 +235,17 @@ impl Catalog {
 
     /// An unsigned catalog without moves or regions.
     fn new(cluster: ClusterId, version: u64, next_group: GroupId, classes: Vec<Class>) -> Catalog {
-        let (placements, departed, nodes_changed, regions, signature) = Default::default();
         Catalog {
             cluster,
             version,
             next_group,
             classes,
-            placements,
-            departed,
-            nodes_changed,
-            regions,
-            signature,
+            placements: BTreeMap::new(),
+            departed: Vec::new(),
+            nodes_changed: 0,
+            regions: Regions::default(),
+            sections: Sections::default(),
+            signature: None,
         }
     }
 

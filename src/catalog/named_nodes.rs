@@ -75,27 +75,19 @@ impl Catalog {
     }
 }
 
-impl Regions {
-    /// Whether the configuration says which of its classes have named nodes, as that of a restored cluster does.
-    pub fn lists_named_nodes(&self) -> bool {
-        self.1.named_nodes.is_some()
-    }
-
-    /// Otherwise they are the classes with one table whose nodes do not follow from their regions. The definitions are placed on `all`.
-    pub fn with_named_nodes(mut self, classes: &[Definition], all: NodeSet) -> Regions {
-        let named = |class: &Definition| {
-            let nodes =
-                class.nodes.filter(|_| classes.iter().filter(|it| it.name == class.name).count() == 1)?;
-            let unnamed = Definition { nodes: None, ..class.clone() }.placed(&self, all);
-            let is_derived = unnamed.is_ok_and(|it| it.nodes == Some(nodes));
-            (!is_derived && !class.prefix.is_empty()).then(|| (class.name.clone(), nodes))
-        };
-        let found = NamedNodes::from_iter(classes.iter().filter_map(named));
-        if !self.lists_named_nodes() && !found.is_empty() {
-            self.1.named_nodes = Some(found);
-        }
-        self
-    }
+/// The named nodes that the classes of a configuration imply, or `None` if there are none. The definitions are placed on `all`.
+///
+/// A class has named nodes if it has one table, and its nodes do not follow from its regions.
+pub fn implied_by(classes: &[Definition], regions: &Regions, all: NodeSet) -> Option<NamedNodes> {
+    let named = |class: &Definition| {
+        let nodes = class.nodes?;
+        let has_one_table = classes.iter().filter(|it| it.name == class.name).count() == 1;
+        let unnamed = Definition { nodes: None, ..class.clone() }.placed(regions, all);
+        let is_derived = unnamed.is_ok_and(|it| it.nodes == Some(nodes));
+        (has_one_table && !is_derived && !class.prefix.is_empty()).then(|| (class.name.clone(), nodes))
+    };
+    let found = NamedNodes::from_iter(classes.iter().filter_map(named));
+    (!found.is_empty()).then_some(found)
 }
 
 pub(super) fn put(all: &NamedNodes, out: &mut Vec<u8>) {
@@ -171,7 +163,7 @@ mod tests {
         };
         let sets = [NodeSet(0b110), NodeSet(0b1100)].map(|nodes| on("spread", Some(nodes)));
         let others = [on("all", Some(ALL)), on("any", None), within("eu", ALL), within("few", NodeSet(0b10))];
-        let found = regions.with_named_nodes(&[&sets[..], &others].concat(), ALL).1.named_nodes.unwrap();
+        let found = implied_by(&[&sets[..], &others].concat(), &regions, ALL).unwrap();
         assert_eq!(Vec::from_iter(found.keys()), ["all", "few"]);
     }
 

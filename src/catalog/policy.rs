@@ -7,9 +7,8 @@
 
 use super::Catalog;
 use super::codec::{put_optional, take_optional};
-use super::regions::Regions;
 use bytes::BufMut;
-use quorate_core::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet, SortedMap};
+use quorate_core::base::{Digest, GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::array;
 
@@ -117,19 +116,6 @@ impl Catalog {
         let mut next = self.successor();
         next.sections_mut().policy = Some(Box::new(policy));
         next
-    }
-}
-
-/// A configuration keeps `cluster.zero_trust` here, like its initial number of shards.
-impl Regions {
-    /// The key that verifies admin tokens, if the cluster begins with zero trust.
-    pub fn token_key(&self) -> Option<VerifyingKey> {
-        self.1.policy.as_ref().map(|policy| policy.token_key)
-    }
-    /// With a key, the cluster begins with zero trust.
-    pub fn with_token_key(mut self, key: Option<VerifyingKey>) -> Regions {
-        self.1.policy = key.map(|key| Box::new(Policy::new(GROUP_ONE, key)));
-        self
     }
 }
 

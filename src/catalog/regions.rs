@@ -13,11 +13,7 @@ pub(crate) const REGION_BYTES_MAX: usize = 32;
 
 /// The region of each node, by position. Empty in a cluster without regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Regions(
-    SortedMap<NodeId, String>,
-    /// See [`Catalog::sections`]. They are kept here because programs may construct a `Catalog`, which therefore cannot get a new field.
-    pub(super) super::sections::Sections,
-);
+pub struct Regions(SortedMap<NodeId, String>);
 
 /// The regions of a class. The default allows everything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -133,10 +129,7 @@ impl Regions {
             let node = MemberId::at(NodeId(array::<1>(bytes)?[0]), 0)?.position();
             Some((node, take_name(bytes)??))
         };
-        (0..count)
-            .map(|_| entry(bytes))
-            .collect::<Option<_>>()
-            .map(|nodes| Regions(nodes, Default::default()))
+        (0..count).map(|_| entry(bytes)).collect::<Option<_>>().map(Regions)
     }
 
     /// Checks the members of a class that tolerates Byzantine regions. Without regions, each node counts as one.

@@ -17,11 +17,10 @@ use super::handovers::{self, Handovers};
 use super::named_nodes::{self, NamedNodes};
 use super::operation::{OPERATIONS_MAX, Operation};
 use super::policy::Policy;
-use super::regions::Regions;
 use super::resize::Resize;
 use super::rotations::Rotations;
 use super::{Catalog, quotas};
-use quorate_core::base::{GROUP_ONE, GroupId, level};
+use quorate_core::base::{GroupId, level};
 use quorate_core::machine::quota::Quota;
 use quorate_core::wire::members::array;
 use std::collections::BTreeMap;
@@ -70,7 +69,7 @@ pub struct Sections {
 impl Catalog {
     /// Its optional parts.
     pub fn sections(&self) -> &Sections {
-        &self.regions.1
+        &self.sections
     }
     /// The next version, unsigned, with this plan of a continuous backup. Its length is limited by [`backup_bytes_max`].
     pub fn with_backup(&self, plan: Option<String>) -> Catalog {
@@ -80,41 +79,7 @@ impl Catalog {
     }
     /// Its optional parts. Fill one only from feature level 4, because older releases cannot read them.
     pub fn sections_mut(&mut self) -> &mut Sections {
-        &mut self.regions.1
-    }
-}
-
-/// A configuration keeps `cluster.policies` here: the sections that a restored cluster begins with.
-impl Regions {
-    /// The eviction policies, the named nodes, and what zero trust has beside its key. `None` if there is nothing of these.
-    pub fn policies(&self) -> Option<Vec<u8>> {
-        let policy =
-            self.1.policy.as_deref().map(|it| Policy { token_key: Default::default(), ..it.clone() });
-        let policy = policy.filter(|it| *it != Policy::new(GROUP_ONE, Default::default())).map(Box::new);
-        let (quotas, named_nodes) = (self.1.quotas.clone(), self.1.named_nodes.clone());
-        let (sections, mut out) =
-            (Sections { quotas, policy, named_nodes, ..Sections::default() }, Vec::new());
-        sections.put(&mut out);
-        (out != [END]).then_some(out)
-    }
-
-    /// Takes the result of `policies`. `None` if the bytes are something else, or need a token key that is not set.
-    pub fn with_policies(mut self, bytes: &[u8]) -> Option<Regions> {
-        let Sections { quotas, policy, named_nodes, .. } = Sections::take(&mut &*bytes)?;
-        self.1.named_nodes = named_nodes;
-        if let Some(policy) = policy {
-            let token_key = self.token_key()?;
-            self.1.policy = Some(Box::new(Policy { first_group: GROUP_ONE, token_key, ..*policy }));
-        }
-        self.1.quotas = quotas.into_iter().filter(|(_, quota)| quota.version == 0).collect();
-        (self.policies()? == bytes).then_some(self)
-    }
-
-    /// No regions, and these sections of the catalog.
-    pub fn of_sections(sections: Sections) -> Regions {
-        let mut regions = Regions::default();
-        regions.1 = sections;
-        regions
+        &mut self.sections
     }
 }
 

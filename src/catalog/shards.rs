@@ -1,6 +1,5 @@
 //! Which shard hosts a group once shards have been added. A group never changes its shard, so only new groups use the new ones.
 
-use super::regions::Regions;
 use super::{Catalog, shard_of};
 use quorate_core::base::{GROUP_ONE, GroupId, SharedCounter};
 use std::sync::Arc;
@@ -57,19 +56,5 @@ impl Catalog {
         let mut next = self.successor();
         next.sections_mut().shards.push((self.next_group, count));
         next
-    }
-}
-
-/// Programs may construct a configuration, which therefore cannot get a new field. So its regions keep the initial number of shards,
-/// if the node runs more.
-impl Regions {
-    /// The number of shards with which the cluster began, if the catalog records it.
-    pub fn initial_shards(&self) -> Option<u8> {
-        self.1.shards.first().map(|(_, count)| *count)
-    }
-    /// Records the number of shards with which the cluster began.
-    pub fn with_initial_shards(mut self, count: Option<u8>) -> Regions {
-        self.1.shards = count.map(|count| (GROUP_ONE, count)).into_iter().collect();
-        self
     }
 }

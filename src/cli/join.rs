@@ -265,7 +265,7 @@ impl Newcomer {
              [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\ncharter_file = \"node-{id}.charter\"\n{shards}\n\
              [admin]\ntoken_file = \"admin.token\"\n{admin}{tls}\n",
             id = self.id,
-            shards = if cluster.initial_shards() < cluster.shards {
+            shards = if cluster.initial_shards < cluster.shards {
                 format!("shards = {}\n", cluster.shards)
             } else {
                 String::new()
@@ -279,7 +279,7 @@ impl Newcomer {
         if let Some(operator) = &cluster.operator {
             text += &format!("operator = \"{operator}\"\n");
         }
-        text.extend(cluster.regions.token_key().map(|key| format!("zero_trust = \"{key}\"\n")));
+        text.extend(cluster.token_key.map(|key| format!("zero_trust = \"{key}\"\n")));
         text += &config::dealings::to_toml(&cluster.dealings);
         text += &Topology::of(cluster).to_toml();
         for member in &cluster.members {

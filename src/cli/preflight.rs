@@ -114,7 +114,7 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     if found.membership != [0; 32] && found.membership != config.membership().0 {
         return Err(SuperblockError::Regrouped { file }.to_string());
     }
-    let shards = 0..u16::from(config.cluster.initial_shards());
+    let shards = 0..u16::from(config.cluster.initial_shards);
     can_write(&file).map_err(|error| no_access(&file, &error))?;
     can_create_in(dir).map_err(|error| no_access(dir, &error))?;
     shards.clone().try_for_each(|shard| can_use(&log::directory(dir, shard)))?;

@@ -53,9 +53,9 @@ impl Settings {
     }
     /// Resolves the layers into a validated configuration, and applies the settings that hold for the whole process.
     pub fn resolve(&self) -> Result<Resolved, Failure> {
-        let layers = self.layers()?;
-        quorate_node::startup::reload::configure_process(&layers)?;
-        Ok(layers.resolve()?)
+        let config = self.layers()?.resolve()?;
+        quorate_node::startup::reload::configure_process(&config);
+        Ok(config)
     }
     /// Whether lines on standard error are to be JSON, as far as that can be told of settings that perhaps do not hold.
     pub fn logs_json(&self) -> bool {
@@ -81,7 +81,7 @@ pub(crate) fn cache_bytes() -> Result<u64, Failure> {
     const NAME: &str = "QUORATE_STORE__CACHE_BYTES";
     let mut layers = Layers::from_text("", Path::new(""))?;
     layers.add_environment(std::env::var(NAME).ok().map(|value| (NAME.to_owned(), value)))?;
-    Ok(layers.memory_limits()?[0])
+    Ok(layers.store()?.cache_bytes)
 }
 
 impl Overrides {

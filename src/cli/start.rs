@@ -95,7 +95,7 @@ fn parse_skew(text: &str) -> Result<i64, String> {
 pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
     let (mut layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
-    let (may_rejoin, file) = (layers.may_rejoin()? || args.rejoin, &args.settings.config);
+    let (may_rejoin, file) = (config.node.rejoin || args.rejoin, &args.settings.config);
     let attack_plan = attack_plan(args, &config)?;
     super::sim::may_run(args.canary, cfg!(feature = "canaries"))?;
     #[cfg(feature = "canaries")]

@@ -137,6 +137,10 @@ impl Identity {
         resolved.node.dir = directory.into();
         resolved.node.key_file = keys.secret_file(&self.node_id).unwrap_or_else(|| directory.join("key"));
         resolved.node.charter_file = directory.join("charter");
+        // The embedding program owns the process's memory, and an engine cannot restart to repair what a scrub finds.
+        resolved.store.cache_bytes = u64::MAX;
+        resolved.store.ram_bytes = u64::MAX;
+        resolved.store.scrub_interval = std::time::Duration::ZERO;
         resolved.peer.listen = config.listen_address(&self.node_id)?;
         Ok(resolved)
     }

@@ -67,7 +67,6 @@ pub use batching::reply_size::Extent;
 pub use coordinator::offline::{Settlement, settle_offline};
 pub use options::{Options, Passwordless};
 pub use session::acl::commands::acl_change;
-pub use session::local::cluster::show_single_master;
 pub use shared::front_ends::FrontEnds;
 pub use shared::hub::{Hub, Source};
 pub use shared::storage::{StorageFigures, StorageSource};

@@ -57,6 +57,11 @@ pub struct Options {
     pub notify_keyspace_events: String,
     /// Reads go the way of writes, so that every replica answers them. With `Take::routing`, each group decides this itself.
     pub reads_in_log: bool,
+    /// `CLUSTER` names one master for all partitions. Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot
+    /// tell whether its client also asks the other masters.
+    pub single_master: bool,
+    /// Further service names for Sentinel clients, each with its class.
+    pub sentinel_names: Vec<(String, String)>,
 }
 
 impl Options {
@@ -81,6 +86,8 @@ impl Options {
             subscriber_bytes_max: 32 << 20,
             notify_keyspace_events: String::new(),
             reads_in_log: false,
+            single_master: false,
+            sentinel_names: Vec::new(),
         }
     }
 

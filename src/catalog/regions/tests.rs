@@ -12,10 +12,7 @@ fn set(nodes: &[u8]) -> NodeSet {
 
 /// Nodes 1 and 2 are in `a`, 3 and 4 in `b`, 5 and 6 in `c`.
 fn regions() -> Regions {
-    Regions(
-        (1..=6).map(NodeId).zip(["a", "a", "b", "b", "c", "c"].map(String::from)).collect(),
-        Default::default(),
-    )
+    Regions((1..=6).map(NodeId).zip(["a", "a", "b", "b", "c", "c"].map(String::from)).collect())
 }
 
 fn definition(regions: &[&str], witness: Option<&str>, leader: Option<&str>) -> Definition {

@@ -67,7 +67,7 @@ impl Topology {
             groups: cluster.groups.clone(),
             partitions: Some(cluster.partitions),
             replicas: None,
-            shards: Some(cluster.initial_shards()),
+            shards: Some(cluster.initial_shards),
             regions: RegionNames::of(&cluster.regions),
             maxmemory: None,
             token_key: None,
@@ -75,7 +75,7 @@ impl Topology {
             is_restored: false,
             needs_password: false,
             addresses: Vec::new(),
-            policies: cluster.regions.policies(),
+            policies: cluster.policies.encode(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! [`Deployment`]: where the nodes of a cluster listen and how they are set up, for `restore`. It holds no secret.
 
-use quorate_core::base::{SortedMap, lock};
+use quorate_core::base::SortedMap;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::config::knobs::{self, Kind};
 use quorate_runtime::config::{ClientCerts, Resolved, units};
@@ -50,17 +50,18 @@ fn is_kept(key: &str) -> bool {
 }
 
 impl Deployment {
-    pub(crate) fn of(config: &Resolved, membership: &Membership) -> Deployment {
+    /// `explicit` has the settings in force of a running node. It is empty for a stopped one, whose flags and environment are unknown.
+    pub(crate) fn of(
+        config: &Resolved,
+        explicit: &[(String, String)],
+        membership: &Membership,
+    ) -> Deployment {
         let addresses = membership
             .members
             .iter()
             .map(|it| (it.id.0, [&it.client, &it.peer, &it.admin].map(String::clone)));
-        let mut settings: Settings = lock(&quorate_replica::status::SETTINGS)
-            .iter()
-            .filter(|(key, _)| is_kept(key))
-            .cloned()
-            .collect();
-        // `SETTINGS` lacks derived values, and is empty in a command that reads a stopped node.
+        let mut settings: Settings = explicit.iter().filter(|(key, _)| is_kept(key)).cloned().collect();
+        // A protection can also be derived from other settings.
         for (key, value, _) in PROTECTIONS.into_iter().filter(|(.., has_it)| has_it(config)) {
             settings.insert(key.into(), value.into());
         }

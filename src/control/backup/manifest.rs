@@ -1,9 +1,9 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
 
 use super::deployment::Deployment;
+use quorate_catalog::initial::InitialPolicies;
 use quorate_catalog::policy::{Policy, Writers};
-use quorate_catalog::regions::{Locality, Regions, region_name};
-use quorate_catalog::sections::Sections;
+use quorate_catalog::regions::{Locality, region_name};
 use quorate_catalog::{Catalog, Class, GROUPS_MAX};
 use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, NodeId, SortedMap};
@@ -89,7 +89,13 @@ struct ClassRegions {
 }
 
 impl Locations {
-    pub fn of(config: &Resolved, catalog: &Catalog, membership: &Membership) -> Locations {
+    /// `explicit` has the settings in force, or none if the node is not running.
+    pub fn of(
+        config: &Resolved,
+        explicit: &[(String, String)],
+        catalog: &Catalog,
+        membership: &Membership,
+    ) -> Locations {
         let nodes = membership.nodes().iter();
         let nodes =
             nodes.map(|at| (at.0, membership.id_at(at).get(), catalog.regions.of(at).map(String::from)));
@@ -108,7 +114,8 @@ impl Locations {
                 clients.filter_map(|(rank, it)| Some((rank, policy.writers.rules.get(&it.id)?.clone())));
             Trust { healing: policy.healing, users: policy.users.map(|it| it.0), rules: rules.collect() }
         });
-        let (maxmemory, deployment) = (Some(config.store.maxmemory), Deployment::of(config, membership));
+        let (maxmemory, deployment) =
+            (Some(config.store.maxmemory), Deployment::of(config, explicit, membership));
         let named = catalog.active().filter(|set| catalog.named_nodes(set).is_some());
         Locations {
             named: Some(named.map(|set| set.name.clone()).collect()),
@@ -138,34 +145,30 @@ impl Locations {
     }
     /// The value of `cluster.policies` for the new cluster. `maxmemory` is the quota of a class that has none of its own.
     pub fn new_policies(&self, manifest: &Manifest, maxmemory: u64) -> Option<Vec<u8>> {
-        let (mut sections, mut first_group) = (Sections::default(), GROUP_ONE);
+        let mut policies = InitialPolicies::default();
+        let mut first_group = GROUP_ONE;
         for set in &manifest.classes {
             let mut all = Eviction::ALL.into_iter().map(|(eviction, _)| eviction);
             let eviction = all.find(|it| self.policies.contains(&describe_eviction(*it, &set.name)));
             if let Some(eviction) = eviction.filter(|_| manifest.sets_of(set)[0] == *set) {
                 let bytes = set.maxmemory.unwrap_or(maxmemory);
-                sections.quotas.insert(first_group, Quota { version: 0, bytes, eviction });
+                policies.quotas.insert(first_group, Quota { version: 0, bytes, eviction });
             }
             first_group.0 += set.partitions;
         }
-        sections.policy = self.trust.as_ref().map(|Trust { healing, users, rules }| {
+        policies.zero_trust = self.trust.as_ref().map(|Trust { healing, users, rules }| {
             let id = |rank: u8| NodeId((NODES_MAX as u8 + 1).saturating_add(rank));
             let rules = rules.iter().map(|(rank, rules)| (id(*rank), rules.clone())).collect();
             let (writers, users) = (Writers { rules, ..Writers::default() }, users.map(Digest));
-            Box::new(Policy {
-                healing: *healing,
-                users,
-                writers,
-                ..Policy::new(GROUP_ONE, Default::default())
-            })
+            Policy { healing: *healing, users, writers, ..Policy::new(GROUP_ONE, Default::default()) }
         });
         // A restore writes `nodes` for other classes too, so the configuration must say which were named. The list also exempts
         // the prefixes from the checks for a new class.
         let named = manifest.classes.iter().filter(|set| self.has_named_nodes(manifest, set));
         let has_prefixes = manifest.classes.iter().any(|set| !set.prefix.is_empty());
-        sections.named_nodes =
+        policies.named_nodes =
             has_prefixes.then(|| named.map(|set| (set.name.clone(), Default::default())).collect());
-        Regions::of_sections(sections).policies()
+        policies.encode()
     }
     /// If the backup does not say, a class that leaves out a node is taken to have them, unless its regions or replicas explain that.
     fn has_named_nodes(&self, manifest: &Manifest, set: &ClassShape) -> bool {

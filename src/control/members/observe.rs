@@ -83,7 +83,7 @@ impl Control<'_> {
             Request::Promote(id) => nodes.members.iter().find(|member| member.id == id.position()),
             _ => None,
         };
-        let used = observed.catalog.shards(config.cluster.initial_shards());
+        let used = observed.catalog.shards(config.cluster.initial_shards);
         let shards = statuses
             .iter()
             .filter_map(|(node, (_, status))| Some((*node, u8::try_from(status["shards"].as_u64()?).ok()?)));

@@ -183,7 +183,7 @@ fn describe(directory: &Directory, first: &Store, nodes: Vec<Description>) -> (M
     let (config, current, catalog) =
         (directory.config(), directory.membership().latest(), directory.latest().catalog.clone());
     let membership = first.sessions().members().now().map_or(&current.membership, |(_, now)| now);
-    let mut locations = Locations::of(config, &catalog, membership);
+    let mut locations = Locations::of(config, &[], &catalog, membership);
     locations.deployment.settings.clear();
     for Description { mut deployment, .. } in nodes {
         deployment.addresses = std::mem::take(&mut locations.deployment.addresses);

@@ -80,6 +80,8 @@ impl Survivor {
         };
         let certificates = members::certificates(config)?;
         let directory = Directory::new(config, sizes, certificates.last().expect("one at least"));
+        // The configured limits are for the running node, perhaps on another host.
+        directory.storage().set_limits(u64::MAX, u64::MAX);
         membership::restore(&directory)?;
         let (logs, lacking, skips) = (SortedMap::new(), SortedMap::new(), Skips::read(data)?);
         let mut survivor = Survivor { directory, logs, snapshots, skips, lacking, _lock: None };
@@ -266,7 +268,7 @@ pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunErro
     let membership = changed.map_or(&stored.membership, |(_, membership)| membership);
     Ok((
         Manifest::of(survivors[0].directory.config(), &catalog, membership),
-        Locations::of(survivors[0].directory.config(), &catalog, membership),
+        Locations::of(survivors[0].directory.config(), &[], &catalog, membership),
     ))
 }
 

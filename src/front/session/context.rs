@@ -276,6 +276,7 @@ impl SessionContext {
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
         (self.shard, self.front_ends) = (shard, routes.latest().front_ends.clone());
         self.options.divide(self.front_ends.count());
+        self.front_ends.discovery().set_aliases(self.options.sentinel_names.clone());
         self.groups = Groups::routed(routes, &self.options);
         let flags = Notifications::parse(self.options.notify_keyspace_events.as_bytes());
         let flags = flags.expect("the configuration has checked the flags");

@@ -23,19 +23,11 @@ const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
 /// A node that cannot serve for this long closes its connections.
 const DISCONNECT_AFTER: Duration = Duration::from_secs(3);
 
-/// Further service names, each with its class.
-static ALIASES: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
-
-/// Applies `client.sentinel_names` to this process.
-pub fn set_aliases(aliases: Vec<(String, String)>) {
-    *lock(&ALIASES) = aliases;
-}
-
 /// Every service name with its class. A class hides an alias of the same name.
 pub(crate) fn services(routes: &Routes) -> SortedMap<String, &Class> {
     let classes = routes.router.classes().iter().filter(|class| class.state == ClassState::Active);
     let mut services: SortedMap<_, _> = classes.map(|class| (class.name.clone(), class)).collect();
-    for (alias, name) in lock(&ALIASES).iter() {
+    for (alias, name) in lock(&routes.front_ends.discovery().aliases).iter() {
         if let Some(class) = services.get(name).copied().filter(|class| class.name == *name) {
             services.entry(alias.clone()).or_insert(class);
         }
@@ -177,12 +169,19 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     state: Mutex<State>,
+    /// Further service names, each with its class.
+    aliases: Mutex<Vec<(String, String)>>,
     is_stand_in: SharedCounter,
     /// Rises when the front ends are to close their connections.
     pub disconnections: SharedCounter,
 }
 
 impl Discovery {
+    /// Applies `client.sentinel_names`.
+    pub(crate) fn set_aliases(&self, aliases: Vec<(String, String)>) {
+        *lock(&self.aliases) = aliases;
+    }
+
     /// The master of a class, for a client. `None` if this node knows no node that can serve the class.
     pub fn master<'a>(&self, nodes: &Nodes<'a>, class: &Class, now: Instant) -> Option<&'a Member> {
         let mut state = lock(&self.state);

@@ -194,6 +194,7 @@ impl FrontEnds {
     /// Makes every shard take the password and those limits that can change while connections are open.
     pub fn reload(&self, mut options: crate::options::Options) {
         options.divide(self.count());
+        self.discovery().set_aliases(options.sentinel_names.clone());
         self.census
             .shards
             .iter()

@@ -14,7 +14,7 @@ mod routes;
 
 use crate::event_loop::reporting::{MembersReporter, Reporters, Watch};
 use crate::event_loop::{self, Core as Agents};
-use crate::startup::reload::Source;
+use crate::startup::reload::{Source, Target};
 use crate::startup::threads::{DRAIN_PAUSE, ring_options};
 use crate::startup::tls::{Reloading, secure};
 use crate::startup::wiring::{self, Identified};
@@ -168,7 +168,7 @@ impl NativeClientSetup {
                     recv(hangups) -> _ => (),
                 }
                 if let Some((source, front_ends)) = source.as_mut().zip(shared.front_ends.get()) {
-                    source.reload(front_ends, Some(&self.listen), events);
+                    source.reload(Target::NativeClient { front_ends, listen: &self.listen }, events);
                     doorbell.ring();
                 }
             }

@@ -176,7 +176,7 @@ fn live(
         kernel: with_placement(&threads.ring, source.as_ref()),
     });
     let mut reload =
-        || source.iter_mut().for_each(|it| it.reload(&directory.routes().latest().front_ends, None, events));
+        || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), events));
     let ends = [&node.removed, &directory.storage().damage.restarts.1];
     let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
     *next = Next::after(&ended, &directory, events);

@@ -1,11 +1,10 @@
 //! What SIGHUP changes in a running node or native client: the log level, the tokens, the client password and the limits of clients.
 
-use quorate_control::backup::continuous::agent;
-use quorate_core::base::lock;
+use super::wiring::client_options;
 use quorate_front::FrontEnds;
 use quorate_replica::events::{Event, EventSink, log_lines};
-use quorate_replica::status::SETTINGS;
-use quorate_runtime::config::{ClientCerts, ConfigError, Layers, Origin, Resolved, is_local};
+use quorate_replica::groups::Directory;
+use quorate_runtime::config::{ClientCerts, Layers, Resolved, is_local};
 use quorate_runtime::http::token;
 use quorate_runtime::io::backend;
 
@@ -30,25 +29,17 @@ pub struct Source<'a> {
     pub read: &'a (dyn Fn() -> Result<Layers, String> + Sync),
 }
 
-/// Applies the settings that hold for the whole process.
-pub fn configure_process(layers: &Layers) -> Result<(), ConfigError> {
-    let (io, severity) = layers.of_process()?;
-    quorate_front::shared::discovery::set_aliases(layers.sentinel_names()?);
-    backend::choose(io);
-    log_lines::set_severity_min(severity);
-    quorate_front::show_single_master(layers.single_master()?);
-    for (limit, bytes) in quorate_replica::groups::storage::LIMITS.iter().zip(layers.memory_limits()?) {
-        limit.store(bytes, std::sync::atomic::Ordering::Relaxed);
-    }
-    let scrub_interval = layers.scrub_interval()?.as_millis() as u64;
-    quorate_replica::groups::damage::SCRUB_INTERVAL_MS
-        .store(scrub_interval, std::sync::atomic::Ordering::Relaxed);
-    *lock(&agent::GENESIS) = Some(agent::Genesis::of(layers));
-    let set = layers.all().filter(|(.., origin)| !matches!(origin, Origin::Default));
-    *lock(&SETTINGS) = set
-        .map(|(knob, text, _)| (knob.key.into(), text.filter(|_| !knob.secret).unwrap_or("(hidden)".into())))
-        .collect();
-    Ok(())
+/// What a reload changes.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    Node(&'a Directory),
+    NativeClient { front_ends: &'a FrontEnds, listen: &'a str },
+}
+
+/// Applies the two settings that belong to the process, not to a node: it has one standard error, and its kernel allows io_uring or not.
+pub fn configure_process(config: &Resolved) {
+    backend::choose(config.io.backend);
+    log_lines::set_severity_min(config.log_lines.level);
 }
 
 /// Fails if anybody who reaches `listen` could use a native client without logging in.
@@ -63,18 +54,18 @@ pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
 }
 
 impl Source<'_> {
-    /// Reloads the settings of a node, or of the native client that listens on `native`.
-    pub(crate) fn reload(&mut self, front_ends: &FrontEnds, native: Option<&str>, events: &EventSink) {
+    /// Reloads the tokens and settings, and logs the outcome.
+    pub(crate) fn reload(&mut self, target: Target, events: &EventSink) {
         for error in token::reload() {
             events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
         }
-        let outcome = self.apply(front_ends, native).unwrap_or_else(|why| {
+        let outcome = self.apply(target).unwrap_or_else(|why| {
             format!("the previous settings stay in use, and a restart would fail: {why}")
         });
         events.emit(Event::Warning { what: format!("SIGHUP: {outcome}") });
     }
 
-    fn apply(&mut self, front_ends: &FrontEnds, native: Option<&str>) -> Result<String, String> {
+    fn apply(&mut self, target: Target) -> Result<String, String> {
         let new = (self.read)()?;
         new.resolve().map_err(|error| error.to_string())?;
         let changed =
@@ -87,19 +78,26 @@ impl Source<'_> {
             mixed.settings.extend(new.settings.get(key).map(|setting| (*key, setting.clone())));
         }
         let mut config = mixed.resolve().map_err(|error| error.to_string())?;
-        match native {
-            Some(listen) => check_protected(&config, listen)?,
-            None => super::limit_connections(&mut config),
-        }
-        configure_process(&mixed).map_err(|error| error.to_string())?;
-        front_ends.reload(super::wiring::client_options(&config));
+        let files = match target {
+            Target::Node(directory) => {
+                super::limit_connections(&mut config);
+                directory.routes().latest().front_ends.reload(client_options(&config));
+                directory.set_explicit_settings(config.explicit_settings.clone());
+                &["the tokens", "the password"][..]
+            }
+            Target::NativeClient { front_ends, listen } => {
+                check_protected(&config, listen)?;
+                front_ends.reload(client_options(&config));
+                &["the password"]
+            }
+        };
+        configure_process(&config);
         self.layers = mixed;
         let left = if left.is_empty() {
             String::new()
         } else {
             format!("; only a restart changes {}", left.join(", "))
         };
-        let files = if native.is_some() { &["the password"][..] } else { &["the tokens", "the password"] };
         Ok(format!("reloaded {}{left}", [files, &taken].concat().join(", ")))
     }
 }

@@ -452,7 +452,7 @@ fn read_back(
     let mut known = recovery::identify(config, &mut driver)?;
     (known.repairs, known.observer) =
         (observer.is_none() && quorate_runtime::io::restart::is_allowed(), observer);
-    for shard in config.cluster.initial_shards()..config.cluster.shards {
+    for shard in config.cluster.initial_shards..config.cluster.shards {
         let path = quorate_runtime::log::directory(&config.node.dir, shard.into());
         let made = std::fs::create_dir_all(&path)
             .and_then(|()| quorate_runtime::fs::sync_directory(path.parent().unwrap_or(&config.node.dir)));

@@ -10,8 +10,6 @@ use quorate_runtime::io::restart::kept_counter;
 use quorate_runtime::log::{Health, MissingBody};
 use quorate_runtime::meter::Report;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 /// A finding is recent for this long.
@@ -33,11 +31,7 @@ pub struct Lack {
     pub is_repaired: SharedCounter,
 }
 
-/// `store.scrub_interval` in milliseconds, which holds for a whole process. 0 turns it off.
-pub static SCRUB_INTERVAL_MS: AtomicU64 = AtomicU64::new(0);
-
 pub struct Damage {
-    pub scrub_interval_ms: SharedCounter,
     /// Carries the request to stop in order, and to start again.
     pub restarts: (Sender<()>, Receiver<()>),
     suspended: Mutex<SortedMap<GroupId, Arc<Lack>>>,
@@ -56,7 +50,6 @@ pub struct Damage {
 impl Default for Damage {
     fn default() -> Damage {
         Damage {
-            scrub_interval_ms: SharedCounter::new(SCRUB_INTERVAL_MS.load(Relaxed)),
             restarts: bounded(1),
             suspended: Mutex::default(),
             findings: Mutex::default(),

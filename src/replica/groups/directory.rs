@@ -24,7 +24,7 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::current_membership::SharedMembership;
 use quorate_front::FrontEnds;
 use quorate_front::shared::routes::{GroupView, Routes};
-use quorate_runtime::config::Resolved;
+use quorate_runtime::config::{ExplicitSettings, Resolved};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -112,6 +112,8 @@ pub struct Directory(Arc<Shared>);
 
 struct Shared {
     config: Arc<Resolved>,
+    /// Those of `config`, until a reload replaces them.
+    explicit_settings: Mutex<ExplicitSettings>,
     sizes: Sizes,
     membership: SharedMembership,
     unlogged: Unlogged,
@@ -149,9 +151,9 @@ impl Directory {
         certificate: &EpochCertificate,
         front_ends: usize,
     ) -> Directory {
-        let shard_map = ShardMap::new(config.cluster.initial_shards(), config.cluster.shards);
+        let shard_map = ShardMap::new(config.cluster.initial_shards, config.cluster.shards);
         let front_ends = FrontEnds::of(config.cluster.shards * front_ends as u8, shard_map);
-        let storage = Arc::new(Storage::new());
+        let storage = Arc::new(Storage::new(&config.store));
         front_ends.set_storage(storage.clone());
         let membership = SharedMembership::new(members::current_membership(config, sizes, certificate));
         let (config, sizes) = (Arc::new(config.clone()), *sizes);
@@ -164,8 +166,9 @@ impl Directory {
         let flush_delay_nanos = SharedCounter::new(config.log.flush_delay.as_nanos() as u64);
         let shared = Shared {
             compaction: Compaction::new(config.cluster.shards),
-            shards_used: config.cluster.initial_shards().into(),
+            shards_used: config.cluster.initial_shards.into(),
             level_at_start: SharedCounter::default(),
+            explicit_settings: Mutex::new(config.explicit_settings.clone()),
             config,
             sizes,
             membership,
@@ -197,6 +200,16 @@ impl Directory {
     /// The node's configuration.
     pub fn config(&self) -> &Resolved {
         &self.0.config
+    }
+
+    /// The settings in force that are not left to their defaults.
+    pub fn explicit_settings(&self) -> ExplicitSettings {
+        lock(&self.0.explicit_settings).clone()
+    }
+
+    /// Records the settings in force after a reload.
+    pub fn set_explicit_settings(&self, settings: ExplicitSettings) {
+        *lock(&self.0.explicit_settings) = settings;
     }
     /// The sizes of the node's rings and stores.
     pub fn sizes(&self) -> &Sizes {

@@ -6,13 +6,8 @@ use crate::value_files::ValueFiles;
 use quorate_core::base::{Arrange, NodeSet, SharedCounter, Slot, SortedMap, Stamp, lock};
 use quorate_core::machine::memory_alarm::{Alarm, Lacks};
 use quorate_front::{StorageFigures, StorageSource};
-use quorate_runtime::config::Resolved;
+use quorate_runtime::config::{self, Resolved};
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
-
-/// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
-pub static LIMITS: [AtomicU64; 2] = [const { AtomicU64::new(u64::MAX) }; 2];
 
 const PADDING_MAX: u64 = 1024;
 
@@ -86,24 +81,21 @@ pub struct Storage {
 }
 
 impl Storage {
-    pub(super) fn new() -> Storage {
-        let [cache_bytes, ram_bytes] = LIMITS.each_ref().map(|limit| SharedCounter::new(limit.load(Relaxed)));
-        let (disk, damage, shipping, unshipped_bytes, shards, resident_bytes, has_cold_values) =
-            Default::default();
+    pub(super) fn new(limits: &config::Store) -> Storage {
         Storage {
-            disk,
-            damage,
-            shipping,
-            unshipped_bytes,
-            shards,
-            cache_bytes,
-            ram_bytes,
-            resident_bytes,
-            has_cold_values,
+            disk: Disk::default(),
+            damage: Damage::default(),
+            shipping: Mutex::default(),
+            unshipped_bytes: SharedCounter::default(),
+            shards: Mutex::default(),
+            cache_bytes: SharedCounter::new(limits.cache_bytes),
+            ram_bytes: SharedCounter::new(limits.ram_bytes),
+            resident_bytes: SharedCounter::default(),
+            has_cold_values: SharedCounter::default(),
         }
     }
 
-    /// Replaces the limits of the process for this node.
+    /// Replaces `store.cache_bytes` and `store.ram_bytes`.
     pub fn set_limits(&self, cache_bytes: u64, ram_bytes: u64) {
         self.cache_bytes.set(cache_bytes);
         self.ram_bytes.set(ram_bytes);
@@ -145,11 +137,6 @@ impl Storage {
     /// For the simulator: the free and the total bytes of the file system.
     pub fn assume_space(&self, space: [u64; 2]) {
         self.disk.assess(space, [0; 2], [self.resident_bytes.get(), 0]);
-    }
-
-    /// Replaces `store.scrub_interval` for this node, before its tasks begin.
-    pub fn set_scrub_interval(&self, milliseconds: u64) {
-        self.damage.scrub_interval_ms.set(milliseconds);
     }
 
     /// Whether a replica waits for its repair, and whether the node wants to start again because that has arrived.

@@ -36,11 +36,7 @@ impl Directory {
 
     /// `Some` in a zero-trust cluster.
     pub fn token_key(&self) -> Option<VerifyingKey> {
-        self.signed_token_key().or_else(|| self.stored_token_key()).or(self
-            .config()
-            .cluster
-            .regions
-            .token_key())
+        self.signed_token_key().or_else(|| self.stored_token_key()).or(self.config().cluster.token_key)
     }
 
     /// Brings the file up to date.

@@ -39,7 +39,7 @@ pub(super) type Queue = VecDeque<GroupId>;
 impl Core {
     pub(super) fn tend_scrubs(self: &Rc<Self>) {
         let (core, Some(directory)) = (self.clone(), self.directory.clone()) else { return };
-        let interval = Duration::from_millis(directory.storage().damage.scrub_interval_ms.get());
+        let interval = directory.config().store.scrub_interval;
         if interval.is_zero() {
             return;
         }

@@ -393,9 +393,6 @@ impl Status {
     }
 }
 
-/// The settings of this process that are not left to their defaults, without secrets.
-pub static SETTINGS: Mutex<Vec<(String, String)>> = Mutex::new(Vec::new());
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,8 +32,8 @@ impl Resolved {
             self.cluster.regions.put(&mut settings);
             self.cluster.groups.iter().for_each(|group| group.locality.put(&mut settings));
         }
-        settings.extend(self.cluster.regions.token_key().into_iter().flat_map(|key| key.0));
-        settings.extend(self.cluster.regions.policies().into_iter().flatten());
+        settings.extend(self.cluster.token_key.into_iter().flat_map(|key| key.0));
+        settings.extend(self.cluster.policies.encode().into_iter().flatten());
         self.cluster.dealings.iter().for_each(|dealing| settings.extend_from_slice(dealing.bytes()));
         Fingerprint::of(&settings)
     }
@@ -41,11 +41,11 @@ impl Resolved {
     /// Appends what decides the group and the shard of each key. The defaults append nothing, so that older clusters keep their fingerprint.
     fn put_topology(&self, out: &mut Vec<u8>) {
         let cluster = &self.cluster;
-        if (cluster.initial_shards(), cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
+        if (cluster.initial_shards, cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
             return;
         }
         out.extend_from_slice(b"groups");
-        out.push(cluster.initial_shards());
+        out.push(cluster.initial_shards);
         out.extend_from_slice(&cluster.partitions.to_le_bytes());
         for group in &cluster.groups {
             for text in [&group.name[..], group.protocol.name(), &group.prefix] {

@@ -16,8 +16,12 @@ impl Resolved {
     }
 
     pub(super) fn undealt_catalog(&self) -> Catalog {
-        let regions = self.cluster.regions.clone().with_initial_shards(None);
-        Catalog { regions, ..Catalog::genesis(self.cluster.id, self.default_class(), &self.cluster.groups) }
+        let cluster = &self.cluster;
+        Catalog {
+            regions: cluster.regions.clone(),
+            sections: cluster.policies.sections(cluster.token_key),
+            ..Catalog::genesis(cluster.id, self.default_class(), &cluster.groups)
+        }
     }
 
     /// The native clients that the initial classes list.

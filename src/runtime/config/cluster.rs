@@ -1,6 +1,7 @@
 //! What is equal on every node of a cluster.
 
 use quorate_catalog::Definition;
+use quorate_catalog::initial::InitialPolicies;
 use quorate_catalog::regions::Regions;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::crypto::threshold::Dealing;
@@ -49,11 +50,17 @@ pub struct Cluster {
     pub regions: Regions,
     /// The public half of the key that changes members and keys; without one they stay as they are.
     pub operator: Option<VerifyingKey>,
+    /// `cluster.zero_trust`: the key that verifies admin tokens, if the cluster began with zero trust.
+    pub token_key: Option<VerifyingKey>,
+    /// `cluster.policies`, and the named nodes that `groups` implies.
+    pub policies: InitialPolicies,
     /// Whether key exchanges and signatures are hybrid.
     pub post_quantum: bool,
     /// The feature level at which the cluster began.
     pub initial_level: u64,
-    /// The number of shards on every node.
+    /// `cluster.shards`: the number of shards with which the cluster began.
+    pub initial_shards: u8,
+    /// The number of shards that this node runs. It is at least `initial_shards`.
     pub shards: u8,
     /// The number of groups of the default class.
     pub partitions: u32,
@@ -64,11 +71,6 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The number of shards with which the cluster began. `shards` has those of this node.
-    pub fn initial_shards(&self) -> u8 {
-        self.regions.initial_shards().unwrap_or(self.shards)
-    }
-
     /// The node at a position: this node if it came later and has that position, or else the initial member.
     pub(crate) fn member(&self, id: NodeId) -> Option<&Member> {
         self.joined.iter().chain(&self.members).find(|m| m.id == id)

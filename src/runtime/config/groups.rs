@@ -8,6 +8,7 @@ use super::process::Resolved;
 use super::resolve::bad_of;
 use super::{ConfigError, units};
 use quorate_catalog::change::{self, ChangeError};
+use quorate_catalog::initial::InitialPolicies;
 use quorate_catalog::regions::Regions;
 use quorate_catalog::{Definition, SLOTS};
 use quorate_consensus::ProtocolKind;
@@ -66,8 +67,12 @@ impl Layers {
     }
 
     /// Refuses a prefix with a trailing star, unless an earlier release may have accepted it for this cluster or the one that it restores.
-    pub(super) fn check_prefixes(&self, initial_level: u64, regions: &Regions) -> Result<(), ConfigError> {
-        if initial_level < level::ATOMICITY || regions.lists_named_nodes() {
+    pub(super) fn check_prefixes(
+        &self,
+        initial_level: u64,
+        policies: &InitialPolicies,
+    ) -> Result<(), ConfigError> {
+        if initial_level < level::ATOMICITY || policies.named_nodes.is_some() {
             return Ok(());
         }
         self.groups.iter().try_for_each(|table| optional(table, "prefix", prefix).map(drop))
@@ -84,7 +89,7 @@ impl Layers {
         );
         let cure = "remove it, or create a new cluster with `quorate init`";
         match self.groups.first() {
-            _ if cluster.initial_shards() != 1 => Err(self.bad("cluster.shards", limit, cure)),
+            _ if cluster.initial_shards != 1 => Err(self.bad("cluster.shards", limit, cure)),
             _ if cluster.partitions != 1 => Err(self.bad("cluster.partitions", limit, cure)),
             Some(table) => {
                 let cure = "remove the table, and add the class with `quorate ctl groups create`";

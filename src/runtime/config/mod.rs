@@ -17,6 +17,7 @@ pub mod cores;
 pub mod cpus;
 pub mod dealings;
 pub mod error;
+mod genesis;
 pub mod groups;
 mod healing;
 pub mod knobs;
@@ -39,13 +40,14 @@ mod tests;
 pub use adapt::Adapt;
 pub use cluster::{Cluster, FORMAT_VERSION, Member, NativeClient};
 pub use error::ConfigError;
+pub use genesis::Genesis;
 pub use healing::{Healing, HealingMode};
 pub use layers::Layers;
 pub use layers::MEMBER_FILE;
 pub use origin::Origin;
 pub use process::{
-    Admin, Client, ClientAuth, Durability, Group, LineFormat, Log, LogLines, Node, Password, Peer, Placement,
-    ProtocolKind, Raft, Resolved, Store, Times,
+    Admin, Client, ClientAuth, Durability, ExplicitSettings, Group, LineFormat, Log, LogLines, Node,
+    Password, Peer, Placement, ProtocolKind, Raft, Resolved, Store, Times,
 };
 pub use resolve::is_local;
 pub use tls::{ClientCerts, Tls};

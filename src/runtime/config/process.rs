@@ -48,7 +48,14 @@ pub struct Resolved {
     pub adapt: super::Adapt,
     /// `[log_lines]`
     pub log_lines: LogLines,
+    /// The settings that are not left to their defaults, for diagnostics and backups.
+    pub explicit_settings: ExplicitSettings,
+    /// What a continuous backup records, so that a restore can derive the first state of each group.
+    pub genesis: super::Genesis,
 }
+
+/// Keys with their values as written. The value of a secret is `(hidden)`.
+pub type ExplicitSettings = Vec<(String, String)>;
 
 impl Resolved {
     /// This node's id in the cluster, of which `node.id` is the position.
@@ -72,6 +79,8 @@ pub struct Node {
     pub key_file: PathBuf,
     /// Of a node that came later: what it begins with.
     pub charter_file: PathBuf,
+    /// Whether a node that has lost its data may replace itself in the cluster.
+    pub rejoin: bool,
 }
 
 /// `[client]`: the port for Redis clients.
@@ -108,6 +117,10 @@ pub struct Client {
     pub pending_bytes_max: usize,
     /// The size at which a batch of commands is closed. With 0, each command is a batch.
     pub batch_bytes_max: usize,
+    /// Whether `CLUSTER` names one node as the master of all partitions.
+    pub single_master: bool,
+    /// Further service names for Sentinel clients, each with its class.
+    pub sentinel_names: Vec<(String, String)>,
 }
 
 /// A password, that never shows in logs.
@@ -262,6 +275,12 @@ pub struct Store {
     pub maxmemory: u64,
     /// How often replicas compare their states; zero for never.
     pub compare_interval: Duration,
+    /// How often the node verifies its files; zero for never.
+    pub scrub_interval: Duration,
+    /// The memory for cached long values.
+    pub cache_bytes: u64,
+    /// The memory for all data, including the cache.
+    pub ram_bytes: u64,
 }
 
 impl Store {
@@ -315,6 +334,8 @@ pub struct Placement {
 /// `[io]`: which features of io_uring are used.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Io {
+    /// `auto`, `uring` or `epoll`.
+    pub backend: &'static str,
     /// Let one receive fill several buffers, where the kernel can.
     pub receive_bundles: bool,
     /// Microseconds of NAPI busy polling before a thread sleeps; 0 for none.
@@ -330,6 +351,8 @@ pub struct Io {
 pub struct LogLines {
     /// The format of log lines.
     pub format: LineFormat,
+    /// The name of the lowest severity that is printed.
+    pub level: &'static str,
 }
 
 /// How a log line looks.

@@ -8,9 +8,9 @@ use super::knobs::{self, Fallback, Kind};
 use super::layers::{Layers, Setting, WrittenMember};
 use super::origin::Origin;
 use super::process::*;
-use super::{ConfigError, address, text_file, units};
-use quorate_catalog::Definition;
-use quorate_catalog::regions::Regions;
+use super::{ConfigError, Genesis, address, text_file, units};
+use quorate_catalog::initial::InitialPolicies;
+use quorate_catalog::named_nodes;
 use quorate_consensus::Capabilities;
 use quorate_core::base::{Arrange, NodeId, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
@@ -28,39 +28,30 @@ impl Layers {
         Ok(config)
     }
 
-    /// `client.single_master`, which holds for a whole process.
-    pub fn single_master(&self) -> Result<bool, ConfigError> {
-        self.boolean("client.single_master")
-    }
-
-    /// `store.cache_bytes` and `store.ram_bytes`, which hold for a whole process.
-    pub fn memory_limits(&self) -> Result<[u64; 2], ConfigError> {
-        let ([cache, ram], memory) = (self.stated_limits()?, super::auto::Root("/".into()).memory_bytes());
-        Ok([cache.unwrap_or(memory / 2), ram.unwrap_or((memory / 4 * 3).max(cache.unwrap_or(0)))])
-    }
-
-    /// `node.rejoin`.
-    pub fn may_rejoin(&self) -> Result<bool, ConfigError> {
-        self.boolean("node.rejoin")
-    }
-
-    /// `store.scrub_interval`, which holds for a whole process.
-    pub fn scrub_interval(&self) -> Result<std::time::Duration, ConfigError> {
-        self.duration("store.scrub_interval")
-    }
-
-    fn stated_limits(&self) -> Result<[Option<u64>; 2], ConfigError> {
+    /// `[store]` alone, which a command without a cluster can resolve too. The memory limits default to shares of the host's memory.
+    pub fn store(&self) -> Result<Store, ConfigError> {
         let stated = |key| self.text(key).map(|_| self.size(key)).transpose();
-        Ok([stated("store.cache_bytes")?, stated("store.ram_bytes")?])
+        let (cache_bytes, ram_bytes) = (stated("store.cache_bytes")?, stated("store.ram_bytes")?);
+        let memory = super::auto::Root("/".into()).memory_bytes();
+        Ok(Store {
+            maxmemory: self.size("store.maxmemory")?,
+            compare_interval: self.duration("store.compare_interval")?,
+            scrub_interval: self.duration("store.scrub_interval")?,
+            cache_bytes: cache_bytes.unwrap_or(memory / 2),
+            ram_bytes: ram_bytes.unwrap_or((memory / 4 * 3).max(cache_bytes.unwrap_or(0))),
+        })
     }
 
-    /// `io.backend` and `log_lines.level`, which hold for a whole process.
-    pub fn of_process(&self) -> Result<(&'static str, &'static str), ConfigError> {
-        Ok((self.word("io.backend")?, self.word("log_lines.level")?))
+    fn explicit_settings(&self) -> ExplicitSettings {
+        let explicit = self.all().filter(|(.., origin)| *origin != Origin::Default);
+        let shown = explicit.map(|(knob, text, _)| match text {
+            Some(text) if !knob.secret => (knob.key.into(), text),
+            _ => (knob.key.into(), "(hidden)".into()),
+        });
+        shown.collect()
     }
 
-    /// `client.sentinel_names`, each with its class. They too hold for a whole process.
-    pub fn sentinel_names(&self) -> Result<Vec<(String, String)>, ConfigError> {
+    fn sentinel_names(&self) -> Result<Vec<(String, String)>, ConfigError> {
         const KEY: &str = "client.sentinel_names";
         let (text, mut names) = (self.text(KEY).unwrap_or_default(), Vec::<(String, String)>::new());
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
@@ -91,13 +82,11 @@ impl Layers {
             group: self.group(&cluster)?,
             raft: self.raft()?,
             log: self.log()?,
-            store: Store {
-                maxmemory: self.size("store.maxmemory")?,
-                compare_interval: self.duration("store.compare_interval")?,
-            },
+            store: self.store()?,
             times: self.times()?,
             placement: self.placement()?,
             io: Io {
+                backend: self.word("io.backend")?,
                 receive_bundles: self.boolean("io.receive_bundles")?,
                 busy_poll_us: self.integer("io.busy_poll_us")? as u32,
                 sqpoll: self.boolean("io.sqpoll")?,
@@ -107,12 +96,12 @@ impl Layers {
             healing: self.healing(&cluster)?,
             adapt: self.adapt()?,
             log_lines: self.log_lines()?,
+            explicit_settings: self.explicit_settings(),
+            genesis: Genesis::of(self),
             cluster,
             node,
         };
         self.check_groups(&config)?;
-        self.of_process()?;
-        self.sentinel_names()?;
         Ok(config)
     }
 
@@ -229,7 +218,7 @@ impl Layers {
         let dir = self.path("node.dir")?.ok_or_else(|| self.missing("node.dir"))?;
         let key_file = self.path("node.key_file")?.unwrap_or_else(|| dir.join("key"));
         let charter_file = self.path("node.charter_file")?.unwrap_or_else(|| dir.join("charter"));
-        Ok(Node { id, dir, key_file, charter_file })
+        Ok(Node { id, dir, key_file, charter_file, rejoin: self.boolean("node.rejoin")? })
     }
 
     fn keyspace_events(&self) -> Result<String, ConfigError> {
@@ -246,8 +235,6 @@ impl Layers {
     }
 
     fn client(&self, own: &Member) -> Result<Client, ConfigError> {
-        self.single_master()?;
-        self.stated_limits()?;
         let listen = self.address("client.listen")?.unwrap_or_else(|| own.client.clone());
         let client = Client {
             password: self.password()?,
@@ -264,6 +251,8 @@ impl Layers {
             input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,
             pending_bytes_max: self.size("client.pending_bytes_max")? as usize,
             batch_bytes_max: self.size("client.batch_bytes_max")? as usize,
+            single_master: self.boolean("client.single_master")?,
+            sentinel_names: self.sentinel_names()?,
             listen,
         };
         let needs_certificate =
@@ -441,7 +430,7 @@ impl Layers {
             "json" => LineFormat::Json,
             _ => LineFormat::Text,
         };
-        Ok(LogLines { format })
+        Ok(LogLines { format, level: self.word("log_lines.level")? })
     }
 
     // ---- the cluster ------------------------------------------------------------------------------------------------
@@ -472,27 +461,22 @@ impl Layers {
             members.push(member);
         }
         let (regions, joined_region) = self.regions(&members)?;
-        let groups = self.definitions(&regions, members.iter().map(|member| member.id).collect())?;
+        let nodes = members.iter().map(|member| member.id).collect();
+        let groups = self.definitions(&regions, nodes)?;
         members.arrange_by_key(|m| m.id);
         let clients = self.native_clients(&members)?;
         let (joined, operator) = (self.joined(&members)?, self.public_key("cluster.operator")?);
         let (joined, joined_generation) =
             joined.map_or((None, 0), |(member, generation)| (Some(member), generation));
         let initial_level = self.integer("cluster.initial_level")?;
-        let initial = self.integer("cluster.shards")? as u8;
-        let shards =
-            self.text("node.shards").map_or(Ok(initial.into()), |_| self.integer("node.shards"))? as u8;
-        if shards < initial {
-            return Err(self.bad(
-                "node.shards",
-                format!("it must be at least cluster.shards, which is {initial}"),
-                "raise or remove it",
-            ));
-        }
+        let initial_shards = self.integer("cluster.shards")? as u8;
+        let shards = self.node_shards(initial_shards)?;
         let token_key = self.token_key(operator, initial_level)?;
-        let regions =
-            regions.with_initial_shards((initial < shards).then_some(initial)).with_token_key(token_key);
-        let regions = self.with_policies(regions, initial_level, &groups, &members)?;
+        let mut policies = self.restored_policies(token_key)?;
+        self.check_prefixes(initial_level, &policies)?;
+        if level::ATOMICITY <= initial_level && policies.named_nodes.is_none() {
+            policies.named_nodes = named_nodes::implied_by(&groups, &regions, nodes);
+        }
         self.checked_post_quantum(Cluster {
             id,
             members,
@@ -500,8 +484,11 @@ impl Layers {
             joined,
             joined_generation,
             operator,
+            token_key,
+            policies,
             post_quantum: self.boolean("cluster.post_quantum")?,
             initial_level,
+            initial_shards,
             shards,
             partitions: self.integer("cluster.partitions")? as u32,
             groups,
@@ -554,27 +541,25 @@ impl Layers {
         Ok(token_key)
     }
 
-    /// Adds the sections with which the catalog begins.
-    fn with_policies(
-        &self,
-        regions: Regions,
-        initial_level: u64,
-        groups: &[Definition],
-        members: &[Member],
-    ) -> Result<Regions, ConfigError> {
-        let regions = self.with_restored_policies(regions)?;
-        self.check_prefixes(initial_level, &regions)?;
-        Ok(match level::ATOMICITY <= initial_level {
-            true => regions.with_named_nodes(groups, members.iter().map(|member| member.id).collect()),
-            false => regions,
-        })
+    fn node_shards(&self, initial_shards: u8) -> Result<u8, ConfigError> {
+        const KEY: &str = "node.shards";
+        if self.text(KEY).is_none() {
+            return Ok(initial_shards);
+        }
+        let shards = self.integer(KEY)? as u8;
+        if shards < initial_shards {
+            let limit = format!("it must be at least cluster.shards, which is {initial_shards}");
+            return Err(self.bad(KEY, limit, "raise or remove it"));
+        }
+        Ok(shards)
     }
 
-    fn with_restored_policies(&self, regions: Regions) -> Result<Regions, ConfigError> {
+    fn restored_policies(&self, token_key: Option<VerifyingKey>) -> Result<InitialPolicies, ConfigError> {
         const KEY: &str = "cluster.policies";
-        let Some(text) = self.text(KEY) else { return Ok(regions) };
+        let Some(text) = self.text(KEY) else { return Ok(InitialPolicies::default()) };
         quorate_core::base::hex::from_hex(text.trim())
-            .and_then(|bytes| regions.with_policies(&bytes))
+            .and_then(|bytes| InitialPolicies::decode(&bytes))
+            .filter(|policies| policies.zero_trust.is_none() || token_key.is_some())
             .ok_or_else(|| {
                 let limit = "it is not what `quorate restore` wrote, or cluster.zero_trust is missing".into();
                 self.bad(KEY, limit, "copy both from another node's configuration")

@@ -243,7 +243,7 @@ fn members_share_neither_id_nor_address_nor_key() {
 fn a_sentinel_name_stands_for_the_default_class_or_a_named_one() {
     let with = |names: &str| format!("{}\n[client]\nsentinel_names = {names:?}\n", file());
     let layers = Layers::from_text(&with("mymaster, queue=jobs"), Path::new("node.toml")).unwrap();
-    let names = layers.sentinel_names().unwrap();
+    let names = layers.resolve().unwrap().client.sentinel_names;
     assert_eq!(names, [("mymaster".into(), "default".into()), ("queue".into(), "jobs".into())]);
     for (names, part) in [("my master", "NAME=CLASS"), ("a=", "NAME=CLASS"), ("a,a=b", "twice")] {
         assert!(complaint(&with(names)).contains(part), "{names}");

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 /// Passes over all agents in one turn, after which time must go on.
 const PASSES_MAX: usize = 64;
-const SCRUB_INTERVAL_MS: u64 = 2000;
+const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Randomness for handshakes: a function of the seed.
 pub struct Seeded(pub Prng);
@@ -174,6 +174,7 @@ impl Common {
         };
         let mut members: Vec<Member> = secrets.iter().enumerate().map(member).collect();
         let spares = members.split_off(swarm.initial());
+        let shards = mix.map_or(1, |mix| mix.shards);
         let cluster = Cluster {
             id: ClusterId([7; 16]),
             members,
@@ -183,9 +184,12 @@ impl Common {
             joined_region: None,
             regions: Default::default(),
             operator: mix.map(|_| operator_key().public()),
+            token_key: None,
+            policies: Default::default(),
             post_quantum: false,
             initial_level: quorate_core::base::level::NEWEST,
-            shards: mix.map_or(1, |mix| mix.shards),
+            initial_shards: shards,
+            shards,
             partitions: mix.map_or(1, |mix| mix.partitions),
             groups: mix.map(|mix| mix.classes.clone()).unwrap_or_default(),
             dealings: Vec::new(),
@@ -215,6 +219,9 @@ impl Common {
         config.peer.listen = peer_address(index);
         config.client.listen = client_address(index);
         config.admin.listen = admin_address(index);
+        if self.repairs {
+            config.store.scrub_interval = SCRUB_INTERVAL;
+        }
         config.cluster.joined = self.spares.iter().find(|spare| spare.id == config.node.id).cloned();
         config.cluster.joined_region = config.cluster.joined.as_ref().and(self.regions[index].clone());
         config
@@ -374,7 +381,6 @@ impl Node {
             let directory =
                 Directory::with_front_ends(&config, &common.sizes, known.certificate(), front_ends);
             known.set_repairs(common.repairs);
-            directory.storage().set_scrub_interval(if common.repairs { SCRUB_INTERVAL_MS } else { 0 });
             let (secrets, files) = (Secrets::read(&config)?, &mut SnapshotFiles::of(&data()));
             let boot =
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
@@ -661,24 +667,9 @@ pub fn base_config(cluster: Cluster) -> Resolved {
             dir: dir.clone(),
             key_file: dir.join("key"),
             charter_file: dir.join("charter"),
+            rejoin: false,
         },
-        client: config::Client {
-            listen: own.client,
-            password: None,
-            insecure: true,
-            connections_max: 64,
-            bulk_bytes_max: 1024,
-            arguments_max: 64,
-            pipeline_max: 64,
-            output_bytes_max: 64 << 10,
-            subscriber_bytes_max: 64 << 10,
-            deferred_bytes_max: 64 << 10,
-            notify_keyspace_events: String::new(),
-            input_bytes_max: 64 << 10,
-            input_bytes_total_max: 256 << 10,
-            pending_bytes_max: 64 << 10,
-            batch_bytes_max: 256 << 10,
-        },
+        client: base_client(own.client),
         peer: base_peer(own.peer),
         admin: config::Admin {
             listen: "here:3".into(),
@@ -704,7 +695,7 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         },
         raft: base_raft(),
         log: base_log(),
-        store: config::Store { maxmemory: 64 << 20, compare_interval: Duration::ZERO },
+        store: base_store(),
         times: config::Times {
             write_wait: ms(1000),
             answer_within: ms(2000),
@@ -716,8 +707,42 @@ pub fn base_config(cluster: Cluster) -> Resolved {
         detector: "off",
         healing: quorate_runtime::config::Healing::OFF,
         adapt: quorate_runtime::config::Adapt::OFF,
-        log_lines: config::LogLines { format: config::LineFormat::Text },
+        log_lines: config::LogLines { format: config::LineFormat::Text, level: "info" },
+        explicit_settings: Vec::new(),
+        genesis: config::Genesis::default(),
         cluster,
+    }
+}
+
+fn base_client(listen: String) -> config::Client {
+    config::Client {
+        listen,
+        password: None,
+        insecure: true,
+        connections_max: 64,
+        bulk_bytes_max: 1024,
+        arguments_max: 64,
+        pipeline_max: 64,
+        output_bytes_max: 64 << 10,
+        subscriber_bytes_max: 64 << 10,
+        deferred_bytes_max: 64 << 10,
+        notify_keyspace_events: String::new(),
+        input_bytes_max: 64 << 10,
+        input_bytes_total_max: 256 << 10,
+        pending_bytes_max: 64 << 10,
+        batch_bytes_max: 256 << 10,
+        single_master: false,
+        sentinel_names: Vec::new(),
+    }
+}
+
+fn base_store() -> config::Store {
+    config::Store {
+        maxmemory: 64 << 20,
+        compare_interval: Duration::ZERO,
+        scrub_interval: Duration::ZERO,
+        cache_bytes: u64::MAX,
+        ram_bytes: u64::MAX,
     }
 }
 

@@ -1,7 +1,6 @@
 //! Runs the continuous backup on the admin thread: follows the catalog's plan, exchanges reports, and raises alerts.
 
 use super::ledger::{Active, Ledger, Replica};
-pub use super::objects::Genesis;
 pub use super::routes::{Metrics, check, show, status, want_checkpoints};
 use super::shipping::{Job, Shipping};
 use super::{Plan, checkpoints, show_time, upload};
@@ -22,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -39,9 +38,6 @@ const PROGRESS_FILE: &str = "backup.progress";
 /// In the data directory, from a stop until the next start.
 const STOPPED_FILE: &str = "backup.stopped";
 const SAVE_PERIOD: Duration = Duration::from_secs(5);
-
-/// That of this process.
-pub static GENESIS: Mutex<Option<Genesis>> = Mutex::new(None);
 
 /// The content of `STOPPED_FILE`.
 #[derive(Serialize, Deserialize)]

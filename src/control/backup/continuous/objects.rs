@@ -16,8 +16,7 @@ use super::super::deployment::Deployment;
 use super::{Destination, Failure, Kind, damaged, failure};
 use age::secrecy::ExposeSecret;
 use age::{pq, x25519};
-use quorate_runtime::config::layers::{Setting, WrittenMember};
-use quorate_runtime::config::{Layers, Origin, Resolved, knobs, text_file};
+use quorate_runtime::config::{Genesis, text_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -136,56 +135,6 @@ pub(crate) struct Description {
     pub written_ms: u64,
     pub genesis: Genesis,
     pub deployment: Deployment,
-}
-
-/// The part of a configuration that the first state of each group follows from. It has only public keys.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Genesis {
-    settings: BTreeMap<String, String>,
-    /// The members, the joined node, the clients and the groups.
-    tables: [Vec<BTreeMap<String, String>>; 4],
-}
-
-impl Genesis {
-    pub fn of(layers: &Layers) -> Genesis {
-        let is_needed = |key: &str| {
-            let is_plain =
-                knobs::find(key).is_some_and(|knob| !knob.secret && knob.kind != knobs::Kind::Path);
-            let is_shared = key.starts_with("cluster.")
-                || ["group.protocol", "group.f", "store.maxmemory"].contains(&key);
-            is_plain && (is_shared || ["node.id", "node.shards"].contains(&key))
-        };
-        let settings = layers.settings.iter().filter(|(key, _)| is_needed(key));
-        let texts = |table: &WrittenMember| {
-            table.keys.iter().map(|(key, it)| (key.clone(), it.text.clone())).collect()
-        };
-        let tables = [&layers.members, &layers.joined, &layers.clients, &layers.groups];
-        Genesis {
-            settings: settings.map(|(key, it)| (key.to_string(), it.text.clone())).collect(),
-            tables: tables.map(|tables| tables.iter().map(texts).collect()),
-        }
-    }
-
-    pub(crate) fn resolve(&self) -> Result<Resolved, quorate_runtime::config::ConfigError> {
-        const ORIGIN: &str = "the backup";
-        // A node that has rejoined shares its addresses with a first member, which only this file may do.
-        let origin = || Origin::File { path: quorate_runtime::config::MEMBER_FILE.into(), line: 0 };
-        let table = |texts: &BTreeMap<String, String>| {
-            let keys = texts
-                .iter()
-                .map(|(key, text)| (key.clone(), Setting { text: text.clone(), origin: origin() }));
-            WrittenMember { keys: keys.collect(), origin: origin() }
-        };
-        let [members, joined, clients, groups] =
-            self.tables.each_ref().map(|all| all.iter().map(table).collect());
-        let mut layers = Layers { members, joined, clients, groups, ..Layers::default() };
-        // No node runs with it.
-        let unused = [("node.dir", "/nonexistent"), ("client.insecure", "true")];
-        for (key, text) in self.settings.iter().map(|(key, text)| (&key[..], &text[..])).chain(unused) {
-            layers.add_flag(ORIGIN, key, text)?;
-        }
-        layers.resolve_undealt()
-    }
 }
 
 /// The public keys that objects are encrypted to. Without any, they are plain.

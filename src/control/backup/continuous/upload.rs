@@ -2,7 +2,6 @@
 
 use super::super::deployment::Deployment;
 use super::Failure;
-use super::agent::GENESIS;
 use super::client::DestinationClient;
 use super::ledger::Stretch;
 use super::objects::{Description, LOG, NODES, Row};
@@ -114,8 +113,12 @@ impl LogWorker {
 
     async fn describe_node(&mut self) -> Result<(), Failure> {
         let directory = &self.client.shipping.access.directory;
-        let deployment = Deployment::of(directory.config(), &directory.membership().latest().membership);
-        let genesis = lock(&GENESIS).clone().unwrap_or_default();
+        let deployment = Deployment::of(
+            directory.config(),
+            &directory.explicit_settings(),
+            &directory.membership().latest().membership,
+        );
+        let genesis = directory.config().genesis.clone();
         let text = serde_json::to_vec(&Description { written_ms: now_ms(), genesis, deployment })
             .expect("plain data");
         self.client.put(&format!("{NODES}/{}", directory.config().node.id), Vec::new(), &text).await

@@ -2,7 +2,7 @@
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
-use crate::shared::discovery::{Health, MasterWatch, Nodes, Report, set_aliases};
+use crate::shared::discovery::{Health, MasterWatch, Nodes, Report};
 use quorate_consensus::ProtocolKind;
 use quorate_core::base::{NodeId, NodeSet};
 
@@ -68,7 +68,13 @@ fn a_service_is_a_class_or_an_alias_and_its_master_is_the_leader() {
     let mut sentinel = Sentinel::new(ProtocolKind::Raft);
     sentinel.node.view(2).leader.set(3);
     let aliases = [("queue", "a:"), ("default", "a:"), ("lost", "dropped")];
-    set_aliases(aliases.map(|(name, class)| (name.into(), class.into())).into());
+    sentinel
+        .node
+        .routes
+        .latest()
+        .front_ends
+        .discovery()
+        .set_aliases(aliases.map(|(name, class)| (name.into(), class.into())).into());
     let named = ["default", "a:", "queue", "lost"].map(|service| sentinel.named(service));
     assert_eq!(named, ["2", "3", "3", "*-1"]);
     assert_eq!(sentinel.ask("SENTINEL MASTER lost"), "-ERR No such master with that name");

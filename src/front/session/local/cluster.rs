@@ -12,16 +12,6 @@ use quorate_core::base::{NodeId, NodeSet, SortedMap};
 use quorate_resp::reply::Writer;
 use std::fmt::Write;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
-static IS_SINGLE_MASTER: AtomicBool = AtomicBool::new(false);
-
-/// Applies `client.single_master` to the whole process.
-///
-/// Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot tell whether its client also asks the other masters.
-pub fn show_single_master(is_single: bool) {
-    IS_SINGLE_MASTER.store(is_single, Relaxed);
-}
 
 /// One partition of the default class. All nodes are its members.
 struct Partition {
@@ -88,7 +78,7 @@ impl<'a> Topology<'a> {
                 groups.map(|(id, group)| partition(class.slots(*id), group.leader.get())).collect()
             }
         };
-        if IS_SINGLE_MASTER.load(Relaxed)
+        if context.options.single_master
             && let [first, others @ ..] = &mut partitions[..]
         {
             others.iter_mut().for_each(|other| other.master = first.master);

@@ -65,7 +65,12 @@ pub(in crate::admin) async fn survey(context: &Context) -> Response {
     };
     let reply = SurveyReply {
         survey,
-        locations: Locations::of(directory.config(), &groups.catalog, &current.membership),
+        locations: Locations::of(
+            directory.config(),
+            &directory.explicit_settings(),
+            &groups.catalog,
+            &current.membership,
+        ),
     };
     Response {
         status: 200,

@@ -3,7 +3,6 @@
 use quorate_core::base::lock;
 use quorate_replica::context::Context;
 use quorate_replica::events::{Event, log_lines};
-use quorate_replica::status::SETTINGS;
 use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::io::host::{self, Filesystem, Host};
@@ -69,7 +68,7 @@ pub(super) async fn describe(context: &Context) -> Response {
     let description = json!({
         "node": config.member_id().get(), "version": env!("CARGO_PKG_VERSION"), "host": host,
         "backend": if backend::is_epoll() { "epoll" } else { "io_uring" }, "durability": config.log.durability.name(),
-        "settings": Value::from_iter(lock(&SETTINGS).clone()), "protocols": Value::from_iter(classes),
+        "settings": Value::from_iter(access.directory.explicit_settings()), "protocols": Value::from_iter(classes),
         "client": (!current.membership.witnesses.contains(config.node.id)).then_some(&config.own_member().client),
         "nodes": current.membership.nodes().len(),
     });
