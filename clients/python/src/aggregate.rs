@@ -6,7 +6,7 @@ use numpy::{
 };
 use pyo3::prelude::*;
 use quorate_engine::Error;
-use quorate_learn::aggregate::{Aggregator, Pipeline};
+use quorate_learn::aggregate::{Pipeline, Rule};
 
 fn invalid(message: String) -> PyErr {
     error::to_python(Error::InvalidArgument(message))
@@ -45,11 +45,8 @@ pub fn aggregate<'py>(
     stages: Stages,
     previous: Option<PyReadonlyArray1<'py, f32>>,
 ) -> PyResult<Bound<'py, PyArray1<f32>>> {
-    let rule = Aggregator::named(rule).ok_or_else(|| {
-        invalid(format!(
-            "there is no rule {rule:?}; choose one of {}",
-            Aggregator::ALL.map(Aggregator::name).join(", ")
-        ))
+    let rule = Rule::named(rule).ok_or_else(|| {
+        invalid(format!("there is no rule {rule:?}; choose one of {}", Rule::ALL.map(Rule::name).join(", ")))
     })?;
     let vectors = borrow(&vectors, layout)?;
     let vectors = vectors.iter().map(PyReadonlyArrayDyn::as_slice).collect::<Result<Vec<_>, _>>()?;

@@ -5,7 +5,7 @@ use super::kernels::{self, BLOCK, Row, Rows, Value};
 use super::select::{Gram, lowest};
 use super::simd::InstructionSet;
 use super::streams::{self, AHEAD, GROUP, RUN};
-use super::{Aggregator, Error, Outcome, Pipeline};
+use super::{Error, Outcome, Pipeline, Rule};
 use crate::encoding::bytes_of;
 
 /// An aggregation in progress.
@@ -74,7 +74,7 @@ enum Pass {
 impl Aggregation {
     /// The same for a pipeline that has passed [`Pipeline::check_limits`].
     pub fn of(method: Pipeline, inputs: usize, dimension: usize) -> Result<Aggregation, Error> {
-        use Aggregator::*;
+        use Rule::*;
         method.check(inputs)?;
         let (count, buckets) = (inputs.div_ceil(method.bucket), method.buckets(inputs));
         let is_centered = method.rule == CenteredClip;
@@ -147,9 +147,8 @@ impl Aggregation {
     /// Each window holds the same coordinates from [`position`](Self::position) on: a multiple of [`BLOCK`], or all that remain.
     pub fn step_window(&mut self, windows: &[&[u8]], previous: Option<&[u8]>) -> Option<Outcome> {
         let inputs: Vec<&[Value]> = windows.iter().map(|window| window.as_chunks().0).collect();
-        let previous = previous
-            .filter(|_| self.method.rule == Aggregator::CenteredClip)
-            .map(|bytes| bytes.as_chunks().0);
+        let previous =
+            previous.filter(|_| self.method.rule == Rule::CenteredClip).map(|bytes| bytes.as_chunks().0);
         let (pass, length) = (*self.passes.last().expect("the aggregation has not ended"), inputs[0].len());
         assert_eq!(inputs.len(), self.scales.len());
         assert!(length.is_multiple_of(BLOCK) || self.position + length == self.dimension);
@@ -204,8 +203,8 @@ impl Aggregation {
                     if self.method.arc { (values, 1.0, scale * weight) } else { (values, scale, *weight) }
                 };
                 let mut terms = Vec::from_iter(self.chosen.iter().zip(&self.weights).map(term));
-                let start = (self.method.rule == Aggregator::CenteredClip)
-                    .then(|| previous.unwrap_or(&streams::ZEROS));
+                let start =
+                    (self.method.rule == Rule::CenteredClip).then(|| previous.unwrap_or(&streams::ZEROS));
                 terms.extend(start.map(|it| (it, 1.0, 1.0 - self.weights.iter().sum::<f64>())));
                 self.run.resize(range.len() / kernels::LANES, streams::Line::default());
                 let is_in_range = streams::weighted_sum(&mut self.vector, &mut self.run, &terms);
@@ -215,7 +214,7 @@ impl Aggregation {
                 }
                 Some(bytes_of(&self.vector[begin..]).as_chunks().0)
             }
-            Pass::Offsets if self.method.rule == Aggregator::Monna => {
+            Pass::Offsets if self.method.rule == Rule::Monna => {
                 Some(&windows[self.method.trusted][range.clone()])
             }
             _ => previous.filter(|_| pass == Pass::Offsets),
@@ -263,7 +262,7 @@ impl Aggregation {
         }
         if let Some(previous) = previous {
             self.start = Row::padded(&previous[at..at + length]);
-        } else if self.method.rule == Aggregator::Monna && pass == Pass::Offsets {
+        } else if self.method.rule == Rule::Monna && pass == Pass::Offsets {
             self.start.load(rows.get(self.method.trusted));
         }
         let instructions = self.instructions;
@@ -320,7 +319,7 @@ impl Aggregation {
             Some(index) => (rows.get(*index), self.weights[at]),
             None => (self.start.block(), rest),
         };
-        let terms = count + usize::from(self.method.rule == Aggregator::CenteredClip);
+        let terms = count + usize::from(self.method.rule == Rule::CenteredClip);
         kernels::weighted_sum(&mut self.output, terms, term);
     }
 
@@ -333,13 +332,12 @@ impl Aggregation {
         }
         kernels::sort(sorted, &self.network);
         let kept = match self.method.rule {
-            Aggregator::Median => kernels::middle(sorted),
-            Aggregator::Bulyan => kernels::nearest_to_median(sorted, count - 2 * faulty),
-            Aggregator::Meamed => kernels::nearest_to_median(sorted, count - faulty),
+            Rule::Median => kernels::middle(sorted),
+            Rule::Bulyan => kernels::nearest_to_median(sorted, count - 2 * faulty),
+            Rule::Meamed => kernels::nearest_to_median(sorted, count - faulty),
             _ => &sorted[faulty..count - faulty],
         };
-        let unsorted = matches!(self.method.rule, Aggregator::Bulyan | Aggregator::Meamed)
-            .then(|| kernels::bounds(kept));
+        let unsorted = matches!(self.method.rule, Rule::Bulyan | Rule::Meamed).then(|| kernels::bounds(kept));
         let (low, high) =
             unsorted.as_ref().map_or((&kept[0], &kept[kept.len() - 1]), |(low, high)| (low, high));
         for (weight, index) in self.weights.iter_mut().zip(&self.chosen) {
@@ -367,18 +365,15 @@ impl Aggregation {
                 self.neighbours = gram.neighbours(count - faulty);
                 self.stages.mixed = vec![Row::ZERO; count];
             }
-            (Pass::Offsets, Aggregator::Monna) => {
+            (Pass::Offsets, Rule::Monna) => {
                 self.choose(lowest(&self.chosen, count - faulty, |i| self.sums[i]))
             }
             (Pass::Offsets, _) => self.weights = clipping().map(|scale| scale / count as f64).collect(),
-            (
-                Pass::Selection,
-                Aggregator::Krum | Aggregator::MultiKrum | Aggregator::Mda | Aggregator::Smea,
-            ) => {
+            (Pass::Selection, Rule::Krum | Rule::MultiKrum | Rule::Mda | Rule::Smea) => {
                 let chosen = match rule {
-                    Aggregator::Mda => gram.smallest_diameter(faulty),
-                    Aggregator::Smea => gram.smallest_eigenvalue(faulty),
-                    Aggregator::Krum => gram.krum(faulty, 1),
+                    Rule::Mda => gram.smallest_diameter(faulty),
+                    Rule::Smea => gram.smallest_eigenvalue(faulty),
+                    Rule::Krum => gram.krum(faulty, 1),
                     _ => gram.krum(faulty, count - faulty),
                 };
                 let is_of_inputs = clip.is_none() && !nnm && !arc && self.buckets.is_empty();
@@ -386,8 +381,8 @@ impl Aggregation {
                     is_of_inputs.then(|| gram.distances_from_mean(&chosen)).or(self.distances.take());
                 self.choose(chosen);
             }
-            (Pass::Selection, Aggregator::Bulyan) => self.choose(gram.bulyan(faulty)),
-            (Pass::Selection, Aggregator::Caf) => self.weights = gram.filter(faulty),
+            (Pass::Selection, Rule::Bulyan) => self.choose(gram.bulyan(faulty)),
+            (Pass::Selection, Rule::Caf) => self.weights = gram.filter(faulty),
             (Pass::Selection, _) => self.weights = gram.geometric_median(),
             (Pass::Output, _) => {
                 let distances = self.distances.take().unwrap_or_else(|| distances().collect());
@@ -425,9 +420,6 @@ impl Aggregation {
     }
 
     fn is_by_coordinate(&self) -> bool {
-        matches!(
-            self.method.rule,
-            Aggregator::Median | Aggregator::TrimmedMean | Aggregator::Bulyan | Aggregator::Meamed
-        )
+        matches!(self.method.rule, Rule::Median | Rule::TrimmedMean | Rule::Bulyan | Rule::Meamed)
     }
 }

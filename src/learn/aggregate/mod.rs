@@ -1,7 +1,7 @@
 //! Byzantine-robust aggregation of vectors: [`aggregate`] in one call, or [`Aggregation`] in bounded steps.
 //!
 //! The vectors pass through up to four stages: clipping of their norms, bucketing, nearest-neighbour mixing (Allouah et al. 2023), and a rule.
-//! A [`Pipeline`] describes them. [`Method`] and [`Rule`] are the released subset of it, which cannot grow.
+//! A [`Pipeline`] describes them. A [`Method`] is the subset of it that the public API offers.
 //! Sums have a fixed order, and a multiply-add is fused on all processors or on none. So the result depends neither on the instruction set
 //! nor on the size of the steps.
 
@@ -18,7 +18,7 @@ mod tests;
 
 pub use job::Aggregation;
 pub use kernels::BLOCK;
-pub use pipeline::{Aggregator, Pipeline};
+pub use pipeline::Pipeline;
 
 /// The most vectors of one aggregation. Most rules cost the square of their number per coordinate.
 pub const VECTORS_MAX: usize = 256;
@@ -42,6 +42,16 @@ pub enum Rule {
     CenteredClip,
     /// Chooses `n - 2f` vectors by Krum, then averages the `n - 4f` values nearest to each coordinate's median (El Mhamdi et al. 2018).
     Bulyan,
+    /// The average of the `n - f` vectors with the smallest diameter (El Mhamdi et al. 2018).
+    Mda,
+    /// The average of the `n - f` vectors nearest to a trusted one (Farhadkhani et al. 2023).
+    Monna,
+    /// The average of the `n - f` values nearest to each coordinate's median (Xie et al. 2018).
+    Meamed,
+    /// Lowers the weights of outliers along the main axis of the covariance (Allouah et al. 2025).
+    Caf,
+    /// The average of the `n - f` vectors whose covariance has the smallest top eigenvalue (Allouah et al. 2023).
+    Smea,
 }
 
 /// A rule with its parameters.
@@ -85,18 +95,50 @@ pub enum Error {
     Length { expected: usize, found: usize },
     #[error("value {index} of a vector is {value}; all values must be finite")]
     NotFinite { index: usize, value: f32 },
+    #[error(
+        "{rule} would search too long for n = {count} and f = {faulty}, and allows f = {faulty_max} at most; lower f, set the bucket option, or use another rule"
+    )]
+    SearchTooLong { rule: &'static str, count: usize, faulty: usize, faulty_max: usize },
 }
 
 impl Rule {
     /// Every rule.
-    pub const ALL: [Rule; 8] = {
+    pub const ALL: [Rule; 13] = {
         use Rule::*;
-        [Mean, Median, TrimmedMean, Krum, MultiKrum, GeometricMedian, CenteredClip, Bulyan]
+        [
+            Mean,
+            Median,
+            TrimmedMean,
+            Krum,
+            MultiKrum,
+            GeometricMedian,
+            CenteredClip,
+            Bulyan,
+            Mda,
+            Monna,
+            Meamed,
+            Caf,
+            Smea,
+        ]
     };
 
     /// The name in commands.
     pub fn name(self) -> &'static str {
-        Aggregator::ALL[self as usize].name()
+        [
+            "mean",
+            "median",
+            "trimmed-mean",
+            "krum",
+            "multi-krum",
+            "geometric-median",
+            "centered-clip",
+            "bulyan",
+            "mda",
+            "monna",
+            "meamed",
+            "caf",
+            "smea",
+        ][self as usize]
     }
 
     /// The rule with this name, in either case.
@@ -108,7 +150,9 @@ impl Rule {
 impl Method {
     /// Checks the parameters, and the rule's bound for `count` vectors.
     pub fn check(&self, count: usize) -> Result<(), Error> {
-        Pipeline::from(*self).check(count)
+        let pipeline = Pipeline::from(*self);
+        pipeline.check(count)?;
+        pipeline.check_search_work(count)
     }
 }
 
@@ -133,6 +177,7 @@ pub fn check_bytes(bytes: &[u8], start: usize) -> Result<(), Error> {
 
 /// Checks and aggregates vectors. Only [`Rule::CenteredClip`] uses the `previous` aggregate; without one it starts from zero.
 pub fn aggregate(method: Method, vectors: &[&[f32]], previous: Option<&[f32]>) -> Result<Outcome, Error> {
+    method.check(vectors.len())?;
     run(method.into(), vectors, previous, true)
 }
 

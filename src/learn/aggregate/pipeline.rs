@@ -1,80 +1,11 @@
 //! [`Pipeline`]: a rule with the stages before it, and the numbers of vectors that it takes.
 
-use super::{Error, Method, VECTORS_MAX, subsets};
+use super::{Error, Method, Rule, VECTORS_MAX, subsets};
 
-/// The eight of [`Rule`](super::Rule), and five more. Stored models name a rule by its position here.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Aggregator {
-    Mean,
-    Median,
-    TrimmedMean,
-    Krum,
-    MultiKrum,
-    GeometricMedian,
-    CenteredClip,
-    Bulyan,
-    /// The average of the `n - f` vectors with the smallest diameter (El Mhamdi et al. 2018).
-    Mda,
-    /// The average of the `n - f` vectors nearest to a trusted one (Farhadkhani et al. 2023).
-    Monna,
-    /// The average of the `n - f` values nearest to each coordinate's median (Xie et al. 2018).
-    Meamed,
-    /// Lowers the weights of outliers along the main axis of the covariance (Allouah et al. 2025).
-    Caf,
-    /// The average of the `n - f` vectors whose covariance has the smallest top eigenvalue (Allouah et al. 2023).
-    Smea,
-}
-
-impl Aggregator {
-    /// Every rule.
-    pub const ALL: [Aggregator; 13] = {
-        use Aggregator::*;
-        [
-            Mean,
-            Median,
-            TrimmedMean,
-            Krum,
-            MultiKrum,
-            GeometricMedian,
-            CenteredClip,
-            Bulyan,
-            Mda,
-            Monna,
-            Meamed,
-            Caf,
-            Smea,
-        ]
-    };
-
-    /// The name in commands.
-    pub fn name(self) -> &'static str {
-        [
-            "mean",
-            "median",
-            "trimmed-mean",
-            "krum",
-            "multi-krum",
-            "geometric-median",
-            "centered-clip",
-            "bulyan",
-            "mda",
-            "monna",
-            "meamed",
-            "caf",
-            "smea",
-        ][self as usize]
-    }
-
-    /// The rule with this name, in either case.
-    pub fn named(name: &str) -> Option<Aggregator> {
-        Aggregator::ALL.into_iter().find(|rule| rule.name().eq_ignore_ascii_case(name))
-    }
-}
-
-/// A [`Method`] with all rules and stages.
+/// A [`Method`] with all stages.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Pipeline {
-    pub rule: Aggregator,
+    pub rule: Rule,
     pub faulty: usize,
     pub nnm: bool,
     pub clip: Option<f64>,
@@ -84,22 +15,13 @@ pub struct Pipeline {
     pub bucket: usize,
     /// Decides that shuffle.
     pub seed: u64,
-    /// The index of the vector that [`Aggregator::Monna`] trusts.
+    /// The index of the vector that [`Rule::Monna`] trusts.
     pub trusted: usize,
 }
 
 impl From<Method> for Pipeline {
     fn from(Method { rule, faulty, nnm, clip }: Method) -> Pipeline {
-        Pipeline {
-            rule: Aggregator::ALL[rule as usize],
-            faulty,
-            nnm,
-            clip,
-            arc: false,
-            bucket: 1,
-            seed: 0,
-            trusted: 0,
-        }
+        Pipeline { rule, faulty, nnm, clip, arc: false, bucket: 1, seed: 0, trusted: 0 }
     }
 }
 
@@ -108,10 +30,10 @@ impl Pipeline {
     pub fn check(&self, count: usize) -> Result<(), Error> {
         let name = self.rule.name();
         let (what, factor, more) = match self.rule {
-            Aggregator::Mean if self.nnm => ("nearest-neighbour mixing", 2, 1),
-            Aggregator::Mean => (name, 1, 1),
-            Aggregator::Krum | Aggregator::MultiKrum => (name, 2, 3),
-            Aggregator::Bulyan => (name, 4, 3),
+            Rule::Mean if self.nnm => ("nearest-neighbour mixing", 2, 1),
+            Rule::Mean => (name, 1, 1),
+            Rule::Krum | Rule::MultiKrum => (name, 2, 3),
+            Rule::Bulyan => (name, 4, 3),
             _ => (name, 2, 1),
         };
         let bounds = match (factor, more) {
@@ -128,37 +50,38 @@ impl Pipeline {
         match self.clip {
             _ if count < needed => Err(Error::TooFew { what, bound, needed, faulty: self.faulty, count }),
             _ if VECTORS_MAX < count => Err(Error::TooMany(count)),
-            None if self.rule == Aggregator::CenteredClip => Err(Error::NoRadius),
+            None if self.rule == Rule::CenteredClip => Err(Error::NoRadius),
             Some(radius) if !(radius.is_finite() && 0.0 < radius) => Err(Error::Radius(radius)),
             _ => Ok(()),
         }
     }
 
-    /// [`check`](Self::check), and the limits for which the released [`Error`] has no variant.
+    /// [`check`](Self::check), the options that a [`Method`] lacks, and the limit on the rule's search.
     pub fn check_limits(&self, count: usize) -> Result<(), String> {
         self.check(count).map_err(|error| error.to_string())?;
-        let Pipeline { rule, faulty, bucket, trusted, .. } = *self;
-        let is_monna = rule == Aggregator::Monna;
+        let Pipeline { rule, bucket, trusted, .. } = *self;
+        let is_monna = rule == Rule::Monna;
+        if !(1..=count).contains(&bucket) {
+            Err(format!("the bucket option is {bucket}, but it must be from 1 to n = {count}"))
+        } else if trusted != 0 && !is_monna {
+            Err(format!("{} trusts no worker; leave the trusted option out, or use monna", rule.name()))
+        } else if count <= trusted {
+            Err(format!("the trusted option is {trusted}, but it must be below n = {count}"))
+        } else if is_monna && 1 < bucket {
+            Err("a bucket would mix other vectors into the one that monna trusts; leave the bucket option out".into())
+        } else {
+            self.check_search_work(count).map_err(|error| error.to_string())
+        }
+    }
+
+    pub(super) fn check_search_work(&self, count: usize) -> Result<(), Error> {
         let fits =
             |faulty: &usize| Pipeline { faulty: *faulty, ..*self }.search_work(count) <= subsets::WORK_MAX;
-        Err(if !(1..=count).contains(&bucket) {
-            format!("the bucket option is {bucket}, but it must be from 1 to n = {count}")
-        } else if trusted != 0 && !is_monna {
-            format!("{} trusts no worker; leave the trusted option out, or use monna", rule.name())
-        } else if count <= trusted {
-            format!("the trusted option is {trusted}, but it must be below n = {count}")
-        } else if is_monna && 1 < bucket {
-            "a bucket would mix other vectors into the one that monna trusts; leave the bucket option out"
-                .into()
-        } else if !fits(&faulty) {
-            let most = (0..faulty).take_while(fits).last().unwrap_or(0);
-            format!(
-                "{} would search too long for n = {count} and f = {faulty}, and allows f = {most} at most; lower f, set the bucket option, or use another rule",
-                rule.name()
-            )
-        } else {
+        if fits(&self.faulty) {
             return Ok(());
-        })
+        }
+        let faulty_max = (0..self.faulty).take_while(fits).last().unwrap_or(0);
+        Err(Error::SearchTooLong { rule: self.rule.name(), count, faulty: self.faulty, faulty_max })
     }
 
     /// About how many operations the rule's search takes in one step, for a `count` that has passed [`check`](Self::check).
@@ -166,9 +89,9 @@ impl Pipeline {
         let (n, f) = (count.div_ceil(self.bucket) as u64, self.faulty as u64);
         match self.rule {
             _ if f == 0 => 0,
-            Aggregator::Mda => (128 * n) << f.min(32),
-            Aggregator::Caf => 4 * subsets::power_steps(n, f) * f * n * n,
-            Aggregator::Smea => {
+            Rule::Mda => (128 * n) << f.min(32),
+            Rule::Caf => 4 * subsets::power_steps(n, f) * f * n * n,
+            Rule::Smea => {
                 let subsets =
                     (0..f).fold(1, |count, at| (count * (n - at) / (at + 1)).min(subsets::WORK_MAX));
                 // A few of the subsets are an improvement, and need a bisection.
@@ -186,7 +109,7 @@ impl Pipeline {
 
     /// The factor that clips each vector before the other stages.
     pub(super) fn scales(&self, norms: &[f64]) -> Vec<f64> {
-        let mut radius = self.clip.filter(|_| self.rule != Aggregator::CenteredClip).unwrap_or(f64::INFINITY);
+        let mut radius = self.clip.filter(|_| self.rule != Rule::CenteredClip).unwrap_or(f64::INFINITY);
         if self.arc {
             let (n, f) = (norms.len(), self.faulty);
             let kept = n - 2 * f * (n - f) / n;

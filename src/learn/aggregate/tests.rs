@@ -32,10 +32,11 @@ fn methods(faulty: usize) -> impl Iterator<Item = Method> {
             clip,
         })
     };
-    Rule::ALL.into_iter().flat_map(variants).filter(|method| method.check(VECTORS_MAX).is_ok())
+    let with_reference = Rule::ALL.into_iter().take_while(|rule| *rule != Rule::Mda);
+    with_reference.flat_map(variants).filter(|method| method.check(VECTORS_MAX).is_ok())
 }
 
-/// For 7 vectors with f = 1, and 11 with f = 2. The Python package compares the rules beyond `Rule` with their definitions and with ByzFL.
+/// For 7 vectors with f = 1, and 11 with f = 2. The Python package compares the rules from `Mda` on with their definitions and with ByzFL.
 fn pipelines(faulty: usize) -> impl Iterator<Item = Pipeline> {
     let stages = [
         (false, None, false, 1),
@@ -55,13 +56,10 @@ fn pipelines(faulty: usize) -> impl Iterator<Item = Pipeline> {
             arc,
             bucket,
             seed: 7,
-            trusted: usize::from(rule == Aggregator::Monna),
+            trusted: usize::from(rule == Rule::Monna),
         })
     };
-    Aggregator::ALL
-        .into_iter()
-        .flat_map(variants)
-        .filter(move |method| method.check_limits(3 + 4 * faulty).is_ok())
+    Rule::ALL.into_iter().flat_map(variants).filter(move |method| method.check_limits(3 + 4 * faulty).is_ok())
 }
 
 fn widen(vector: &[f32]) -> Vector {
@@ -139,6 +137,7 @@ fn reference(
                 average(&sorted_by(values.clone(), |value| (value - median(&values)).abs())[..n - 4 * f])
             })
         }
+        _ => unreachable!("{rule:?} has its reference in the Python package"),
     }
 }
 
@@ -194,7 +193,7 @@ fn huge_values_move_no_robust_rule_far() {
         for method in pipelines(2) {
             let Outcome { vector, distances, weights } = run(method, &slices(&inputs), None, true).unwrap();
             assert!(widen(&vector).iter().chain(&distances).chain(&weights).all(|value| value.is_finite()));
-            if method.rule != Aggregator::Mean || method.clip.is_some() || method.arc {
+            if method.rule != Rule::Mean || method.clip.is_some() || method.arc {
                 assert!(vector.iter().all(|value| value.abs() <= 1.0), "{method:?}, {huge:?}");
                 assert!(weights[0] < 1e-6 && weights[5] < 1e-6, "{method:?}, {huge:?}: {weights:?}");
             }
@@ -261,6 +260,9 @@ fn invalid_input_is_refused_with_its_value_and_the_limit() {
     assert!(
         error(method(Rule::Median), &[one, one, &[1.0, f32::INFINITY]])
             .contains("value 1 of a vector is inf")
+    );
+    assert!(
+        error(Method { faulty: 100, ..method(Rule::Smea) }, &[one; 256]).contains("would search too long")
     );
     assert_eq!(Rule::named("Multi-Krum"), Some(Rule::MultiKrum));
 }

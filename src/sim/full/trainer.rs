@@ -50,7 +50,9 @@ impl Trainer {
         let mut prng = Prng::from_seed(seed);
         // Few workers have vectors in chunks. The rounds of many are too long to aggregate within their entry.
         let (workers, dimension) = [(8, 3), (8, 300), (64, 8)][prng.below(3) as usize];
-        let rule = Rule::ALL[prng.below(Rule::ALL.len() as u64) as usize];
+        // The later rules need options and limits that this trainer does not draw.
+        let rules = &Rule::ALL[..=Rule::Bulyan as usize];
+        let rule = rules[prng.below(rules.len() as u64) as usize];
         let clip = (rule == Rule::CenteredClip).then_some(2.0);
         let method = Method { rule, faulty: 1, nnm: prng.chance(1, 3), clip };
         let deadline_ms = prng.chance(1, 2).then(|| 1 + prng.below(200));

@@ -15,7 +15,7 @@ use super::record::{Kind, Record, View};
 use super::timers::Reservation;
 use bytes::Buf;
 use quorate_core::base::Stamp;
-use quorate_learn::aggregate::{Aggregator, Pipeline};
+use quorate_learn::aggregate::{Pipeline, Rule};
 use quorate_resp::blob::CHUNK_BYTES;
 
 pub(crate) const HEADER: &[u8] = b"m";
@@ -84,7 +84,7 @@ impl Model {
         let (clients, stages) = clients.split_at_checked(workers)?;
         let [arc, bucket, trusted] =
             if stages.is_empty() { [0; 3] } else { <[u8; 3]>::try_from(stages).ok()?.map(usize::from) };
-        let (rule, nnm, arc) = (*Aggregator::ALL.get(usize::from(rule))?, nnm != 0, arc != 0);
+        let (rule, nnm, arc) = (*Rule::ALL.get(usize::from(rule))?, nnm != 0, arc != 0);
         let method = Pipeline { rule, faulty, nnm, clip, arc, bucket: bucket + 1, seed: 0, trusted };
         let (staleness, is_native_only) = (staleness.into(), is_native_only != 0);
         let settings =

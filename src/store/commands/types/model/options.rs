@@ -9,7 +9,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, Settings};
 use crate::table::record::Kind;
 use quorate_core::base::{Stamp, level};
-use quorate_learn::aggregate::{self, Aggregator, Pipeline, Rule, VECTORS_MAX};
+use quorate_learn::aggregate::{self, Pipeline, Rule, VECTORS_MAX};
 use quorate_resp::batch::Args;
 
 const DIMENSION_MAX: u64 = 64 << 20;
@@ -127,11 +127,13 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn rule_named(name: &[u8], has_all: bool) -> Result<Aggregator, ModelError> {
-    let count = if has_all { Aggregator::ALL.len() } else { Rule::ALL.len() };
-    let known = || Aggregator::ALL.map(Aggregator::name)[..count].join(", ");
-    let rule =
-        std::str::from_utf8(name).ok().and_then(Aggregator::named).filter(|rule| (*rule as usize) < count);
+/// Below feature level 4, a model may use only this many rules from the start of [`Rule::ALL`].
+const FIRST_RULES: usize = 8;
+
+fn rule_named(name: &[u8], has_all: bool) -> Result<Rule, ModelError> {
+    let count = if has_all { Rule::ALL.len() } else { FIRST_RULES };
+    let known = || Rule::ALL.map(Rule::name)[..count].join(", ");
+    let rule = std::str::from_utf8(name).ok().and_then(Rule::named).filter(|rule| (*rule as usize) < count);
     rule.ok_or_else(|| ModelError::UnknownRule { found: quoted(name), known: known() })
 }
 
@@ -176,7 +178,7 @@ impl Settings {
     /// The method for the vectors of these workers. `None` if it trusts a worker that is not among them.
     pub fn method_of(&self, round: u64, members: &[usize]) -> Option<Pipeline> {
         let trusted = match self.method.rule {
-            Aggregator::Monna => members.binary_search(&self.method.trusted).ok()?,
+            Rule::Monna => members.binary_search(&self.method.trusted).ok()?,
             _ => 0,
         };
         Some(Pipeline { seed: round, trusted, ..self.method })

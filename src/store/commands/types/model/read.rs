@@ -11,7 +11,7 @@ use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, NUMBER_MAX, Settings};
 use quorate_core::base::hex::to_hex;
-use quorate_learn::aggregate::Aggregator;
+use quorate_learn::aggregate::Rule;
 use quorate_resp::batch::Args;
 use std::fmt::Debug;
 
@@ -70,7 +70,7 @@ fn model_info(state: &State, key: &[u8], model: &Model, reply: &mut Reply<'_>) {
     let optional = [
         ("arc", 1, method.arc),
         ("bucket", method.bucket, 1 < method.bucket),
-        ("trusted", method.trusted, method.rule == Aggregator::Monna),
+        ("trusted", method.trusted, method.rule == Rule::Monna),
     ];
     let optional = optional.iter().filter(|(.., applies)| *applies);
     reply.map(16 + optional.clone().count());
