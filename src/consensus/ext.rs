@@ -14,8 +14,8 @@ use super::merging::{Hosts, Obstacle, Replication, Service, TimeBounds};
 use super::registered::Registered;
 use super::registry::with_protocols;
 use super::{
-    Capabilities, ConsensusStatus, Engine, Input, LeaseCounts, LogSpace, Outbox, Protocol, ProtocolKind,
-    ReadClock, ReconfigError, ReplicationStatus, task,
+    Capabilities, ConsensusStatus, Engine, Input, LeaseCounts, LogSpace, Outbox, Protocol, ReadClock,
+    ReconfigError, ReplicationStatus, task,
 };
 use quorate_core::base::{Body, Instant, NodeId, NodeSet, Slot};
 use quorate_core::crypto::{Check, SigningKey};
@@ -55,12 +55,10 @@ macro_rules! capabilities {
         })+
 
         /// What a node asks a core, beyond [`Protocol`]. A core has it for its own message type `M`, and [`Engine`] for all messages.
-        /// A core outside the registry implements it directly.
+        /// Only a test's stand-in for a core implements it directly.
         pub trait ProtocolExt<M = Message>: Protocol<Message = M> {
             /// What the protocol declares about itself.
-            fn capabilities(&self) -> Capabilities {
-                if self.is_byzantine_tolerant() { ProtocolKind::Pbft } else { ProtocolKind::Raft }.capabilities()
-            }
+            fn capabilities(&self) -> Capabilities;
             /// Replicas that are convicted by proof: who, and of what.
             fn proven_faulty(&self) -> Vec<(NodeId, &'static str)> {
                 self.evidence().into_iter().map(|(node, kind, _)| (node, kind)).collect()
@@ -130,8 +128,6 @@ capabilities! {
         fn heir(&self) -> Option<NodeId> { None };
         /// The other replicas whose views have ended against their will since the last call.
         fn take_failed_primaries(&mut self) -> NodeSet { NodeSet::default() };
-        /// How a core written for release 0.1.0 asks for the capabilities of PBFT instead of those of Raft. Nodes use [`ProtocolExt::capabilities`].
-        fn is_byzantine_tolerant(&self) -> bool { false };
     }
 
     /// Members can join and leave.

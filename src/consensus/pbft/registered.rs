@@ -209,9 +209,6 @@ impl ext::Leadership for Pbft {
     fn take_failed_primaries(&mut self) -> quorate_core::base::NodeSet {
         std::mem::take(&mut self.changing.failed)
     }
-    fn is_byzantine_tolerant(&self) -> bool {
-        true
-    }
 }
 
 impl ext::Reconfigurable for Pbft {
