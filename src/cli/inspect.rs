@@ -4,6 +4,7 @@ mod log;
 
 use super::backup::verify::{self, VerifyArgs};
 use super::exit::{Exit, Failure};
+use super::fatal_entry;
 use super::output::{Output, progress_bar, put};
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
@@ -31,6 +32,8 @@ pub enum InspectCommand {
     ///
     /// Exits with 7 if the file is damaged.
     Backup(VerifyArgs),
+    /// Show the commands of a log entry that has crashed the node twice
+    Entry(fatal_entry::ShowArgs),
 }
 
 /// The arguments of an `inspect` subcommand that takes only a directory.
@@ -132,6 +135,7 @@ pub fn run(command: &InspectCommand, output: Output) -> Result<(), Failure> {
         InspectCommand::Log(args) => log::run(args, output),
         InspectCommand::Snapshot(args) => snapshots(&args.dir, &args.selection, output),
         InspectCommand::Backup(args) => verify::run(args, output),
+        InspectCommand::Entry(args) => fatal_entry::show(args, output),
         InspectCommand::Superblock(args) => superblock(&args.dir, output),
     }
 }

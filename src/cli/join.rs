@@ -38,7 +38,7 @@ pub(super) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let node = create_in(region, typed, args, of)?;
-    let (config, id) = (node.config.display(), args.member_id.unwrap_or(node.id.0.into()));
+    let (config, id) = (node.config.display(), args.id.unwrap_or(node.id.0.into()));
     let start = format!("quorate start --config {config}");
     let add = format!("quorate ctl members add --config {} --member {config}", of.display());
     let cluster = super::settings::read(of)?;
@@ -82,8 +82,7 @@ fn create_in(
     args.security.check_joins(&group)?;
     tls::install_for(&group)?;
     let region = check_region(&group, region).map_err(Failure::usage)?;
-    let number = args.member_id.or(args.id.map(u32::from));
-    let number = number.ok_or_else(|| Failure::usage("--join needs the id of the new node; pass --id N"))?;
+    let number = args.id.ok_or_else(|| Failure::usage("--join needs the id of the new node; pass --id N"))?;
     let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
     let member_id = MemberId::new(number).filter(|id| !is_initial(id) && *id != group.member_id()).ok_or_else(|| {
         Failure::usage(format!("--id is {number}, but it must be at least 1 and unused; `quorate ctl members` shows the next free id"))
@@ -312,7 +311,7 @@ mod tests {
     use quorate_replica::identity::members::{certificates, joining};
     use quorate_runtime::io::scratch::Scratch;
 
-    fn args(dir: &Path, protocol: &str, id: Option<u8>) -> InitArgs {
+    fn args(dir: &Path, protocol: &str, id: Option<u32>) -> InitArgs {
         InitArgs { protocol: protocol.into(), clients: 1, id, ..InitArgs::of(dir, 4) }
     }
 

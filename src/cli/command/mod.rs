@@ -32,15 +32,6 @@ pub struct Cli {
     typed: Vec<&'static str>,
 }
 
-// `InspectCommand` is released, so it cannot get another variant.
-#[derive(Subcommand, Debug)]
-enum Inspect {
-    #[command(flatten)]
-    Files(inspect::InspectCommand),
-    /// Show the commands of a log entry that has crashed the node twice
-    Entry(fatal_entry::ShowArgs),
-}
-
 /// The subcommands of `quorate`.
 #[derive(Subcommand, Debug)]
 enum Command {
@@ -142,7 +133,7 @@ enum Command {
     ///
     /// It never writes.
     #[command(subcommand)]
-    Inspect(Inspect),
+    Inspect(inspect::InspectCommand),
     /// Make a node skip a log entry that crashes it, from its next start on
     SkipEntry(fatal_entry::SkipArgs),
     /// Check a node's configuration, or show its settings
@@ -262,8 +253,7 @@ impl Cli {
             Command::Proxy(command) => proxy::run(command, self.output),
             Command::Client(args) => client::run(args, self.output),
             Command::Ctl(args) => ctl::run(args, self.output),
-            Command::Inspect(Inspect::Files(command)) => inspect::run(command, self.output),
-            Command::Inspect(Inspect::Entry(args)) => fatal_entry::show(args, self.output),
+            Command::Inspect(command) => inspect::run(command, self.output),
             Command::SkipEntry(args) => fatal_entry::skip(args, self.output),
             Command::Config(command) => configure::run(command, self.output),
             Command::Tune(command) => tune::run(command, self.output),

@@ -53,11 +53,8 @@ pub struct InitArgs {
     #[arg(long, value_name = "FILE", requires = "id")]
     pub join: Option<PathBuf>,
     /// With --join: the id of the new node, which the cluster must never have used; `ctl members` shows the next free one
-    #[arg(id = "id", long = "id", value_name = "N", requires = "join")]
-    pub member_id: Option<u32>,
-    /// The same for programs that name an id up to 255; `member_id` takes precedence.
-    #[arg(skip)]
-    pub id: Option<u8>,
+    #[arg(long, value_name = "N", requires = "join")]
+    pub id: Option<u32>,
     /// Size of each log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     pub segment_bytes: String,
@@ -584,7 +581,6 @@ impl InitArgs {
             faulty: None,
             clients: 0,
             join: None,
-            member_id: None,
             id: None,
             ca_key: None,
             operator_key: None,
