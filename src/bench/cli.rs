@@ -22,7 +22,6 @@ use super::workload::KEY_PREFIX;
 use super::{etcd, saved};
 use crate::history::HistoryRecorder;
 use crate::run::faults::Faults;
-use crate::run::scenario::Scenario;
 use crate::units::grouped;
 use crate::workload::mix::Mix;
 use crate::workload::script::Script;
@@ -316,21 +315,6 @@ impl BenchArgs {
         if let Some(Chosen::Script(script)) = &self.workload { Some(script) } else { None }
     }
 
-    fn scenario(&self) -> Result<Scenario, LoadError> {
-        let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
-        Ok(Scenario {
-            preload: self.preload,
-            topology: self.topology,
-            faults: self.faults,
-            schedule: self.schedule.clone(),
-            mix: self.mix(),
-            arrivals: self.arrivals.unwrap_or(usual),
-            admins: self.admins.clone(),
-            script: self.script().cloned(),
-            user: self.remote.user.clone(),
-            team: self.remote.team()?,
-        })
-    }
     /// Refuses flags that would have no effect.
     fn check_effects(&self) -> Result<(), String> {
         let is_slow_disk = |fault: &Fault| matches!(fault.action, Action::SlowDisk(_));
@@ -389,10 +373,34 @@ impl BenchArgs {
         (1 < count).then(|| named.into_iter().enumerate().map(one).collect())
     }
     /// The bench that these arguments mean.
-    pub(crate) fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Result<Options, LoadError> {
+        let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
+        Ok(Options {
+            plan: self.plan(),
+            target: self.target(),
+            dir: self.dir.clone(),
+            limit: self.limit,
+            kill_leader_at: self.kill_leader_at,
+            verify: self.verify,
+            program: self.program.clone(),
+            command: command_line(),
+            preload: self.preload,
+            topology: self.topology,
+            faults: self.faults,
+            schedule: self.schedule.clone(),
+            mix: self.mix(),
+            arrivals: self.arrivals.unwrap_or(usual),
+            admins: self.admins.clone(),
+            script: self.script().cloned(),
+            user: self.remote.user.clone(),
+            team: self.remote.team()?,
+        })
+    }
+
+    fn target(&self) -> Target {
         let is_split = |fault: &Fault| fault.action == Action::Split;
         let needs_proxy = self.faults.delay_leader || self.schedule.iter().any(is_split);
-        let target = if self.endpoints.is_empty() {
+        if self.endpoints.is_empty() {
             Target::Local {
                 protocol: self.topology.across.map_or(self.protocol(), |it| it.name()).to_string(),
                 nodes: self.nodes.saturating_mul(self.topology.region_count()),
@@ -410,9 +418,12 @@ impl BenchArgs {
             let endpoints =
                 endpoints.map(|e| e.strip_prefix(etcd::SCHEME).unwrap_or(e).to_string()).collect();
             Target::Endpoints { endpoints, processes: self.processes.clone() }
-        };
+        }
+    }
+
+    fn plan(&self) -> Plan {
         let is_etcd = self.endpoints.iter().any(|endpoint| endpoint.starts_with(etcd::SCHEME));
-        let plan = Plan {
+        Plan {
             connections: self.connections,
             in_flight: self.in_flight,
             pipeline: self.pipeline.unwrap_or(self.in_flight),
@@ -430,16 +441,6 @@ impl BenchArgs {
             seed: self.seed,
             password: self.password.clone(),
             etcd: is_etcd,
-        };
-        Options {
-            plan,
-            target,
-            dir: self.dir.clone(),
-            limit: self.limit,
-            kill_leader_at: self.kill_leader_at,
-            verify: self.verify,
-            program: self.program.clone(),
-            command: command_line(),
         }
     }
 }
@@ -488,7 +489,7 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    let mut outcome = run::run(&args.options(), &args.scenario()?, &mut progress, history, as_native)?;
+    let mut outcome = run::run(&args.options()?, &mut progress, history, as_native)?;
     if let Some(objective) = &args.slo {
         let missed =
             objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);
@@ -641,7 +642,7 @@ mod tests {
             "bench --rate 10_000 -c 3 -P 4 -d 64 --reads 20 -t 1500ms --warm-up 1m --distribution zipf",
         )
         .unwrap();
-        let options = args.options();
+        let options = args.options().unwrap();
         assert_eq!((options.plan.rate, options.plan.pipeline), (Some(10_000), 4));
         assert_eq!((options.plan.connections, options.plan.in_flight, options.plan.value_bytes), (3, 4, 64));
         assert_eq!(
@@ -650,9 +651,7 @@ mod tests {
         );
         assert!(matches!(options.target, Target::Local { nodes: 5, .. }));
         let args = parse("bench --endpoints a:1,b:2 --processes 7").unwrap();
-        assert!(
-            matches!(args.options().target, Target::Endpoints { endpoints, .. } if endpoints == ["a:1", "b:2"])
-        );
+        assert!(matches!(args.target(), Target::Endpoints { endpoints, .. } if endpoints == ["a:1", "b:2"]));
         assert_eq!(args.rate, Rate::Max);
         let args = parse("bench --attack all --nodes 4").unwrap();
         let each = args.of_each_attack().expect("each in turn");
@@ -684,7 +683,7 @@ mod tests {
         };
         let cases = ["bench", "bench --ladder", "bench --ladder -t 1s"];
         assert_eq!(cases.map(times), [[2000, 10_000], [500, 3000], [500, 1000]]);
-        assert_eq!(parse("bench --workload context").unwrap().scenario().unwrap().arrivals, Arrivals::Bursty);
+        assert_eq!(parse("bench --workload context").unwrap().options().unwrap().arrivals, Arrivals::Bursty);
         assert_eq!(parse("bench --check").unwrap().check, Some(Vec::new()));
     }
 
@@ -700,7 +699,7 @@ mod tests {
             ("--workload ycsb-a --endpoints etcd://a:1", "omit --workload"),
         ] {
             let args = parse(&format!("bench {flags}")).unwrap();
-            let error = args.check().and_then(|()| args.scenario()?.check(&args.options())).unwrap_err();
+            let error = args.check().and_then(|()| args.options()?.check()).unwrap_err();
             assert!(error.to_string().contains(expected), "{flags}: {error}");
         }
     }
@@ -718,7 +717,7 @@ mod tests {
             ("--reads 50 --preload never", false),
         ] {
             let args = parse(&format!("bench {flags}")).unwrap();
-            assert_eq!(args.options().preloads(args.preload).unwrap(), expected, "{flags}");
+            assert_eq!(args.options().unwrap().preloads().unwrap(), expected, "{flags}");
         }
     }
 

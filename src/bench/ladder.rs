@@ -10,7 +10,6 @@ use super::objective::Objective;
 use super::plan::Plan;
 use super::report::{CpuPerOperation, Latency, Report, RoundTrip};
 use super::run::{AsNative, Options, Outcome, Testbed};
-use crate::run::scenario::Scenario;
 use crate::units::{grouped, percent_change};
 use quorate_core::base::Arrange;
 use serde::Serialize;
@@ -80,26 +79,23 @@ pub(super) trait Announce: Observer {
 /// Also returns the run at the highest rate that has met the objective, or else the closed loop.
 pub(super) fn run(
     options: &Options,
-    scenario: &Scenario,
     objective: &Objective,
     progress: &mut impl Announce,
     as_native: AsNative,
 ) -> Result<(Ladder, Outcome), LoadError> {
-    scenario.check(options)?;
+    options.check()?;
     let before = core_round_trip_ns();
     let mut climb_on = |name: &str, start: &dyn Fn(&dyn Observer) -> Result<Testbed, LoadError>| {
         let mut testbed = start(progress)?;
         climb_testbed(&mut testbed, name, objective, progress, as_native)
     };
-    let (cluster, (report, best)) = climb_on("", &|observer| Testbed::start(options, scenario, observer))?;
-    let twin = scenario.uniform_twin();
-    let twin =
-        twin.map(|twin| climb_on("uniform twin, ", &|observer| Testbed::start(options, &twin, observer)));
+    let (cluster, (report, best)) = climb_on("", &|observer| Testbed::start(options, observer))?;
+    let twin = options.uniform_twin();
+    let twin = twin.map(|twin| climb_on("uniform twin, ", &|observer| Testbed::start(&twin, observer)));
     let uniform_twin = twin.transpose()?.map(|(climb, _)| climb);
-    let climbed =
-        options.limit.then(|| climb_on("baseline, ", &|_| Testbed::baseline(options, scenario.arrivals)));
+    let climbed = options.limit.then(|| climb_on("baseline, ", &|_| Testbed::baseline(options)));
     let baseline = climbed.transpose()?.map(|(climb, _)| climb);
-    let workload = scenario.describe(&Plan { rate: Some(1), ..options.plan.clone() });
+    let workload = options.describe(&Plan { rate: Some(1), ..options.plan.clone() });
     let core_round_trip_ns = RoundTrip { before, after: core_round_trip_ns() };
     let report = Report { workload, core_round_trip_ns, ..report };
     let mut setup = report.setup_rows();

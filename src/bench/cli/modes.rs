@@ -78,8 +78,7 @@ pub fn run_mode(args: &BenchArgs, as_native: AsNative) -> Result<Option<Summary>
 fn run_ladder(args: &BenchArgs, as_native: AsNative) -> Result<Summary, LoadError> {
     args.check()?;
     let objective = args.slo.clone().unwrap_or_default();
-    let (ladder, best) =
-        ladder::run(&args.options(), &args.scenario()?, &objective, &mut Progress::new(""), as_native)?;
+    let (ladder, best) = ladder::run(&args.options()?, &objective, &mut Progress::new(""), as_native)?;
     let json = best.measured.recorder.details.added_to(json!(ladder));
     if !args.no_results {
         saved::write_report(&args.results, &json, &ladder_page::ladder_page(&ladder))?;

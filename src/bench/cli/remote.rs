@@ -130,7 +130,7 @@ impl BenchArgs {
     pub fn clean(&self) -> Result<Option<String>, LoadError> {
         let Some(prefix) = self.remote.namespace().filter(|_| self.remote.clean) else { return Ok(None) };
         let (plan, bar) = (
-            self.options().plan,
+            self.plan(),
             indicatif::ProgressBar::new_spinner().with_finish(indicatif::ProgressFinish::AndClear),
         );
         let text = |keys| format!("Deleted {} keys that begin with {prefix:?}.", grouped(keys as f64));

@@ -1,11 +1,12 @@
 //! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
 
 pub(crate) mod faults;
-pub(crate) mod scenario;
+mod options;
 mod watch;
 
-use super::arrivals::Arrivals;
-use super::attack::{Attack, Group, attackers_max};
+pub(crate) use options::Options;
+
+use super::attack::{Attack, Group};
 use super::error::LoadError;
 use super::generator::{self, KilledAt, Measured, Observer, Setup, own_driver};
 use super::groups::{self, Recovery};
@@ -17,25 +18,23 @@ use super::proxy::Shape;
 use super::readback::read_back;
 use super::report::{Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin};
 use super::topology::Topology;
-use super::workload::{FRESH_BYTES, Workload};
-use super::{etcd, injector, schedule};
+use super::workload::Workload;
+use super::{injector, schedule};
 use crate::data_dir::Place;
 use crate::history::HistoryRecorder;
 use crate::host_stalls::StallMonitor;
 use crate::nodes::{Details, Watcher};
 use crate::upkeep::Upkeep;
-use faults::{Faults, LeaderDelay, RunningDelay};
+use faults::{LeaderDelay, RunningDelay};
 use quorate_catalog::GROUPS_MAX;
 use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::ReadMode;
 use quorate_runtime::http::client::Access;
-use quorate_runtime::io::{Driver, pipe, process};
+use quorate_runtime::io::{Driver, process};
 use quorate_runtime::tls::{Connector, Layer};
-use scenario::Scenario;
-use std::path::PathBuf;
 use watch::{Killer, Usage, Watch};
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// Under this durability nothing need be on a disk.
 const VOLATILE: &str = "none";
@@ -78,27 +77,6 @@ pub(crate) enum Target {
     },
 }
 
-/// The settings of one benchmark run.
-#[derive(Clone, Debug)]
-pub(crate) struct Options {
-    /// The load to generate.
-    pub plan: Plan,
-    /// The servers to put under load.
-    pub target: Target,
-    /// Where local nodes write; `None` for the first real disk.
-    pub dir: Option<PathBuf>,
-    /// Measure the bare machine too.
-    pub limit: bool,
-    /// Kill the leader this long after the start of the measured time.
-    pub kill_leader_at: Option<Duration>,
-    /// A witness hears of every operation, and in the end every key is read back.
-    pub verify: bool,
-    /// The program of local nodes; ours unless another build is compared.
-    pub program: Option<PathBuf>,
-    /// The command line, which the report quotes.
-    pub command: String,
-}
-
 /// A result, and what it was made from.
 pub struct Outcome {
     /// The summary that is printed as text or JSON.
@@ -115,7 +93,6 @@ pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
 /// A running cluster, given servers or the bare machine, which can take one load after another.
 pub(super) struct Testbed {
     options: Options,
-    scenario: Scenario,
     under: Under,
     groups: Option<TopologyReport>,
     /// Whether the next load writes every key first.
@@ -141,19 +118,17 @@ struct Under {
 
 pub(super) fn run(
     options: &Options,
-    scenario: &Scenario,
     observer: &mut dyn Observer,
     history: Option<&mut dyn HistoryRecorder>,
     as_native: AsNative,
 ) -> Result<Outcome, LoadError> {
-    scenario.check(options)?;
-    options.preloads(scenario.preload)?;
+    options.check()?;
+    options.preloads()?;
     let before = machine::core_round_trip_ns();
-    let baseline = options.limit.then(|| measure_limit(options, scenario.arrivals, observer, as_native));
+    let baseline = options.limit.then(|| measure_limit(options, observer, as_native));
     let baseline = baseline.transpose()?;
     let plan = &options.plan;
-    let mut outcome =
-        Testbed::start(options, scenario, observer)?.load(plan, observer, history, as_native)?;
+    let mut outcome = Testbed::start(options, observer)?.load(plan, observer, history, as_native)?;
     let report = &mut outcome.report;
     report.core_round_trip_ns = RoundTrip { before, after: machine::core_round_trip_ns() };
     if let Some((closed, at_rate)) = baseline {
@@ -164,8 +139,8 @@ pub(super) fn run(
         report.limit_latency_at_rate_us = at_rate.as_ref().map(|outcome| outcome.report.latency_us);
         report.limit_curve = at_rate.unwrap_or(closed).measured.recorder.curve();
     }
-    if let Some(twin) = scenario.uniform_twin() {
-        let twin = Testbed::start(options, &twin, observer)?.load(plan, observer, None, as_native)?;
+    if let Some(twin) = options.uniform_twin() {
+        let twin = Testbed::start(&twin, observer)?.load(plan, observer, None, as_native)?;
         report.uniform_twin = Some(Twin::of(&twin.report, twin.measured.recorder.curve(), report));
     }
     Ok(outcome)
@@ -174,47 +149,34 @@ pub(super) fn run(
 /// Loads the bare machine in a closed loop, and then at the rate that the nodes are offered, if there is one.
 fn measure_limit(
     options: &Options,
-    arrivals: Arrivals,
     observer: &mut dyn Observer,
     as_native: AsNative,
 ) -> Result<(Outcome, Option<Outcome>), LoadError> {
-    let mut baseline = Testbed::baseline(options, arrivals)?;
+    let mut baseline = Testbed::baseline(options)?;
     let plan = baseline.plan().clone();
     let closed = baseline.load(&Plan { rate: None, ..plan.clone() }, observer, None, as_native)?;
     Ok((closed, plan.rate.map(|_| baseline.load(&plan, observer, None, as_native)).transpose()?))
 }
 
 impl Testbed {
-    /// Starts the local cluster, or takes the given servers. The scenario must have been checked.
-    pub fn start(
-        options: &Options,
-        scenario: &Scenario,
-        observer: &dyn Observer,
-    ) -> Result<Testbed, LoadError> {
-        let Scenario { topology, faults, .. } = *scenario;
-        let preload = match &scenario.script {
-            Some(script) => script.preload.is_some() && scenario.preload != Preload::Never,
-            None => options.preloads(scenario.preload)?,
+    /// Starts the local cluster, or takes the given servers. The options must have been checked.
+    pub fn start(options: &Options, observer: &dyn Observer) -> Result<Testbed, LoadError> {
+        let preload = match &options.script {
+            Some(script) => script.preload.is_some() && options.preload != Preload::Never,
+            None => options.preloads()?,
         };
         process::sharpen_timers();
-        let mut under = Under::start(options, topology, observer)?;
-        let groups = under.prepare_groups(options, topology, faults, observer)?;
-        if let Some(script) = &scenario.script {
-            Upkeep::open(&under.all, scenario.user.as_deref(), &options.plan)?.set_up(script)?;
+        let mut under = Under::start(options, observer)?;
+        let groups = under.prepare_groups(options, observer)?;
+        if let Some(script) = &options.script {
+            Upkeep::open(&under.all, options.user.as_deref(), &options.plan)?.set_up(script)?;
         }
-        under.silence(faults.silent_nodes);
-        Ok(Testbed {
-            options: options.clone(),
-            scenario: scenario.clone(),
-            under,
-            groups,
-            preload,
-            host: None,
-        })
+        under.silence(options.faults.silent_nodes);
+        Ok(Testbed { options: options.clone(), under, groups, preload, host: None })
     }
 
     /// Starts the bare machine, which takes the same load with writes only.
-    pub fn baseline(options: &Options, arrivals: Arrivals) -> Result<Testbed, LoadError> {
+    pub fn baseline(options: &Options) -> Result<Testbed, LoadError> {
         let mut plan = Plan { read_percent: 0, password: None, etcd: false, ..options.plan.clone() };
         if let Target::Local { native: true, .. } = options.target {
             // What a native client is asked on all of its connections it passes on in one stream.
@@ -237,9 +199,8 @@ impl Testbed {
         let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
         let under =
             Under { endpoints, processes, _baseline: Some(baseline), place: Some(place), ..Under::default() };
-        let options = Options { plan, target, kill_leader_at: None, verify: false, ..options.clone() };
-        let scenario = Scenario { arrivals, ..Scenario::default() };
-        Ok(Testbed { options, scenario, under, groups: None, preload: false, host: None })
+        let options = options.for_baseline(plan, target);
+        Ok(Testbed { options, under, groups: None, preload: false, host: None })
     }
 
     /// The load that the options ask for.
@@ -247,7 +208,7 @@ impl Testbed {
         &self.options.plan
     }
 
-    /// Runs one load with the scenario's faults.
+    /// Runs one load with the faults that the options ask for.
     pub fn load(
         &mut self,
         plan: &Plan,
@@ -255,18 +216,18 @@ impl Testbed {
         mut history: Option<&mut dyn HistoryRecorder>,
         as_native: AsNative,
     ) -> Result<Outcome, LoadError> {
-        let infixes = self.scenario.topology.infixes();
+        let infixes = self.options.topology.infixes();
         let setup = self.next_setup(&infixes);
-        let Testbed { options, scenario, under, .. } = self;
-        let setup = Setup { script: scenario.script.as_ref(), user: scenario.user.as_deref(), ..setup };
-        let admins = under.cluster.as_ref().map_or_else(|| scenario.admins.clone(), Cluster::admins);
+        let Testbed { options, under, .. } = self;
+        let setup = Setup { script: options.script.as_ref(), user: options.user.as_deref(), ..setup };
+        let admins = under.cluster.as_ref().map_or_else(|| options.admins.clone(), Cluster::admins);
         let (mut watch, killed_at) =
             (Watch::new(&under.processes, (admins, plan), observer), KilledAt::default());
         let killer =
             Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
         watch.killer = Some(killer);
-        let recoveries = under.watch_recoveries(options, scenario.topology, &killed_at);
-        (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options, scenario.faults));
+        let recoveries = under.watch_recoveries(options, &killed_at);
+        (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options));
         let mut driver =
             under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
         let disk = under.place.as_ref().and_then(|place| StallMonitor::of_disk(place.path()));
@@ -274,13 +235,13 @@ impl Testbed {
         let servers = (&under.endpoints[..], under.tls());
         let generate = |observer: &mut dyn Observer| {
             let history = history.as_mut().map(|history| &mut **history as &mut dyn HistoryRecorder);
-            generate((scenario, setup, plan), driver.as_mut(), servers, killed_at, observer, history)
+            generate((options, setup, plan), driver.as_mut(), servers, killed_at, observer, history)
         };
         let (measured, injected) =
-            injector::during(under.cluster.as_mut(), &scenario.schedule, &mut watch, generate);
+            injector::during(under.cluster.as_mut(), &options.schedule, &mut watch, generate);
         let mut measured = measured?;
-        let faults = schedule::assess(&scenario.schedule, &injected?, &measured.recorder);
-        under.complete(&mut measured.recorder.details, watch.nodes.take(), scenario, plan)?;
+        let faults = schedule::assess(&options.schedule, &injected?, &measured.recorder);
+        under.complete(&mut measured.recorder.details, watch.nodes.take(), options, plan)?;
         if let Some(history) = history {
             read_back(setup, plan, &under.all, &measured.touched, history)?;
         }
@@ -294,13 +255,13 @@ impl Testbed {
         watch.running_delay.take().map(RunningDelay::finish).transpose()?;
         let mut usage = watch.usage();
         // The time of a killed node is lost with it.
-        usage.nodes = usage.nodes.filter(|_| !scenario.kills());
+        usage.nodes = usage.nodes.filter(|_| !options.kills());
         let host = self.host.get_or_insert_with(|| Host::look(under.place.as_ref().map(Place::path))).clone();
         let report = Report {
-            workload: scenario.describe(plan) + scenario.topology.order(),
+            workload: options.describe(plan) + options.topology.order(),
             topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
             endured: under.attack.as_ref().map(|attack| attack.evaluate(measured.recorder.ticks())),
-            fault: scenario.faults.describe(options.is_leaderless()),
+            fault: options.faults.describe(options.is_leaderless()),
             disk_standstills,
             core_standstills,
             faults,
@@ -308,7 +269,7 @@ impl Testbed {
                 options.report(plan, &measured, &usage, host),
                 plan,
                 &measured.recorder.details,
-                scenario,
+                options,
             )
         };
         measured.recorder.details.commands_per_s = report.achieved_per_s;
@@ -316,7 +277,7 @@ impl Testbed {
     }
 
     fn next_setup<'a>(&mut self, infixes: &'a [String]) -> Setup<'a> {
-        let Scenario { topology, mix, arrivals, .. } = self.scenario;
+        let Options { topology, mix, arrivals, .. } = self.options;
         Setup {
             preload: std::mem::take(&mut self.preload),
             infixes,
@@ -325,7 +286,7 @@ impl Testbed {
             read_mode: topology.read_mode,
             mix,
             arrivals,
-            records_pauses: !self.scenario.schedule.is_empty(),
+            records_pauses: !self.options.schedule.is_empty(),
             ..Setup::PLAIN
         }
     }
@@ -333,7 +294,7 @@ impl Testbed {
 
 /// Runs a load on this thread. With a team, this thread only preloads.
 fn generate(
-    (scenario, setup, plan): (&Scenario, Setup, &Plan),
+    (options, setup, plan): (&Options, Setup, &Plan),
     driver: &mut dyn Driver,
     (endpoints, tls): (&[String], Option<Connector>),
     killed_at: KilledAt,
@@ -347,23 +308,23 @@ fn generate(
     };
     let alone =
         |setup| generator::generate_with(setup, driver, plan, endpoints, killed_at, observer, history);
-    if !scenario.team.is_used() {
+    if !options.team.is_used() {
         return Ok(alone(setup)?);
     }
     let preloaded =
         if setup.preload { alone(Setup { start: Some(&|| false), ..setup })?.preloaded } else { None };
-    Ok(Measured { preloaded, ..scenario.team.generate(setup, plan, (endpoints, tls), observer)? })
+    Ok(Measured { preloaded, ..options.team.generate(setup, plan, (endpoints, tls), observer)? })
 }
 
 /// Adds what only the nodes and the agents know.
-fn with_details(mut report: Report, plan: &Plan, details: &Details, scenario: &Scenario) -> Report {
+fn with_details(mut report: Report, plan: &Plan, details: &Details, options: &Options) -> Report {
     let per_operation = |cores: f64| 1e6 * cores / report.achieved_per_s.max(1.0);
     report.stages = details.stages();
-    if !scenario.team.agents.is_empty() {
+    if !options.team.agents.is_empty() {
         report.cpu_us_per_op.load = per_operation(details.generators.iter().map(|it| it.1).sum());
     }
     let Some(first) =
-        details.nodes.first().map(|node| &node.description).filter(|_| !scenario.admins.is_empty())
+        details.nodes.first().map(|node| &node.description).filter(|_| !options.admins.is_empty())
     else {
         return report;
     };
@@ -418,19 +379,20 @@ impl Under {
         &self,
         details: &mut Details,
         nodes: Option<Watcher>,
-        scenario: &Scenario,
+        options: &Options,
         plan: &Plan,
     ) -> Result<(), LoadError> {
         (details.nodes, details.gaps) = nodes.map(Watcher::finish).unwrap_or_default();
         // A local node is silent only because of a fault that was asked for.
         details.gaps.retain(|_| self.cluster.is_none());
-        if let Some(script) = &scenario.script {
-            details.recall = Upkeep::open(&self.all, scenario.user.as_deref(), plan)?.recall(script)?;
+        if let Some(script) = &options.script {
+            details.recall = Upkeep::open(&self.all, options.user.as_deref(), plan)?.recall(script)?;
         }
         Ok(())
     }
 
-    fn start(options: &Options, topology: Topology, observer: &dyn Observer) -> Result<Under, LoadError> {
+    fn start(options: &Options, observer: &dyn Observer) -> Result<Under, LoadError> {
+        let topology = options.topology;
         match &options.target {
             Target::Endpoints { endpoints, processes } => Ok(Under {
                 endpoints: endpoints.clone(),
@@ -494,10 +456,9 @@ impl Under {
     fn prepare_groups(
         &mut self,
         options: &Options,
-        topology: Topology,
-        faults: Faults,
         observer: &dyn Observer,
     ) -> Result<Option<TopologyReport>, LoadError> {
+        let Options { topology, faults, .. } = *options;
         let (Target::Local { spread, native, attack, .. }, Some(cluster)) = (&options.target, &self.cluster)
         else {
             return Ok(None);
@@ -545,19 +506,15 @@ impl Under {
         }
     }
 
-    fn leader_delay(&self, options: &Options, faults: Faults) -> Option<LeaderDelay> {
+    fn leader_delay(&self, options: &Options) -> Option<LeaderDelay> {
         let Target::Local { wan: Some(shape), .. } = options.target else { return None };
-        let cluster = self.cluster.as_ref().filter(|_| faults.delay_leader)?;
+        let cluster = self.cluster.as_ref().filter(|_| options.faults.delay_leader)?;
         Some(LeaderDelay::new(cluster, shape, options.capabilities()?))
     }
 
     /// Watches the recovery of the busy groups, if there are several, and that of the idle groups.
-    fn watch_recoveries(
-        &self,
-        options: &Options,
-        topology: Topology,
-        killed_at: &KilledAt,
-    ) -> [Option<Recovery>; 2] {
+    fn watch_recoveries(&self, options: &Options, killed_at: &KilledAt) -> [Option<Recovery>; 2] {
+        let topology = options.topology;
         let watch = |keys: Vec<String>| {
             let victim = options.kill_leader_at.and(self.leader).filter(|_| !keys.is_empty())?;
             // With fewer nodes, nothing recovers.
@@ -581,60 +538,12 @@ impl Options {
         self.capabilities().is_some_and(Capabilities::is_leaderless)
     }
 
-    pub(super) fn check(&self) -> Result<(), LoadError> {
-        let usage = |text: &str| Err(LoadError::Usage(text.to_string()));
-        match &self.target {
-            Target::Endpoints { endpoints, .. } if endpoints.is_empty() => usage("--endpoints is empty"),
-            Target::Endpoints { .. } if self.kill_leader_at.is_some() => {
-                usage("--kill-leader-at needs a local cluster; omit --endpoints")
-            }
-            _ if self.limit && self.is_leaderless() => {
-                usage("--limit has no baseline for a protocol without a leader; omit it")
-            }
-            Target::Local { nodes: 0, .. } => usage("--nodes is 0; it must be at least 1"),
-            Target::Local { native: true, .. } if pipe::CONNECTIONS_MAX < self.plan.connections => {
-                let (asked, most) = (self.plan.connections, pipe::CONNECTIONS_MAX);
-                usage(&format!("--connections is {asked}, but --native takes at most {most}"))
-            }
-            Target::Local { attack: Some(_), .. }
-                if !cfg!(feature = "byzantine") && self.program.is_none() =>
-            {
-                usage("--attack needs a binary built with `cargo build --features byzantine`")
-            }
-            Target::Local { attack: Some(_), nodes, .. } if attackers_max(*nodes) == 0 => usage(&format!(
-                "--attack: a group of {nodes} tolerates no Byzantine replica; use --nodes 4 or more"
-            )),
-            _ if self.plan.etcd
-                && (0 < self.plan.read_percent || self.verify || self.plan.password.is_some()) =>
-            {
-                usage("etcd:// supports only writes; omit --reads, --verify and --password")
-            }
-            _ if self.plan.etcd && etcd::VALUE_BYTES_MAX < self.plan.value_bytes => {
-                let (value, most) = (self.plan.value_bytes, etcd::VALUE_BYTES_MAX);
-                usage(&format!("--value-bytes is {value}, but etcd:// takes at most {most}"))
-            }
-            _ if self.kill_leader_at.is_some_and(|at| self.plan.duration <= at) => {
-                usage("--kill-leader-at is after the end of the run; use a longer --duration")
-            }
-            _ if self.kill_leader_at.is_some() && 0 < self.plan.read_percent && !self.verify => {
-                usage("--kill-leader-at measures when writes resume; omit --reads, or add --verify")
-            }
-            _ if self.verify && self.plan.value_bytes < FRESH_BYTES => {
-                let bytes = self.plan.value_bytes;
-                usage(&format!(
-                    "--value-bytes is {bytes}, but --verify needs at least {FRESH_BYTES} to make values unique"
-                ))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    pub(super) fn preloads(&self, preload: Preload) -> Result<bool, LoadError> {
+    pub(super) fn preloads(&self) -> Result<bool, LoadError> {
         let plan = &self.plan;
         let bytes = plan.keys.saturating_mul(plan.value_bytes as u64 + KEY_BYTES);
         // Such a run uses new key names each time, so every preload would stay in the user's store.
         let litters = self.verify && matches!(self.target, Target::Endpoints { .. });
-        match preload {
+        match self.preload {
             Preload::Always if plan.etcd => {
                 Err(LoadError::Usage("etcd:// does not support --preload always".to_string()))
             }
@@ -704,7 +613,8 @@ impl Options {
 }
 
 impl Topology {
-    pub fn check(self, options: &Options, is_scripted: bool) -> Result<(), LoadError> {
+    pub fn check(self, options: &Options) -> Result<(), LoadError> {
+        let is_scripted = options.script.is_some();
         let (busy, all, keys) = (self.busy(), self.busy() + self.idle(), options.plan.keys);
         let problem = match &options.target {
             _ if GROUPS_MAX < all => {

@@ -175,8 +175,7 @@ fn live(
         admin: ready.admin.to_string(),
         kernel: with_placement(&threads.ring, source.as_ref()),
     });
-    let mut reload =
-        || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), events));
+    let mut reload = || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), events));
     let ends = [&node.removed, &directory.storage().damage.restarts.1];
     let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
     *next = Next::after(&ended, &directory, events);
