@@ -14,7 +14,7 @@ use quorate_core::wire::{Message, forward};
 use quorate_front::Hub;
 use quorate_front::shared::routes::Routes;
 use quorate_replica::groups::{Directory, Groups};
-use quorate_replica::observations::{unwrap_subscriptions, wrap_subscriptions};
+use quorate_replica::observations::Topic;
 use quorate_replica::replica::Effects;
 use quorate_replica::replica::agent::has_era;
 use quorate_replica::replica::agent::native_clients::ASK_EVERY;
@@ -191,11 +191,11 @@ impl GroupRouter {
             return self.follow_catalog();
         }
         if let Message::Forward(forward::Message::Admin { body }) = &opened.message
-            && let Some(payload) = unwrap_subscriptions(body)
+            && let Some((Topic::Subscriptions, payload)) = Topic::unwrap(body)
         {
             let reply = self.hub.receive_subscriptions(self.now, opened.from, payload);
             let message =
-                reply.map(|reply| forward::Message::Admin { body: wrap_subscriptions(&reply) }.into());
+                reply.map(|reply| forward::Message::Admin { body: Topic::Subscriptions.wrap(&reply) }.into());
             return self.effects.outgoing.extend(message.map(|message| Outgoing {
                 to: opened.from,
                 group: GROUP_ONE,

@@ -27,30 +27,23 @@ pub enum Topic {
     Split = 4,
     /// Measurements for adaptation, and shares of permitted switches.
     Adapt = 5,
-}
-
-/// The number of the continuous backup's reports. `Topic` is released, so it cannot get another variant.
-const BACKUP: u8 = 6;
-
-/// The body of a message with a report of the continuous backup.
-pub fn wrap_backup_report(payload: &[u8]) -> Body {
-    Body::new([&[BACKUP], payload].concat().into())
-}
-
-/// The number of the messages about subscribers, which the replica agent consumes.
-const SUBSCRIPTIONS: u8 = 7;
-
-pub fn wrap_subscriptions(payload: &[u8]) -> Body {
-    Body::new([&[SUBSCRIPTIONS], payload].concat().into())
-}
-
-pub fn unwrap_subscriptions(body: &Body) -> Option<&[u8]> {
-    body.bytes().strip_prefix(&[SUBSCRIPTIONS]).filter(|payload| payload.len() <= PAYLOAD_BYTES_MAX)
+    /// The reports of the continuous backup.
+    Backup = 6,
+    /// The numbers of subscribers. The replica agent consumes them.
+    Subscriptions = 7,
 }
 
 impl Topic {
-    const ALL: [Topic; 6] =
-        [Topic::Probe, Topic::Detection, Topic::Healing, Topic::Console, Topic::Split, Topic::Adapt];
+    const ALL: [Topic; 8] = [
+        Topic::Probe,
+        Topic::Detection,
+        Topic::Healing,
+        Topic::Console,
+        Topic::Split,
+        Topic::Adapt,
+        Topic::Backup,
+        Topic::Subscriptions,
+    ];
 
     /// The body of a message with this payload.
     pub fn wrap(self, payload: &[u8]) -> Body {
@@ -59,7 +52,7 @@ impl Topic {
     }
 
     /// The topic and the payload. `None` for an unknown topic, or a payload that is too long.
-    pub(crate) fn unwrap(body: &Body) -> Option<(Topic, &[u8])> {
+    pub fn unwrap(body: &Body) -> Option<(Topic, &[u8])> {
         let (topic, payload) = body.bytes().split_first()?;
         (payload.len() <= PAYLOAD_BYTES_MAX).then_some((*Topic::ALL.get(usize::from(*topic))?, payload))
     }
@@ -68,7 +61,7 @@ impl Topic {
 /// The received messages of each topic.
 #[derive(Default)]
 pub struct Mail {
-    inboxes: [Inbox; BACKUP as usize + 1],
+    inboxes: [Inbox; Topic::ALL.len()],
 }
 
 #[derive(Default)]
@@ -91,23 +84,7 @@ impl Mail {
 
     /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
     pub fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
-        self.queue(from, topic as u8, payload);
-    }
-
-    /// Queues a message without a `Topic`, if it is a report of the continuous backup.
-    pub(crate) fn deliver_other(&self, from: NodeId, body: &Body) {
-        if let Some(payload) = body.bytes().strip_prefix(&[BACKUP]).filter(|it| it.len() <= PAYLOAD_BYTES_MAX)
-        {
-            self.queue(from, BACKUP, payload);
-        }
-    }
-
-    pub fn take_backup_reports(&self) -> Vec<(NodeId, Vec<u8>)> {
-        std::mem::take(&mut *lock(&self.inboxes[usize::from(BACKUP)].waiting))
-    }
-
-    fn queue(&self, from: NodeId, number: u8, payload: &[u8]) {
-        let inbox = &self.inboxes[usize::from(number)];
+        let inbox = &self.inboxes[topic as usize];
         let mut waiting = lock(&inbox.waiting);
         let mut own = waiting.iter().enumerate().filter(|(_, (sender, _))| *sender == from);
         if let Some((oldest, _)) = own.next()

@@ -8,7 +8,6 @@ mod sides;
 mod subscriptions;
 
 pub use mail::{Mail, Topic};
-pub use mail::{unwrap_subscriptions, wrap_backup_report, wrap_subscriptions};
 pub(crate) use monitors::Reports;
 pub use sides::{Connectivity, CutLink, Observation, Side};
 pub use subscriptions::Subscriptions;

@@ -1,6 +1,6 @@
 //! [`Subscriptions`]: connects the front ends' numbers of subscribers with the peer links of the first shard.
 
-use super::mail::wrap_subscriptions;
+use super::Topic;
 use quorate_core::base::{Body, Instant, NodeId, level};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hop::PeerCounters;
@@ -47,11 +47,11 @@ impl Subscriptions {
 
     pub fn send(&mut self, now: Instant, mut send: impl FnMut(NodeId, Body)) {
         self.deadline =
-            self.hub.share_subscriptions(now, |to, payload| send(to, wrap_subscriptions(&payload)));
+            self.hub.share_subscriptions(now, |to, payload| send(to, Topic::Subscriptions.wrap(&payload)));
     }
 
     /// Returns the reply.
     pub fn receive(&self, now: Instant, from: NodeId, payload: &[u8]) -> Option<Body> {
-        self.hub.receive_subscriptions(now, from, payload).map(|reply| wrap_subscriptions(&reply))
+        self.hub.receive_subscriptions(now, from, payload).map(|reply| Topic::Subscriptions.wrap(&reply))
     }
 }

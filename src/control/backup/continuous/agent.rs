@@ -10,7 +10,7 @@ use quorate_replica::events::Event;
 use quorate_replica::groups::backup_plan::Stopped;
 use quorate_replica::groups::captures::Marker;
 use quorate_replica::groups::{Directory, Group};
-use quorate_replica::observations::wrap_backup_report;
+use quorate_replica::observations::Topic;
 use quorate_replica::probe::{GroupAccess, Probe};
 use quorate_replica::replica::agent::Question;
 use quorate_replica::status::audit::now_ms;
@@ -214,7 +214,7 @@ impl Running {
             ledger.hear(now, me, report);
         }
         // These may be of any age.
-        directory.detection().mail.take_backup_reports();
+        directory.detection().mail.take(Topic::Backup);
         let shipping = Arc::new(Shipping::new(access.clone(), ledger));
         let running = Running { shipping: shipping.clone(), error: None, is_old: false, saved: env::now() };
         *lock(&directory.storage().shipping) = Some(Arc::downgrade(&shipping) as _);
@@ -239,7 +239,7 @@ impl Running {
         let (me, nodes) = (directory.config().node.id, directory.membership().latest().membership.nodes());
         let mut ledger = lock(&shipping.ledger);
         ledger.is_failing = shipping.error(Job::Log, now).is_some();
-        for (from, report) in directory.detection().mail.take_backup_reports() {
+        for (from, report) in directory.detection().mail.take(Topic::Backup) {
             nodes.contains(from).then(|| ledger.hear(now, from, &report));
         }
         observe(&mut ledger, directory, now);
@@ -248,7 +248,7 @@ impl Running {
         drop(ledger);
         let (to, groups) = (nodes.without([me].into_iter().collect()), directory.latest());
         for report in reports {
-            node.probe.question(0, Question::Send { to, body: wrap_backup_report(&report) });
+            node.probe.question(0, Question::Send { to, body: Topic::Backup.wrap(&report) });
         }
         for (id, confirmed_ms) in barriers {
             let Some(group) = groups.all.get(&GroupId(id)) else { continue };

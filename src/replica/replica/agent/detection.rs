@@ -1,7 +1,7 @@
 //! The replica agent's part in fault detection: it drives the [`Sensor`], and carries the messages of the admin thread.
 
 use super::ReplicaAgent;
-use crate::observations::{Topic, unwrap_subscriptions};
+use crate::observations::Topic;
 use quorate_consensus::FaultKind;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::wire::forward;
@@ -77,20 +77,16 @@ impl ReplicaAgent {
     }
 
     pub(super) fn receive_admin(&mut self, now: Instant, wall: Stamp, from: NodeId, body: &Body) {
-        if let Some(payload) = unwrap_subscriptions(body) {
-            return self.receive_subscriptions(now, from, payload);
-        }
-        if !self.linked.contains(from) {
-            return;
-        }
-        let mail = &self.hosting.directory.detection().mail;
-        match Topic::unwrap(body) {
-            Some((Topic::Probe, payload)) => {
+        let Some((topic, payload)) = Topic::unwrap(body) else { return };
+        match topic {
+            // Native clients send these too, and they are not in `linked`.
+            Topic::Subscriptions => self.receive_subscriptions(now, from, payload),
+            _ if !self.linked.contains(from) => {}
+            Topic::Probe => {
                 let answer = self.probing.sensor.receive(clocks(now, wall), from.0, payload);
                 self.effects.outgoing.extend(answer.map(|answer| outgoing(from, Topic::Probe.wrap(&answer))));
             }
-            Some((topic, payload)) => mail.deliver(from, topic, payload),
-            None => mail.deliver_other(from, body),
+            _ => self.hosting.directory.detection().mail.deliver(from, topic, payload),
         }
     }
 }
