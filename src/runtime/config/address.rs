@@ -105,7 +105,7 @@ fn host(text: &str) -> Result<Host, Invalid> {
 }
 
 fn is_separator(c: char) -> bool {
-    c == ',' || c == ';' || c == '\u{feff}' || c.is_whitespace()
+    c == ',' || c == ';' || super::text_file::is_blank(c)
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

@@ -193,8 +193,7 @@ impl Source<'_> {
         let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let line = self.text[start..].lines().next().unwrap_or_default();
         let unquoted = line.split(['"', '\'', '#']).next().unwrap_or_default();
-        let is_invisible =
-            |c: &char| !c.is_ascii() && (c.is_whitespace() || ['\u{200b}', '\u{feff}'].contains(c));
+        let is_invisible = |c: &char| !c.is_ascii() && (super::text_file::is_blank(*c) || *c == '\u{200b}');
         let message = if let Some(c) = unquoted.chars().find(is_invisible) {
             format!(
                 "the line contains the invisible character U+{:04X}; replace it with a space",

@@ -13,6 +13,9 @@ pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Largest key, token or password file.
 pub const SECRET_BYTES_MAX: u64 = 64 << 10;
 
+/// A byte order mark. Concatenated files have one at the start of each part.
+const BOM: char = '\u{feff}';
+
 /// The text of a file without its byte order mark. A file that is too large or is not text is [`ErrorKind::InvalidData`].
 pub fn read(path: &Path, bytes_max: u64) -> io::Result<Zeroizing<String>> {
     // A secret must fit without growing the buffer, which would leave a copy behind.
@@ -39,6 +42,11 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Decodes a file of any size as it is read. Without a byte order mark, its bytes pass unchanged.
 pub fn decoder(input: impl Read) -> impl Read {
     DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
+}
+
+/// Whether `c` separates words. That includes a byte order mark, which stays in text that a shell has read or concatenated.
+pub fn is_blank(c: char) -> bool {
+    c == BOM || c.is_whitespace()
 }
 
 /// Whether a file of this mode may hold a secret. Kubernetes mounts secrets with 0440, for a group that only the pod has.

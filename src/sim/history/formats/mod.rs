@@ -44,8 +44,9 @@ impl Format {
             beginning.split(['\n', '\r']).map(trim).filter(|l| !l.is_empty() && !l.starts_with(';'));
         let first = lines.next()?;
         let inside = first.trim_start_matches(['{', '[', '(']).trim_start();
-        let is_array =
-            |text: &str| text.trim_start_matches(['[', '{', ' ', '\t', '\r', '\n', BOM]).starts_with('"');
+        let is_array = |text: &str| {
+            text.trim_start_matches(|c| matches!(c, '[' | '{') || text_file::is_blank(c)).starts_with('"')
+        };
         // Arrays and indented objects are JSON too; the JSON reader explains how to convert them.
         if first.starts_with(['{', '[']) && (inside.starts_with('"') || is_array(beginning)) {
             Some(Format::Jsonl)
@@ -63,11 +64,8 @@ pub(crate) const LINE_BYTES_MAX: usize = 16 << 20;
 /// Bytes from which a format is guessed.
 const GUESS_BYTES: usize = 64 << 10;
 
-/// A byte order mark. Concatenated files have one at the start of each part.
-const BOM: char = '\u{feff}';
-
 fn trim(line: &str) -> &str {
-    line.trim_start_matches(BOM).trim()
+    line.trim_matches(text_file::is_blank)
 }
 
 /// Why a file is no history.
@@ -199,10 +197,10 @@ mod tests {
             "0 :invoke :write 4\n0 :ok :write 4\n",
         ] {
             let (expected, format) = from_text(text).unwrap();
-            let windows = format!("{BOM}{}", text.replace('\n', "\r\n"));
+            let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
             let utf16 =
                 |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-            let concatenated = text.replace('\n', &format!("\n{BOM}"));
+            let concatenated = text.replace('\n', &format!("\n\u{feff}"));
             let variants = [
                 utf16(u16::to_le_bytes),
                 utf16(u16::to_be_bytes),
